@@ -7,14 +7,14 @@ import (
 // moduleProblems yields violations of the invariants between bundles, modules,
 // instances and rollouts.
 func (r *Root) moduleProblems(yield func(string) bool) {
-	has := func(module, digest string) bool {
+	hasBundle := func(module, digest string) bool {
 		b, ok := r.Bundle(digest)
 		return digest == "" || ok && b.GetModule() == module
 	}
 	for m := range r.Modules {
-		state := m.GetState() == undeployed || m.GetState() == deployed && m.GetDigest() != ""
-		if (!state || !validName(m.GetName()) || m.GetGeneration() > m.GetModifyRevision() ||
-			!has(m.GetName(), m.GetDigest()) || !has(m.GetName(), m.GetPreviousDigest())) &&
+		validState := m.GetState() == undeployed || m.GetState() == deployed && m.GetDigest() != ""
+		if (!validState || !validName(m.GetName()) || m.GetGeneration() > m.GetModifyRevision() ||
+			!hasBundle(m.GetName(), m.GetDigest()) || !hasBundle(m.GetName(), m.GetPreviousDigest())) &&
 			!yield(fmt.Sprintf("module %q is malformed", m.GetName())) {
 			return
 		}
@@ -39,7 +39,7 @@ func (r *Root) moduleProblems(yield func(string) bool) {
 	for row := range r.Rollouts {
 		_, module := r.Module(row.GetModule())
 		if (!module || int(row.GetWave()) >= len(row.GetWaves()) ||
-			unfinished(row) && (open[row.GetModule()] || !has(row.GetModule(), row.GetToDigest()) || row.GetToDigest() == "")) &&
+			unfinished(row) && (open[row.GetModule()] || !hasBundle(row.GetModule(), row.GetToDigest()) || row.GetToDigest() == "")) &&
 			!yield(fmt.Sprintf("rollout %q is malformed, orphaned or overlaps another", row.GetId())) {
 			return
 		}

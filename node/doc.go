@@ -15,8 +15,8 @@
 //   - New connections reach the application within a second of the traffic process
 //     crashing or hanging.
 //   - Without a manager, the node keeps its last assignment.
-//   - A stolen connection is not read until its tunnel is open. A broken tunnel
-//     resets it.
+//   - A stolen connection that falls back to the application loses no data. Once the
+//     client has accepted it, a tunnel that cannot resume resets it.
 //   - When Run returns, no traffic is stolen and all listeners are closed.
 //   - An in-place upgrade breaks neither established nor new connections.
 //

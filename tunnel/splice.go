@@ -62,7 +62,7 @@ type spliceEnd struct {
 }
 
 // copyTo copies data and then EOF to dst. It avoids io.Copy, because splice(2) does
-// not tell which side failed and can swallow a reset after a partial write.
+// not report which side failed and can swallow a reset after a partial write.
 func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 	defer close(e.copied)
 	buf := make([]byte, minCopyBuffer)

@@ -55,7 +55,7 @@ func (w *world) maybeDisrupt(s *server, oneIn int) {
 	if w.Inject == SkipLeaderCheck || !w.faults.oneIn(oneIn) || !w.reserveFault() {
 		return
 	}
-	s.soon(2*time.Millisecond, func() {
+	s.afterRandom(2*time.Millisecond, func() {
 		switch w.faults.intN(5) {
 		case 0:
 			w.crash(s, w.maybeShorten(w.faults.between(50*time.Millisecond, 10*time.Second)))
@@ -72,7 +72,7 @@ func (w *world) maybeDisrupt(s *server, oneIn int) {
 // maybeCrash crashes s briefly with probability 1/oneIn.
 func (w *world) maybeCrash(s *server, oneIn int) {
 	if w.Inject != SkipLeaderCheck && w.faults.oneIn(oneIn) && w.reserveFault() {
-		s.soon(500*time.Millisecond, func() { w.crash(s, w.faults.between(0, 200*time.Millisecond)) })
+		s.afterRandom(500*time.Millisecond, func() { w.crash(s, w.faults.between(0, 200*time.Millisecond)) })
 	}
 }
 

@@ -203,7 +203,7 @@ func (g *gateway) notifyApplied(revision uint64) {
 // regardless of the outcome.
 func (g *gateway) proposeInternal(cmd *commandv1.Command, finished func()) {
 	cmd.Version = fsm.CommandVersion
-	g.proposeLocal(cmd, func(*commandv1.Result, error) { g.s.soon(10*time.Millisecond, finished) })
+	g.proposeLocal(cmd, func(*commandv1.Result, error) { g.s.afterRandom(10*time.Millisecond, finished) })
 }
 
 // register writes the server's row, which discards the deduplication records of its

@@ -33,7 +33,7 @@ type leadership struct {
 func (s *server) notifyLeadership(term uint64) {
 	l := &s.leadership
 	l.pending = append(l.pending, term)
-	s.soon(30*time.Millisecond, func() {
+	s.afterRandom(30*time.Millisecond, func() {
 		l.want = l.pending[0]
 		l.pending = l.pending[1:]
 		l.reconcile()
@@ -50,7 +50,7 @@ func (l *leadership) reconcile() {
 		fallthrough
 	case l.stopping != nil:
 		if l.stopping.Stop(canceledCtx) != nil {
-			l.s.soon(5*time.Millisecond, l.reconcile)
+			l.s.afterRandom(5*time.Millisecond, l.reconcile)
 			return
 		}
 		l.stopping = nil

@@ -140,7 +140,7 @@ func (s *server) elect() {
 	for i := range s.contact {
 		s.contact[i] = w.now
 	}
-	s.clock.lead(s)
+	s.clock.startTerm(s)
 	s.log.entries = append(s.log.entries, entry{term: s.log.term})
 	s.first = s.log.last()
 	s.replicateAll()
@@ -169,7 +169,7 @@ func (s *server) stepDown() {
 	pending := s.pending
 	s.pending = nil
 	for _, p := range pending {
-		s.soon(20*time.Millisecond, func() { s.finish(p.batch, nil, replica.ErrUnknownOutcome) })
+		s.afterRandom(20*time.Millisecond, func() { s.finish(p.batch, nil, replica.ErrUnknownOutcome) })
 	}
 	s.notifyLeadership(0)
 }
@@ -310,7 +310,7 @@ func (s *server) scheduleApply() {
 		return
 	}
 	s.applyScheduled = true
-	s.soon(s.lag, func() {
+	s.afterRandom(s.lag, func() {
 		s.applyScheduled = false
 		s.applyNext()
 		s.scheduleApply()

@@ -70,8 +70,8 @@ func (s *server) recvFromPeer(usual time.Duration, do func()) {
 	s.w.events.add(&event{at: s.w.now + s.w.delay(usual), server: s, boot: s.boot, peer: true, do: do})
 }
 
-// soon is like after with a random delay of at most within.
-func (s *server) soon(within time.Duration, do func()) {
+// afterRandom is like after with a random delay of at most within.
+func (s *server) afterRandom(within time.Duration, do func()) {
 	s.after(s.w.sched.between(0, within+1), do)
 }
 
@@ -97,7 +97,7 @@ func (s *server) start() {
 	s.view = presence.NewView()
 	s.streams = nil
 	s.w.connect(s)
-	s.soon(100*time.Millisecond, s.tick)
+	s.afterRandom(100*time.Millisecond, s.tick)
 	s.register()
 }
 
@@ -226,7 +226,7 @@ func (s *server) scheduleFlush() {
 	if !s.w.quiet && s.w.sched.oneIn(4) {
 		within = 50 * time.Millisecond // the disk is busy with other entries
 	}
-	s.soon(within, func() {
+	s.afterRandom(within, func() {
 		s.flushScheduled = false
 		if b := s.batcher.Next(); b != nil {
 			s.append(b)
@@ -257,7 +257,7 @@ func (c *stampClock) now(s *server) int64 {
 	return c.base + int64(s.w.now-c.at)
 }
 
-func (c *stampClock) lead(s *server) {
+func (c *stampClock) startTerm(s *server) {
 	now := s.wall()
 	if c.set {
 		now = max(now, c.now(s))

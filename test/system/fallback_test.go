@@ -48,8 +48,8 @@ func TestBurstReachesClient(t *testing.T) {
 	}
 }
 
-// TestAbsentClient suspends the client, which the node cannot tell from the loss of all
-// its packets.
+// TestAbsentClient suspends the client, which the node cannot distinguish from the
+// loss of all its packets.
 func TestAbsentClient(t *testing.T) {
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
@@ -91,7 +91,7 @@ func TestAbsentClient(t *testing.T) {
 		resume()
 		awaitNodeMetric(t, c, armedPorts, 1)
 		wantBackend(t, c, harness.Local)
-		wait.For(t, waitTimeout, "the client is told", func() error {
+		wait.For(t, waitTimeout, "the client reports the fallbacks", func() error {
 			var total uint64
 			for _, e := range i.Events("fallback", from) {
 				total += e.Count

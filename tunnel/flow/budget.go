@@ -32,5 +32,5 @@ func (b *Budget) Reserve(n int) bool {
 // Release returns n reserved bytes.
 func (b *Budget) Release(n int) { b.used.Add(-int64(n)) }
 
-// plentiful reports whether memory may go to streams that have not yet shown a need.
-func (b *Budget) plentiful() bool { return b.Used() < b.Bytes/4 }
+// hasHeadroom reports whether memory may go to streams that have not yet shown a need.
+func (b *Budget) hasHeadroom() bool { return b.Used() < b.Bytes/4 }

@@ -195,7 +195,7 @@ func (st *Stream) Consume(n int) {
 }
 
 func (st *Stream) grantInitialWindow() {
-	if !st.finReceived && st.window < initialWindow && st.session.cfg.Budget.plentiful() && st.growWindow(initialWindow) {
+	if !st.finReceived && st.window < initialWindow && st.session.cfg.Budget.hasHeadroom() && st.growWindow(initialWindow) {
 		st.sendCredit()
 	}
 }

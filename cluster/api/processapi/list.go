@@ -65,9 +65,9 @@ func (s *Service) List(req *processv1.ListRequest, out grpc.ServerStreamingServe
 		found = found || r.GetNode() != ""
 		return out.Send(r)
 	}
-	for _, x := range others {
+	for _, peer := range others {
 		wg.Go(func() {
-			if err := listRemote(ctx, x, req.GetNode(), send); err != nil {
+			if err := listRemote(ctx, peer, req.GetNode(), send); err != nil {
 				// If this fails, the RPC itself has ended.
 				_ = send(&processv1.ListResponse{Problem: fmt.Sprintf("cannot list the nodes of another server: %s", errs.From(err))})
 			}
@@ -102,7 +102,7 @@ func (s *Service) listLocal(ctx context.Context, node string, send func(*process
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	type result struct {
-		answered []*deployer.ProcessInfo
+		reported []*deployer.ProcessInfo
 		missing  int
 	}
 	results := make(map[string]chan result)
@@ -114,8 +114,8 @@ func (s *Service) listLocal(ctx context.Context, node string, send func(*process
 		r := make(chan result, 1)
 		results[name] = r
 		go func() {
-			answered, missing := n.list(ctx)
-			r <- result{answered, missing}
+			reported, missing := n.list(ctx)
+			r <- result{reported, missing}
 		}()
 	}
 	s.mu.Unlock()
@@ -126,10 +126,10 @@ func (s *Service) listLocal(ctx context.Context, node string, send func(*process
 		if r.missing > 0 {
 			problem = fmt.Sprintf("node %s did not report %d of its containers", name, r.missing)
 		}
-		for first := true; err == nil && (first || len(r.answered) > 0); first = false {
-			n := batchLen(r.answered)
-			err = send(&processv1.ListResponse{Node: name, Containers: r.answered[:n], Problem: problem})
-			r.answered, problem = r.answered[n:], ""
+		for first := true; err == nil && (first || len(r.reported) > 0); first = false {
+			n := batchLen(r.reported)
+			err = send(&processv1.ListResponse{Node: name, Containers: r.reported[:n], Problem: problem})
+			r.reported, problem = r.reported[n:], ""
 		}
 	}
 	return err

@@ -118,10 +118,10 @@ type failingReader struct {
 	err error
 }
 
-func (i failingReader) Read(p []byte) (int, error) {
-	n, err := i.Reader.Read(p)
+func (f failingReader) Read(p []byte) (int, error) {
+	n, err := f.Reader.Read(p)
 	if errors.Is(err, io.EOF) {
-		err = i.err
+		err = f.err
 	}
 	return n, err
 }
@@ -134,13 +134,13 @@ func TestFailedLoadLeavesNoContent(t *testing.T) {
 		_, err := Loader{d.Address}.Load(t.Context(), r, o)
 		return err
 	}
-	existing := sample("registry.test/there:1")
+	existing := sample("registry.test/existing:1")
 	if err := load(bytes.NewReader(containerdtest.Tar(t, existing.OCI(t)...)), Options{}); err != nil {
 		t.Fatal(err)
 	}
 	before := d.Inventory(t, namespace)
 
-	good := sample("registry.test/there:1")
+	good := sample("registry.test/existing:1")
 	good.Files = map[string][]byte{"app": bytes.Repeat([]byte("another program "), 1<<16)}
 	layer := good.Layer(t)
 	const plainType = "application/vnd.oci.image.layer.v1.tar"
@@ -214,10 +214,10 @@ type triggerReader struct {
 	do func()
 }
 
-func (g *triggerReader) Read(p []byte) (int, error) {
-	n, err := g.r.Read(p[:min(len(p), 4096)])
-	if g.at -= int64(n); g.at < 0 {
-		g.do()
+func (t *triggerReader) Read(p []byte) (int, error) {
+	n, err := t.r.Read(p[:min(len(p), 4096)])
+	if t.at -= int64(n); t.at < 0 {
+		t.do()
 	}
 	return n, err
 }

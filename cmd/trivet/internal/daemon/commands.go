@@ -15,10 +15,10 @@ func Commands() []cli.Factory {
 
 // newModuleCmd extends the portable module command.
 func newModuleCmd(a *cli.App) *cobra.Command {
-	return under("module", newModuleRunCmd(a))
+	return extendGroup("module", newModuleRunCmd(a))
 }
 
 // newOperatorCmd adds the offline tools to the portable operator command.
 func newOperatorCmd(a *cli.App) *cobra.Command {
-	return under("operator", newRecoverCmd(a), newStateCmd(a), under("snapshot", newSnapshotInspectCmd(a)))
+	return extendGroup("operator", newRecoverCmd(a), newStateCmd(a), extendGroup("snapshot", newSnapshotInspectCmd(a)))
 }

@@ -36,7 +36,7 @@ func newPlaceholder(path string) cli.Factory {
 			RunE:               func(*cobra.Command, []string) error { return unsupportedError(path) },
 		}
 		for _, parent := range slices.Backward(names[:last]) {
-			cmd = under(parent, cmd)
+			cmd = extendGroup(parent, cmd)
 		}
 		return cmd
 	}
@@ -47,8 +47,8 @@ func unsupportedError(command string) error {
 		WithHint("run it on a Linux host, virtual machine or container")
 }
 
-// under returns a group that is merged into the portable command of that name.
-func under(name string, commands ...*cobra.Command) *cobra.Command {
+// extendGroup returns a group that is merged into the portable command of that name.
+func extendGroup(name string, commands ...*cobra.Command) *cobra.Command {
 	group := &cobra.Command{Use: name}
 	group.AddCommand(commands...)
 	return group

@@ -104,8 +104,8 @@ func moduleLogger(a *cli.App) func(string) {
 }
 
 func isStack(c modbundle.Column) bool {
-	of, _, _ := c.Type.Array()
-	return of == modbundle.UserStack || of == modbundle.KernelStack
+	elem, _, _ := c.Type.Array()
+	return elem == modbundle.UserStack || elem == modbundle.KernelStack
 }
 
 // runModule prints rows until ctx is done or maxRows is reached; 0 means no limit.
@@ -127,8 +127,8 @@ func runModule(ctx context.Context, a *cli.App, b *modbundle.Bundle, maxRows uin
 	}
 	err = i.Stop()
 	err = errors.Join(err, p.err) // Stop has waited for the last call to handleRows
-	l := i.Counters()
-	a.Printer().Notef("%d events: %d processed, %d dropped, %d failed; %d rows", l.Produced, l.Processed, l.Dropped, l.Failed, l.Rows)
+	counters := i.Counters()
+	a.Printer().Notef("%d events: %d processed, %d dropped, %d failed; %d rows", counters.Produced, counters.Processed, counters.Dropped, counters.Failed, counters.Rows)
 	if p.stacks != nil {
 		err = errors.Join(err, writeFlameGraph(svgFile, p.stacks))
 	}
