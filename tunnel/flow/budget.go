@@ -9,7 +9,7 @@ type Budget struct {
 	// Bytes is the limit.
 	Bytes int64
 
-	used atomic.Int64
+	used, overdraft atomic.Int64
 }
 
 // Used returns the number of reserved bytes.

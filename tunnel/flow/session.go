@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// maxLog bounds the log. Control frames are exempt from the pacer, so a peer that
-	// provokes replies but never acknowledges them would otherwise exhaust memory.
-	maxLog = maxInFlight + 8<<20
+	// Control frames are exempt from the pacer, so a peer that provokes replies but
+	// never acknowledges them could grow the log without bound. A log may exceed the
+	// pacer's limit by logAllowance; beyond that, all sessions share maxOverdraft.
+	logAllowance = 512 << 10
+	maxOverdraft = 64 << 20
 	// sharedFor is how long a session counts as shared after it last had two streams.
 	sharedFor = 10 * time.Second
 	// idleAfter is the inactivity after which large windows return to the budget.
@@ -42,7 +44,8 @@ type Session struct {
 	cfg   Config
 	pacer pacer
 
-	log buffer
+	log       buffer
+	overdraft int
 	// Log offsets: the carrier was given the bytes before sent and no longer refers
 	// to those before written. The peer has those before acked.
 	sent, written, acked uint64
@@ -143,7 +146,17 @@ func (s *Session) SendClose() {
 
 // Release returns the session's share of the budget once it has no carrier and will
 // get none. Streams return theirs when they are closed.
-func (s *Session) Release() { s.pacer.setLimit(minInFlight) }
+func (s *Session) Release() {
+	s.pacer.setLimit(minInFlight)
+	s.setOverdraft(0)
+}
+
+// setOverdraft records the log's excess size and reports whether it is tolerable.
+func (s *Session) setOverdraft(n int) bool {
+	delta := n - s.overdraft
+	s.overdraft = n
+	return delta == 0 || s.cfg.Budget.overdraft.Add(int64(delta)) <= maxOverdraft || delta < 0
+}
 
 // Tick sends delayed acknowledgments and shrinks idle windows. Call it a few times
 // a second.
@@ -259,7 +272,7 @@ func (s *Session) schedule() {
 // Receive processes one complete frame. It does not retain body. An error is either
 // [ErrClosed] or wraps [ErrProtocol].
 func (s *Session) Receive(h Header, body []byte) error {
-	if s.log.len() > maxLog {
+	if !s.setOverdraft(max(s.log.len()-s.pacer.limit-logAllowance, 0)) {
 		return violation("%d bytes are unacknowledged", s.log.len())
 	}
 	s.received += uint64(HeaderSize + len(body))

@@ -226,9 +226,10 @@ func TestProtocolViolations(t *testing.T) {
 
 func TestLogIsBoundedWithoutAcks(t *testing.T) {
 	s := newPair(t).client
+	s.budget.overdraft.Store(maxOverdraft - logAllowance) // used by other sessions
 	blocks := make([][]byte, 0, 2)
 	for s.Receive(Header{kind: kindPing}, nil) == nil {
-		if s.Output(blocks); s.InFlight() > 2*maxLog {
+		if s.Output(blocks); s.InFlight() > 4*logAllowance {
 			t.Fatal("log grows without bound")
 		}
 	}
