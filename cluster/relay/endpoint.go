@@ -1,15 +1,16 @@
 package relay
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"syscall"
 	"time"
 
-	"trivet/internal/ticket"
-
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/ticket"
 )
 
 const (
@@ -123,4 +124,13 @@ func (e *endpoint) close() { _ = e.conn.Close() }
 func (e *endpoint) reset() {
 	_ = e.tcp.SetLinger(0)
 	e.close()
+}
+
+func ignoringEINTR(call func() (int, error)) (int, error) {
+	for {
+		n, err := call()
+		if !errors.Is(err, unix.EINTR) {
+			return max(n, 0), err
+		}
+	}
 }

@@ -7,6 +7,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/nonblock"
 )
 
 const (
@@ -155,39 +157,24 @@ func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error
 
 // fill reads from fd into c, which must be empty. At EOF it leaves c empty and
 // returns nil.
-func (c *chunk) fill(fd int) error {
-	n, err := ignoringEINTR(func() (int, error) {
-		if c.buf != nil {
-			return unix.Read(fd, c.buf)
-		}
-		n, err := unix.Splice(fd, nil, c.w, nil, pipeBytes, unix.SPLICE_F_MOVE|unix.SPLICE_F_NONBLOCK)
-		return int(n), err
-	})
-	c.next, c.left = 0, n
+func (c *chunk) fill(fd int) (err error) {
+	if c.buf != nil {
+		c.left, err = nonblock.Read(fd, c.buf)
+	} else {
+		c.left, err = nonblock.Splice(fd, c.w, pipeBytes)
+	}
+	c.next = 0
 	return err
 }
 
 // drain writes as much of c as fd accepts.
-func (c *chunk) drain(fd int) (int, error) {
-	n, err := ignoringEINTR(func() (int, error) {
-		if c.buf != nil {
-			return unix.Write(fd, c.buf[c.next:c.next+c.left])
-		}
-		n, err := unix.Splice(c.r, nil, fd, nil, c.left, unix.SPLICE_F_MOVE|unix.SPLICE_F_NONBLOCK)
-		return int(n), err
-	})
+func (c *chunk) drain(fd int) (n int, err error) {
+	if c.buf != nil {
+		n, err = nonblock.Write(fd, c.buf[c.next:c.next+c.left])
+	} else {
+		n, err = nonblock.Splice(c.r, fd, c.left)
+	}
 	c.next += n
 	c.left -= n
 	return n, err
-}
-
-// ignoringEINTR retries call while it fails with EINTR. The count is never
-// negative.
-func ignoringEINTR(call func() (int, error)) (int, error) {
-	for {
-		n, err := call()
-		if !errors.Is(err, unix.EINTR) {
-			return max(n, 0), err
-		}
-	}
 }

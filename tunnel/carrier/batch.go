@@ -94,7 +94,11 @@ func (b *batchConn) flushLocked() error {
 	if b.writeBuf == nil {
 		return nil
 	}
-	_, err := b.Conn.Write((*b.writeBuf)[:b.buffered])
+	var err error
+	p := (*b.writeBuf)[:b.buffered]
+	if n := b.tryWrite(p); n < len(p) {
+		_, err = b.Conn.Write(p[n:])
+	}
 	batchBuffers.put(b.writeBuf)
 	b.writeBuf, b.buffered = nil, 0
 	return err

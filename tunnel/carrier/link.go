@@ -29,6 +29,10 @@ const (
 // maxWriteBlocks is the number of log blocks that fit in one batch.
 const maxWriteBlocks = batchSize/(16<<10) - 1
 
+// maxInlineWrite is a number of unacknowledged bytes that fits in any socket's send
+// buffer, so that writing them does not block.
+const maxInlineWrite = 4 << 10
+
 var errPaused = errs.New(codes.Unavailable, ReasonDead, "process was paused")
 
 // A link is one carrier: a TLS connection that has completed its handshake.
@@ -41,6 +45,8 @@ type link struct {
 
 	// The session's mutex guards the remaining fields.
 	err          error
+	writing      bool // a goroutine is in transmitLocked and owns blocks
+	blocks       [maxWriteBlocks][]byte
 	lastTick     time.Time
 	lastReceived uint64 // the session's receive offset when bytes last arrived
 	// Silence is counted in ticks, so that a pause of this process is not blamed on
@@ -160,27 +166,48 @@ func (s *session) receive(l *link, h flow.Header, body []byte) error {
 }
 
 func (s *session) writeLoop(l *link) {
-	blocks := make([][]byte, 0, maxWriteBlocks)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for l.err == nil {
-		if blocks = s.flow.Output(blocks); len(blocks) == 0 {
-			s.output.Wait()
-			if s.flow.NumStreams() > 1 {
-				// Let other runnable streams add their frames to this write.
-				s.mu.Unlock()
-				runtime.Gosched()
-				s.mu.Lock()
-			}
+	for l.err == nil || l.writing {
+		if !l.writing && s.flow.HasOutput() {
+			s.transmitLocked(l)
 			continue
 		}
-		s.mu.Unlock()
-		err := l.write(blocks...)
-		s.mu.Lock()
-		if err != nil {
-			l.fail(err)
+		s.output.Wait()
+		if s.flow.NumStreams() > 1 {
+			// Let other runnable streams add their frames to this write.
+			s.mu.Unlock()
+			runtime.Gosched()
+			s.mu.Lock()
 		}
 	}
+}
+
+// transmitLocked writes one batch of output, releasing s.mu meanwhile.
+func (s *session) transmitLocked(l *link) {
+	blocks := s.flow.Output(l.blocks[:])
+	l.writing = true
+	s.mu.Unlock()
+	err := l.write(blocks...)
+	s.mu.Lock()
+	l.writing = false
+	clear(blocks)
+	if err != nil {
+		l.fail(err)
+	}
+}
+
+// sendLocked gets the output of st's write on its way. A stream that is the only one
+// talking has nothing to share a write with, so it transmits without waking writeLoop.
+func (s *session) sendLocked(st *Stream) {
+	l, alone := s.link, s.lastSender == st
+	s.lastSender = st
+	if alone && l != nil && l.err == nil && !l.writing && l.conn.raw != nil && s.flow.InFlight() <= maxInlineWrite {
+		if s.transmitLocked(l); l.err != nil {
+			s.output.Signal()
+		}
+	}
+	s.wakeWriterLocked()
 }
 
 // write encrypts blocks and sends them with one system call.

@@ -70,6 +70,7 @@ type session struct {
 	mu            sync.Mutex
 	flow          *flow.Session
 	link          *link // nil while suspended
+	lastSender    *Stream
 	generation    uint64
 	suspendedAt   time.Time
 	local, remote net.Addr

@@ -11,6 +11,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/nonblock"
 )
 
 // rawConn returns the descriptor of conn, or nil. Wrappers are not unwrapped, because
@@ -36,7 +38,7 @@ func ignoringEINTR(call func() (int, error)) (int, error) {
 func (s *socket) readRaw(get func() *[]byte, put func(*[]byte)) (buf *[]byte, n int, err error) {
 	waitErr := s.raw.Read(func(fd uintptr) bool {
 		buf = get()
-		if n, err = ignoringEINTR(func() (int, error) { return unix.Read(int(fd), *buf) }); n == 0 {
+		if n, err = nonblock.Read(int(fd), *buf); n == 0 {
 			put(buf)
 		}
 		return !errors.Is(err, unix.EAGAIN)
@@ -70,7 +72,7 @@ func (s *socket) writeRaw(blocks [][]byte) (n int, err error) {
 func (s *socket) tryWrite(p []byte) (n int) {
 	if s.raw != nil {
 		_ = s.raw.Control(func(fd uintptr) {
-			n, _ = s.writeOnce(func() (int, error) { return unix.Write(int(fd), p) })
+			n, _ = s.writeOnce(func() (int, error) { return nonblock.Write(int(fd), p) })
 		})
 	}
 	return n

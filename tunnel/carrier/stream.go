@@ -156,7 +156,7 @@ func (st *Stream) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	st.flow.Write(p)
-	s.wakeWriterLocked()
+	s.sendLocked(st)
 	for st.flow.Unsent() > 0 {
 		if err = st.writeErrLocked(); err != nil {
 			break
