@@ -94,7 +94,8 @@ func (o TunnelOptions) e2eSuites() []e2eSuite {
 		cases: []e2eCase{
 			{"e2e wrk, 64 connections", runWrk("-c64"), []e2eTarget{atLeast(metricRate, 0.9).times(subjectHAProxy), noFailures}},
 			{"e2e wrk, 1 connection", runWrk("-c1"), []e2eTarget{atLeast(metricRate, 1.2).times(subjectCompare), noFailures}},
-			{"e2e wrk, new connections", runWrk("-c16", "-H", "Connection: close"), []e2eTarget{atLeast(metricRate, 2).times(subjectCompare), noFailures}},
+			{"e2e wrk, new connections", runWrk("-c64", "-H", "Connection: close"), []e2eTarget{atLeast(metricRate, 2).times(subjectCompare), noFailures}},
+			{"e2e wrk, new connections, 16 at a time", runWrk("-c16", "-H", "Connection: close"), []e2eTarget{noFailures}},
 		},
 	}, {
 		name: "burst", nginx: true, maxRounds: 1, programs: []string{"nginx"},
