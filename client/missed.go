@@ -34,6 +34,9 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	case 1:
 		subject = "1 connection"
 	}
+	if port := extraPortSuffix.FindStringSubmatch(strings.TrimPrefix(m.GetIntercept(), it.ID())); port != nil {
+		subject += " on port " + port[1] + "/" + strings.ToUpper(port[2])
+	}
 	action := "sent " + subject + " to the application"
 	if m.GetDropped() {
 		action = "dropped " + subject
@@ -52,4 +55,4 @@ func (s *Session) interceptByID(id string) *Intercept {
 }
 
 // extraPortSuffix is what the manager appends to name the intercept of an additional port.
-var extraPortSuffix = regexp.MustCompile(`-\d+-(tcp|udp)$`)
+var extraPortSuffix = regexp.MustCompile(`-(\d+)-(tcp|udp)$`)

@@ -78,7 +78,7 @@ func TestMissedConnectionsAreReported(t *testing.T) {
 	it := interceptTo(t, s, 8080)
 	for want, m := range map[string]*carrierv1.Missed{
 		"sent 7 connections to the application while this client was unreachable": {Intercept: it.ID(), Count: 7, Reason: "owner_away"},
-		"dropped 1 connection while the node was at its connection limit": {
+		"dropped 1 connection on port 53/UDP while the node was at its connection limit": {
 			Intercept: it.ID() + "-53-udp", Count: 1, Reason: "open_limit", Dropped: true,
 		},
 	} {
