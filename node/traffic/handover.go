@@ -12,7 +12,7 @@ import (
 const (
 	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
-	// syncTimeout is how long a connected successor waits for its agents' first
+	// syncTimeout is how long a connected process waits for its agents' first
 	// snapshots.
 	syncTimeout = 10 * time.Second
 )
@@ -61,7 +61,7 @@ func (p *process) spawnReadiness() error {
 
 // waitSynced blocks until every agent has an intercept snapshot, and returns false
 // if ctx is done first. It never times out while the manager is unreachable,
-// because only the predecessor knows the intercepts then.
+// because the process cannot learn the intercepts then.
 func (p *process) waitSynced(ctx context.Context) bool {
 	agents, err := actor.Ask(ctx, p.reconciler, func(r actor.Reply[[]*agent.Agent]) reconcilerMsg { return listAgents{r} })
 	if err != nil {
@@ -78,7 +78,7 @@ func (p *process) waitSynced(ctx context.Context) bool {
 				waiting = false
 			case <-timeout.C:
 				if p.status.isConnected() {
-					p.cfg.Logger.Warn("taking over before agent has synced", "pod", a.Pod().Name)
+					p.cfg.Logger.Warn("serving before agent has synced", "pod", a.Pod().Name)
 					return true
 				}
 				timeout.Reset(syncTimeout)

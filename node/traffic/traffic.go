@@ -199,10 +199,20 @@ func (p *process) spawnNative() error {
 	})
 	p.cfg.Native.SetHandler(func(ctx context.Context, st *carrier.Stream) { p.forwarder.ServeStream(ctx, st, ports.Serve) })
 	return spawnLoops(p.system, "native", ports.Run, func(ctx context.Context) {
-		if p.cfg.Handover.waitActive(ctx) {
+		if p.waitServing(ctx) {
 			p.cfg.Native.Run(ctx)
 		}
 	})
+}
+
+// waitServing blocks until the process may accept carriers, and returns false if ctx
+// is done first. A client with a carrier reports its intercepts as active, so the
+// agents must know them by then.
+func (p *process) waitServing(ctx context.Context) bool {
+	if p.cfg.Handover.Activated != nil {
+		return p.cfg.Handover.waitActive(ctx) // a successor syncs before it is activated
+	}
+	return p.waitSynced(ctx)
 }
 
 // watchWorkloads passes workload changes to the reconciler.

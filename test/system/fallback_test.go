@@ -156,6 +156,29 @@ func TestInterceptWithoutTunnelIsNotActive(t *testing.T) {
 	wantBackend(t, c, harness.Local)
 }
 
+// TestRestartWithoutQuorumIsNotActive restarts the traffic process while it cannot
+// learn the intercepts. The client must report waiting for the rest of its lease.
+func TestRestartWithoutQuorumIsNotActive(t *testing.T) {
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--for", "12s"}})
+	from := i.Mark()
+	for _, s := range c.Dev.Servers[1:] {
+		if err := s.Kill(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := syscall.Kill(c.TrafficPID(t), syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	i.Await(t, waitTimeout, "waiting", from)
+	wantBackend(t, c, harness.App)
+	i.Await(t, waitTimeout, "removed", from)
+	if events := i.Events("active", from); len(events) > 0 {
+		t.Errorf("client reported %+v while the application received the traffic", events)
+	}
+}
+
 const armedPorts = "trivet_node_ports_armed"
 
 func awaitNodeMetric(t *testing.T, c *harness.Cluster, name string, want float64) {
