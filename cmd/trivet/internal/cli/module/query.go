@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -68,8 +69,8 @@ Requires the operator or debug role.`,
 				printFailures(a, failed)
 				return cmp.Or(showResults(a, q), incompleteError(failed))
 			}
-			if errs.Code(failed[0].Err) == codes.InvalidArgument {
-				return failed[0].Err // the query itself is invalid
+			if i := slices.IndexFunc(failed, causedByQuery); i >= 0 {
+				return failed[i].Err
 			}
 			printFailures(a, failed)
 			return errs.New(codes.Unavailable, "NO_NODE_ANSWERED", "query failed on every node").WithHint("run 'trivet node list' to see which nodes are connected")
@@ -78,6 +79,12 @@ Requires the operator or debug role.`,
 	nodesFlag(cmd, &nodes)
 	cmd.Flags().Uint32Var(&maxRows, "max-rows", queryRows, "Return at most `n` rows per node")
 	return cmd
+}
+
+// causedByQuery reports whether the query was invalid or exceeded a limit.
+func causedByQuery(f rows.Failure) bool {
+	reason := errs.Reason(f.Err)
+	return errs.Code(f.Err) == codes.InvalidArgument || reason == "QUERY_TOO_LARGE" || reason == "QUERY_TOO_SLOW"
 }
 
 // printFailures prints a warning for each node that failed.
@@ -109,6 +116,16 @@ type queryResult struct {
 	failed  bool
 }
 
+// addColumn appends a column. Rows are keyed by column name, so a name that is
+// already taken gets a suffix: pid, pid_2, pid_3.
+func (r *queryResult) addColumn(name string) {
+	unique := name
+	for n := 2; unique == nodeColumn.Name || slices.Contains(r.columns, unique); n++ {
+		unique = fmt.Sprintf("%s_%d", name, n)
+	}
+	r.columns = append(r.columns, unique)
+}
+
 // queryNode runs the query on one node. Its rows are not printed if the stream
 // fails.
 func (q *rowQuery) queryNode(ctx context.Context, node string, api rowsvc.RowsClient, req *rowv1.QueryRequest) (err error) {
@@ -132,7 +149,7 @@ func (q *rowQuery) queryNode(ctx context.Context, node string, api rowsvc.RowsCl
 			return err
 		}
 		for _, c := range m.GetColumns() {
-			r.columns = append(r.columns, c.GetName())
+			r.addColumn(c.GetName())
 		}
 		for _, x := range m.GetRows() {
 			row := make(map[string]any, len(r.columns)+1)

@@ -191,11 +191,16 @@ func TestModuleQueryMergesNodes(t *testing.T) {
 	if out, stderr, code := query("SELECT count(*) AS n FROM exits", "--node", "a", "-o", "jsonl"); code != 0 || out != `{"n":3,"node":"a"}`+"\n" || stderr != "" {
 		t.Errorf("exit %d, %s%s", code, out, stderr)
 	}
+	want = `{"n":1,"n_2":2,"node":"a","node_2":3}` + "\n"
+	if out, stderr, _ := query("SELECT 1 AS n, 2 AS n, 3 AS node", "--node", "a", "-o", "jsonl"); out != want {
+		t.Errorf("duplicate column names: got %s%s, want %s", out, stderr, want)
+	}
 	for _, tt := range []struct {
 		sql, node, text string
 		code            int
 	}{
 		{"SELECT * FROM none", "a", "no such table: none", render.ExitUsage},
+		{"SELECT randomblob(200000000)", "a", "Error: query exceeded", render.ExitUnavailable},
 		{"SELECT 1", "none", `node "none" not found`, render.ExitNotFound},
 		{"SELECT 1", "closed", "query failed on every node", render.ExitUnavailable},
 	} {
