@@ -122,6 +122,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	}
 	s.health = health.NewChecker(s.stopping,
 		func() health.Check { return health.CheckLeader(s.replica) },
+		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		func() health.Check { return health.CheckDisk(s.replica) },
 		func() health.Check { return health.CheckCertificate(cfg.Source.Credentials().NotAfter) },
 		s.discovery.Check,

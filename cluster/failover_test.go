@@ -429,3 +429,25 @@ func TestLeaderActorFailure(t *testing.T) {
 		f.CheckDigests()
 	})
 }
+
+func TestRestartedServerIsUnreadyUntilCaughtUp(t *testing.T) {
+	c := clustertest.Start(t, 3, nil)
+	ctx := testContext(t)
+	op := operatorsvc.NewOperatorClient(c.Conn(c.Leader(), pki.RoleOperator, "op"))
+	follower := c.Followers()[0]
+	c.Stop(follower)
+	// The leader's replication backoff grows while these writes fail to reach the follower.
+	var want uint64
+	for range 1000 {
+		resp, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want = resp.GetRevision()
+	}
+	c.Restart(follower)
+	wait.Until(t, "restarted server is ready", follower.Server.Ready)
+	if got := follower.Server.Root().Revision(); got < want {
+		t.Errorf("server is ready at revision %d, want at least %d", got, want)
+	}
+}

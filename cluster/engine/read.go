@@ -88,6 +88,15 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 	return e.Root(), nil
 }
 
+// CaughtUp reports whether the local state includes every write that was committed
+// before this process started.
+func (e *Engine) CaughtUp() bool { return e.caughtUpAt(e.Root()) }
+
+func (e *Engine) caughtUpAt(root *fsm.Root) bool {
+	row, _ := root.Server(e.cfg.Replica.ID())
+	return row.GetBootId() == e.cfg.BootID || e.caughtUp.Load()
+}
+
 // ReadRevisionLocal returns the linearizable revision. It fails unless this server
 // is the leader.
 func (e *Engine) ReadRevisionLocal(ctx context.Context) (uint64, error) {

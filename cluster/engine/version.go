@@ -43,8 +43,7 @@ func (e *Engine) commonVersion() (version uint32, server string) {
 	}
 	if e.cfg.Members != nil {
 		// Until it has caught up, this server may be missing rows with lower versions.
-		row, _ := root.Server(e.cfg.Replica.ID())
-		if row.GetBootId() != e.cfg.BootID && root.Len(fsm.TableServers) > 0 && !e.caughtUp.Load() {
+		if root.Len(fsm.TableServers) > 0 && !e.caughtUpAt(root) {
 			lower(firstVersion, "(local, catching up)")
 		}
 		if len(members) == 0 {

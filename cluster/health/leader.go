@@ -40,6 +40,19 @@ func CheckLeader(r LeaderContact) Check {
 	}
 }
 
+// CheckCatchUp is critical until the server has caught up after starting. Leader
+// contact does not imply this: Raft resumes heartbeats to a restarted server at
+// once, but replication only after a backoff of up to 10s.
+func CheckCatchUp(caughtUp bool) Check {
+	if caughtUp {
+		return Check{Name: "catch-up", Level: OK, Message: "caught up with the leader after startup"}
+	}
+	return Check{
+		Name: "catch-up", Level: Critical, Message: "not caught up with the leader yet",
+		Hint: "wait before stopping another server; `trivet status` shows each server's revision",
+	}
+}
+
 // WatchIsolation calls disconnect when r has had no leader for several seconds,
 // so that clients look for a server on the majority side. It does so once per
 // outage, because a client that returns has found no better server.
