@@ -64,7 +64,7 @@ func TestInterceptFollowsItsOwner(t *testing.T) {
 }
 
 func TestWaitingInterceptOwnerReconnects(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		s.start()
 		agent, client := s.addAgent("p", modern), s.addClient("c")
 		s.keepAlive(agent)
@@ -97,7 +97,7 @@ func TestShortAbsencesChangeNothing(t *testing.T) {
 }
 
 func TestOwnerMovesBetweenServersUnnoticed(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		_, client, icept := s.startWithIntercept()
 		s.attach("b", client, 1, 0)
 		s.leader.DropServer("a")
@@ -115,7 +115,7 @@ func TestOwnerMovesBetweenServersUnnoticed(t *testing.T) {
 }
 
 func TestFailoverGracePeriod(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		_, client, icept := s.startWithIntercept()
 		s.failover()
 		s.advance(9900 * time.Millisecond)
@@ -222,7 +222,7 @@ func TestRowChangesDuringProposal(t *testing.T) {
 		agent, client, icept := s.startWithIntercept()
 		first := true
 		s.withLock(func() {
-			s.onPropose = func(c *commandv1.Command) fault {
+			s.onPropose = func(_ *commandv1.Command) fault {
 				if first {
 					first = false
 					s.applyLocked([]*commandv1.Command{arriveAgent("p", 9999)}) // an agent restart changes the row

@@ -77,7 +77,7 @@ func TestSessionsExpireAfterTheirPeriodAndNotBefore(t *testing.T) {
 }
 
 func TestSetGenerationShortensPeriod(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		s.start()
 		id := s.addAgent("p", modern)
 		s.advance(30 * time.Second)
@@ -92,7 +92,7 @@ func TestSetGenerationShortensPeriod(t *testing.T) {
 }
 
 func TestClientLastActivity(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		s.advance(time.Second)
 		idle, skewed := s.addClient("idle"), s.addClient("skewed")
 		useSlowTick(s)
@@ -113,7 +113,7 @@ func TestClientLastActivity(t *testing.T) {
 }
 
 func TestFailoverRestartsExpiryPeriod(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		ids := []string{s.addAgent("new", modern), s.addAgent("old", legacy), s.addClient("c")}
 		s.start()
 		for range 20 {
@@ -148,7 +148,7 @@ func TestEndedStreamsShortenExpiry(t *testing.T) {
 		{"server dies", func(s *fixture, _ string) { s.leader.DropServer("a") }, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withFixture(t, func(t *testing.T, s *fixture) {
+			withFixture(t, func(_ *testing.T, s *fixture) {
 				s.start()
 				id := s.addAgent("p", modern)
 				s.attach("a", id, 1, 3)
@@ -185,7 +185,7 @@ func TestServerFailureKeepsDeadlines(t *testing.T) {
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withFixture(t, func(t *testing.T, s *fixture) {
+			withFixture(t, func(_ *testing.T, s *fixture) {
 				s.start()
 				id := s.addAgent("p", modern)
 				s.attach("a", id, 1, 3)
@@ -200,7 +200,7 @@ func TestServerFailureKeepsDeadlines(t *testing.T) {
 }
 
 func TestEndAfterAFailoverLeavesTheFullPeriod(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		id := s.addAgent("p", modern)
 		s.start()
 		s.attach("a", id, 0, 1)
@@ -361,7 +361,7 @@ func TestTouchBeforeTheSessionWasLoadedCounts(t *testing.T) {
 }
 
 func TestSessionIDReuse(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(_ *testing.T, s *fixture) {
 		id := s.addAgent("p", modern)
 		s.start()
 		s.advance(60 * time.Second)

@@ -306,7 +306,7 @@ func (f *fixture) checkTunnel(agentAt, clientAt int) {
 	t := f.t
 	alice, node := f.manager(clientAt, pki.RoleClient, "alice"), f.manager(agentAt, pki.RoleNode, "node-1")
 	sess, agent := f.arriveClient(alice, "alice"), f.arriveAgent(node)
-	defer alice.Depart(f.ctx, sess)
+	defer func() { _, _ = alice.Depart(f.ctx, sess) }()
 	dials, err := alice.WatchDial(f.ctx, sess)
 	must(t, err)
 	_, err = alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec("t")})

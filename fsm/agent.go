@@ -290,27 +290,27 @@ func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgent stri
 	t.putIntercept(row)
 }
 
-// next returns the disposition that follows cur given the verdict v. lost reports
+// next returns the disposition that follows v given the latest verdict. lost reports
 // whether the serving agent is gone.
-func (cur verdict) next(v verdict, lost bool) verdict {
+func (v verdict) next(latest verdict, lost bool) verdict {
 	waiting := verdict{disposition: manager.InterceptDispositionType_WAITING}
-	switch cur.disposition {
+	switch v.disposition {
 	case manager.InterceptDispositionType_REMOVED, manager.InterceptDispositionType_NO_CLIENT,
 		manager.InterceptDispositionType_NO_PORTS, manager.InterceptDispositionType_BAD_ARGS:
-		return cur
+		return v
 	case manager.InterceptDispositionType_NO_AGENT:
-		if v.ok() {
+		if latest.ok() {
 			return waiting
 		}
 	default:
-		if v.ok() && lost && claimsTraffic(cur.disposition) {
+		if latest.ok() && lost && claimsTraffic(v.disposition) {
 			return waiting
 		}
-		if v.ok() {
-			return cur
+		if latest.ok() {
+			return v
 		}
 	}
-	return v
+	return latest
 }
 
 // clearAgent clears the serving agent and its address.

@@ -24,8 +24,10 @@ import (
 )
 
 const (
-	// NodeName and ClientName are the identities of the two ends.
-	NodeName, ClientName = "node-1", "bench"
+	// NodeName is the identity of the node end.
+NodeName = "node-1"
+// ClientName is the identity of the client end.
+ClientName = "bench"
 	// session is the client's session ID.
 	session = "session"
 	// idleRelayConns is the number of idle connections per relay. A client needs only

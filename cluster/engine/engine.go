@@ -211,6 +211,8 @@ func callLeader[T any](ctx context.Context, e *Engine, local func(context.Contex
 
 // attempt calls the current leader once. A leader change cancels the call, because
 // a hung leader would never respond.
+//
+//nolint:revive // epoch is a second, independent context
 func attempt[T any](ctx context.Context, e *Engine, epoch context.Context, local func(context.Context) (T, error),
 	remote func(context.Context, peersvc.PeerClient) (T, error),
 ) (T, error) {

@@ -28,7 +28,7 @@ func TestSecretsAreSealedAfterTheDigest(t *testing.T) {
 	withFixture(t, func(t *testing.T, r *fixture) {
 		r.cfg.Secrets = new(fakeSecrets)
 		r.setLeader("self")
-		r.propose = func(_ context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error) {
+		r.propose = func(_ context.Context, _ []*commandv1.Command) ([]*commandv1.Result, error) {
 			return []*commandv1.Result{{}}, nil
 		}
 		for range 2 {

@@ -410,7 +410,7 @@ func TestGoexitInStopHookIsContained(t *testing.T) {
 	bubble(t, Options{}, func(t *testing.T, s *System) {
 		var reasons journal[Reason]
 		ref := mustSpawn(t, s, script[int]{
-			handle: func(_ *Ctx[int], m int) error { return errBoom },
+			handle: func(_ *Ctx[int], _ int) error { return errBoom },
 			stop: func(_ *Ctx[int], r Reason) {
 				reasons.add(r)
 				runtime.Goexit()

@@ -33,7 +33,7 @@ func spawnResponder(t *testing.T, s *System) Ref[request] {
 		case "refuse without a reason":
 			q.reply.Fail(nil)
 		case "late":
-			c.Go("late", func(ctx context.Context) request {
+			c.Go("late", func(_ context.Context) request {
 				time.Sleep(time.Hour)
 				q.reply.Send(1)
 				return request{kind: "done"}
@@ -145,7 +145,7 @@ func TestAskSurvivesARestart(t *testing.T) {
 	})
 }
 
-func TestZeroReplyIsHarmless(t *testing.T) {
+func TestZeroReplyIsHarmless(_ *testing.T) {
 	var r Reply[int]
 	r.Send(1)
 	r.Fail(errors.New("x"))

@@ -25,6 +25,7 @@ import (
 	"trivet/node/traffic/steal/sklookup"
 )
 
+// Names and settings of the development environment.
 const (
 	// ClusterName is the cluster name in the environment's certificates.
 	ClusterName = "dev"

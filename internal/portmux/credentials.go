@@ -44,7 +44,7 @@ func (serverCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn,
 }
 
 func (serverCreds) Info() credentials.ProtocolInfo            { return protocolInfo }
-func (c serverCreds) Clone() credentials.TransportCredentials { return c }
+func (s serverCreds) Clone() credentials.TransportCredentials { return s }
 func (serverCreds) OverrideServerName(string) error           { return nil }
 
 // ClientCredentials returns gRPC client credentials that use a copy of conf. No

@@ -60,7 +60,6 @@ func newEncoder(kind byte) *encoder {
 }
 
 func (e *encoder) byte(b byte)      { e.out = append(e.out, b) }
-func (e *encoder) bytes(b []byte)   { e.out = append(e.out, b...) }
 func (e *encoder) uint64(n uint64)  { e.out = binary.BigEndian.AppendUint64(e.out, n) }
 func (e *encoder) time(t time.Time) { e.uint64(uint64(t.UnixNano())) }
 

@@ -2,7 +2,7 @@ package ticket
 
 import "time"
 
-// A Grant, or session grant, proves to a node that a client owns a session.
+// A Grant (session grant) proves to a node that a client owns a session.
 type Grant struct {
 	// Node is the name of the node that verifies the grant.
 	Node string

@@ -99,7 +99,7 @@ func Run(ctx context.Context, cfg Config) error {
 	failed := make(chan error, 1)
 	p.system = actor.NewSystem(actor.Options{
 		Logger: cfg.Logger,
-		OnEscalate: func(child string, reason error) {
+		OnEscalate: func(_ string, reason error) {
 			select {
 			case failed <- reason:
 			default:

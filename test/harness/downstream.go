@@ -98,7 +98,7 @@ func (d *Downstream) get(ctx context.Context) (backend string, err error) {
 // Get requests index.html and returns the name of the backend that served it. The
 // connection stays open.
 func (c *Conn) Get(ctx context.Context) (backend string, err error) {
-	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Now()) })
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })
 	defer stop()
 	defer func() {
 		if err != nil && ctx.Err() != nil {

@@ -63,7 +63,7 @@ func (ec *echoConn) run(conn *Conn, seed uint64, stop <-chan struct{}) error {
 				return err
 			}
 			if n, err := io.Copy(io.Discard, conn); n > 0 || err != nil {
-				return fmt.Errorf("after half-close: read %d bytes, error %v; want a clean EOF", n, err)
+				return fmt.Errorf("after half-close: read %d bytes, error %v; want a clean EOF", n, err) //nolint:errorlint // err may be nil
 			}
 			return nil
 		default:

@@ -161,7 +161,7 @@ func interceptSpec(release string, i int) *manager.InterceptSpec {
 
 // connect returns a connection that prefers the server at index home and redials
 // another if it fails, like a connection to a Kubernetes Service.
-func (f *fleet) connect(t *testing.T, src *pki.Source, home int, at *attachment) (*grpc.ClientConn, error) {
+func (f *fleet) connect(_ *testing.T, src *pki.Source, home int, at *attachment) (*grpc.ClientConn, error) {
 	creds := portmux.ClientCredentials(pki.ClientConfig(src, pki.Policy{ALPN: []string{"h2"}}), nil)
 	return grpc.NewClient("passthrough:///manager", grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {

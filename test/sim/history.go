@@ -170,7 +170,7 @@ func (h *history) checkRestored(s *server) { h.checkDigest(s, s.machine.Root()) 
 
 // checkNewCommand checks a command the first time any server applies it.
 func (h *history) checkNewCommand(
-	term, n uint64, cmd *commandv1.Command, r *commandv1.Result, events []fsm.Event, before, root *fsm.Root,
+	term, n uint64, cmd *commandv1.Command, r *commandv1.Result, events []fsm.Event, _, root *fsm.Root,
 ) {
 	w := h.w
 	w.counts.Commands++

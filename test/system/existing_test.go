@@ -31,7 +31,7 @@ func TestExistingConnections(t *testing.T) {
 		}
 		for _, conn := range early {
 			if tc.wantClosed {
-				awaitPeerClose(t, conn, waitTimeout)
+				_ = awaitPeerClose(t, conn, waitTimeout)
 			} else {
 				wantConnBackend(t, conn, harness.App)
 			}

@@ -62,7 +62,7 @@ func testGracefulLeaderStop(t *testing.T, c *harness.Cluster, local *harness.Ngi
 	load := harness.StartLoad(c.V4, c.V6)
 	defer load.Stop()
 	w := startWriter(c, (leader+1)%3)
-	defer w.stop()
+	defer func() { _, _ = w.stop() }()
 
 	// On a busy machine, leadership may have moved.
 	c.MakeLeader(t, leader)

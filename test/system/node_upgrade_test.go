@@ -48,7 +48,7 @@ func TestConnectionsSurviveNodeUpgrades(t *testing.T) {
 		t.Fatal(err)
 	}
 	prober := startEchoProber(c.V4, c.V6)
-	defer prober.stop()
+	defer func() { _ = prober.stop() }()
 	supervisorPID := c.Node.PID()
 	checkBrokenUpgrade(t, c)
 	for _, disrupt := range []func(){

@@ -58,7 +58,7 @@ func TestRealTraffic(t *testing.T) {
 	late := openConn(t, c.V4)
 	wantConnBackend(t, late, harness.Local)
 	i.Interrupt(t)
-	awaitPeerClose(t, late, waitTimeout)
+	_ = awaitPeerClose(t, late, waitTimeout)
 	wantBackend(t, c, harness.App)
 	wantConnBackend(t, early4, harness.App)
 	wantConnBackend(t, early6, harness.App)

@@ -122,7 +122,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 	startServe(b, sB, Opener, localB, Options{})
 	_ = appA.SetDeadline(time.Time{})
 	_ = appB.SetDeadline(time.Time{})
-	go io.Copy(appB, struct{ io.Reader }{appB}) // ends with the connection
+	go func() { _, _ = io.Copy(appB, struct{ io.Reader }{appB}) }() // ends with the connection
 	buf := make([]byte, 64)
 	b.ReportAllocs()
 	for b.Loop() {

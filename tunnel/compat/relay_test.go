@@ -547,7 +547,7 @@ func TestStalledReaderIsolation(t *testing.T) {
 			a, _ := openPair(t, cc, cc, uint16(10+i))
 			app, local := tcpPair(t)
 			startServe(t, a, Opener, local, Options{Counters: &counters[i]})
-			go io.Copy(app, zeros{}) // ends with the test
+			go func() { _, _ = io.Copy(app, zeros{}) }() // ends with the test
 		}
 		for i := range counters {
 			wait.Until(t, "data to be sent", func() bool { return counters[i].Out.Load() > 0 })

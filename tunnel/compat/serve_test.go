@@ -365,7 +365,7 @@ func TestCancelEndsServe(t *testing.T) {
 		s := openScripted(t, codecs{}, func(managersvc.Manager_TunnelServer) error { <-release; return nil })
 		var counters tunnel.Counters
 		r := startServe(t, s, Opener, local, Options{Counters: &counters})
-		go io.Copy(app, zeros{}) // ends with the reset
+		go func() { _, _ = io.Copy(app, zeros{}) }() // ends with the reset
 		// Wait for the stream to back up.
 		wait.Until(t, "data to be sent", func() bool { return counters.Out.Load() >= 64<<10 })
 		r.cancel(nil)

@@ -136,7 +136,7 @@ func (t *Tree) evictOldest(b *branch) {
 
 // Stats describes the size of a Tree.
 type Stats struct {
-	Entries, DNs, Bytes, Readers int
+	Entries, Names, Bytes, Readers int
 	// Dropped counts evicted entries.
 	Dropped uint64
 }
@@ -146,7 +146,7 @@ func (t *Tree) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return Stats{
-		Entries: int(t.seq - t.dropped), DNs: len(t.branches), Bytes: t.bytes,
+		Entries: int(t.seq - t.dropped), Names: len(t.branches), Bytes: t.bytes,
 		Readers: len(t.readers), Dropped: t.dropped,
 	}
 }

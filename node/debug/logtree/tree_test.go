@@ -92,7 +92,7 @@ func TestEachDNKeepsItsNewestEntries(t *testing.T) {
 	if d := cmp.Diff(want, readBacklog(tree, logtree.Filter{Children: true}, logtree.Everything)); d != "" {
 		t.Errorf("kept (-want +got):\n%s", d)
 	}
-	if s := tree.Stats(); s.Entries != 4 || s.Dropped != 7 || s.DNs != 2 {
+	if s := tree.Stats(); s.Entries != 4 || s.Dropped != 7 || s.Names != 2 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -117,7 +117,7 @@ func TestLargestDNIsEvictedFirst(t *testing.T) {
 	for i := range 5000 {
 		tree.Append(logtree.Raw(fmt.Sprint("short-lived.", i), "x", 1))
 	}
-	if s := tree.Stats(); s.DNs > s.Entries || s.Bytes > 100_000 {
+	if s := tree.Stats(); s.Names > s.Entries || s.Bytes > 100_000 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -278,7 +278,7 @@ func TestConcurrentReadersAndWriters(t *testing.T) {
 				got += len(b.Entries) + int(b.Missed)
 				for _, e := range b.Entries {
 					n := 0
-					fmt.Sscan(e.GetRaw().GetData(), &n)
+					_, _ = fmt.Sscan(e.GetRaw().GetData(), &n)
 					if n <= last[e.GetDn()] {
 						t.Errorf("%s: %d after %d", e.GetDn(), n, last[e.GetDn()])
 						return

@@ -54,7 +54,7 @@ func Linearizable(ops []Op, limit time.Duration) LinearizabilityResult {
 // registerModel models one key. Its state is the value, or "" if the key is absent.
 var registerModel = porcupine.Model{
 	Init: func() any { return "" },
-	Step: func(state, input, output any) (bool, any) {
+	Step: func(state, input, _ any) (bool, any) {
 		value, o := state.(string), input.(Op)
 		switch {
 		case o.Kind == Get:

@@ -191,7 +191,7 @@ func startRedirect(t *testing.T, att *Attachment) *exec.Cmd {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer podns.CloseFiles(files)
+	defer func() { _ = podns.CloseFiles(files) }()
 	return stealtest.StartSelf(t, att.Table(), files, nil)
 }
 

@@ -175,7 +175,7 @@ func loginServers(a *cli.App, file *client.File) ([]string, error) {
 
 // removeUnusedCredentials deletes dir if login created it and no context refers to
 // it. Failure is harmless.
-func removeUnusedCredentials(a *cli.App, file *client.File, dir string) {
+func removeUnusedCredentials(_ *cli.App, file *client.File, dir string) {
 	if dir == "" || filepath.Dir(dir) != filepath.Join(filepath.Dir(file.Path()), credentialsDir) {
 		return
 	}

@@ -162,7 +162,7 @@ func (d *demo) checkBackend(ctx context.Context, want string) (string, error) {
 		d.report.RequestsTotal++
 		if r.err != nil || r.backend != want {
 			d.report.RequestsFailed++
-			return "", fmt.Errorf("request %d of %d was served by %q, want %q (error: %v)", i+1, sampleRequests, r.backend, want, r.err)
+			return "", errors.Join(fmt.Errorf("request %d of %d was served by %q, want %q", i+1, sampleRequests, r.backend, want), r.err)
 		}
 		sum += r.end.Sub(r.start)
 	}
