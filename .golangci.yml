@@ -12,7 +12,8 @@ linters:
       - path: _test\.go$
         text: "^(empty-block|context-as-argument):"
       # Editor refactorings, not defects.
-      - text: "^QF1"
+      - linters: [staticcheck]
+        text: "^QF1"
 formatters:
   enable: [gofumpt]
   settings:

@@ -25,9 +25,9 @@ import (
 
 const (
 	// NodeName is the identity of the node end.
-NodeName = "node-1"
-// ClientName is the identity of the client end.
-ClientName = "bench"
+	NodeName = "node-1"
+	// ClientName is the identity of the client end.
+	ClientName = "bench"
 	// session is the client's session ID.
 	session = "session"
 	// idleRelayConns is the number of idle connections per relay. A client needs only

@@ -125,8 +125,8 @@ func (p *process) drain(ctx context.Context, flushTimeout time.Duration) error {
 	if p.cfg.Native != nil {
 		// Clients keep opening streams until they have acknowledged the retirement.
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
-	defer cancel()
-	_ = p.cfg.Native.Flush(ctx)
+		defer cancel()
+		_ = p.cfg.Native.Flush(ctx)
 	}
 	if err := p.forwarder.Drain(ctx); err != nil {
 		if ctx.Err() != nil {
