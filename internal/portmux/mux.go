@@ -170,19 +170,25 @@ func (m *Mux) Close() error {
 // shutdown is like Close but does not wait.
 func (m *Mux) shutdown() {
 	m.mu.Lock()
-	defer m.mu.Unlock()
 	if m.closed {
+		m.mu.Unlock()
 		return
 	}
 	m.closed = true
 	close(m.done)
 	// Fails only if the listener is already closed.
 	_ = m.ln.Close()
-	for _, l := range m.listeners {
+	listeners, owned := maps.Clone(m.listeners), maps.Clone(m.owned)
+	m.wg.Add(1) // a concurrent Close waits for the rest
+	defer m.wg.Done()
+	m.mu.Unlock()
+
+	// Closing an authenticated connection takes m.mu.
+	for _, l := range listeners {
 		_ = l.Close() // never fails
 	}
-	for c := range m.owned {
-		_ = c.Close() // unblocks its goroutine
+	for c := range owned {
+		_ = c.Conn.Close() // unblocks its goroutine, which closes c
 	}
 }
 
