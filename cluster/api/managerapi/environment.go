@@ -19,7 +19,7 @@ func (s *Service) interceptInfo(row *commandv1.InterceptRow, audience fsm.Audien
 	info := fsm.InterceptInfo(row, audience)
 	info.Message = s.redact(info.GetMessage())
 	if audience == fsm.AudienceAgent {
-		addLease(s.cfg.Core.Root(), row, info)
+		s.addLease(row, info)
 	}
 	if audience != fsm.AudienceOwner {
 		return info

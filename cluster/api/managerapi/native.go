@@ -10,9 +10,11 @@ import (
 )
 
 // addLease includes row's lease in info, so that an agent can end it without a quorum.
-func addLease(root *fsm.Root, row *commandv1.InterceptRow, info *manager.InterceptInfo) {
-	if parent, ok := root.Intercept(row.GetParent()); ok {
-		row = parent
+func (s *Service) addLease(row *commandv1.InterceptRow, info *manager.InterceptInfo) {
+	if id := row.GetParent(); id != "" {
+		if parent, ok := s.cfg.Core.Root().Intercept(id); ok {
+			row = parent
+		}
 	}
 	if end := row.GetLeaseUntil(); end != 0 {
 		interceptmd.SetLeaseEnd(info, time.Unix(0, end))
