@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	// connectGrace is how long a node may be without a carrier before it is reported as
-	// unreachable. The node holds connections for about as long.
+	// connectGrace, plus connectTrips round trips, is how long a node may be without a
+	// carrier before it is reported as unreachable. The node holds connections for
+	// about as long.
 	connectGrace = 3 * time.Second
+	connectTrips = 8
 	// readinessInterval is the resolution of connectGrace and of leases.
 	readinessInterval = 250 * time.Millisecond
 )
@@ -94,7 +96,7 @@ func (s *Session) checkNodes(outages map[string]outage) (status nodeStatus) {
 		if !known {
 			o.since = time.Now()
 		}
-		if time.Since(o.since) < connectGrace {
+		if time.Since(o.since) < connectGrace+connectTrips*min(s.pool.servers.RTT(), time.Second) {
 			status.connecting = changed
 		} else if !o.reported {
 			o.reported = true

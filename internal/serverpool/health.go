@@ -99,6 +99,9 @@ func (c *Conn) uploadDelay() time.Duration {
 	return time.Duration(c.socket.written.Load()-c.delivered) * (time.Second / minUploadRate)
 }
 
+// RTT returns the recent round-trip time to a server, or 0 before the first connection.
+func (p *Pool) RTT() time.Duration { return time.Duration(p.rtt.Load()) }
+
 // ping sends a health check and updates c.serving. A server that rejects the
 // check or does not implement it counts as healthy.
 func (c *Conn) ping(ctx context.Context) error {
@@ -109,6 +112,7 @@ func (c *Conn) ping(ctx context.Context) error {
 		return c.translateError(ctx, err)
 	}
 	c.rtt, c.delivered = max(time.Since(start), c.rtt/2), written
+	c.pool.rtt.Store(int64(c.rtt))
 	c.serving.Store(resp.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING)
 	return nil
 }

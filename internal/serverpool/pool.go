@@ -44,6 +44,7 @@ type Pool struct {
 	servers          []*server
 	revision         revisionTracker
 	failovers, hangs atomic.Uint64
+	rtt              atomic.Int64
 
 	ctx    context.Context // lifetime of the goroutines in wg
 	cancel context.CancelFunc
