@@ -188,6 +188,7 @@ func TestUpgradesBreakNoConnection(t *testing.T) {
 			r.intercept()
 			all = append(all, r.openStreams(each, "laptop")...)
 			all = append(all, r.openFallbackStreams(each/3)...)
+			r.awaitGreeting("laptop") // the node considers the client away until a probe succeeds
 
 			var dials atomic.Int64
 			stop := make(chan struct{})

@@ -45,6 +45,13 @@ func TestNodeFails(t *testing.T) {
 	wait.For(t, waitTimeout, "requests reach the local process again", func() error {
 		return harness.CheckBackend(harness.GetConcurrently(t.Context(), 4, c.V4, c.V6), harness.Local)
 	})
+	// The node arms the port before it reports to the manager.
+	for _, s := range c.RunningServers() {
+		wait.Until(t, "the intercept is active again", func() bool {
+			got := c.Intercepts(t, s)
+			return len(got) == 1 && got[0].Disposition == "ACTIVE" && got[0].OwnerState == "PRESENT"
+		})
+	}
 	wantIntercept(t, c, i)
 	wantBackend(t, c, harness.Local)
 	t.Run("debug access", func(t *testing.T) { testDebugAccess(t, c) })

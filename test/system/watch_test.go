@@ -176,7 +176,7 @@ func TestLogLevelCommand(t *testing.T) {
 		}
 		return r
 	}
-	c.Trivet(t, harness.OperatorContext, "loglevel", "set", "loud").WantFailure(t, 2, `log level "loud" is not known`, "use error, warn, info, debug, trace")
+	c.Trivet(t, harness.OperatorContext, "loglevel", "set", "loud").WantFailure(t, 2, `unknown log level "loud"`, "use error, warn, info, debug, trace")
 	op("loglevel", "set", "debug", "--for", "1h")
 	if r := op("loglevel", "list"); !strings.Contains(r.Out, "cluster") || !strings.Contains(r.Out, "debug") {
 		t.Errorf("list: %s", r.Out)
