@@ -322,9 +322,9 @@ type fixture struct {
 	client, node managersvc.ManagerClient
 }
 
-func (suite *suite) newFixture(t *testing.T, server, index int) *fixture {
-	f := &fixture{T: t, ctx: harness.Deadline(t, caseTimeout), suite: suite, server: server, ns: namespace(index)}
-	f.client, f.node = f.clientAs(f.user("alice")), managersvc.NewManagerClient(suite.nodes[server])
+func (s *suite) newFixture(t *testing.T, server, index int) *fixture {
+	f := &fixture{T: t, ctx: harness.Deadline(t, caseTimeout), suite: s, server: server, ns: namespace(index)}
+	f.client, f.node = f.clientAs(f.user("alice")), managersvc.NewManagerClient(s.nodes[server])
 	return f
 }
 
