@@ -138,7 +138,8 @@ func TestSourceTracksContainers(t *testing.T) {
 		t.Errorf("pod is %+v, was %+v", again, pod)
 	}
 
-	host := d.Run(t, containerdtest.Spec{ID: "host", Labels: map[string]string{"trivet/workload": "host"}, HostNetwork: true, Port: 48080})
+	// The port is below the ephemeral range, which other tests on this host use.
+	host := d.Run(t, containerdtest.Spec{ID: "host", Labels: map[string]string{"trivet/workload": "host"}, HostNetwork: true, Port: 28080})
 	if p := r.awaitPod("host", "the host-network pod", exists); !p.Net.Host || !strings.Contains(p.Refusal, "containerd.hostNetwork") {
 		t.Errorf("pod is %+v", p)
 	}
