@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"time"
 
 	"trivet/actors"
@@ -12,6 +13,7 @@ import (
 	"trivet/cluster/dns"
 	"trivet/cluster/limits"
 	"trivet/cluster/membership"
+	"trivet/internal/kube"
 	"trivet/internal/loglevel"
 	"trivet/internal/modbundle"
 	"trivet/internal/pki"
@@ -73,6 +75,8 @@ type Config struct {
 	NoDeathWatch bool
 	// DrainTimeout bounds the wait for streams at shutdown. It defaults to 5s.
 	DrainTimeout time.Duration
+	// Kubernetes is set if the server runs on Kubernetes.
+	Kubernetes *Kubernetes
 	// Compat configures the port for peers without certificates.
 	Compat Compat
 	// Trust selects the module signatures to accept. The zero value rejects all
@@ -96,6 +100,15 @@ type Config struct {
 	// Describe, if not nil, returns the configuration for support bundles. It must
 	// omit secrets.
 	Describe func() []byte
+}
+
+// Kubernetes connects a server to the Kubernetes cluster that it runs in.
+type Kubernetes struct {
+	Client *kube.Client
+	// Namespace is the namespace of trivet's own pods.
+	Namespace string
+	// PodIP is the address of the server's pod.
+	PodIP netip.Addr
 }
 
 func (c Config) withDefaults() Config {

@@ -23,6 +23,71 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Kind is the mechanism of a probe.
+type Probe_Kind int32
+
+const (
+	// Not a valid kind.
+	Probe_KIND_UNSPECIFIED Probe_Kind = 0
+	// An HTTP GET request.
+	Probe_KIND_HTTP Probe_Kind = 1
+	// An HTTP GET request over TLS.
+	Probe_KIND_HTTPS Probe_Kind = 2
+	// A TCP connection without data.
+	Probe_KIND_TCP Probe_Kind = 3
+	// A call of grpc.health.v1.Health/Check.
+	Probe_KIND_GRPC Probe_Kind = 4
+	// A command in the container.
+	Probe_KIND_EXEC Probe_Kind = 5
+)
+
+// Enum value maps for Probe_Kind.
+var (
+	Probe_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "KIND_HTTP",
+		2: "KIND_HTTPS",
+		3: "KIND_TCP",
+		4: "KIND_GRPC",
+		5: "KIND_EXEC",
+	}
+	Probe_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"KIND_HTTP":        1,
+		"KIND_HTTPS":       2,
+		"KIND_TCP":         3,
+		"KIND_GRPC":        4,
+		"KIND_EXEC":        5,
+	}
+)
+
+func (x Probe_Kind) Enum() *Probe_Kind {
+	p := new(Probe_Kind)
+	*p = x
+	return p
+}
+
+func (x Probe_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Probe_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_node_v1_node_proto_enumTypes[0].Descriptor()
+}
+
+func (Probe_Kind) Type() protoreflect.EnumType {
+	return &file_trivet_node_v1_node_proto_enumTypes[0]
+}
+
+func (x Probe_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Probe_Kind.Descriptor instead.
+func (Probe_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13, 0}
+}
+
 // Fence orders desired states by restore epoch, then term, then revision. A node
 // rejects a fence that is lower than one it has seen or is from another cluster.
 type Fence struct {
@@ -746,7 +811,9 @@ type AgentAssignment struct {
 	// The name of the pod's workload.
 	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
 	// The pod's unique ID.
-	PodUid        string `protobuf:"bytes,3,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
+	PodUid string `protobuf:"bytes,3,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
+	// Set on Kubernetes. It overrides the container runtime's view of the pod.
+	Spec          *PodSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +869,278 @@ func (x *AgentAssignment) GetPodUid() string {
 	return ""
 }
 
+func (x *AgentAssignment) GetSpec() *PodSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+// PodSpec holds the facts about a pod that only the Kubernetes API knows.
+type PodSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The kind of the pod's workload.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The regular containers and the native sidecars.
+	Containers    []*ContainerSpec `protobuf:"bytes,2,rep,name=containers,proto3" json:"containers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodSpec) Reset() {
+	*x = PodSpec{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodSpec) ProtoMessage() {}
+
+func (x *PodSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodSpec.ProtoReflect.Descriptor instead.
+func (*PodSpec) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *PodSpec) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *PodSpec) GetContainers() []*ContainerSpec {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+// ContainerSpec is one container of a PodSpec.
+type ContainerSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The container's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The startup, liveness and readiness probes.
+	Probes []*Probe `protobuf:"bytes,2,rep,name=probes,proto3" json:"probes,omitempty"`
+	// The mounted volumes.
+	Volumes       []*VolumeMount `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerSpec) Reset() {
+	*x = ContainerSpec{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerSpec) ProtoMessage() {}
+
+func (x *ContainerSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerSpec.ProtoReflect.Descriptor instead.
+func (*ContainerSpec) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ContainerSpec) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerSpec) GetProbes() []*Probe {
+	if x != nil {
+		return x.Probes
+	}
+	return nil
+}
+
+func (x *ContainerSpec) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+// Probe is a health check that the kubelet runs.
+type Probe struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The probe's mechanism.
+	Kind Probe_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=trivet.node.v1.Probe_Kind" json:"kind,omitempty"`
+	// "startup", "liveness" or "readiness".
+	Purpose string `protobuf:"bytes,2,opt,name=purpose,proto3" json:"purpose,omitempty"`
+	// The port number, with names resolved. Zero for KIND_EXEC.
+	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
+	// The HTTP path and query, or the gRPC service name.
+	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	// Custom HTTP headers.
+	Headers map[string]string `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// For KIND_EXEC, the command and its arguments.
+	Command       []string `protobuf:"bytes,6,rep,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Probe) Reset() {
+	*x = Probe{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Probe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Probe) ProtoMessage() {}
+
+func (x *Probe) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Probe.ProtoReflect.Descriptor instead.
+func (*Probe) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Probe) GetKind() Probe_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return Probe_KIND_UNSPECIFIED
+}
+
+func (x *Probe) GetPurpose() string {
+	if x != nil {
+		return x.Purpose
+	}
+	return ""
+}
+
+func (x *Probe) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *Probe) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Probe) GetHeaders() map[string]string {
+	if x != nil {
+		return x.Headers
+	}
+	return nil
+}
+
+func (x *Probe) GetCommand() []string {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+// VolumeMount is a volume in a container.
+type VolumeMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The absolute path in the container.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Whether the volume is a hostPath volume.
+	HostPath      bool `protobuf:"varint,2,opt,name=host_path,json=hostPath,proto3" json:"host_path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeMount) Reset() {
+	*x = VolumeMount{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeMount) ProtoMessage() {}
+
+func (x *VolumeMount) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
+func (*VolumeMount) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *VolumeMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetHostPath() bool {
+	if x != nil {
+		return x.HostPath
+	}
+	return false
+}
+
 // AdmitClientRequest describes a client's request to an agent.
 type AdmitClientRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -817,7 +1156,7 @@ type AdmitClientRequest struct {
 
 func (x *AdmitClientRequest) Reset() {
 	*x = AdmitClientRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +1168,7 @@ func (x *AdmitClientRequest) String() string {
 func (*AdmitClientRequest) ProtoMessage() {}
 
 func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +1181,7 @@ func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientRequest.ProtoReflect.Descriptor instead.
 func (*AdmitClientRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdmitClientRequest) GetSessionId() string {
@@ -875,7 +1214,7 @@ type AdmitClientResponse struct {
 
 func (x *AdmitClientResponse) Reset() {
 	*x = AdmitClientResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1226,7 @@ func (x *AdmitClientResponse) String() string {
 func (*AdmitClientResponse) ProtoMessage() {}
 
 func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1239,7 @@ func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientResponse.ProtoReflect.Descriptor instead.
 func (*AdmitClientResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 var File_trivet_node_v1_node_proto protoreflect.FileDescriptor
@@ -966,11 +1305,42 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\tlog_level\x18\x03 \x01(\v2\x18.trivet.node.v1.LogLevelR\blogLevel\"6\n" +
 	"\bLogLevel\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\tR\x05level\x12\x14\n" +
-	"\x05until\x18\x02 \x01(\x03R\x05until\"d\n" +
+	"\x05until\x18\x02 \x01(\x03R\x05until\"\x91\x01\n" +
 	"\x0fAgentAssignment\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
 	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x17\n" +
-	"\apod_uid\x18\x03 \x01(\tR\x06podUid\"n\n" +
+	"\apod_uid\x18\x03 \x01(\tR\x06podUid\x12+\n" +
+	"\x04spec\x18\x04 \x01(\v2\x17.trivet.node.v1.PodSpecR\x04spec\"\\\n" +
+	"\aPodSpec\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12=\n" +
+	"\n" +
+	"containers\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerSpecR\n" +
+	"containers\"\x89\x01\n" +
+	"\rContainerSpec\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
+	"\x06probes\x18\x02 \x03(\v2\x15.trivet.node.v1.ProbeR\x06probes\x125\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1b.trivet.node.v1.VolumeMountR\avolumes\"\xf6\x02\n" +
+	"\x05Probe\x12.\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x1a.trivet.node.v1.Probe.KindR\x04kind\x12\x18\n" +
+	"\apurpose\x18\x02 \x01(\tR\apurpose\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\x05R\x04port\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\x12<\n" +
+	"\aheaders\x18\x05 \x03(\v2\".trivet.node.v1.Probe.HeadersEntryR\aheaders\x12\x18\n" +
+	"\acommand\x18\x06 \x03(\tR\acommand\x1a:\n" +
+	"\fHeadersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"g\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tKIND_HTTP\x10\x01\x12\x0e\n" +
+	"\n" +
+	"KIND_HTTPS\x10\x02\x12\f\n" +
+	"\bKIND_TCP\x10\x03\x12\r\n" +
+	"\tKIND_GRPC\x10\x04\x12\r\n" +
+	"\tKIND_EXEC\x10\x05\">\n" +
+	"\vVolumeMount\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
+	"\thost_path\x18\x02 \x01(\bR\bhostPath\"n\n" +
 	"\x12AdmitClientRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x17\n" +
@@ -990,42 +1360,55 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_trivet_node_v1_node_proto_rawDescData
 }
 
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_trivet_node_v1_node_proto_goTypes = []any{
-	(*Fence)(nil),               // 0: trivet.node.v1.Fence
-	(*NodeReport)(nil),          // 1: trivet.node.v1.NodeReport
-	(*NodeHello)(nil),           // 2: trivet.node.v1.NodeHello
-	(*Workloads)(nil),           // 3: trivet.node.v1.Workloads
-	(*Workload)(nil),            // 4: trivet.node.v1.Workload
-	(*Pod)(nil),                 // 5: trivet.node.v1.Pod
-	(*Container)(nil),           // 6: trivet.node.v1.Container
-	(*ContainerPort)(nil),       // 7: trivet.node.v1.ContainerPort
-	(*DesiredState)(nil),        // 8: trivet.node.v1.DesiredState
-	(*LogLevel)(nil),            // 9: trivet.node.v1.LogLevel
-	(*AgentAssignment)(nil),     // 10: trivet.node.v1.AgentAssignment
-	(*AdmitClientRequest)(nil),  // 11: trivet.node.v1.AdmitClientRequest
-	(*AdmitClientResponse)(nil), // 12: trivet.node.v1.AdmitClientResponse
-	nil,                         // 13: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                         // 14: trivet.node.v1.Container.EnvironmentEntry
+	(Probe_Kind)(0),             // 0: trivet.node.v1.Probe.Kind
+	(*Fence)(nil),               // 1: trivet.node.v1.Fence
+	(*NodeReport)(nil),          // 2: trivet.node.v1.NodeReport
+	(*NodeHello)(nil),           // 3: trivet.node.v1.NodeHello
+	(*Workloads)(nil),           // 4: trivet.node.v1.Workloads
+	(*Workload)(nil),            // 5: trivet.node.v1.Workload
+	(*Pod)(nil),                 // 6: trivet.node.v1.Pod
+	(*Container)(nil),           // 7: trivet.node.v1.Container
+	(*ContainerPort)(nil),       // 8: trivet.node.v1.ContainerPort
+	(*DesiredState)(nil),        // 9: trivet.node.v1.DesiredState
+	(*LogLevel)(nil),            // 10: trivet.node.v1.LogLevel
+	(*AgentAssignment)(nil),     // 11: trivet.node.v1.AgentAssignment
+	(*PodSpec)(nil),             // 12: trivet.node.v1.PodSpec
+	(*ContainerSpec)(nil),       // 13: trivet.node.v1.ContainerSpec
+	(*Probe)(nil),               // 14: trivet.node.v1.Probe
+	(*VolumeMount)(nil),         // 15: trivet.node.v1.VolumeMount
+	(*AdmitClientRequest)(nil),  // 16: trivet.node.v1.AdmitClientRequest
+	(*AdmitClientResponse)(nil), // 17: trivet.node.v1.AdmitClientResponse
+	nil,                         // 18: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                         // 19: trivet.node.v1.Container.EnvironmentEntry
+	nil,                         // 20: trivet.node.v1.Probe.HeadersEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
-	2,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
-	3,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
-	0,  // 2: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	13, // 3: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
-	4,  // 4: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
-	5,  // 5: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
-	6,  // 6: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
-	7,  // 7: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	14, // 8: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
-	0,  // 9: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	10, // 10: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	9,  // 11: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	3,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
+	4,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
+	1,  // 2: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
+	18, // 3: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	5,  // 4: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
+	6,  // 5: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
+	7,  // 6: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
+	8,  // 7: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
+	19, // 8: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	1,  // 9: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
+	11, // 10: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	10, // 11: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	12, // 12: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	13, // 13: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	14, // 14: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	15, // 15: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	0,  // 16: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	20, // 17: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -1038,13 +1421,14 @@ func file_trivet_node_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   15,
+			NumEnums:      1,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_trivet_node_v1_node_proto_goTypes,
 		DependencyIndexes: file_trivet_node_v1_node_proto_depIdxs,
+		EnumInfos:         file_trivet_node_v1_node_proto_enumTypes,
 		MessageInfos:      file_trivet_node_v1_node_proto_msgTypes,
 	}.Build()
 	File_trivet_node_v1_node_proto = out.File

@@ -1,0 +1,32 @@
+package kube
+
+// Group is the API group of trivet's RBAC rules and the prefix of its annotations.
+// No API serves it.
+const Group = "trivet.dev"
+
+// The objects by which a client finds an installation.
+const (
+	// LoginClusterRole lets users log in. Its NamespaceAnnotation locates the
+	// installation. It is cluster-scoped so that tenants cannot forge it.
+	LoginClusterRole    = "trivet-login"
+	NamespaceAnnotation = Group + "/namespace"
+
+	// ClusterConfigMap is published by the servers in their namespace.
+	ClusterConfigMap = "trivet-cluster"
+	// KeyCA holds the root certificate in PEM.
+	KeyCA = "ca.crt"
+	// KeyServers holds the advertised address of each server, one per line. The
+	// first label of each host name is the name of the server's pod.
+	KeyServers = "servers"
+)
+
+// Authentication.
+const (
+	// SignerName marks the CertificateSigningRequests by which users log in.
+	SignerName = Group + "/user"
+	// RolesAnnotation lists, separated by commas, the roles that such a request
+	// accepts. The signer issues the first one that the user has.
+	RolesAnnotation = Group + "/roles"
+	// TokenAudience is the audience of the ServiceAccount tokens of trivet's pods.
+	TokenAudience = "trivet"
+)
