@@ -159,7 +159,7 @@ func (r *reconciler) desiredPods() map[string]*workload.Pod {
 		return out
 	}
 	for _, w := range r.desired.GetAgents() {
-		if p := r.set.Pod(w.GetNamespace(), w.GetWorkload(), w.GetPodUid()); p != nil {
+		if p := r.set.Assigned(w); p != nil {
 			out[p.UID] = p
 		}
 	}

@@ -5,6 +5,10 @@ import (
 	"slices"
 	"strconv"
 	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // A Container is one program in a pod. Its environment is read on demand by
@@ -14,6 +18,9 @@ type Container struct {
 	Ports []Port
 	// Mounts lists the container paths of volumes and bind-mounted host files.
 	Mounts []string
+	// Spec holds the probes and volumes of a container on Kubernetes, and is nil
+	// elsewhere. It must not be modified.
+	Spec *nodev1.ContainerSpec
 
 	env     map[string]string
 	process *Process
@@ -34,7 +41,7 @@ func (c Container) ID() string { return c.process.ID() }
 
 func (c Container) equal(o Container) bool {
 	return c.Name == o.Name && slices.Equal(c.Ports, o.Ports) && slices.Equal(c.Mounts, o.Mounts) && maps.Equal(c.env, o.env) &&
-		(c.process == o.process || c.PID() == o.PID())
+		proto.Equal(c.Spec, o.Spec) && (c.process == o.process || c.PID() == o.PID())
 }
 
 // A Process tracks a container's main process across restarts. Successive sets from

@@ -23,6 +23,9 @@ type Workload struct {
 type Pod struct {
 	// Namespace, Workload and Kind identify the owning workload.
 	Namespace, Workload, Kind string
+	// Kubernetes is set if a kubelet runs the pod. Only the manager knows the workload
+	// of such a pod; see [Set.Pod] and [Set.Assigned].
+	Kubernetes bool
 	// Name is unique within the namespace. UID is unique on the node.
 	Name, UID string
 	// IP is the pod's primary address.
@@ -75,13 +78,40 @@ func NewSet(workloads []*Workload) *Set {
 	return s
 }
 
-// Pod returns the named workload's pod with the given UID, or nil.
+// Pod returns the named workload's pod with the given UID, or nil. For a Kubernetes
+// pod it verifies only the namespace, and returns a copy that belongs to the workload.
 func (s *Set) Pod(namespace, name, uid string) *Pod {
-	p := s.pods[uid]
-	if p == nil || p.Namespace != namespace || p.Workload != name {
-		return nil
+	switch p := s.pods[uid]; {
+	case p == nil || p.Namespace != namespace:
+	case p.Kubernetes:
+		named := *p
+		named.Workload = name
+		return &named
+	case p.Workload == name:
+		return p
 	}
-	return p
+	return nil
+}
+
+// Assigned returns the pod of an assignment, or nil. If the assignment has a spec, the
+// result is a copy with the spec's kind and exactly its containers, in order. A
+// container that the runtime has not created yet has no process.
+func (s *Set) Assigned(a *nodev1.AgentAssignment) *Pod {
+	local := s.Pod(a.GetNamespace(), a.GetWorkload(), a.GetPodUid())
+	if local == nil || a.GetSpec() == nil {
+		return local
+	}
+	p := *local
+	p.Kind, p.Containers = a.GetSpec().GetKind(), nil
+	for _, spec := range a.GetSpec().GetContainers() {
+		c := Container{Name: spec.GetName()}
+		if i := slices.IndexFunc(local.Containers, func(l Container) bool { return l.Name == c.Name }); i >= 0 {
+			c = local.Containers[i]
+		}
+		c.Spec = spec
+		p.Containers = append(p.Containers, c)
+	}
+	return &p
 }
 
 // Equal reports whether both sets contain equal pods.

@@ -158,7 +158,7 @@ func (a *assembler) addPod(group []*record) state {
 	}
 	pod := &workload.Pod{
 		Namespace: id.namespace, Workload: id.workload, Kind: id.kind, Name: id.pod, UID: id.uid,
-		Net: workload.Net{Path: owner.netPath(), ID: owner.Net},
+		Net: workload.Net{Path: owner.netPath(), ID: owner.Net}, Kubernetes: owner.Labels[criPodUID] != "",
 	}
 	result := stateServed
 	if owner.Net == a.hostNet {
