@@ -51,12 +51,21 @@ func (f *forwarder) stats() SessionStats {
 
 // serveStream serves a stream that a node has opened.
 func (f *forwarder) serveStream(ctx context.Context, st *carrier.Stream) {
-	if missed := st.Request().GetMissed(); missed != nil {
-		f.reportMissed(st.Peer().ID.Name, missed)
-		st.Accept()
-		_ = st.Close()
+	switch req := st.Request(); {
+	case req.GetMissed() != nil:
+		f.reportMissed(st.Peer().ID.Name, req.GetMissed())
+	case req.GetWarning() != nil:
+		f.s.reportWarning(req.GetWarning())
+	default:
+		f.serveInbound(ctx, st)
 		return
 	}
+	st.Accept()
+	_ = st.Close()
+}
+
+// serveInbound connects an intercepted connection to the local process.
+func (f *forwarder) serveInbound(ctx context.Context, st *carrier.Stream) {
 	req := st.Request().GetInbound()
 	id, err := tunnel.ParseConnID(req.GetConnId())
 	if err != nil {

@@ -59,6 +59,7 @@ type Intercept struct {
 	nodeErr     *errs.Error // why a node is not connected, if any
 	activeSince time.Time
 	leaseEnd    time.Time // zero without a lease
+	warnings    []string  // the most recent messages from nodes
 	ended       bool
 	closed      bool          // Close was called
 	err         error         // why it ended; nil if by Close

@@ -88,3 +88,18 @@ func TestMissedConnectionsAreReported(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeWarningsAreReportedOnce(t *testing.T) {
+	t.Parallel()
+	f, s := startSession(t)
+	it := interceptTo(t, s, 8080)
+	for _, message := range []string{"first", "first", "second"} {
+		w := &carrierv1.Warning{Intercept: it.ID(), Message: message, Hint: "hint"}
+		wantAccepted(t, f.TunnelNode.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Warning{Warning: w}}))
+	}
+	for _, want := range []string{"first", "second"} {
+		if e := awaitEvent(t, s, EventWarning); e.Message != want || e.Hint != "hint" || e.Intercept != "api" {
+			t.Errorf("event = %+v, want message %q", e, want)
+		}
+	}
+}

@@ -308,7 +308,7 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	}
 	pod := a.pod
 	ctx.Go("report", func(ctx context.Context) Msg {
-		a.cfg.Forwarder.ReportMissed(ctx, pod)
+		a.cfg.Forwarder.Report(ctx, pod)
 		return workerDone{}
 	})
 	// Set the routes before accepting: connections may already be queued.

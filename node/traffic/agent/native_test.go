@@ -52,6 +52,8 @@ func startNativeClient(t *testing.T, target string) *nativeClient {
 		if m := st.Request().GetMissed(); m != nil {
 			c.missed.Add(m.GetCount())
 			st.Accept()
+		} else if st.Request().GetWarning() != nil {
+			st.Accept()
 		} else if conn, err := net.Dial("tcp", target); err != nil {
 			st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
 		} else {

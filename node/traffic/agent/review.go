@@ -57,6 +57,11 @@ func (a *agentActor) approvalReview(port forward.Port, s served) *manager.Review
 		}
 		req.Environment = env
 	}
+	if !s.Native {
+		for _, w := range a.pod.Warnings(s.Intercept) {
+			req.Message += "; " + w.String()
+		}
+	}
 	return req
 }
 

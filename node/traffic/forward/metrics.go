@@ -47,14 +47,15 @@ var reasonsByOutcome = map[outcome][]reason{
 
 // metrics counts connections, datagrams and bytes.
 type metrics struct {
-	connections  *prometheus.CounterVec
-	open, held   prometheus.Gauge
-	retries      prometheus.Counter
-	sourceLost   *prometheus.CounterVec
-	dialsDropped prometheus.Counter
-	reg          prometheus.Registerer
-	bytes        *tunnel.Counters
-	datagrams    *udp.Counters
+	connections     *prometheus.CounterVec
+	open, held      prometheus.Gauge
+	retries         prometheus.Counter
+	sourceLost      *prometheus.CounterVec
+	dialsDropped    prometheus.Counter
+	warningsDropped prometheus.Counter
+	reg             prometheus.Registerer
+	bytes           *tunnel.Counters
+	datagrams       *udp.Counters
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -77,6 +78,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Connections forwarded to the application without their source address, by reason.", "reason"),
 		dialsDropped: counter("trivet_node_dial_requests_dropped_total",
 			"Outbound dial requests dropped because too many were in progress."),
+		warningsDropped: counter("trivet_node_warnings_dropped_total",
+			"Warnings for clients dropped because an intercept had too many."),
 		reg:   reg,
 		bytes: &tunnel.Counters{}, datagrams: &udp.Counters{},
 	}
@@ -103,7 +106,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		Help: "Idle UDP flows evicted to make room for new ones.",
 	}, func() float64 { return float64(m.datagrams.Evicted.Load()) }))
 	reg.MustRegister(m.connections, m.open, m.held, m.retries, m.sourceLost,
-		m.dialsDropped, bytes("to_client", m.bytes.Out.Load), bytes("from_client", m.bytes.In.Load))
+		m.dialsDropped, m.warningsDropped, bytes("to_client", m.bytes.Out.Load), bytes("from_client", m.bytes.In.Load))
 	for _, cause := range sourceip.Reasons() {
 		m.sourceLost.WithLabelValues(cause)
 	}

@@ -69,10 +69,10 @@ func (m *missedCounts) subtract(key missedKey, count uint64) {
 	}
 }
 
-// ReportMissed tells clients about the connections to pod that did not reach them,
-// until ctx is done. Counts are kept until the client confirms them or the intercept
-// is removed.
-func (f *Forwarder) ReportMissed(ctx context.Context, pod *Pod) {
+// Report sends clients the warnings about pod and the counts of connections that did
+// not reach them, until ctx is done. Reports are kept until the client confirms them
+// or the intercept is removed.
+func (f *Forwarder) Report(ctx context.Context, pod *Pod) {
 	ticker := time.NewTicker(reportInterval)
 	defer ticker.Stop()
 	for {
@@ -81,21 +81,26 @@ func (f *Forwarder) ReportMissed(ctx context.Context, pod *Pod) {
 			return
 		case <-ticker.C:
 		}
+		for _, e := range pod.warnings.collect(pod.Routes) {
+			warning := &carrierv1.Warning{Intercept: e.intercept, Message: e.Message, Hint: e.Hint}
+			e.pending = !f.sendReport(ctx, e.client, &carrierv1.Open{Target: &carrierv1.Open_Warning{Warning: warning}})
+		}
 		for key, count := range pod.missed.snapshot() {
-			if !slices.Contains(pod.Routes.Intercepts(), key.intercept) || f.sendReport(ctx, key, count) {
+			missed := &carrierv1.Missed{Intercept: key.intercept, Count: count, Reason: string(key.cause), Dropped: key.dropped}
+			report := &carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: missed}}
+			if !slices.Contains(pod.Routes.Intercepts(), key.intercept) || f.sendReport(ctx, key.client, report) {
 				pod.missed.subtract(key, count)
 			}
 		}
 	}
 }
 
-// sendReport reports whether the client has confirmed the count.
-func (f *Forwarder) sendReport(ctx context.Context, key missedKey, count uint64) bool {
-	if present, _ := f.Present(key.client); !present {
+// sendReport reports whether the client has confirmed the report.
+func (f *Forwarder) sendReport(ctx context.Context, client string, report *carrierv1.Open) bool {
+	if present, _ := f.Present(client); !present {
 		return false
 	}
-	missed := &carrierv1.Missed{Intercept: key.intercept, Count: count, Reason: string(key.cause), Dropped: key.dropped}
-	st, err := f.cfg.Carriers.Open(ctx, key.client, &carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: missed}})
+	st, err := f.cfg.Carriers.Open(ctx, client, report)
 	if err != nil {
 		return false
 	}

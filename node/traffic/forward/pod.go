@@ -43,6 +43,8 @@ type Pod struct {
 	// stock client. They are separate so that a UDP flood cannot crowd out TCP.
 	held, heldFlows atomic.Int64
 	missed          missedCounts
+	warnings        warningLog
+	metrics         *metrics
 	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
 	// loops tracks the accept and receive loops.
@@ -57,7 +59,7 @@ type Pod struct {
 func (f *Forwarder) NewPod(name string, backend steal.Backend, session *atomic.Pointer[string], service *agentapi.Service) *Pod {
 	return &Pod{
 		name: name, Backend: backend, Routes: newRoutes(),
-		logger: f.cfg.Logger, session: session, service: service, refs: 1,
+		logger: f.cfg.Logger, metrics: f.metrics, session: session, service: service, refs: 1,
 	}
 }
 

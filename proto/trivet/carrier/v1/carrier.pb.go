@@ -565,6 +565,7 @@ type Open struct {
 	//	*Open_Missed
 	//	*Open_PodPort
 	//	*Open_Grpc
+	//	*Open_Warning
 	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -643,6 +644,15 @@ func (x *Open) GetGrpc() *Grpc {
 	return nil
 }
 
+func (x *Open) GetWarning() *Warning {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Warning); ok {
+			return x.Warning
+		}
+	}
+	return nil
+}
+
 type isOpen_Target interface {
 	isOpen_Target()
 }
@@ -667,6 +677,11 @@ type Open_Grpc struct {
 	Grpc *Grpc `protobuf:"bytes,4,opt,name=grpc,proto3,oneof"`
 }
 
+type Open_Warning struct {
+	// A report like Missed. Only nodes send it.
+	Warning *Warning `protobuf:"bytes,5,opt,name=warning,proto3,oneof"`
+}
+
 func (*Open_Inbound) isOpen_Target() {}
 
 func (*Open_Missed) isOpen_Target() {}
@@ -674,6 +689,72 @@ func (*Open_Missed) isOpen_Target() {}
 func (*Open_PodPort) isOpen_Target() {}
 
 func (*Open_Grpc) isOpen_Target() {}
+
+func (*Open_Warning) isOpen_Target() {}
+
+// Warning reports a limitation of an intercept.
+type Warning struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the intercept.
+	Intercept string `protobuf:"bytes,1,opt,name=intercept,proto3" json:"intercept,omitempty"`
+	// The limitation, in one line.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// A remedy in one line, if there is one.
+	Hint          string `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Warning) Reset() {
+	*x = Warning{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Warning) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Warning) ProtoMessage() {}
+
+func (x *Warning) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Warning.ProtoReflect.Descriptor instead.
+func (*Warning) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Warning) GetIntercept() string {
+	if x != nil {
+		return x.Intercept
+	}
+	return ""
+}
+
+func (x *Warning) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Warning) GetHint() string {
+	if x != nil {
+		return x.Hint
+	}
+	return ""
+}
 
 // Missed reports intercepted traffic that did not reach the client.
 type Missed struct {
@@ -692,7 +773,7 @@ type Missed struct {
 
 func (x *Missed) Reset() {
 	*x = Missed{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +785,7 @@ func (x *Missed) String() string {
 func (*Missed) ProtoMessage() {}
 
 func (x *Missed) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +798,7 @@ func (x *Missed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missed.ProtoReflect.Descriptor instead.
 func (*Missed) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Missed) GetIntercept() string {
@@ -761,7 +842,7 @@ type Inbound struct {
 
 func (x *Inbound) Reset() {
 	*x = Inbound{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +854,7 @@ func (x *Inbound) String() string {
 func (*Inbound) ProtoMessage() {}
 
 func (x *Inbound) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +867,7 @@ func (x *Inbound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
 func (*Inbound) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Inbound) GetConnId() []byte {
@@ -818,7 +899,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +911,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +924,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Error) GetCode() uint32 {
@@ -876,7 +957,7 @@ type Grpc struct {
 
 func (x *Grpc) Reset() {
 	*x = Grpc{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +969,7 @@ func (x *Grpc) String() string {
 func (*Grpc) ProtoMessage() {}
 
 func (x *Grpc) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +982,7 @@ func (x *Grpc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grpc.ProtoReflect.Descriptor instead.
 func (*Grpc) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
 }
 
 // PodPort asks the node to dial a TCP port from inside a pod.
@@ -919,7 +1000,7 @@ type PodPort struct {
 
 func (x *PodPort) Reset() {
 	*x = PodPort{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1012,7 @@ func (x *PodPort) String() string {
 func (*PodPort) ProtoMessage() {}
 
 func (x *PodPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1025,7 @@ func (x *PodPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodPort.ProtoReflect.Descriptor instead.
 func (*PodPort) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PodPort) GetGrant() []byte {
@@ -981,7 +1062,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1074,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1087,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -1036,7 +1117,7 @@ type WatchPodGrantsRequest struct {
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1129,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1142,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -1089,7 +1170,7 @@ type WatchPodGrantsResponse struct {
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1182,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1195,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -1141,7 +1222,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1234,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1247,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -1208,7 +1289,7 @@ type CheckPodAccessRequest struct {
 
 func (x *CheckPodAccessRequest) Reset() {
 	*x = CheckPodAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1301,7 @@ func (x *CheckPodAccessRequest) String() string {
 func (*CheckPodAccessRequest) ProtoMessage() {}
 
 func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1314,7 @@ func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckPodAccessRequest) GetAccesses() []*PodAccess {
@@ -1256,7 +1337,7 @@ type PodAccess struct {
 
 func (x *PodAccess) Reset() {
 	*x = PodAccess{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1349,7 @@ func (x *PodAccess) String() string {
 func (*PodAccess) ProtoMessage() {}
 
 func (x *PodAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1362,7 @@ func (x *PodAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodAccess.ProtoReflect.Descriptor instead.
 func (*PodAccess) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PodAccess) GetClient() string {
@@ -1309,7 +1390,7 @@ type CheckPodAccessResponse struct {
 
 func (x *CheckPodAccessResponse) Reset() {
 	*x = CheckPodAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1402,7 @@ func (x *CheckPodAccessResponse) String() string {
 func (*CheckPodAccessResponse) ProtoMessage() {}
 
 func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1415,7 @@ func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckPodAccessResponse) GetAllowed() []bool {
@@ -1388,13 +1469,18 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
 	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
 	"\vmax_streams\x18\x04 \x01(\rR\n" +
-	"maxStreams\"\xe5\x01\n" +
+	"maxStreams\"\x9d\x02\n" +
 	"\x04Open\x126\n" +
 	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainbound\x123\n" +
 	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missed\x127\n" +
 	"\bpod_port\x18\x03 \x01(\v2\x1a.trivet.carrier.v1.PodPortH\x00R\apodPort\x12-\n" +
-	"\x04grpc\x18\x04 \x01(\v2\x17.trivet.carrier.v1.GrpcH\x00R\x04grpcB\b\n" +
-	"\x06target\"n\n" +
+	"\x04grpc\x18\x04 \x01(\v2\x17.trivet.carrier.v1.GrpcH\x00R\x04grpc\x126\n" +
+	"\awarning\x18\x05 \x01(\v2\x1a.trivet.carrier.v1.WarningH\x00R\awarningB\b\n" +
+	"\x06target\"U\n" +
+	"\aWarning\x12\x1c\n" +
+	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\"n\n" +
 	"\x06Missed\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x16\n" +
@@ -1453,7 +1539,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -1463,38 +1549,40 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
 	(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
 	(*Open)(nil),                    // 7: trivet.carrier.v1.Open
-	(*Missed)(nil),                  // 8: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 9: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 10: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 11: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 12: trivet.carrier.v1.PodPort
-	(*Workload)(nil),                // 13: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 14: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 15: trivet.carrier.v1.WatchPodGrantsResponse
-	(*GrantedPod)(nil),              // 16: trivet.carrier.v1.GrantedPod
-	(*CheckPodAccessRequest)(nil),   // 17: trivet.carrier.v1.CheckPodAccessRequest
-	(*PodAccess)(nil),               // 18: trivet.carrier.v1.PodAccess
-	(*CheckPodAccessResponse)(nil),  // 19: trivet.carrier.v1.CheckPodAccessResponse
+	(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
+	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
+	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
+	(*GrantedPod)(nil),              // 17: trivet.carrier.v1.GrantedPod
+	(*CheckPodAccessRequest)(nil),   // 18: trivet.carrier.v1.CheckPodAccessRequest
+	(*PodAccess)(nil),               // 19: trivet.carrier.v1.PodAccess
+	(*CheckPodAccessResponse)(nil),  // 20: trivet.carrier.v1.CheckPodAccessResponse
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	13, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	4,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	10, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	9,  // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	8,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	12, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	11, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	13, // 9: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	16, // 10: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	18, // 11: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	13, // 12: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	11, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	10, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	9,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	13, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	12, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	8,  // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
+	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	17, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	19, // 12: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	14, // 13: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1507,6 +1595,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*Open_Missed)(nil),
 		(*Open_PodPort)(nil),
 		(*Open_Grpc)(nil),
+		(*Open_Warning)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1514,7 +1603,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

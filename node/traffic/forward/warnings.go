@@ -1,0 +1,104 @@
+package forward
+
+import (
+	"slices"
+	"strings"
+	"sync"
+)
+
+const (
+	// maxWarnings bounds the distinct warnings per intercept and pod. Further ones are
+	// dropped and counted.
+	maxWarnings = 32
+	// maxWarningText bounds a message or hint in bytes, since pods influence them.
+	maxWarningText = 500
+)
+
+// A Warning tells the owner of an intercept about a limitation. Message states it and
+// the optional Hint suggests a remedy, each in one line.
+type Warning struct{ Message, Hint string }
+
+// String returns the message followed by the hint.
+func (w Warning) String() string {
+	if w.Hint == "" {
+		return w.Message
+	}
+	return w.Message + " (" + w.Hint + ")"
+}
+
+// Warn schedules w for the owner of t, which must have a route. It does not block.
+// The owner sees equal warnings once, even if several pods send them. Stock clients
+// see only the warnings that precede the review.
+func (p *Pod) Warn(t Target, w Warning) {
+	w = Warning{Message: clip(w.Message), Hint: clip(w.Hint)}
+	if !p.warnings.add(t, w) {
+		p.metrics.warningsDropped.Inc()
+	}
+}
+
+// Warnings returns all warnings about an intercept, oldest first.
+func (p *Pod) Warnings(intercept string) []Warning {
+	p.warnings.mu.Lock()
+	defer p.warnings.mu.Unlock()
+	var out []Warning
+	for _, e := range p.warnings.entries[intercept] {
+		out = append(out, e.Warning)
+	}
+	return out
+}
+
+func clip(text string) string {
+	if len(text) > maxWarningText {
+		text = text[:maxWarningText] + "..."
+	}
+	return strings.ToValidUTF8(text, "")
+}
+
+type warningEntry struct {
+	Warning
+	intercept, client string
+	// pending is set until the client confirms. Only the report loop uses it.
+	pending bool
+}
+
+// A warningLog holds the warnings about a pod's intercepts.
+type warningLog struct {
+	mu      sync.Mutex
+	entries map[string][]*warningEntry // guarded by mu; by intercept
+}
+
+// add records w unless it is a repetition. It returns false if the log is full.
+func (l *warningLog) add(t Target, w Warning) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	list := l.entries[t.Intercept]
+	switch {
+	case slices.ContainsFunc(list, func(e *warningEntry) bool { return e.Warning == w }):
+		return true
+	case len(list) == maxWarnings:
+		return false
+	case l.entries == nil:
+		l.entries = map[string][]*warningEntry{}
+	}
+	l.entries[t.Intercept] = append(list, &warningEntry{w, t.Intercept, t.Client, t.Native})
+	return true
+}
+
+// collect forgets the intercepts that have ended and returns the pending entries.
+func (l *warningLog) collect(routes *Routes) []*warningEntry {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var out []*warningEntry
+	for intercept, list := range l.entries {
+		if !slices.Contains(routes.Intercepts(), intercept) {
+			delete(l.entries, intercept)
+			continue
+		}
+		for _, e := range list {
+			if e.pending {
+				out = append(out, e)
+			}
+		}
+	}
+	return out
+}
