@@ -30,6 +30,10 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 	if res := t.checkPodReported(info); res != nil {
 		return res
 	}
+	if ip := t.work.checkedPodIP(info, info.GetPodIp()); ip != info.GetPodIp() {
+		op, info = edit(op), edit(info)
+		op.Info, info.PodIp = info, ip
+	}
 	sealed := op.GetSealedEnvironments()
 	if res := t.checkAgentLimits(id, info, sealed, live); res != nil {
 		return res
@@ -138,10 +142,10 @@ func (t *tx) checkPodReported(info *manager.AgentInfo) *commandv1.Result {
 	workload, _ := t.work.Workload(info.GetNamespace(), info.GetName())
 	for _, pod := range workload.GetPods() {
 		same := pod.GetUid() == info.GetPodUid()
-		if info.GetPodUid() == "" {
+		if info.GetPodUid() == "" && workload.GetKubernetes() == nil {
 			same = pod.GetName() == info.GetPodName()
 		}
-		if same && pod.GetNode() == node {
+		if same && pod.GetNode() == node && !pod.GetSidecar() {
 			return nil
 		}
 	}
@@ -210,7 +214,7 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 		noAgent := manager.InterceptDispositionType_NO_AGENT
 		switch {
 		case first == nil:
-			return verdict{noAgent, `No agent found for "` + workload + `"`}
+			return verdict{noAgent, `No agent found for "` + workload + `"` + r.explainNoAgent(namespace, workload)}
 		case !consistent:
 			return verdict{noAgent, `Agents for "` + workload + `" are not consistent`}
 		case !slices.ContainsFunc(first.GetMechanisms(), func(m *manager.AgentInfo_Mechanism) bool {

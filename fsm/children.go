@@ -82,11 +82,12 @@ func (t *tx) planChildren(
 	return out, nil
 }
 
-func (t *tx) putChildren(parent *commandv1.InterceptRow, specs []*manager.InterceptSpec) {
+func (t *tx) putChildren(workload *commandv1.WorkloadRow, parent *commandv1.InterceptRow, specs []*manager.InterceptSpec) {
 	for _, spec := range specs {
 		row := edit(parent)
 		row.Id, row.Parent, row.Spec = interceptID(parent.GetSessionId(), spec.GetName()), parent.GetId(), spec
 		row.CreateRevision, row.ModifyRevision = 0, 0
+		row.PortName = portNameOf(workload, spec)
 		// The parent's lease covers its children.
 		row.LeaseUntil = 0
 		t.putIntercept(row)

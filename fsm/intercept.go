@@ -80,7 +80,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return workloadNotFound(spec.GetNamespace(), spec.GetAgent())
 	case resolveErr != nil:
 		return withHint(reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", resolveErr),
-			"specify a port name or number that the workload declares; append /TCP or /UDP if it is ambiguous")
+			"specify a port number, or the name of a Service or container port; append /TCP or /UDP if it is ambiguous")
 	}
 	ports, res := t.planChildren(session, workload, resolved)
 	if res != nil {
@@ -105,6 +105,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		Id:          id,
 		SessionId:   session.GetId(),
 		Spec:        resolved,
+		PortName:    portNameOf(workload, resolved),
 		Disposition: v.disposition,
 		Message:     v.message,
 		OwnerState:  commandv1.OwnerState_OWNER_STATE_PRESENT,
@@ -115,7 +116,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		Identity:    session.GetIdentity(),
 	}
 	t.putIntercept(row)
-	t.putChildren(row, ports)
+	t.putChildren(workload, row, ports)
 	created := withIntercept(row)
 	created.Message = displaced
 	return created

@@ -68,14 +68,16 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 	return withNode(row)
 }
 
-// removeNode deletes a node with its pods and module instances.
+// removeNode deletes a node with its reported pods and module instances.
 func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 	name := op.GetName()
 	if res := t.checkNodeIdentity(name); res != nil {
 		return res
 	}
 	for _, row := range slices.Collect(t.work.WorkloadsOn(name)) {
-		t.replacePods(row, withoutNode(row.GetPods(), name))
+		if row.GetKubernetes() == nil {
+			t.replacePods(row, withoutNode(row.GetPods(), name))
+		}
 	}
 	t.dropInstancesOn(name)
 	drop(t, &t.work.nodes, name)

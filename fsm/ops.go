@@ -75,6 +75,9 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_ReportWorkloads](): on(1, unrecorded, (*commandv1.Command).GetReportWorkloads, (*tx).reportWorkloads),
 	reflect.TypeFor[*commandv1.Command_EnsureAgent]():     on(1, action, (*commandv1.Command).GetEnsureAgent, (*tx).ensureAgent),
 	reflect.TypeFor[*commandv1.Command_UninstallAgents](): on(1, action, (*commandv1.Command).GetUninstallAgents, (*tx).uninstallAgents),
+	reflect.TypeFor[*commandv1.Command_HoldWorkload]():    on(1, unrecorded, (*commandv1.Command).GetHoldWorkload, (*tx).holdWorkload),
+	reflect.TypeFor[*commandv1.Command_SyncWorkload]():    on(1, unrecorded, (*commandv1.Command).GetSyncWorkload, (*tx).syncWorkload),
+	reflect.TypeFor[*commandv1.Command_DropWorkload]():    on(1, unrecorded, (*commandv1.Command).GetDropWorkload, (*tx).dropWorkload),
 
 	reflect.TypeFor[*commandv1.Command_RecordAudit](): on(1, unrecorded, (*commandv1.Command).GetRecordAudit, (*tx).recordAudit),
 

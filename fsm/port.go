@@ -70,7 +70,11 @@ func (p containerPort) compare(o containerPort) int {
 // container selects all containers.
 func podPorts(workload *commandv1.WorkloadRow, container string) []containerPort {
 	var out []containerPort
-	for _, pod := range workload.GetPods() {
+	pods := workload.GetPods()
+	if k := workload.GetKubernetes(); k != nil {
+		pods = []*commandv1.Pod{{Containers: k.GetContainers()}}
+	}
+	for _, pod := range pods {
 		for _, c := range pod.GetContainers() {
 			if container != "" && c.GetName() != container {
 				continue
@@ -107,8 +111,8 @@ func declaredPorts(workload *commandv1.WorkloadRow, container string) []containe
 
 // resolvePort returns the container and port that identifier refers to. An
 // identifier is a name or number, optionally followed by /TCP or /UDP, and must
-// match exactly one port; the empty identifier matches all of them. If the
-// workload declares no ports, any number is accepted. The error is usually a
+// match exactly one port; the empty identifier matches all of them. A number
+// need not be declared. The error is usually a
 // [*PortError].
 func resolvePort(
 	workload *commandv1.WorkloadRow, container, identifier string,
@@ -134,7 +138,7 @@ func resolvePort(
 	}
 	switch {
 	case len(found) == 1:
-	case id.number != 0 && len(portsOf(workload, "")) == 0:
+	case id.number != 0 && len(found) == 0:
 		return container, &commandv1.ContainerPort{
 			Port: id.number, Protocol: cmp.Or(id.protocol, protocolTCP),
 		}, nil
@@ -256,6 +260,9 @@ func resolveSpec(
 	if identifier != "" && spec.GetProtocol() != "" && !strings.Contains(identifier, "/") {
 		identifier += "/" + spec.GetProtocol()
 	}
+	if workload.GetKubernetes() != nil {
+		return resolveWithServices(workload, spec, identifier)
+	}
 	container, port, err := resolvePort(workload, spec.GetContainerName(), identifier)
 	if err != nil {
 		return nil, err
@@ -267,7 +274,9 @@ func withPort(spec *manager.InterceptSpec, p containerPort) *manager.InterceptSp
 	spec = edit(spec)
 	spec.ContainerPort = p.port.GetPort()
 	spec.ContainerName = cmp.Or(spec.GetContainerName(), p.container)
-	spec.ServicePortName = cmp.Or(spec.GetServicePortName(), p.port.GetName())
+	if spec.GetServiceUid() == "" {
+		spec.ServicePortName = cmp.Or(spec.GetServicePortName(), p.port.GetName())
+	}
 	spec.Protocol = cmp.Or(spec.GetProtocol(), protocolOf(p.port))
 	return spec
 }

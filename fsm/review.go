@@ -30,6 +30,7 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 		return invalid("%v is not a valid review disposition", review.GetDisposition())
 	}
 	row = applyReview(row, session, review)
+	row.PodIp = t.work.checkedPodIP(agent, row.GetPodIp())
 	if res := firstRejection(checkSealedSize(op.GetSealedEnvironment()), t.checkSize("review", review, maxReviewBytes)); res != nil {
 		return res
 	}

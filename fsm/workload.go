@@ -10,9 +10,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxWorkloadBytes bounds a workload's row, which grows with every node that
+// MaxWorkloadBytes bounds a workload's row, which grows with every node that
 // runs a pod of it.
-const maxWorkloadBytes = 4 << 20
+const MaxWorkloadBytes = 4 << 20
 
 func workloadNotFound(namespace, name string) *commandv1.Result {
 	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
@@ -42,9 +42,8 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 	for i, key := range keys {
 		old, _ := t.work.workloads.get(key)
 		rows[i] = withReport(old, node, reports[key])
-		if size := proto.Size(rows[i]); size > maxWorkloadBytes {
-			return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
-				"workload %s would take %d bytes, more than %d", key, size, maxWorkloadBytes)
+		if res := checkWorkloadSize(rows[i]); res != nil {
+			return res
 		}
 	}
 	for _, row := range rows {
@@ -127,11 +126,10 @@ func (t *tx) replacePods(row *commandv1.WorkloadRow, pods []*commandv1.Pod) {
 	t.storeWorkload(row)
 }
 
-// storeWorkload stores a workload if it has changed, or deletes it if it has
-// neither pods nor intercepts.
+// storeWorkload stores a workload if it has changed, or deletes it if it is idle.
 func (t *tx) storeWorkload(row *commandv1.WorkloadRow) {
 	old, ok := t.work.Workload(row.GetNamespace(), row.GetName())
-	if len(row.GetPods()) == 0 && !t.isIntercepted(row) {
+	if t.isIdle(row) {
 		drop(t, &t.work.workloads, workloadKind.key(row))
 		return
 	}
@@ -141,17 +139,15 @@ func (t *tx) storeWorkload(row *commandv1.WorkloadRow) {
 	}
 }
 
-func (t *tx) isIntercepted(row *commandv1.WorkloadRow) bool {
-	for range t.work.InterceptsFor(row.GetNamespace(), row.GetName()) {
-		return true
-	}
-	return false
+// isIdle reports whether a workload that nodes report has neither pods nor intercepts.
+func (t *tx) isIdle(row *commandv1.WorkloadRow) bool {
+	return row.GetKubernetes() == nil && len(row.GetPods()) == 0 && !t.work.InUse(row)
 }
 
 // dropIdleWorkload deletes a workload without pods once its last intercept is gone.
 func (t *tx) dropIdleWorkload(namespace, name string) {
 	row, ok := t.work.Workload(namespace, name)
-	if ok && len(row.GetPods()) == 0 && !t.isIntercepted(row) {
+	if ok && t.isIdle(row) {
 		drop(t, &t.work.workloads, workloadKind.key(row))
 	}
 }

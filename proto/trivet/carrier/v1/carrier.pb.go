@@ -1215,7 +1215,11 @@ type GrantedPod struct {
 	// The name of the pod's node.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The pod grant to send in PodPort.
-	Grant         []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	Grant []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
+	// Maps each requested port to the pod's port to send in PodPort, if they differ.
+	Ports map[string]string `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The pod is starting, unready or terminating, so others are preferable.
+	Unready       bool `protobuf:"varint,6,opt,name=unready,proto3" json:"unready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1276,6 +1280,20 @@ func (x *GrantedPod) GetGrant() []byte {
 		return x.Grant
 	}
 	return nil
+}
+
+func (x *GrantedPod) GetPorts() map[string]string {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *GrantedPod) GetUnready() bool {
+	if x != nil {
+		return x.Unready
+	}
+	return false
 }
 
 // CheckPodAccessRequest is the request of CheckPodAccess.
@@ -1505,13 +1523,19 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\tR\x05ports\"K\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
-	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\"\\\n" +
+	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\"\xf0\x01\n" +
 	"\n" +
 	"GrantedPod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x14\n" +
-	"\x05grant\x18\x04 \x01(\fR\x05grant\"Q\n" +
+	"\x05grant\x18\x04 \x01(\fR\x05grant\x12>\n" +
+	"\x05ports\x18\x05 \x03(\v2(.trivet.carrier.v1.GrantedPod.PortsEntryR\x05ports\x12\x18\n" +
+	"\aunready\x18\x06 \x01(\bR\aunready\x1a8\n" +
+	"\n" +
+	"PortsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
 	"\x15CheckPodAccessRequest\x128\n" +
 	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"\\\n" +
 	"\tPodAccess\x12\x16\n" +
@@ -1539,7 +1563,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -1562,6 +1586,7 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*CheckPodAccessRequest)(nil),   // 18: trivet.carrier.v1.CheckPodAccessRequest
 	(*PodAccess)(nil),               // 19: trivet.carrier.v1.PodAccess
 	(*CheckPodAccessResponse)(nil),  // 20: trivet.carrier.v1.CheckPodAccessResponse
+	nil,                             // 21: trivet.carrier.v1.GrantedPod.PortsEntry
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -1576,13 +1601,14 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	8,  // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
 	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	17, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	19, // 12: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	14, // 13: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	21, // 12: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	19, // 13: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	14, // 14: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1603,7 +1629,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -116,6 +116,9 @@ type Command struct {
 	//	*Command_EnsureAgent
 	//	*Command_RemoveNode
 	//	*Command_UninstallAgents
+	//	*Command_HoldWorkload
+	//	*Command_SyncWorkload
+	//	*Command_DropWorkload
 	//	*Command_RemoveServer
 	//	*Command_PutKey
 	//	*Command_DeleteKey
@@ -417,6 +420,33 @@ func (x *Command) GetUninstallAgents() *UninstallAgents {
 	return nil
 }
 
+func (x *Command) GetHoldWorkload() *HoldWorkload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_HoldWorkload); ok {
+			return x.HoldWorkload
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSyncWorkload() *SyncWorkload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SyncWorkload); ok {
+			return x.SyncWorkload
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDropWorkload() *DropWorkload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DropWorkload); ok {
+			return x.DropWorkload
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetRemoveServer() *RemoveServer {
 	if x != nil {
 		if x, ok := x.Op.(*Command_RemoveServer); ok {
@@ -680,6 +710,18 @@ type Command_UninstallAgents struct {
 	UninstallAgents *UninstallAgents `protobuf:"bytes,68,opt,name=uninstall_agents,json=uninstallAgents,proto3,oneof"`
 }
 
+type Command_HoldWorkload struct {
+	HoldWorkload *HoldWorkload `protobuf:"bytes,69,opt,name=hold_workload,json=holdWorkload,proto3,oneof"`
+}
+
+type Command_SyncWorkload struct {
+	SyncWorkload *SyncWorkload `protobuf:"bytes,70,opt,name=sync_workload,json=syncWorkload,proto3,oneof"`
+}
+
+type Command_DropWorkload struct {
+	DropWorkload *DropWorkload `protobuf:"bytes,71,opt,name=drop_workload,json=dropWorkload,proto3,oneof"`
+}
+
 type Command_RemoveServer struct {
 	RemoveServer *RemoveServer `protobuf:"bytes,80,opt,name=remove_server,json=removeServer,proto3,oneof"`
 }
@@ -799,6 +841,12 @@ func (*Command_EnsureAgent) isCommand_Op() {}
 func (*Command_RemoveNode) isCommand_Op() {}
 
 func (*Command_UninstallAgents) isCommand_Op() {}
+
+func (*Command_HoldWorkload) isCommand_Op() {}
+
+func (*Command_SyncWorkload) isCommand_Op() {}
+
+func (*Command_DropWorkload) isCommand_Op() {}
 
 func (*Command_RemoveServer) isCommand_Op() {}
 
@@ -2062,6 +2110,168 @@ func (x *ReportWorkloads) GetWorkloads() []*WorkloadReport {
 	return nil
 }
 
+// HoldWorkload keeps a Kubernetes workload stored for as long as a session lasts.
+type HoldWorkload struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// The initial row, which is ignored if the workload is already stored.
+	Workload      *WorkloadRow `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldWorkload) Reset() {
+	*x = HoldWorkload{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldWorkload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldWorkload) ProtoMessage() {}
+
+func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldWorkload.ProtoReflect.Descriptor instead.
+func (*HoldWorkload) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *HoldWorkload) GetSessionId() string {
+	if x != nil {
+		return x.SessionId
+	}
+	return ""
+}
+
+func (x *HoldWorkload) GetWorkload() *WorkloadRow {
+	if x != nil {
+		return x.Workload
+	}
+	return nil
+}
+
+// SyncWorkload updates a Kubernetes workload if it is stored.
+type SyncWorkload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new row, with only the pods that are new or have changed.
+	Workload *WorkloadRow `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The UIDs of the pods to remove.
+	RemovedPods   []string `protobuf:"bytes,2,rep,name=removed_pods,json=removedPods,proto3" json:"removed_pods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncWorkload) Reset() {
+	*x = SyncWorkload{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncWorkload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncWorkload) ProtoMessage() {}
+
+func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncWorkload.ProtoReflect.Descriptor instead.
+func (*SyncWorkload) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SyncWorkload) GetWorkload() *WorkloadRow {
+	if x != nil {
+		return x.Workload
+	}
+	return nil
+}
+
+func (x *SyncWorkload) GetRemovedPods() []string {
+	if x != nil {
+		return x.RemovedPods
+	}
+	return nil
+}
+
+// DropWorkload deletes a workload unless it has a holder or an intercept.
+type DropWorkload struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropWorkload) Reset() {
+	*x = DropWorkload{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropWorkload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropWorkload) ProtoMessage() {}
+
+func (x *DropWorkload) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropWorkload.ProtoReflect.Descriptor instead.
+func (*DropWorkload) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DropWorkload) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DropWorkload) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 // WorkloadReport lists the pods of a workload on one node.
 type WorkloadReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2075,7 +2285,7 @@ type WorkloadReport struct {
 
 func (x *WorkloadReport) Reset() {
 	*x = WorkloadReport{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +2297,7 @@ func (x *WorkloadReport) String() string {
 func (*WorkloadReport) ProtoMessage() {}
 
 func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +2310,7 @@ func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadReport.ProtoReflect.Descriptor instead.
 func (*WorkloadReport) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WorkloadReport) GetNamespace() string {
@@ -2143,7 +2353,7 @@ type EnsureAgent struct {
 
 func (x *EnsureAgent) Reset() {
 	*x = EnsureAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2365,7 @@ func (x *EnsureAgent) String() string {
 func (*EnsureAgent) ProtoMessage() {}
 
 func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2378,7 @@ func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureAgent.ProtoReflect.Descriptor instead.
 func (*EnsureAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EnsureAgent) GetSessionId() string {
@@ -2207,7 +2417,7 @@ type UninstallAgents struct {
 
 func (x *UninstallAgents) Reset() {
 	*x = UninstallAgents{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2429,7 @@ func (x *UninstallAgents) String() string {
 func (*UninstallAgents) ProtoMessage() {}
 
 func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2442,7 @@ func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UninstallAgents.ProtoReflect.Descriptor instead.
 func (*UninstallAgents) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UninstallAgents) GetSessionId() string {
@@ -2266,7 +2476,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2488,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2501,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RemoveNode) GetName() string {
@@ -2312,7 +2522,7 @@ type RemoveServer struct {
 
 func (x *RemoveServer) Reset() {
 	*x = RemoveServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2324,7 +2534,7 @@ func (x *RemoveServer) String() string {
 func (*RemoveServer) ProtoMessage() {}
 
 func (x *RemoveServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2337,7 +2547,7 @@ func (x *RemoveServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServer.ProtoReflect.Descriptor instead.
 func (*RemoveServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveServer) GetId() string {
@@ -2360,7 +2570,7 @@ type PutKey struct {
 
 func (x *PutKey) Reset() {
 	*x = PutKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2582,7 @@ func (x *PutKey) String() string {
 func (*PutKey) ProtoMessage() {}
 
 func (x *PutKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2595,7 @@ func (x *PutKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutKey.ProtoReflect.Descriptor instead.
 func (*PutKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PutKey) GetKey() *KeyRow {
@@ -2413,7 +2623,7 @@ type DeleteKey struct {
 
 func (x *DeleteKey) Reset() {
 	*x = DeleteKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2635,7 @@ func (x *DeleteKey) String() string {
 func (*DeleteKey) ProtoMessage() {}
 
 func (x *DeleteKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2648,7 @@ func (x *DeleteKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKey.ProtoReflect.Descriptor instead.
 func (*DeleteKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteKey) GetId() string {
@@ -2466,7 +2676,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2688,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2701,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -2519,7 +2729,7 @@ type DeletePolicy struct {
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2741,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2754,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -2573,7 +2783,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +2795,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +2808,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -2632,7 +2842,7 @@ type RecordAudit struct {
 
 func (x *RecordAudit) Reset() {
 	*x = RecordAudit{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2854,7 @@ func (x *RecordAudit) String() string {
 func (*RecordAudit) ProtoMessage() {}
 
 func (x *RecordAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2867,7 @@ func (x *RecordAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAudit.ProtoReflect.Descriptor instead.
 func (*RecordAudit) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RecordAudit) GetClass() AuditClass {
@@ -2698,7 +2908,7 @@ type UpgradeProbe struct {
 
 func (x *UpgradeProbe) Reset() {
 	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2920,7 @@ func (x *UpgradeProbe) String() string {
 func (*UpgradeProbe) ProtoMessage() {}
 
 func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2933,7 @@ func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
 func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 // Result is the outcome of one command. A rejection is a result too, and is the
@@ -2760,7 +2970,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2982,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2995,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3031,7 +3241,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3253,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3289,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xcd\x18\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xa5\x1a\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3114,6 +3324,9 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\vremove_node\x18C \x01(\v2\x1d.trivet.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12O\n" +
 	"\x10uninstall_agents\x18D \x01(\v2\".trivet.command.v1.UninstallAgentsH\x00R\x0funinstallAgents\x12F\n" +
+	"\rhold_workload\x18E \x01(\v2\x1f.trivet.command.v1.HoldWorkloadH\x00R\fholdWorkload\x12F\n" +
+	"\rsync_workload\x18F \x01(\v2\x1f.trivet.command.v1.SyncWorkloadH\x00R\fsyncWorkload\x12F\n" +
+	"\rdrop_workload\x18G \x01(\v2\x1f.trivet.command.v1.DropWorkloadH\x00R\fdropWorkload\x12F\n" +
 	"\rremove_server\x18P \x01(\v2\x1f.trivet.command.v1.RemoveServerH\x00R\fremoveServer\x124\n" +
 	"\aput_key\x18Q \x01(\v2\x19.trivet.command.v1.PutKeyH\x00R\x06putKey\x12=\n" +
 	"\n" +
@@ -3236,7 +3449,17 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\v2\x1a.trivet.command.v1.NodeRowR\x04node\"f\n" +
 	"\x0fReportWorkloads\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12?\n" +
-	"\tworkloads\x18\x02 \x03(\v2!.trivet.command.v1.WorkloadReportR\tworkloads\"\x82\x01\n" +
+	"\tworkloads\x18\x02 \x03(\v2!.trivet.command.v1.WorkloadReportR\tworkloads\"i\n" +
+	"\fHoldWorkload\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\x12:\n" +
+	"\bworkload\x18\x02 \x01(\v2\x1e.trivet.command.v1.WorkloadRowR\bworkload\"m\n" +
+	"\fSyncWorkload\x12:\n" +
+	"\bworkload\x18\x01 \x01(\v2\x1e.trivet.command.v1.WorkloadRowR\bworkload\x12!\n" +
+	"\fremoved_pods\x18\x02 \x03(\tR\vremovedPods\"@\n" +
+	"\fDropWorkload\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x82\x01\n" +
 	"\x0eWorkloadReport\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3315,7 +3538,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),                          // 0: trivet.command.v1.Entry
 	(*Command)(nil),                        // 1: trivet.command.v1.Command
@@ -3339,54 +3562,57 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*SetIntercept)(nil),                   // 19: trivet.command.v1.SetIntercept
 	(*PutNode)(nil),                        // 20: trivet.command.v1.PutNode
 	(*ReportWorkloads)(nil),                // 21: trivet.command.v1.ReportWorkloads
-	(*WorkloadReport)(nil),                 // 22: trivet.command.v1.WorkloadReport
-	(*EnsureAgent)(nil),                    // 23: trivet.command.v1.EnsureAgent
-	(*UninstallAgents)(nil),                // 24: trivet.command.v1.UninstallAgents
-	(*RemoveNode)(nil),                     // 25: trivet.command.v1.RemoveNode
-	(*RemoveServer)(nil),                   // 26: trivet.command.v1.RemoveServer
-	(*PutKey)(nil),                         // 27: trivet.command.v1.PutKey
-	(*DeleteKey)(nil),                      // 28: trivet.command.v1.DeleteKey
-	(*PutPolicy)(nil),                      // 29: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),                   // 30: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),                      // 31: trivet.command.v1.SetLimits
-	(*RecordAudit)(nil),                    // 32: trivet.command.v1.RecordAudit
-	(*UpgradeProbe)(nil),                   // 33: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),                         // 34: trivet.command.v1.Result
-	(*ExpireSessions_Item)(nil),            // 35: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),                      // 36: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),                 // 37: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),                   // 38: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),                // 39: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),                 // 40: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),                 // 41: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),                   // 42: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),                 // 43: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),                 // 44: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),                // 45: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),                // 46: trivet.command.v1.SetNodePresence
-	(*ServerRow)(nil),                      // 47: trivet.command.v1.ServerRow
-	(*manager.ClientInfo)(nil),             // 48: telepresence.manager.ClientInfo
-	(*manager.AgentInfo)(nil),              // 49: telepresence.manager.AgentInfo
-	(Generation)(0),                        // 50: trivet.command.v1.Generation
-	(*manager.InterceptSpec)(nil),          // 51: telepresence.manager.InterceptSpec
-	(*manager.ReviewInterceptRequest)(nil), // 52: telepresence.manager.ReviewInterceptRequest
-	(manager.InterceptDispositionType)(0),  // 53: telepresence.manager.InterceptDispositionType
-	(OwnerState)(0),                        // 54: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),                        // 55: trivet.command.v1.NodeRow
-	(*Pod)(nil),                            // 56: trivet.command.v1.Pod
-	(*KeyRow)(nil),                         // 57: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),                      // 58: trivet.command.v1.PolicyRow
-	(*Limits)(nil),                         // 59: trivet.command.v1.Limits
-	(AuditClass)(0),                        // 60: trivet.command.v1.AuditClass
-	(Code)(0),                              // 61: trivet.command.v1.Code
-	(*SessionRow)(nil),                     // 62: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),                   // 63: trivet.command.v1.InterceptRow
-	(*WorkloadRow)(nil),                    // 64: trivet.command.v1.WorkloadRow
-	(*ConfigRow)(nil),                      // 65: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),                       // 66: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),                      // 67: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),                      // 68: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),                     // 69: trivet.command.v1.RolloutRow
+	(*HoldWorkload)(nil),                   // 22: trivet.command.v1.HoldWorkload
+	(*SyncWorkload)(nil),                   // 23: trivet.command.v1.SyncWorkload
+	(*DropWorkload)(nil),                   // 24: trivet.command.v1.DropWorkload
+	(*WorkloadReport)(nil),                 // 25: trivet.command.v1.WorkloadReport
+	(*EnsureAgent)(nil),                    // 26: trivet.command.v1.EnsureAgent
+	(*UninstallAgents)(nil),                // 27: trivet.command.v1.UninstallAgents
+	(*RemoveNode)(nil),                     // 28: trivet.command.v1.RemoveNode
+	(*RemoveServer)(nil),                   // 29: trivet.command.v1.RemoveServer
+	(*PutKey)(nil),                         // 30: trivet.command.v1.PutKey
+	(*DeleteKey)(nil),                      // 31: trivet.command.v1.DeleteKey
+	(*PutPolicy)(nil),                      // 32: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),                   // 33: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),                      // 34: trivet.command.v1.SetLimits
+	(*RecordAudit)(nil),                    // 35: trivet.command.v1.RecordAudit
+	(*UpgradeProbe)(nil),                   // 36: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),                         // 37: trivet.command.v1.Result
+	(*ExpireSessions_Item)(nil),            // 38: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),                      // 39: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),                 // 40: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),                   // 41: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),                // 42: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),                 // 43: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),                 // 44: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),                   // 45: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),                 // 46: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),                 // 47: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),                // 48: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),                // 49: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),                      // 50: trivet.command.v1.ServerRow
+	(*manager.ClientInfo)(nil),             // 51: telepresence.manager.ClientInfo
+	(*manager.AgentInfo)(nil),              // 52: telepresence.manager.AgentInfo
+	(Generation)(0),                        // 53: trivet.command.v1.Generation
+	(*manager.InterceptSpec)(nil),          // 54: telepresence.manager.InterceptSpec
+	(*manager.ReviewInterceptRequest)(nil), // 55: telepresence.manager.ReviewInterceptRequest
+	(manager.InterceptDispositionType)(0),  // 56: telepresence.manager.InterceptDispositionType
+	(OwnerState)(0),                        // 57: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),                        // 58: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),                    // 59: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                            // 60: trivet.command.v1.Pod
+	(*KeyRow)(nil),                         // 61: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),                      // 62: trivet.command.v1.PolicyRow
+	(*Limits)(nil),                         // 63: trivet.command.v1.Limits
+	(AuditClass)(0),                        // 64: trivet.command.v1.AuditClass
+	(Code)(0),                              // 65: trivet.command.v1.Code
+	(*SessionRow)(nil),                     // 66: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),                   // 67: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),                      // 68: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),                       // 69: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),                      // 70: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),                      // 71: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),                     // 72: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -3410,63 +3636,68 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	19, // 18: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
 	20, // 19: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
 	21, // 20: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
-	23, // 21: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
-	25, // 22: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
-	24, // 23: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
-	26, // 24: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
-	27, // 25: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	28, // 26: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
-	29, // 27: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	30, // 28: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	31, // 29: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	32, // 30: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
-	36, // 31: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	37, // 32: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	38, // 33: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	39, // 34: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	40, // 35: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	41, // 36: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	42, // 37: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	43, // 38: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	44, // 39: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	45, // 40: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	46, // 41: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	33, // 42: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	47, // 43: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	48, // 44: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
-	49, // 45: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
-	35, // 46: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	50, // 47: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	51, // 48: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
-	52, // 49: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
-	53, // 50: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
-	54, // 51: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	55, // 52: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	22, // 53: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	56, // 54: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	57, // 55: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	58, // 56: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	59, // 57: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	59, // 58: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	60, // 59: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	61, // 60: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	62, // 61: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	63, // 62: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	55, // 63: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	64, // 64: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	65, // 65: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	66, // 66: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	47, // 67: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	57, // 68: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	58, // 69: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	67, // 70: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	68, // 71: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	69, // 72: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	73, // [73:73] is the sub-list for method output_type
-	73, // [73:73] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	26, // 21: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
+	28, // 22: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
+	27, // 23: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
+	22, // 24: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
+	23, // 25: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
+	24, // 26: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
+	29, // 27: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
+	30, // 28: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
+	31, // 29: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
+	32, // 30: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	33, // 31: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	34, // 32: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	35, // 33: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
+	39, // 34: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	40, // 35: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	41, // 36: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	42, // 37: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	43, // 38: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	44, // 39: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	45, // 40: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	46, // 41: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	47, // 42: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	48, // 43: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	49, // 44: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	36, // 45: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	50, // 46: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	51, // 47: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
+	52, // 48: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
+	38, // 49: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	53, // 50: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	54, // 51: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
+	55, // 52: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
+	56, // 53: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
+	57, // 54: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	58, // 55: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	25, // 56: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	59, // 57: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	59, // 58: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	60, // 59: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	61, // 60: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	62, // 61: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	63, // 62: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	63, // 63: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	64, // 64: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
+	65, // 65: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	66, // 66: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	67, // 67: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	58, // 68: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	59, // 69: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	68, // 70: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	69, // 71: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	50, // 72: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	61, // 73: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	62, // 74: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	70, // 75: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	71, // 76: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	72, // 77: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -3499,6 +3730,9 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_EnsureAgent)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_UninstallAgents)(nil),
+		(*Command_HoldWorkload)(nil),
+		(*Command_SyncWorkload)(nil),
+		(*Command_DropWorkload)(nil),
 		(*Command_RemoveServer)(nil),
 		(*Command_PutKey)(nil),
 		(*Command_DeleteKey)(nil),
@@ -3522,11 +3756,11 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[4].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[27].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[28].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[29].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[30].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[34].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[31].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[32].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[33].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -3546,7 +3780,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   36,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

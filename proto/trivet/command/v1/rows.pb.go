@@ -257,6 +257,61 @@ func (OwnerState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
 }
 
+// PodPhase orders pods from the best destination for a connection to the worst.
+type PodPhase int32
+
+const (
+	// Ready, or reported by a node.
+	PodPhase_POD_PHASE_UNSPECIFIED PodPhase = 0
+	PodPhase_POD_PHASE_UNREADY     PodPhase = 1
+	PodPhase_POD_PHASE_TERMINATING PodPhase = 2
+	// Scheduled, but no container is running.
+	PodPhase_POD_PHASE_PENDING PodPhase = 3
+)
+
+// Enum value maps for PodPhase.
+var (
+	PodPhase_name = map[int32]string{
+		0: "POD_PHASE_UNSPECIFIED",
+		1: "POD_PHASE_UNREADY",
+		2: "POD_PHASE_TERMINATING",
+		3: "POD_PHASE_PENDING",
+	}
+	PodPhase_value = map[string]int32{
+		"POD_PHASE_UNSPECIFIED": 0,
+		"POD_PHASE_UNREADY":     1,
+		"POD_PHASE_TERMINATING": 2,
+		"POD_PHASE_PENDING":     3,
+	}
+)
+
+func (x PodPhase) Enum() *PodPhase {
+	p := new(PodPhase)
+	*p = x
+	return p
+}
+
+func (x PodPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PodPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_command_v1_rows_proto_enumTypes[4].Descriptor()
+}
+
+func (PodPhase) Type() protoreflect.EnumType {
+	return &file_trivet_command_v1_rows_proto_enumTypes[4]
+}
+
+func (x PodPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PodPhase.Descriptor instead.
+func (PodPhase) EnumDescriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
+}
+
 // AuditClass selects an audit chain.
 type AuditClass int32
 
@@ -297,11 +352,11 @@ func (x AuditClass) String() string {
 }
 
 func (AuditClass) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_command_v1_rows_proto_enumTypes[4].Descriptor()
+	return file_trivet_command_v1_rows_proto_enumTypes[5].Descriptor()
 }
 
 func (AuditClass) Type() protoreflect.EnumType {
-	return &file_trivet_command_v1_rows_proto_enumTypes[4]
+	return &file_trivet_command_v1_rows_proto_enumTypes[5]
 }
 
 func (x AuditClass) Number() protoreflect.EnumNumber {
@@ -310,7 +365,7 @@ func (x AuditClass) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditClass.Descriptor instead.
 func (AuditClass) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 // SessionRow is a client or agent session.
@@ -479,7 +534,9 @@ type InterceptRow struct {
 	Policy string `protobuf:"bytes,27,opt,name=policy,proto3" json:"policy,omitempty"`
 	// For an additional port, the ID of the parent intercept. A child is deleted
 	// with its parent and is visible only to agents and operators.
-	Parent        string `protobuf:"bytes,28,opt,name=parent,proto3" json:"parent,omitempty"`
+	Parent string `protobuf:"bytes,28,opt,name=parent,proto3" json:"parent,omitempty"`
+	// If set, each pod's port of this name takes precedence over the spec's number.
+	PortName      string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -706,6 +763,13 @@ func (x *InterceptRow) GetPolicy() string {
 func (x *InterceptRow) GetParent() string {
 	if x != nil {
 		return x.Parent
+	}
+	return ""
+}
+
+func (x *InterceptRow) GetPortName() string {
+	if x != nil {
+		return x.PortName
 	}
 	return ""
 }
@@ -1025,8 +1089,17 @@ type Pod struct {
 	Uid   string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Ip    string                 `protobuf:"bytes,3,opt,name=ip,proto3" json:"ip,omitempty"`
 	// Set by the manager to the reporting node.
-	Node          string       `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	Containers    []*Container `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	Node       string       `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Containers []*Container `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	// All addresses, starting with ip.
+	Ips   []string `protobuf:"bytes,6,rep,name=ips,proto3" json:"ips,omitempty"`
+	Phase PodPhase `protobuf:"varint,7,opt,name=phase,proto3,enum=trivet.command.v1.PodPhase" json:"phase,omitempty"`
+	// The pod has a stock Telepresence agent, so its node runs none.
+	Sidecar bool `protobuf:"varint,8,opt,name=sidecar,proto3" json:"sidecar,omitempty"`
+	// The names of the Services that select the pod.
+	Services []string `protobuf:"bytes,9,rep,name=services,proto3" json:"services,omitempty"`
+	// An encoded trivet.node.v1.PodSpec, which only the pod's node interprets.
+	Spec          []byte `protobuf:"bytes,10,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1096,6 +1169,41 @@ func (x *Pod) GetContainers() []*Container {
 	return nil
 }
 
+func (x *Pod) GetIps() []string {
+	if x != nil {
+		return x.Ips
+	}
+	return nil
+}
+
+func (x *Pod) GetPhase() PodPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return PodPhase_POD_PHASE_UNSPECIFIED
+}
+
+func (x *Pod) GetSidecar() bool {
+	if x != nil {
+		return x.Sidecar
+	}
+	return false
+}
+
+func (x *Pod) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *Pod) GetSpec() []byte {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
 // WorkloadRow merges the nodes' reports of a workload.
 type WorkloadRow struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1107,8 +1215,12 @@ type WorkloadRow struct {
 	AgentWanted    bool   `protobuf:"varint,5,opt,name=agent_wanted,json=agentWanted,proto3" json:"agent_wanted,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,6,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64 `protobuf:"varint,7,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set if the workload comes from the Kubernetes API and not from node reports.
+	Kubernetes *KubernetesWorkload `protobuf:"bytes,8,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	// The client sessions that use a Kubernetes workload. Some may have ended.
+	Holders       []string `protobuf:"bytes,9,rep,name=holders,proto3" json:"holders,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkloadRow) Reset() {
@@ -1190,6 +1302,257 @@ func (x *WorkloadRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+func (x *WorkloadRow) GetKubernetes() *KubernetesWorkload {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return nil
+}
+
+func (x *WorkloadRow) GetHolders() []string {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+// KubernetesWorkload holds the facts about a workload that outlast its pods.
+type KubernetesWorkload struct {
+	state           protoimpl.MessageState     `protogen:"open.v1"`
+	Uid             string                     `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	State           manager.WorkloadInfo_State `protobuf:"varint,2,opt,name=state,proto3,enum=telepresence.manager.WorkloadInfo_State" json:"state,omitempty"`
+	DesiredReplicas int32                      `protobuf:"varint,3,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
+	// The containers and ports of the pod template, then those that only pods have.
+	Containers []*Container `protobuf:"bytes,4,rep,name=containers,proto3" json:"containers,omitempty"`
+	// The Services that select the template or a pod, sorted by name.
+	Services []*Service `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"`
+	// The object no longer exists. Its intercepts resume if it is recreated.
+	Deleted       bool `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesWorkload) Reset() {
+	*x = KubernetesWorkload{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesWorkload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesWorkload) ProtoMessage() {}
+
+func (x *KubernetesWorkload) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesWorkload.ProtoReflect.Descriptor instead.
+func (*KubernetesWorkload) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KubernetesWorkload) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *KubernetesWorkload) GetState() manager.WorkloadInfo_State {
+	if x != nil {
+		return x.State
+	}
+	return manager.WorkloadInfo_State(0)
+}
+
+func (x *KubernetesWorkload) GetDesiredReplicas() int32 {
+	if x != nil {
+		return x.DesiredReplicas
+	}
+	return 0
+}
+
+func (x *KubernetesWorkload) GetContainers() []*Container {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
+func (x *KubernetesWorkload) GetServices() []*Service {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *KubernetesWorkload) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+// Service is a Kubernetes Service.
+type Service struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid   string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The cluster IPs, of 4 or 16 bytes. Empty for a headless Service.
+	Ips           [][]byte                    `protobuf:"bytes,3,rep,name=ips,proto3" json:"ips,omitempty"`
+	Ports         []*ServicePort              `protobuf:"bytes,4,rep,name=ports,proto3" json:"ports,omitempty"`
+	Routes        []*manager.RouteAssociation `protobuf:"bytes,5,rep,name=routes,proto3" json:"routes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Service) Reset() {
+	*x = Service{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Service) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Service) ProtoMessage() {}
+
+func (x *Service) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Service.ProtoReflect.Descriptor instead.
+func (*Service) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Service) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Service) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Service) GetIps() [][]byte {
+	if x != nil {
+		return x.Ips
+	}
+	return nil
+}
+
+func (x *Service) GetPorts() []*ServicePort {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *Service) GetRoutes() []*manager.RouteAssociation {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+// ServicePort is one port of a Service.
+type ServicePort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Port  int32                  `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// "TCP" or "UDP".
+	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The name or decimal number of a container port.
+	Target        string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServicePort) Reset() {
+	*x = ServicePort{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServicePort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServicePort) ProtoMessage() {}
+
+func (x *ServicePort) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
+func (*ServicePort) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ServicePort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServicePort) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ServicePort) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ServicePort) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
 // ConfigRow is a configuration entry.
 type ConfigRow struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1203,7 +1566,7 @@ type ConfigRow struct {
 
 func (x *ConfigRow) Reset() {
 	*x = ConfigRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1578,7 @@ func (x *ConfigRow) String() string {
 func (*ConfigRow) ProtoMessage() {}
 
 func (x *ConfigRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1591,7 @@ func (x *ConfigRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRow.ProtoReflect.Descriptor instead.
 func (*ConfigRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ConfigRow) GetKey() string {
@@ -1274,7 +1637,7 @@ type IdentityRow struct {
 
 func (x *IdentityRow) Reset() {
 	*x = IdentityRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1649,7 @@ func (x *IdentityRow) String() string {
 func (*IdentityRow) ProtoMessage() {}
 
 func (x *IdentityRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1662,7 @@ func (x *IdentityRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityRow.ProtoReflect.Descriptor instead.
 func (*IdentityRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IdentityRow) GetUri() string {
@@ -1366,7 +1729,7 @@ type TokenRow struct {
 
 func (x *TokenRow) Reset() {
 	*x = TokenRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1741,7 @@ func (x *TokenRow) String() string {
 func (*TokenRow) ProtoMessage() {}
 
 func (x *TokenRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1754,7 @@ func (x *TokenRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRow.ProtoReflect.Descriptor instead.
 func (*TokenRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TokenRow) GetId() string {
@@ -1499,7 +1862,7 @@ type ServerRow struct {
 
 func (x *ServerRow) Reset() {
 	*x = ServerRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1874,7 @@ func (x *ServerRow) String() string {
 func (*ServerRow) ProtoMessage() {}
 
 func (x *ServerRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1887,7 @@ func (x *ServerRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerRow.ProtoReflect.Descriptor instead.
 func (*ServerRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ServerRow) GetId() string {
@@ -1605,7 +1968,7 @@ type DedupeRow struct {
 
 func (x *DedupeRow) Reset() {
 	*x = DedupeRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1617,7 +1980,7 @@ func (x *DedupeRow) String() string {
 func (*DedupeRow) ProtoMessage() {}
 
 func (x *DedupeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1630,7 +1993,7 @@ func (x *DedupeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRow.ProtoReflect.Descriptor instead.
 func (*DedupeRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DedupeRow) GetIdentity() string {
@@ -1689,7 +2052,7 @@ type DedupeResult struct {
 
 func (x *DedupeResult) Reset() {
 	*x = DedupeResult{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +2064,7 @@ func (x *DedupeResult) String() string {
 func (*DedupeResult) ProtoMessage() {}
 
 func (x *DedupeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +2077,7 @@ func (x *DedupeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeResult.ProtoReflect.Descriptor instead.
 func (*DedupeResult) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DedupeResult) GetNumber() uint64 {
@@ -1760,7 +2123,7 @@ type MetaRow struct {
 
 func (x *MetaRow) Reset() {
 	*x = MetaRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1772,7 +2135,7 @@ func (x *MetaRow) String() string {
 func (*MetaRow) ProtoMessage() {}
 
 func (x *MetaRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1785,7 +2148,7 @@ func (x *MetaRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRow.ProtoReflect.Descriptor instead.
 func (*MetaRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaRow) GetClusterId() string {
@@ -1853,7 +2216,7 @@ type AuditHead struct {
 
 func (x *AuditHead) Reset() {
 	*x = AuditHead{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +2228,7 @@ func (x *AuditHead) String() string {
 func (*AuditHead) ProtoMessage() {}
 
 func (x *AuditHead) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +2241,7 @@ func (x *AuditHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditHead.ProtoReflect.Descriptor instead.
 func (*AuditHead) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AuditHead) GetClass() AuditClass {
@@ -1929,7 +2292,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2304,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2317,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2051,7 +2414,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2063,7 +2426,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2076,7 +2439,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KeyRow) GetId() string {
@@ -2178,7 +2541,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2190,7 +2553,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2203,7 +2566,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -2332,7 +2695,7 @@ type AuditRow struct {
 
 func (x *AuditRow) Reset() {
 	*x = AuditRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2707,7 @@ func (x *AuditRow) String() string {
 func (*AuditRow) ProtoMessage() {}
 
 func (x *AuditRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2720,7 @@ func (x *AuditRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRow.ProtoReflect.Descriptor instead.
 func (*AuditRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuditRow) GetClass() AuditClass {
@@ -2475,7 +2838,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2850,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2863,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -2565,7 +2928,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2940,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2953,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -2628,7 +2991,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +3003,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +3016,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -2693,7 +3056,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2705,7 +3068,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2718,7 +3081,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -2798,7 +3161,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12/\n" +
-	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\"\x88\v\n" +
+	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\"\xa5\v\n" +
 	"\fInterceptRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -2834,7 +3197,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\bidentity\x18\x19 \x01(\tR\bidentity\x12-\n" +
 	"\x12sealed_environment\x18\x1a \x01(\fR\x11sealedEnvironment\x12\x16\n" +
 	"\x06policy\x18\x1b \x01(\tR\x06policy\x12\x16\n" +
-	"\x06parent\x18\x1c \x01(\tR\x06parent\x1a>\n" +
+	"\x06parent\x18\x1c \x01(\tR\x06parent\x12\x1b\n" +
+	"\tport_name\x18  \x01(\tR\bportName\x1a>\n" +
 	"\x10EnvironmentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
@@ -2880,7 +3244,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
-	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\x8d\x01\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\x9c\x02\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
@@ -2888,7 +3252,13 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12<\n" +
 	"\n" +
 	"containers\x18\x05 \x03(\v2\x1c.trivet.command.v1.ContainerR\n" +
-	"containers\"\xf4\x01\n" +
+	"containers\x12\x10\n" +
+	"\x03ips\x18\x06 \x03(\tR\x03ips\x121\n" +
+	"\x05phase\x18\a \x01(\x0e2\x1b.trivet.command.v1.PodPhaseR\x05phase\x12\x18\n" +
+	"\asidecar\x18\b \x01(\bR\asidecar\x12\x1a\n" +
+	"\bservices\x18\t \x03(\tR\bservices\x12\x12\n" +
+	"\x04spec\x18\n" +
+	" \x01(\fR\x04spec\"\xd5\x02\n" +
 	"\vWorkloadRow\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2896,7 +3266,31 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x04pods\x18\x04 \x03(\v2\x16.trivet.command.v1.PodR\x04pods\x12!\n" +
 	"\fagent_wanted\x18\x05 \x01(\bR\vagentWanted\x12'\n" +
 	"\x0fcreate_revision\x18\x06 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\a \x01(\x04R\x0emodifyRevision\"\x85\x01\n" +
+	"\x0fmodify_revision\x18\a \x01(\x04R\x0emodifyRevision\x12E\n" +
+	"\n" +
+	"kubernetes\x18\b \x01(\v2%.trivet.command.v1.KubernetesWorkloadR\n" +
+	"kubernetes\x12\x18\n" +
+	"\aholders\x18\t \x03(\tR\aholders\"\xa1\x02\n" +
+	"\x12KubernetesWorkload\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x12>\n" +
+	"\x05state\x18\x02 \x01(\x0e2(.telepresence.manager.WorkloadInfo.StateR\x05state\x12)\n" +
+	"\x10desired_replicas\x18\x03 \x01(\x05R\x0fdesiredReplicas\x12<\n" +
+	"\n" +
+	"containers\x18\x04 \x03(\v2\x1c.trivet.command.v1.ContainerR\n" +
+	"containers\x126\n" +
+	"\bservices\x18\x05 \x03(\v2\x1a.trivet.command.v1.ServiceR\bservices\x12\x18\n" +
+	"\adeleted\x18\x06 \x01(\bR\adeleted\"\xb7\x01\n" +
+	"\aService\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x10\n" +
+	"\x03ips\x18\x03 \x03(\fR\x03ips\x124\n" +
+	"\x05ports\x18\x04 \x03(\v2\x1e.trivet.command.v1.ServicePortR\x05ports\x12>\n" +
+	"\x06routes\x18\x05 \x03(\v2&.telepresence.manager.RouteAssociationR\x06routes\"i\n" +
+	"\vServicePort\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\x12\x16\n" +
+	"\x06target\x18\x04 \x01(\tR\x06target\"\x85\x01\n" +
 	"\tConfigRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
@@ -3079,7 +3473,12 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x17OWNER_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13OWNER_STATE_PRESENT\x10\x01\x12\x14\n" +
 	"\x10OWNER_STATE_AWAY\x10\x02\x12\x18\n" +
-	"\x14OWNER_STATE_REARMING\x10\x03*v\n" +
+	"\x14OWNER_STATE_REARMING\x10\x03*n\n" +
+	"\bPodPhase\x12\x19\n" +
+	"\x15POD_PHASE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11POD_PHASE_UNREADY\x10\x01\x12\x19\n" +
+	"\x15POD_PHASE_TERMINATING\x10\x02\x12\x15\n" +
+	"\x11POD_PHASE_PENDING\x10\x03*v\n" +
 	"\n" +
 	"AuditClass\x12\x1b\n" +
 	"\x17AUDIT_CLASS_UNSPECIFIED\x10\x00\x12\x18\n" +
@@ -3099,80 +3498,93 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_rows_proto_rawDescData
 }
 
-var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                             // 0: trivet.command.v1.Code
 	(SessionKind)(0),                      // 1: trivet.command.v1.SessionKind
 	(Generation)(0),                       // 2: trivet.command.v1.Generation
 	(OwnerState)(0),                       // 3: trivet.command.v1.OwnerState
-	(AuditClass)(0),                       // 4: trivet.command.v1.AuditClass
-	(*SessionRow)(nil),                    // 5: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),                  // 6: trivet.command.v1.InterceptRow
-	(*NodeRow)(nil),                       // 7: trivet.command.v1.NodeRow
-	(*Container)(nil),                     // 8: trivet.command.v1.Container
-	(*ContainerPort)(nil),                 // 9: trivet.command.v1.ContainerPort
-	(*Pod)(nil),                           // 10: trivet.command.v1.Pod
-	(*WorkloadRow)(nil),                   // 11: trivet.command.v1.WorkloadRow
-	(*ConfigRow)(nil),                     // 12: trivet.command.v1.ConfigRow
-	(*IdentityRow)(nil),                   // 13: trivet.command.v1.IdentityRow
-	(*TokenRow)(nil),                      // 14: trivet.command.v1.TokenRow
-	(*ServerRow)(nil),                     // 15: trivet.command.v1.ServerRow
-	(*DedupeRow)(nil),                     // 16: trivet.command.v1.DedupeRow
-	(*DedupeResult)(nil),                  // 17: trivet.command.v1.DedupeResult
-	(*MetaRow)(nil),                       // 18: trivet.command.v1.MetaRow
-	(*AuditHead)(nil),                     // 19: trivet.command.v1.AuditHead
-	(*Limits)(nil),                        // 20: trivet.command.v1.Limits
-	(*KeyRow)(nil),                        // 21: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),                     // 22: trivet.command.v1.PolicyRow
-	(*AuditRow)(nil),                      // 23: trivet.command.v1.AuditRow
-	(*SnapshotHeader)(nil),                // 24: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),                // 25: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),               // 26: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),                 // 27: trivet.command.v1.SnapshotFrame
-	nil,                                   // 28: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                                   // 29: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                                   // 30: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                                   // 31: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                                   // 32: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                                   // 33: trivet.command.v1.Container.EnvironmentEntry
-	(*manager.ClientInfo)(nil),            // 34: telepresence.manager.ClientInfo
-	(*manager.AgentInfo)(nil),             // 35: telepresence.manager.AgentInfo
-	(*manager.InterceptSpec)(nil),         // 36: telepresence.manager.InterceptSpec
-	(manager.InterceptDispositionType)(0), // 37: telepresence.manager.InterceptDispositionType
+	(PodPhase)(0),                         // 4: trivet.command.v1.PodPhase
+	(AuditClass)(0),                       // 5: trivet.command.v1.AuditClass
+	(*SessionRow)(nil),                    // 6: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),                  // 7: trivet.command.v1.InterceptRow
+	(*NodeRow)(nil),                       // 8: trivet.command.v1.NodeRow
+	(*Container)(nil),                     // 9: trivet.command.v1.Container
+	(*ContainerPort)(nil),                 // 10: trivet.command.v1.ContainerPort
+	(*Pod)(nil),                           // 11: trivet.command.v1.Pod
+	(*WorkloadRow)(nil),                   // 12: trivet.command.v1.WorkloadRow
+	(*KubernetesWorkload)(nil),            // 13: trivet.command.v1.KubernetesWorkload
+	(*Service)(nil),                       // 14: trivet.command.v1.Service
+	(*ServicePort)(nil),                   // 15: trivet.command.v1.ServicePort
+	(*ConfigRow)(nil),                     // 16: trivet.command.v1.ConfigRow
+	(*IdentityRow)(nil),                   // 17: trivet.command.v1.IdentityRow
+	(*TokenRow)(nil),                      // 18: trivet.command.v1.TokenRow
+	(*ServerRow)(nil),                     // 19: trivet.command.v1.ServerRow
+	(*DedupeRow)(nil),                     // 20: trivet.command.v1.DedupeRow
+	(*DedupeResult)(nil),                  // 21: trivet.command.v1.DedupeResult
+	(*MetaRow)(nil),                       // 22: trivet.command.v1.MetaRow
+	(*AuditHead)(nil),                     // 23: trivet.command.v1.AuditHead
+	(*Limits)(nil),                        // 24: trivet.command.v1.Limits
+	(*KeyRow)(nil),                        // 25: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),                     // 26: trivet.command.v1.PolicyRow
+	(*AuditRow)(nil),                      // 27: trivet.command.v1.AuditRow
+	(*SnapshotHeader)(nil),                // 28: trivet.command.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),                // 29: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),               // 30: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),                 // 31: trivet.command.v1.SnapshotFrame
+	nil,                                   // 32: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                                   // 33: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                                   // 34: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                                   // 35: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                                   // 36: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                                   // 37: trivet.command.v1.Container.EnvironmentEntry
+	(*manager.ClientInfo)(nil),            // 38: telepresence.manager.ClientInfo
+	(*manager.AgentInfo)(nil),             // 39: telepresence.manager.AgentInfo
+	(*manager.InterceptSpec)(nil),         // 40: telepresence.manager.InterceptSpec
+	(manager.InterceptDispositionType)(0), // 41: telepresence.manager.InterceptDispositionType
+	(manager.WorkloadInfo_State)(0),       // 42: telepresence.manager.WorkloadInfo.State
+	(*manager.RouteAssociation)(nil),      // 43: telepresence.manager.RouteAssociation
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	34, // 1: trivet.command.v1.SessionRow.client:type_name -> telepresence.manager.ClientInfo
-	35, // 2: trivet.command.v1.SessionRow.agent:type_name -> telepresence.manager.AgentInfo
+	38, // 1: trivet.command.v1.SessionRow.client:type_name -> telepresence.manager.ClientInfo
+	39, // 2: trivet.command.v1.SessionRow.agent:type_name -> telepresence.manager.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	36, // 4: trivet.command.v1.InterceptRow.spec:type_name -> telepresence.manager.InterceptSpec
-	37, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> telepresence.manager.InterceptDispositionType
+	40, // 4: trivet.command.v1.InterceptRow.spec:type_name -> telepresence.manager.InterceptSpec
+	41, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> telepresence.manager.InterceptDispositionType
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	28, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	29, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	30, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	31, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	32, // 11: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	9,  // 12: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	33, // 13: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
-	8,  // 14: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
-	10, // 15: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	17, // 16: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	20, // 17: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	19, // 18: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
-	4,  // 19: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
-	4,  // 20: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
-	0,  // 21: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
-	18, // 22: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	24, // 23: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	25, // 24: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	26, // 25: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	32, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	33, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	34, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	35, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	36, // 11: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	10, // 12: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
+	37, // 13: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
+	9,  // 14: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	4,  // 15: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
+	11, // 16: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	13, // 17: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	42, // 18: trivet.command.v1.KubernetesWorkload.state:type_name -> telepresence.manager.WorkloadInfo.State
+	9,  // 19: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	14, // 20: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	15, // 21: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	43, // 22: trivet.command.v1.Service.routes:type_name -> telepresence.manager.RouteAssociation
+	21, // 23: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	24, // 24: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	23, // 25: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
+	5,  // 26: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
+	5,  // 27: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
+	0,  // 28: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
+	22, // 29: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	28, // 30: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	29, // 31: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	30, // 32: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -3180,7 +3592,7 @@ func file_trivet_command_v1_rows_proto_init() {
 	if File_trivet_command_v1_rows_proto != nil {
 		return
 	}
-	file_trivet_command_v1_rows_proto_msgTypes[22].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[25].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -3190,8 +3602,8 @@ func file_trivet_command_v1_rows_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   29,
+			NumEnums:      6,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1648,6 +1648,12 @@ type Workload struct {
 	Nodes []string `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Names of the clients with an active intercept.
 	InterceptedBy []string `protobuf:"bytes,8,rep,name=intercepted_by,json=interceptedBy,proto3" json:"intercepted_by,omitempty"`
+	// Number of ready pods.
+	Ready uint32 `protobuf:"varint,9,opt,name=ready,proto3" json:"ready,omitempty"`
+	// Number of pods that the workload should have.
+	Desired uint32 `protobuf:"varint,10,opt,name=desired,proto3" json:"desired,omitempty"`
+	// Ports of the Kubernetes Services that select the workload.
+	ServicePorts  []*ServicePort `protobuf:"bytes,11,rep,name=service_ports,json=servicePorts,proto3" json:"service_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1738,6 +1744,109 @@ func (x *Workload) GetInterceptedBy() []string {
 	return nil
 }
 
+func (x *Workload) GetReady() uint32 {
+	if x != nil {
+		return x.Ready
+	}
+	return 0
+}
+
+func (x *Workload) GetDesired() uint32 {
+	if x != nil {
+		return x.Desired
+	}
+	return 0
+}
+
+func (x *Workload) GetServicePorts() []*ServicePort {
+	if x != nil {
+		return x.ServicePorts
+	}
+	return nil
+}
+
+// ServicePort is one port of a Kubernetes Service.
+type ServicePort struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the Service.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Optional name of the port.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Port number.
+	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
+	// "TCP" or "UDP".
+	Protocol string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// Name or number of the container port.
+	Target        string `protobuf:"bytes,5,opt,name=target,proto3" json:"target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServicePort) Reset() {
+	*x = ServicePort{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServicePort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServicePort) ProtoMessage() {}
+
+func (x *ServicePort) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
+func (*ServicePort) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ServicePort) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServicePort) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServicePort) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ServicePort) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ServicePort) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
 // Port is a container port.
 type Port struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1755,7 +1864,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1876,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1889,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Port) GetName() string {
@@ -1943,7 +2052,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x15ListWorkloadsResponse\x12:\n" +
 	"\tworkloads\x18\x01 \x03(\v2\x1c.trivet.operator.v1.WorkloadR\tworkloads\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xe9\x01\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xdf\x02\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1952,7 +2061,17 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x06agents\x18\x05 \x01(\rR\x06agents\x12.\n" +
 	"\x05ports\x18\x06 \x03(\v2\x18.trivet.operator.v1.PortR\x05ports\x12\x14\n" +
 	"\x05nodes\x18\a \x03(\tR\x05nodes\x12%\n" +
-	"\x0eintercepted_by\x18\b \x03(\tR\rinterceptedBy\"h\n" +
+	"\x0eintercepted_by\x18\b \x03(\tR\rinterceptedBy\x12\x14\n" +
+	"\x05ready\x18\t \x01(\rR\x05ready\x12\x18\n" +
+	"\adesired\x18\n" +
+	" \x01(\rR\adesired\x12D\n" +
+	"\rservice_ports\x18\v \x03(\v2\x1f.trivet.operator.v1.ServicePortR\fservicePorts\"\x83\x01\n" +
+	"\vServicePort\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\x05R\x04port\x12\x1a\n" +
+	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x16\n" +
+	"\x06target\x18\x05 \x01(\tR\x06target\"h\n" +
 	"\x04Port\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
@@ -1971,7 +2090,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                           // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),                  // 1: trivet.operator.v1.StatusRequest
@@ -1995,32 +2114,34 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*ListWorkloadsRequest)(nil),           // 19: trivet.operator.v1.ListWorkloadsRequest
 	(*ListWorkloadsResponse)(nil),          // 20: trivet.operator.v1.ListWorkloadsResponse
 	(*Workload)(nil),                       // 21: trivet.operator.v1.Workload
-	(*Port)(nil),                           // 22: trivet.operator.v1.Port
-	(*timestamppb.Timestamp)(nil),          // 23: google.protobuf.Timestamp
-	(*manager.CreateInterceptRequest)(nil), // 24: telepresence.manager.CreateInterceptRequest
+	(*ServicePort)(nil),                    // 22: trivet.operator.v1.ServicePort
+	(*Port)(nil),                           // 23: trivet.operator.v1.Port
+	(*timestamppb.Timestamp)(nil),          // 24: google.protobuf.Timestamp
+	(*manager.CreateInterceptRequest)(nil), // 25: telepresence.manager.CreateInterceptRequest
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	3,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	0,  // 1: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	6,  // 2: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	23, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	24, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 4: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	10, // 5: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	23, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	23, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	23, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	24, // 9: trivet.operator.v1.CreateInterceptRequest.request:type_name -> telepresence.manager.CreateInterceptRequest
+	24, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	24, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	24, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	25, // 9: trivet.operator.v1.CreateInterceptRequest.request:type_name -> telepresence.manager.CreateInterceptRequest
 	0,  // 10: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
 	16, // 11: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	23, // 12: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	24, // 12: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
 	0,  // 13: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
 	21, // 14: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	22, // 15: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	23, // 15: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	22, // 16: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -2034,7 +2155,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,189 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// QualifiedName returns the name under which a Kubernetes workload is stored if a
+// workload of another kind has the same name, such as "db:statefulset".
+func QualifiedName(name, kind string) string { return name + ":" + strings.ToLower(kind) }
+
+// ObjectName returns the name of a workload without the suffix of [QualifiedName].
+func ObjectName(row *commandv1.WorkloadRow) string {
+	return strings.TrimSuffix(row.GetName(), QualifiedName("", row.GetKind()))
+}
+
+// WorkloadOfKind returns the row of a Kubernetes object, under either of its names.
+func (r *Root) WorkloadOfKind(namespace, name, kind string) (*commandv1.WorkloadRow, bool) {
+	if row, ok := r.Workload(namespace, name); ok && row.GetKind() == kind {
+		return row, true
+	}
+	return r.Workload(namespace, QualifiedName(name, kind))
+}
+
+// InUse reports whether a workload has an intercept or a live holder.
+func (r *Root) InUse(row *commandv1.WorkloadRow) bool {
+	for range r.InterceptsFor(row.GetNamespace(), row.GetName()) {
+		return true
+	}
+	return len(r.liveHolders(row)) > 0
+}
+
+func (r *Root) liveHolders(row *commandv1.WorkloadRow) []string {
+	return slices.DeleteFunc(slices.Clone(row.GetHolders()), func(id string) bool {
+		_, live := r.Session(id)
+		return !live
+	})
+}
+
+// PodsOn returns the pods of a workload on one node. row may be nil. The result shares
+// memory with it.
+func PodsOn(row *commandv1.WorkloadRow, node string) []*commandv1.Pod {
+	pods := row.GetPods()
+	start, _ := slices.BinarySearchFunc(pods, node, func(p *commandv1.Pod, node string) int { return cmp.Compare(p.GetNode(), node) })
+	end := start
+	for end < len(pods) && pods[end].GetNode() == node {
+		end++
+	}
+	return pods[start:end:end]
+}
+
+// ExpectsAgent reports whether a pod is running and is not terminating.
+func ExpectsAgent(pod *commandv1.Pod) bool {
+	return pod.GetPhase() <= commandv1.PodPhase_POD_PHASE_UNREADY
+}
+
+func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
+	w := op.GetWorkload()
+	_, res := t.clientSession(op.GetSessionId())
+	if res := firstRejection(t.checkKubernetesWorkload(w), res); res != nil {
+		return res
+	}
+	old, _ := t.work.Workload(w.GetNamespace(), w.GetName())
+	if same, _ := t.work.WorkloadOfKind(w.GetNamespace(), ObjectName(w), w.GetKind()); same != old {
+		return withHint(staleGeneration("another workload named %q was just created or deleted", ObjectName(w)), "retry the request")
+	}
+	row := edit(cmp.Or(old, w))
+	if row.Holders = t.work.liveHolders(old); !slices.Contains(row.Holders, op.GetSessionId()) {
+		row.Holders = append(row.Holders, op.GetSessionId())
+	}
+	row.Pods = slices.SortedStableFunc(slices.Values(row.GetPods()), comparePods)
+	t.storeWorkload(row)
+	return done()
+}
+
+func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
+	w := op.GetWorkload()
+	if res := t.checkKubernetesWorkload(w); res != nil {
+		return res
+	}
+	old, ok := t.work.Workload(w.GetNamespace(), w.GetName())
+	if !ok || old.GetKind() != w.GetKind() {
+		return done()
+	}
+	replaced := make(map[string]bool)
+	for _, uid := range op.GetRemovedPods() {
+		replaced[uid] = true
+	}
+	for _, pod := range w.GetPods() {
+		replaced[pod.GetUid()] = true
+	}
+	row := edit(old)
+	row.Kubernetes = w.GetKubernetes()
+	row.Pods = slices.DeleteFunc(slices.Clone(old.GetPods()), func(p *commandv1.Pod) bool { return replaced[p.GetUid()] })
+	row.Pods = append(row.Pods, w.GetPods()...)
+	slices.SortStableFunc(row.Pods, comparePods)
+	if res := checkWorkloadSize(row); res != nil {
+		return res
+	}
+	t.storeWorkload(row)
+	t.removeStrayAgents(row)
+	t.recheckIntercepts(row.GetNamespace(), row.GetName(), "")
+	return done()
+}
+
+func (t *tx) dropWorkload(op *commandv1.DropWorkload) *commandv1.Result {
+	if res := t.leaderOnly("drop a workload"); res != nil {
+		return res
+	}
+	if row, ok := t.work.Workload(op.GetNamespace(), op.GetName()); ok && !t.work.InUse(row) {
+		drop(t, &t.work.workloads, workloadKind.key(row))
+		t.removeStrayAgents(&commandv1.WorkloadRow{Namespace: row.GetNamespace(), Name: row.GetName()})
+	}
+	return done()
+}
+
+func (t *tx) checkKubernetesWorkload(w *commandv1.WorkloadRow) *commandv1.Result {
+	if w.GetKubernetes() == nil || slices.ContainsFunc(w.GetPods(), func(p *commandv1.Pod) bool { return !validName(p.GetNode()) }) {
+		return invalid("workload must come from Kubernetes and have only scheduled pods")
+	}
+	return firstRejection(t.leaderOnly("store a Kubernetes workload"),
+		checkName("namespace", w.GetNamespace()), checkName("workload name", w.GetName()), checkWorkloadSize(w))
+}
+
+func checkWorkloadSize(row *commandv1.WorkloadRow) *commandv1.Result {
+	if size := proto.Size(row); size > MaxWorkloadBytes {
+		return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge,
+			"workload %s would take %d bytes, more than %d", workloadKind.key(row), size, MaxWorkloadBytes)
+	}
+	return nil
+}
+
+// removeStrayAgents ends the sessions of nodes' agents whose pod or address is not in row.
+func (t *tx) removeStrayAgents(row *commandv1.WorkloadRow) {
+	for _, session := range slices.Collect(t.work.AgentsOf(row.GetNamespace(), row.GetName())) {
+		role, node := roleOf(session.GetIdentity())
+		if role == roleNode && !slices.ContainsFunc(PodsOn(row, node), func(p *commandv1.Pod) bool {
+			return p.GetUid() == session.GetAgent().GetPodUid() && mayHaveIP(p, session.GetAgent().GetPodIp())
+		}) {
+			t.removeSession(session)
+		}
+	}
+}
+
+// mayHaveIP reports whether ip agrees with Kubernetes, which learns of a new pod's
+// address later than the pod's node does.
+func mayHaveIP(pod *commandv1.Pod, ip string) bool {
+	return len(pod.GetIps()) == 0 || slices.Contains(pod.GetIps(), ip)
+}
+
+// checkedPodIP returns the address that an agent claims, unless Kubernetes knows another.
+func (r *Root) checkedPodIP(agent *manager.AgentInfo, claimed string) string {
+	row, _ := r.Workload(agent.GetNamespace(), agent.GetName())
+	for _, pod := range row.GetPods() {
+		if pod.GetUid() == agent.GetPodUid() && !mayHaveIP(pod, claimed) {
+			return pod.GetIp()
+		}
+	}
+	return claimed
+}
+
+func (r *Root) explainNoAgent(namespace, name string) string {
+	if row, _ := r.Workload(namespace, name); row.GetKubernetes() != nil {
+		return ": " + ExplainNoAgent(row)
+	}
+	return ""
+}
+
+// ExplainNoAgent returns the likely cause for a Kubernetes workload to have no agent.
+func ExplainNoAgent(row *commandv1.WorkloadRow) string {
+	switch i := slices.IndexFunc(row.GetPods(), ExpectsAgent); {
+	case row.GetKubernetes().GetDeleted():
+		return "the workload was deleted"
+	case i < 0 && row.GetKubernetes().GetDesiredReplicas() == 0:
+		return "the workload has no replicas"
+	case i < 0:
+		return "none of the workload's pods is running"
+	case row.GetPods()[i].GetSidecar():
+		return "the traffic-agent container of pod " + row.GetPods()[i].GetName() + " has not connected"
+	default:
+		return "no trivet node on " + row.GetPods()[i].GetNode() + " serves pod " + row.GetPods()[i].GetName()
+	}
+}

@@ -1,0 +1,176 @@
+package fsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// An exposedPort is a container port and the Service port that leads to it, if any.
+type exposedPort struct {
+	service *commandv1.Service
+	public  *commandv1.ServicePort
+	target  containerPort
+}
+
+func (p exposedPort) describe() string {
+	return fmt.Sprintf("%s/%s (svc/%s)", cmp.Or(p.public.GetName(), strconv.Itoa(int(p.public.GetPort()))), p.public.GetProtocol(), p.service.GetName())
+}
+
+func (p exposedPort) leadsTo(port *commandv1.ContainerPort) bool {
+	return p.target.port.GetPort() == port.GetPort() && p.public.GetProtocol() == protocolOf(port)
+}
+
+// exposedPorts returns the ports of one Service of a workload, or of all if service is
+// empty. A target that names no container port is left zero.
+func exposedPorts(workload *commandv1.WorkloadRow, service string) []exposedPort {
+	var out []exposedPort
+	declared := podPorts(workload, "")
+	for _, s := range workload.GetKubernetes().GetServices() {
+		if service != "" && s.GetName() != service {
+			continue
+		}
+		for _, public := range s.GetPorts() {
+			id, err := parsePortID(public.GetTarget() + "/" + public.GetProtocol())
+			if err != nil {
+				continue // SCTP
+			}
+			p := exposedPort{service: s, public: public}
+			if i := slices.IndexFunc(declared, func(c containerPort) bool { return id.matches(c.port) }); i >= 0 {
+				p.target = declared[i]
+			} else if id.number != 0 {
+				p.target.port = &commandv1.ContainerPort{Port: id.number, Protocol: id.protocol}
+			}
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// resolveWithServices is resolveSpec for a Kubernetes workload.
+func resolveWithServices(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec, identifier string) (*manager.InterceptSpec, error) {
+	p, err := resolveExposedPort(workload, spec, identifier)
+	if err != nil {
+		return nil, err
+	}
+	out := withPort(spec, p.target)
+	out.ServiceName, out.ServiceUid, out.ServiceIps = p.service.GetName(), p.service.GetUid(), p.service.GetIps()
+	out.ServicePortName, out.ServicePort = p.public.GetName(), p.public.GetPort()
+	out.PodPorts = nil
+	for _, text := range spec.GetPodPorts() {
+		extra, err := parsePodPort(text)
+		if err != nil {
+			return nil, err
+		}
+		id := extra.source
+		if p, err = resolveExposedPort(workload, spec, cmp.Or(id.name, strconv.Itoa(int(id.number)))+"/"+id.protocol); err != nil {
+			return nil, err
+		}
+		number := p.target.port.GetPort()
+		out.PodPorts = append(out.PodPorts, fmt.Sprintf("%d:%d/%s", number, cmp.Or(extra.target, number), id.protocol))
+	}
+	return out, nil
+}
+
+// resolveExposedPort matches identifier with the ports of Services first and of containers
+// second, as Telepresence does. If spec names a Service, that Service must expose the port.
+func resolveExposedPort(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec, identifier string) (exposedPort, error) {
+	id, err := parsePortID(identifier)
+	if err != nil {
+		return exposedPort{}, err
+	}
+	portErr := &PortError{Identifier: identifier, Workload: workloadKind.key(workload)}
+	exposed := exposedPorts(workload, spec.GetServiceName())
+	if spec.GetServiceName() != "" && len(exposed) == 0 && !hasService(workload, spec.GetServiceName()) {
+		return exposedPort{}, fmt.Errorf("no Service %q selects workload %s", spec.GetServiceName(), portErr.Workload)
+	}
+	for _, p := range exposed {
+		portErr.Ports = append(portErr.Ports, p.describe())
+	}
+	switch found := matchServicePorts(exposed, id); {
+	case len(found) > 1:
+		for _, p := range found {
+			portErr.Matches = append(portErr.Matches, p.describe())
+		}
+		return exposedPort{}, portErr
+	case len(found) == 1 && found[0].target.port == nil:
+		return exposedPort{}, fmt.Errorf("port %s targets %q, which no container of workload %s declares",
+			found[0].describe(), found[0].public.GetTarget(), portErr.Workload)
+	case len(found) == 1:
+		return found[0], nil
+	}
+	container, port, err := resolvePort(workload, spec.GetContainerName(), identifier)
+	if i := slices.IndexFunc(exposed, func(p exposedPort) bool { return p.leadsTo(port) }); err == nil && i >= 0 {
+		return exposed[i], nil
+	}
+	if spec.GetServiceName() != "" && len(exposed) > 0 {
+		return exposedPort{}, portErr
+	}
+	if e, ok := errors.AsType[*PortError](err); ok {
+		e.Ports = slices.Concat(portErr.Ports, e.Ports)
+	}
+	return exposedPort{target: containerPort{container, port}}, err
+}
+
+func hasService(workload *commandv1.WorkloadRow, name string) bool {
+	return slices.ContainsFunc(workload.GetKubernetes().GetServices(), func(s *commandv1.Service) bool { return s.GetName() == name })
+}
+
+// matchServicePorts returns the ports that match id, one for each target. Ports without a
+// target count only if there is no other.
+func matchServicePorts(exposed []exposedPort, id portID) []exposedPort {
+	var found, dangling []exposedPort
+	for _, p := range exposed {
+		switch {
+		case !id.matches(&commandv1.ContainerPort{Name: p.public.GetName(), Port: p.public.GetPort(), Protocol: p.public.GetProtocol()}):
+		case p.target.port == nil:
+			dangling = []exposedPort{p}
+		case !slices.ContainsFunc(found, func(o exposedPort) bool { return o.leadsTo(p.target.port) }):
+			found = append(found, p)
+		}
+	}
+	if len(found) == 0 {
+		return dangling
+	}
+	return found
+}
+
+// portNameOf returns the name by which a resolved spec or its Service refers to a port
+// of a Kubernetes workload, or "". Each pod may give that name another number.
+func portNameOf(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) string {
+	if workload.GetKubernetes() == nil {
+		return ""
+	}
+	port := &commandv1.ContainerPort{Port: spec.GetContainerPort(), Protocol: spec.GetProtocol()}
+	for _, p := range exposedPorts(workload, spec.GetServiceName()) {
+		if p.leadsTo(port) && (spec.GetServicePort() == 0 || spec.GetServicePort() == p.public.GetPort()) {
+			id, _ := parsePortID(p.public.GetTarget()) // exposedPorts has checked it
+			return id.name
+		}
+	}
+	name, _, _ := strings.Cut(spec.GetPortIdentifier(), "/")
+	if slices.ContainsFunc(podPorts(workload, ""), func(p containerPort) bool { return p.port.GetName() == name }) {
+		return name
+	}
+	return ""
+}
+
+// ForwardedPort returns the container port, a name or a number, for a port-forward to a
+// TCP port of a workload. As in kubectl, a number is a Service's port only if service is set.
+func ForwardedPort(workload *commandv1.WorkloadRow, service, port string) (string, error) {
+	if workload.GetKubernetes() == nil {
+		return port, nil
+	}
+	identifier := port + "/" + protocolTCP
+	if _, _, err := resolvePort(workload, "", identifier); err == nil && service == "" {
+		return port, nil
+	}
+	p, err := resolveExposedPort(workload, &manager.InterceptSpec{ServiceName: service}, identifier)
+	return cmp.Or(p.public.GetTarget(), port), err
+}
