@@ -104,13 +104,18 @@ func (o InterceptOptions) args(c *Cluster) []string {
 // command is stopped when the test ends.
 func (c *Cluster) StartIntercept(t testing.TB, o InterceptOptions) *Intercept {
 	t.Helper()
-	i := &Intercept{Name: o.Name, events: eventLog{wake: make(chan struct{})}}
 	if o.Context == "" {
 		o.Context = ClientContext
 	}
-	i.Process = Launch(t, Command{
-		Name: "intercept-" + o.Name, Path: Binary(t), Args: o.args(c), Env: c.Env(o.Context), Net: c.CLINet, Stdout: &i.events,
-	})
+	return LaunchIntercept(t, o.Name, Command{Path: Binary(t), Args: o.args(c), Env: c.Env(o.Context), Net: c.CLINet})
+}
+
+// LaunchIntercept starts a command that prints the events of the named intercept.
+func LaunchIntercept(t testing.TB, name string, c Command) *Intercept {
+	t.Helper()
+	i := &Intercept{Name: name, events: eventLog{wake: make(chan struct{})}}
+	c.Name, c.Stdout = "intercept-"+name, &i.events
+	i.Process = Launch(t, c)
 	return i
 }
 

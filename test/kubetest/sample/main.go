@@ -1,0 +1,68 @@
+// Command sample is the workload and the local process of the Kubernetes tests. It
+// serves HTTP/1, h2c and the gRPC health service on one port, and the same over TLS on
+// another.
+//
+//	GET /bytes/N   N bytes of the ChaCha8 stream with a zero seed
+//	other paths    the name of the process, which is also in the header Served-By
+package main
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	"google.golang.org/grpc/health/grpc_health_v1"
+)
+
+func main() {
+	name := flag.String("name", "app", "response body")
+	plain := flag.String("listen", ":8080", "plaintext address")
+	secure := flag.String("tls", "", "TLS address, if any")
+	flag.Parse()
+
+	rpc := grpc.NewServer()
+	grpc_health_v1.RegisterHealthServer(rpc, health.NewServer())
+	mux := http.NewServeMux()
+	mux.Handle("/grpc.health.v1.Health/", rpc)
+	mux.HandleFunc("GET /bytes/{n}", serveBytes)
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, *name) })
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Served-By", *name)
+		mux.ServeHTTP(w, r)
+	})
+
+	if *secure != "" {
+		(&httptest.Server{Listener: listen(*secure), Config: &http.Server{Handler: handler}}).StartTLS()
+	}
+	server := &http.Server{Handler: handler, Protocols: new(http.Protocols)}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+	log.Fatal(server.Serve(listen(*plain)))
+}
+
+func listen(address string) net.Listener {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("listening on", l.Addr())
+	return l
+}
+
+func serveBytes(w http.ResponseWriter, r *http.Request) {
+	n, err := strconv.ParseInt(r.PathValue("n"), 10, 64)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	w.Header().Set("Content-Length", strconv.FormatInt(n, 10))
+	_, _ = io.CopyN(w, rand.NewChaCha8([32]byte{}), n)
+}
