@@ -7,18 +7,21 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build help demo image gen fmt check deps test test-unit test-system proof fuzz bench clean
+.PHONY: build help demo demo-kubernetes image gen fmt check deps test test-unit test-system proof fuzz bench clean
 
 build: ## Build bin/trivet and bin/trivet-bench
 	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet ./cmd/trivet-bench
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-12s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' Makefile
 
 demo: build ## Intercept a sample workload and inject failures
 	bin/trivet demo
 
-image: build ## Build the trivet:dev image for Docker Compose
+demo-kubernetes: build deps ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root)
+	TRIVET_BIN=$(CURDIR)/bin/trivet go -C test/kubernetes test -vet=off -timeout 20m -run TestLifecycle -demo
+
+image: build ## Build the trivet:dev image for Kubernetes and Docker Compose
 	DOCKER_BUILDKIT=0 docker build -q -t $${TRIVET_IMAGE:-trivet:dev} -f deploy/Dockerfile .
 
 gen: deps ## Regenerate protobuf code and eBPF objects
@@ -33,7 +36,7 @@ fmt: ## Format Go and protobuf sources
 check: ## Run linters, cross-builds and the generated-code check
 	bash .ci/check
 
-deps: ## Install the Debian packages for tests and code generation (needs root)
+deps: ## Install the programs for tests and code generation (needs root)
 	bash .ci/deps
 
 test: ## Run unit tests, system tests and short fuzzing (needs root)
