@@ -141,6 +141,12 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
 		func(ctx context.Context) { health.WatchIsolation(ctx, s.replica, s.ports.DisconnectAll, s.log) },
 	)
+	if in := cfg.installation(); in != nil {
+		s.health.Add(in.Check)
+		s.tasks = append(s.tasks, func(ctx context.Context) {
+			in.Run(ctx, func() string { return s.machine.Root().Meta().GetClusterId() })
+		})
+	}
 	if cfg.Level != nil {
 		s.tasks = append(s.tasks, func(ctx context.Context) { support.SyncLogLevel(ctx, s.machine, cfg.Level, s.log) })
 	}

@@ -11,6 +11,7 @@ import (
 	"trivet/actors"
 	"trivet/cluster/authz"
 	"trivet/cluster/dns"
+	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/limits"
 	"trivet/cluster/membership"
 	"trivet/internal/kube"
@@ -109,6 +110,16 @@ type Kubernetes struct {
 	Namespace string
 	// PodIP is the address of the server's pod.
 	PodIP netip.Addr
+	// Installation is nil if the server's credentials were prepared by other means.
+	Installation *bootstrap.Installation
+}
+
+// installation returns nil unless the Helm chart started the server.
+func (c Config) installation() *bootstrap.Installation {
+	if c.Kubernetes == nil {
+		return nil
+	}
+	return c.Kubernetes.Installation
 }
 
 func (c Config) withDefaults() Config {

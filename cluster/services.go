@@ -60,11 +60,14 @@ func (s *Server) wireServices() (err error) {
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
 	}
-	svc.authority, err = identity.New(identity.Config{
+	authority := identity.Config{
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
-	})
-	if err != nil {
+	}
+	if in := cfg.installation(); in != nil {
+		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode
+	}
+	if svc.authority, err = identity.New(authority); err != nil {
 		return err
 	}
 	if svc.modules, err = s.newModuleServices(); err != nil {

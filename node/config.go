@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/config"
+	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/loglevel"
 	"trivet/node/debug"
@@ -24,6 +25,9 @@ import (
 
 // DefaultAdmin is the default address for health checks and metrics.
 const DefaultAdmin = "127.0.0.1:7411"
+
+// EnvPrefix starts the names of the environment variables that override the file.
+const EnvPrefix = "TRIVET_NODE_"
 
 // DefaultListen is the default address for direct client connections.
 const DefaultListen = ":7410"
@@ -45,6 +49,8 @@ type Config struct {
 	// Token enrolls the node if it has no credentials yet. @FILE reads it from a
 	// file.
 	Token string `json:"token,omitempty"`
+	// ServiceAccount, if set, enrolls a node that runs in a Kubernetes pod.
+	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty"`
 	// StateDir holds persistent state. It cannot be shared between nodes.
 	StateDir string `json:"stateDir"`
 	// WorkloadsFile lists the node's workloads. It is optional if Containerd is set.
@@ -56,8 +62,9 @@ type Config struct {
 	// default the local address on the route to the manager.
 	Listen    string `json:"listen"`
 	Advertise string `json:"advertise"`
-	// Admin is the loopback address for health checks and metrics; empty disables
-	// them. The bound address is written to admin.addr in StateDir.
+	// Admin is the address for health checks and metrics; empty disables them. It must
+	// be a loopback address, except in a pod, where the kubelet and Prometheus need it.
+	// The bound address is written to admin.addr in StateDir.
 	Admin string `json:"admin"`
 	// Steal selects the backend: sk_lookup, nftables, proxy, or auto for the first of
 	// these that is supported.
@@ -109,10 +116,13 @@ func (c *Config) SetDefaults() {
 	c.Log = LogConfig{Level: "info", Format: "text"}
 }
 
-// LoadConfig reads and validates the file at path.
+// LoadConfig reads the file at path, applies the environment and validates the result.
 func LoadConfig(path string) (*Config, error) {
 	c, err := config.Load[Config](path)
 	if err != nil {
+		return nil, err
+	}
+	if err := config.Overlay(c, EnvPrefix, os.LookupEnv); err != nil {
 		return nil, err
 	}
 	if c.Containerd != nil {
@@ -154,6 +164,9 @@ func (c *Config) Validate() error {
 	case c.WorkloadsFile == "":
 		report("workloadsFile", "required unless containerd is set")
 	}
+	if s := c.ServiceAccount; s != nil && (!filepath.IsAbs(s.TokenFile) || !filepath.IsAbs(s.CAFile)) {
+		report("serviceAccount", "tokenFile and caFile must be absolute paths")
+	}
 	if len(c.Servers) == 0 {
 		report("servers", "at least one address is required")
 	}
@@ -181,7 +194,7 @@ func (c *Config) Validate() error {
 		switch {
 		case err != nil:
 			report("admin", "%q is not an address with a port, such as %s", c.Admin, DefaultAdmin)
-		case !a.Addr().IsLoopback():
+		case !a.Addr().IsLoopback() && c.ServiceAccount == nil:
 			report("admin", "%s is not a loopback address; the admin listener has no authentication", a.Addr())
 		}
 	}

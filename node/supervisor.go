@@ -41,6 +41,11 @@ func Run(ctx context.Context, cfg *Config) error {
 			return err
 		}
 	}
+	if cfg.ServiceAccount != nil {
+		if err := cfg.enrollServiceAccount(ctx, logger); err != nil {
+			return err
+		}
+	}
 	var auxiliary []supervisor.ChildSpec
 	if cfg.Modules.Enabled {
 		auxiliary = append(auxiliary, childSpec(modulesProcess, cfg.ModulesCommand, supervisor.AuxiliaryPolicy()))

@@ -37,6 +37,9 @@ func NewChecker(stopping <-chan struct{}, checks ...func() Check) *Checker {
 	return &Checker{stopping: stopping, checks: checks}
 }
 
+// Add appends a check. It must be called before the Checker is used.
+func (c *Checker) Add(check func() Check) { c.checks = append(c.checks, check) }
+
 // Checks runs all checks.
 func (c *Checker) Checks() []Check {
 	results := make([]Check, len(c.checks))

@@ -69,6 +69,11 @@ type Config struct {
 	// Issuing is the sealed issuing CA that the first leader imports. It defaults to
 	// provision.IssuingFile in the credentials directory, if that exists.
 	Issuing []byte
+	// Root, if not nil, lets the leader rotate the issuing CA when it is due.
+	Root *pki.Root
+	// AuthenticateNode, if not nil, verifies a Kubernetes ServiceAccount token and
+	// returns the name of its node.
+	AuthenticateNode func(ctx context.Context, token string) (string, error)
 	// Advertise is this server's main address.
 	Advertise string
 	// TTL returns the lifetime of new certificates. It defaults to pki.DefaultTTL.

@@ -26,6 +26,9 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 	}
 	token, err := enroll.ParseToken(req.GetToken())
 	if err != nil {
+		if a.cfg.AuthenticateNode != nil && req.GetToken() != "" && pki.Role(req.GetRole()) == pki.RoleNode {
+			return a.enrollNode(ctx, req)
+		}
 		return nil, err
 	}
 	key, err := pki.CSRKeyDigest(req.GetCsr())

@@ -93,6 +93,31 @@ func (a *Authority) reconcileKeys(ctx context.Context, root *fsm.Root) {
 		return
 	}
 	a.reseal(ctx, root)
+	if err := a.rotateIfDue(ctx, root); err != nil {
+		a.cfg.Logger.Warn("failed to rotate issuing CA", "err", err, "hint", errs.From(err).Hint)
+	}
+}
+
+// rotateIfDue replaces an issuing CA that expires soon, if the root key is available.
+func (a *Authority) rotateIfDue(ctx context.Context, root *fsm.Root) error {
+	if a.cfg.Root == nil {
+		return nil
+	}
+	active, err := a.activeCA(root)
+	// No successor would outlive a CA that expires with the root.
+	if err != nil || a.now().Before(active.RenewAt()) || active.NotAfter().Equal(active.Root().NotAfter) {
+		return err
+	}
+	next, err := a.cfg.Root.NewCA(a.now())
+	if err != nil {
+		return err
+	}
+	cert, key, err := next.IssuingPEM()
+	if err != nil {
+		return err
+	}
+	_, err = a.RotateIssuing(ctx, a.cfg.Source.Credentials().ID.String(), cert, key)
+	return err
 }
 
 // importCA stores the issuing CA from the server's credentials in the state.

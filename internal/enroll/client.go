@@ -59,10 +59,15 @@ func Join(ctx context.Context, dir string, r Request) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	return join(ctx, dir, token.RootHash, r)
+}
+
+// join enrolls with a server whose root has the given hash.
+func join(ctx context.Context, dir string, rootHash []byte, r Request) (_ *Result, err error) {
 	if r.Now == nil {
 		r.Now = time.Now
 	}
-	conf := pki.EnrollConfig(token.RootHash, r.Now)
+	conf := pki.EnrollConfig(rootHash, r.Now)
 	creds := serverpool.Credentials{TLS: conf, Explain: explainJoin}
 	out := new(Result)
 	out.Credentials, err = pki.Obtain(ctx, dir, func(ctx context.Context, csr []byte) (pki.Signed, error) {

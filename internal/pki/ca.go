@@ -55,45 +55,32 @@ type CA struct {
 // InitCA creates a CA for cluster in dir, which must not already contain one. The
 // caller should advise the user to move root.key offline.
 func InitCA(dir, cluster string, now time.Time) (*CA, error) {
-	if err := ValidateCluster(cluster); err != nil {
-		return nil, err
-	}
-	rootKey, err := newKey()
+	root, err := NewRoot(cluster, now)
 	if err != nil {
 		return nil, err
 	}
-	issuingKey, err := newKey()
+	ca, err := root.NewCA(now)
 	if err != nil {
 		return nil, err
 	}
-	rootTmpl := caTemplate(cluster, "trivet root CA", now, RootTTL)
-	rootTmpl.MaxPathLen = 1
-	root, err := sign(rootTmpl, rootTmpl, &rootKey.PublicKey, rootKey)
+	rootPEM, rootKeyPEM, err := root.PEM()
 	if err != nil {
 		return nil, err
 	}
-	issuing, err := newIssuing(cluster, root, rootKey, &issuingKey.PublicKey, now)
-	if err != nil {
-		return nil, err
-	}
-	rootKeyPEM, err := encodeKey(rootKey)
-	if err != nil {
-		return nil, err
-	}
-	issuingKeyPEM, err := encodeKey(issuingKey)
+	issuingPEM, issuingKeyPEM, err := ca.IssuingPEM()
 	if err != nil {
 		return nil, err
 	}
 	err = writeNew(dir, caExistsHint, []file{
 		{caRootKey, rootKeyPEM},
-		{caRootCert, encodeCerts(root)},
+		{caRootCert, rootPEM},
 		{caIssuingKey, issuingKeyPEM},
-		{caIssuingCert, encodeCerts(issuing)},
+		{caIssuingCert, issuingPEM},
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &CA{Cluster: cluster, root: root, issuing: issuing, issuingKey: issuingKey}, nil
+	return ca, nil
 }
 
 // newIssuing creates an issuing CA certificate that expires no later than root.

@@ -3,8 +3,10 @@
 package daemon
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -21,7 +23,7 @@ type configKind struct {
 	prefix  string
 	schema  func() ([]byte, error)
 	explain func(path string) ([]config.Value, error)
-	check   func(path string) error
+	check   func(ctx context.Context, path string) error
 }
 
 var configKinds = map[string]configKind{
@@ -31,21 +33,21 @@ var configKinds = map[string]configKind{
 		explain: func(path string) ([]config.Value, error) {
 			return config.Explain[serverFile](path, serverEnv, os.LookupEnv)
 		},
-		check: func(path string) error {
+		check: func(ctx context.Context, path string) error {
 			f, err := loadServerFile(path)
 			if err != nil {
 				return err
 			}
-			_, err = f.config(path)
+			_, err = f.config(ctx, path, slog.Default())
 			return err
 		},
 	},
 	"node": {
 		schema: func() ([]byte, error) { return config.Schema[node.Config]("trivet node configuration") },
 		explain: func(path string) ([]config.Value, error) {
-			return config.Explain[node.Config](path, "", func(string) (string, bool) { return "", false })
+			return config.Explain[node.Config](path, node.EnvPrefix, os.LookupEnv)
 		},
-		check: func(path string) error { _, err := node.LoadConfig(path); return err },
+		check: func(_ context.Context, path string) error { _, err := node.LoadConfig(path); return err },
 	},
 }
 
@@ -71,13 +73,13 @@ func newConfigCmd(a *cli.App) *cobra.Command {
 		Use:   "validate --config FILE",
 		Short: "Validate a configuration file",
 		Args:  cli.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			k, err := selected()
 			if err == nil {
 				err = requireFile()
 			}
 			if err == nil {
-				err = k.check(path)
+				err = k.check(cmd.Context(), path)
 			}
 			if err != nil {
 				return err

@@ -47,7 +47,7 @@ servers and exits.`,
 			if err := enrollIfNeeded(cmd.Context(), app, f.Credentials, f.enrollRequest()); err != nil {
 				return err
 			}
-			cfg, err := f.config(path)
+			cfg, err := f.config(cmd.Context(), path, logger)
 			if err != nil {
 				return err
 			}

@@ -3,6 +3,8 @@
 package daemon
 
 import (
+	"context"
+	"log/slog"
 	"os"
 
 	"google.golang.org/grpc/codes"
@@ -25,24 +27,25 @@ const serverEnv = "TRIVET_SERVER_"
 
 // serverFile is the configuration file of `trivet server run`.
 type serverFile struct {
-	Name           string          `json:"name" doc:"Server name. It must match the certificate."`
-	DataDir        string          `json:"dataDir" doc:"Directory for persistent state."`
-	Credentials    string          `json:"credentials" doc:"Credentials directory, containing ca.crt, tls.crt and tls.key."`
-	Listen         string          `json:"listen" doc:"Listen address for clients, nodes and other servers."`
-	Advertise      string          `json:"advertise" doc:"Address (host:port) at which other servers reach this one."`
-	Admin          string          `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them."`
-	Peers          []serverPeer    `json:"peers" doc:"Initial members of a new cluster, including this server. Must be identical on all of them."`
-	Join           []string        `json:"join" doc:"Server addresses of an existing cluster to join. Use instead of peers."`
-	Token          string          `json:"token" doc:"Enrollment token or @FILE, used if the server has no credentials yet."`
-	RaftMultiplier int             `json:"raftMultiplier" doc:"Factor from 1 to 10 applied to all Raft timeouts."`
-	Snapshot       serverSnapshot  `json:"snapshot" doc:"Raft log compaction."`
-	DrainTimeout   config.Duration `json:"drainTimeout" doc:"Maximum wait for open streams at shutdown."`
-	Limits         limits.Config   `json:"limits" doc:"Per-identity limits on this server. 0 selects the default and -1 is unlimited."`
-	Compat         cluster.Compat  `json:"compat" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
-	Modules        serverModules   `json:"modules" doc:"Module signature policy."`
-	NameServers    []string        `json:"nameServers" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
-	TunnelIdle     serverIdle      `json:"tunnelIdle" doc:"Idle timeouts of Telepresence gRPC tunnels."`
-	Log            serverLog       `json:"log"`
+	Name           string           `json:"name" doc:"Server name. It must match the certificate."`
+	DataDir        string           `json:"dataDir" doc:"Directory for persistent state."`
+	Credentials    string           `json:"credentials" doc:"Credentials directory, containing ca.crt, tls.crt and tls.key."`
+	Listen         string           `json:"listen" doc:"Listen address for clients, nodes and other servers."`
+	Advertise      string           `json:"advertise" doc:"Address (host:port) at which other servers reach this one."`
+	Admin          string           `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them."`
+	Peers          []serverPeer     `json:"peers" doc:"Initial members of a new cluster, including this server. Must be identical on all of them."`
+	Join           []string         `json:"join" doc:"Server addresses of an existing cluster to join. Use instead of peers."`
+	Token          string           `json:"token" doc:"Enrollment token or @FILE, used if the server has no credentials yet."`
+	RaftMultiplier int              `json:"raftMultiplier" doc:"Factor from 1 to 10 applied to all Raft timeouts."`
+	Snapshot       serverSnapshot   `json:"snapshot" doc:"Raft log compaction."`
+	DrainTimeout   config.Duration  `json:"drainTimeout" doc:"Maximum wait for open streams at shutdown."`
+	Limits         limits.Config    `json:"limits" doc:"Per-identity limits on this server. 0 selects the default and -1 is unlimited."`
+	Compat         cluster.Compat   `json:"compat" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
+	Modules        serverModules    `json:"modules" doc:"Module signature policy."`
+	NameServers    []string         `json:"nameServers" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
+	TunnelIdle     serverIdle       `json:"tunnelIdle" doc:"Idle timeouts of Telepresence gRPC tunnels."`
+	Kubernetes     serverKubernetes `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
+	Log            serverLog        `json:"log"`
 }
 
 type serverIdle struct {
@@ -93,14 +96,25 @@ func loadServerFile(path string) (*serverFile, error) {
 	return f, config.Overlay(f, serverEnv, os.LookupEnv)
 }
 
-// config converts f to a validated cluster.Config. The path appears in errors.
-func (f *serverFile) config(path string) (cluster.Config, error) {
+// openCredentials returns a configuration that has only the server's credentials and
+// their origin.
+func (f *serverFile) openCredentials(ctx context.Context, logger *slog.Logger) (cluster.Config, error) {
+	if f.Kubernetes.Namespace != "" {
+		return f.openKubernetes(ctx, logger)
+	}
 	src, err := pki.OpenSource(f.Credentials)
+	return cluster.Config{Source: src}, err
+}
+
+// config converts f to a validated cluster.Config. The path appears in errors.
+func (f *serverFile) config(ctx context.Context, path string, logger *slog.Logger) (cluster.Config, error) {
+	creds, err := f.openCredentials(ctx, logger)
 	if err != nil {
 		return cluster.Config{}, err
 	}
 	cfg := cluster.Config{
-		Name: f.Name, DataDir: f.DataDir, Listen: f.Listen, Advertise: f.Advertise, Admin: f.Admin, Source: src,
+		Name: f.Name, DataDir: f.DataDir, Listen: f.Listen, Advertise: f.Advertise, Admin: f.Admin,
+		Source: creds.Source, Keyring: creds.Keyring, Issuing: creds.Issuing, Kubernetes: creds.Kubernetes,
 		Multiplier: f.RaftMultiplier, SnapshotThreshold: f.Snapshot.Threshold, SnapshotInterval: f.Snapshot.Interval.Duration(),
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version, Describe: f.describe,
 		Quotas: f.Limits, Compat: f.Compat, TunnelIdle: tunnel.IdleLimits{TCP: f.TunnelIdle.TCP.Duration(), UDP: f.TunnelIdle.UDP.Duration()},

@@ -1,0 +1,99 @@
+package bootstrap
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	"trivet/internal/pki"
+	"trivet/internal/provision"
+	"trivet/internal/retry"
+	"trivet/internal/seal"
+)
+
+// Object names. The Helm chart uses the same ones.
+const (
+	secretName    = "trivet-ca"
+	serverAccount = "trivet-server"
+	nodeAccount   = "trivet-node"
+)
+
+const (
+	// requestTimeout bounds one sequence of requests to the API server.
+	requestTimeout = 10 * time.Second
+	retryMin       = 100 * time.Millisecond
+	retryMax       = 5 * time.Second
+)
+
+// Config configures [Open]. All fields are required.
+type Config struct {
+	Client    *kube.Client
+	Namespace string
+	// Cluster is the cluster name of a new CA. An existing CA keeps its name.
+	Cluster string
+	// Servers lists the advertised host:port of every server.
+	Servers []string
+	// DataDir is the server's data directory.
+	DataDir string
+	Logger  *slog.Logger
+}
+
+// An Installation is one server's view of the objects that the servers share. It is
+// safe for concurrent use.
+type Installation struct {
+	cfg  Config
+	keys *keys
+	// emptyVolume reports that the volume had no copy of the keys.
+	emptyVolume bool
+
+	recorded atomic.Bool           // the ConfigMap records the Raft cluster
+	lastErr  atomic.Pointer[error] // result of the latest publish
+}
+
+// Open loads the keys from the data directory. If there are none, it reads or creates
+// the Secret, retrying until ctx is done.
+func Open(ctx context.Context, cfg Config) (*Installation, error) {
+	k, err := loadKeys(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	in := &Installation{cfg: cfg, keys: k, emptyVolume: k == nil}
+	if !in.emptyVolume {
+		return in, nil
+	}
+	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
+	for {
+		if in.keys, err = in.fetchKeys(ctx); err == nil {
+			return in, in.keys.save(cfg.DataDir)
+		}
+		cfg.Logger.Warn("failed to obtain the CA; retrying", "err", err, "hint", errs.From(err).Hint)
+		if backoff.Wait(ctx) != nil {
+			return nil, err
+		}
+	}
+}
+
+// Root returns the root CA.
+func (in *Installation) Root() *pki.Root { return in.keys.root }
+
+// Keyring returns the first seal key. Later ones are in the replicated state.
+func (in *Installation) Keyring() *seal.Keyring { return in.keys.ring }
+
+// IssueCredentials returns in-memory credentials for the named server, and the sealed
+// issuing CA that signed them, for a new cluster to import.
+func (in *Installation) IssueCredentials(name string) (src *pki.Source, issuing []byte, err error) {
+	now := time.Now()
+	ca, err := in.keys.root.NewCA(now)
+	if err != nil {
+		return nil, nil, err
+	}
+	creds, err := ca.Issue(pki.Template{ID: pki.ID{Cluster: ca.Cluster, Role: pki.RoleServer, Name: name}}, now)
+	if err != nil {
+		return nil, nil, err
+	}
+	issuing, err = provision.SealIssuing(in.keys.ring, ca)
+	return pki.NewSource(creds), issuing, err
+}

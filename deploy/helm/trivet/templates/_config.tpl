@@ -1,0 +1,64 @@
+{{/* The configuration files. Settings that differ between pods come from the environment. */}}
+
+{{- define "trivet.serverConfig" -}}
+dataDir: /data
+admin: ":7401"
+peers:
+  {{- range until 3 }}
+  - name: traffic-manager-{{ . }}
+    address: traffic-manager-{{ . }}{{ include "trivet.addressSuffix" $ }}
+  {{- end }}
+raftMultiplier: {{ .Values.server.raftMultiplier }}
+kubernetes:
+  namespace: {{ .Release.Namespace | quote }}
+  clusterName: {{ .Values.clusterName | quote }}
+modules:
+  allowUnsigned: {{ .Values.modules.allowUnsigned }}
+  trust: {{ include "trivet.trustedKeyFiles" . }}
+log: {{ toJson .Values.log }}
+{{- end }}
+
+{{- define "trivet.nodeConfig" -}}
+servers:
+  {{- range until 3 }}
+  - traffic-manager-{{ . }}{{ include "trivet.addressSuffix" $ }}
+  {{- end }}
+stateDir: /var/lib/trivet
+credentials: /var/lib/trivet/credentials
+serviceAccount:
+  tokenFile: /etc/trivet-identity/token
+  caFile: /etc/trivet-identity/ca.crt
+admin: 0.0.0.0:7411
+steal: {{ .Values.node.steal }}
+containerd:
+  address: /run/containerd/{{ base .Values.node.containerdSocket }}
+  namespaces: [k8s.io]
+modules:
+  {{- if .Values.modules.allowUnsigned }}
+  enabled: true
+  allowUnsigned: true
+  {{- else }}
+  enabled: {{ not (empty .Values.modules.trustedKeys) }}
+  trust: {{ include "trivet.trustedKeyFiles" . }}
+  {{- end }}
+debug:
+  enabled: {{ .Values.debug.enabled }}
+  allowOperators: {{ .Values.debug.allowOperators }}
+  containerLogs: /var/log/pods
+  {{- if .Values.debug.kubeconfig.caSecret }}
+  kubeconfig:
+    caCertificate: /etc/trivet-identity/client-ca.crt
+    caKey: /etc/trivet-identity/client-ca.key
+    serverCA: /etc/trivet-identity/server-ca.crt
+    server: {{ required "debug.kubeconfig.caSecret requires debug.kubeconfig.server" .Values.debug.kubeconfig.server | quote }}
+  {{- end }}
+log: {{ toJson .Values.log }}
+{{- end }}
+
+{{- define "trivet.trustedKeyFiles" -}}
+{{- $files := list }}
+{{- range $name, $_ := .Values.modules.trustedKeys }}
+{{- $files = append $files (printf "/etc/trivet/%s.pub" $name) }}
+{{- end }}
+{{- toJson $files }}
+{{- end }}

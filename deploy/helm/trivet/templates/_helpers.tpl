@@ -1,0 +1,58 @@
+{{/* Object names are fixed: a cluster has one installation, and clients look it up by name. */}}
+
+{{- define "trivet.labels" -}}
+app.kubernetes.io/name: trivet
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* Selects the pods of a component, "server" or "node". */}}
+{{- define "trivet.selector" -}}
+app.kubernetes.io/name: trivet
+app.kubernetes.io/component: {{ . }}
+{{- end }}
+
+{{- define "trivet.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Follows a server's name in its address. */}}
+{{- define "trivet.addressSuffix" -}}
+.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7400
+{{- end }}
+
+{{/* Takes a list of the root context, the component and its admin port. */}}
+{{- define "trivet.podMetadata" -}}
+{{- $root := index . 0 }}
+{{- $component := index . 1 }}
+{{- $config := include (printf "trivet.%sConfig" $component) $root }}
+{{- $annotations := dict "checksum/config" (print $config $root.Values.modules.trustedKeys | sha256sum) }}
+{{- if $root.Values.metrics.annotations }}
+{{- $annotations = merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" (index . 2)) }}
+{{- end }}
+{{- range $key, $value := $root.Values.podAnnotations }}
+{{- $_ := set $annotations $key (toString $value) }}
+{{- end -}}
+labels:
+  {{- merge (include "trivet.selector" $component | fromYaml) (include "trivet.labels" $root | fromYaml) $root.Values.podLabels | toYaml | nindent 2 }}
+annotations:
+  {{- toYaml $annotations | nindent 2 }}
+{{- end }}
+
+{{/* The startup probe allows ten minutes to obtain credentials and load the state. */}}
+{{- define "trivet.probes" -}}
+startupProbe:
+  httpGet: {path: /livez, port: admin}
+  periodSeconds: 1
+  timeoutSeconds: 5
+  failureThreshold: 600
+livenessProbe:
+  httpGet: {path: /livez, port: admin}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /readyz, port: admin}
+  periodSeconds: 2
+  timeoutSeconds: 5
+{{- end }}

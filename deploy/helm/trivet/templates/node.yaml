@@ -1,0 +1,117 @@
+# The account has no permissions. Its tokens only prove a node's name to the servers.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: trivet-node
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+automountServiceAccountToken: false
+{{- if not .Values.node.priorityClassName }}
+---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: trivet-node
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+description: Keeps trivet's node pods from being evicted before the workloads whose connections they carry.
+value: 1000000
+preemptionPolicy: Never
+{{- end }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: trivet-node
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "trivet.selector" "node" | nindent 6 }}
+  template:
+    metadata:
+      {{- include "trivet.podMetadata" (list . "node" "7411") | nindent 6 }}
+    spec:
+      serviceAccountName: trivet-node
+      enableServiceLinks: false
+      # The node reaches the namespaces of other pods through /proc.
+      hostPID: true
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.node.nodeSelector }}
+      tolerations: {{ toJson .Values.node.tolerations }}
+      priorityClassName: {{ .Values.node.priorityClassName | default "trivet-node" | quote }}
+      containers:
+        - name: node
+          image: {{ include "trivet.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [/trivet, node, run, --config, /etc/trivet/node.yaml]
+          env:
+            - name: TRIVET_NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+          ports:
+            - {name: direct, containerPort: 7410}
+            - {name: admin, containerPort: 7411}
+          {{- include "trivet.probes" . | nindent 10 }}
+          resources: {{ toJson .Values.node.resources }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            runAsUser: 0
+            runAsGroup: 0
+            readOnlyRootFilesystem: true
+            # The default profiles forbid mounting tracefs and inspecting other pods.
+            appArmorProfile: {type: Unconfined}
+            seccompProfile: {type: Unconfined}
+            seLinuxOptions: {type: spc_t}
+            capabilities:
+              drop: [ALL]
+              add:
+                - SYS_ADMIN # enter network namespaces, load eBPF programs, mount tracefs
+                - NET_ADMIN # redirect connections
+                - SYS_PTRACE # open the namespaces of other users' processes
+                - DAC_OVERRIDE # access their files
+                - DAC_READ_SEARCH # open cgroups by handle
+          volumeMounts:
+            - {name: config, mountPath: /etc/trivet, readOnly: true}
+            - {name: identity, mountPath: /etc/trivet-identity, readOnly: true}
+            - {name: state, mountPath: /var/lib/trivet}
+            - {name: run, mountPath: /run/trivet}
+            - {name: tmp, mountPath: /tmp}
+            - {name: containerd, mountPath: /run/containerd, readOnly: true, mountPropagation: HostToContainer}
+            - {name: cgroups, mountPath: /sys/fs/cgroup, readOnly: true}
+            - {name: pod-logs, mountPath: /var/log/pods, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: trivet-config}
+        - name: identity
+          projected:
+            defaultMode: 0400
+            sources:
+              - serviceAccountToken: {audience: trivet, expirationSeconds: 3600, path: token}
+              # The pod waits until a server has published this ConfigMap.
+              - configMap:
+                  name: trivet-cluster
+                  items: [{key: ca.crt, path: ca.crt}]
+              {{- with .Values.debug.kubeconfig.caSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: tls.crt, path: client-ca.crt}, {key: tls.key, path: client-ca.key}]
+              - configMap:
+                  name: kube-root-ca.crt
+                  items: [{key: ca.crt, path: server-ca.crt}]
+              {{- end }}
+        - name: state
+          hostPath: {path: {{ quote .Values.node.stateDir }}, type: DirectoryOrCreate}
+        - name: run
+          hostPath: {path: /run/trivet, type: DirectoryOrCreate}
+        - name: tmp
+          emptyDir: {}
+        # A mount of the socket itself would go stale when containerd restarts.
+        - name: containerd
+          hostPath: {path: {{ dir .Values.node.containerdSocket | quote }}, type: Directory}
+        - name: cgroups
+          hostPath: {path: /sys/fs/cgroup, type: Directory}
+        - name: pod-logs
+          hostPath: {path: /var/log/pods, type: Directory}

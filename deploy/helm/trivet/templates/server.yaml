@@ -1,0 +1,122 @@
+# Stock Telepresence clients expect the name traffic-manager.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: traffic-manager
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  replicas: 3
+  serviceName: traffic-manager
+  # No server is ready alone. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "trivet.selector" "server" | nindent 6 }}
+  template:
+    metadata:
+      {{- include "trivet.podMetadata" (list . "server" "7401") | nindent 6 }}
+    spec:
+      serviceAccountName: trivet-server
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.server.nodeSelector }}
+      tolerations: {{ toJson .Values.server.tolerations }}
+      {{- with .Values.server.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.server.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "trivet.selector" "server" | nindent 18 }}
+          {{- end }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ . }}
+                labelSelector:
+                  matchLabels:
+                    {{- include "trivet.selector" "server" | nindent 20 }}
+            {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: server
+          image: {{ include "trivet.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [/trivet, server, run, --config, /etc/trivet/server.yaml]
+          env:
+            - name: TRIVET_SERVER_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: TRIVET_SERVER_ADVERTISE
+              value: $(TRIVET_SERVER_NAME){{ include "trivet.addressSuffix" . }}
+            - name: TRIVET_SERVER_KUBERNETES_POD_ADDRESS
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          ports:
+            - {name: main, containerPort: 7400}
+            - {name: admin, containerPort: 7401}
+          {{- include "trivet.probes" . | nindent 10 }}
+          resources: {{ toJson .Values.server.resources }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/trivet, readOnly: true}
+            - {name: data, mountPath: /data}
+      volumes:
+        - name: config
+          configMap: {name: trivet-config}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.server.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.server.storage.size }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: traffic-manager
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "trivet.selector" "server" | nindent 6 }}
+{{- range until 3 }}
+---
+# A ClusterIP follows a new pod at once. A headless name would wait for DNS caches.
+apiVersion: v1
+kind: Service
+metadata:
+  name: traffic-manager-{{ . }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: traffic-manager-{{ . }}
+  ports:
+    - {name: main, port: 7400, targetPort: main}
+{{- end }}

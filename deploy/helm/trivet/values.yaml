@@ -1,0 +1,89 @@
+image:
+  # "make image" builds trivet:dev.
+  repository: trivet
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+# For example [{name: registry-credentials}].
+imagePullSecrets: []
+
+# The cluster name in trivet's certificates. Only the first installation uses it.
+clusterName: kubernetes
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# Added to all pods.
+podAnnotations: {}
+podLabels: {}
+
+log:
+  # error, warn, info, debug or trace.
+  level: info
+  # json or text.
+  format: json
+
+server:
+  # Scales the Raft timeouts, from 1 to 10. The default tolerates shared CPUs and
+  # network volumes. Failover after a crash does not wait for these timeouts.
+  raftMultiplier: 5
+  storage:
+    size: 2Gi
+    # Defaults to the cluster's default StorageClass.
+    className: ""
+  # A CPU limit would delay heartbeats.
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 2Gi}
+  # "required" needs three nodes. "preferred" also fits smaller clusters.
+  antiAffinity: preferred
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: []
+  priorityClassName: ""
+
+node:
+  # On k3s and RKE2: /run/k3s/containerd/containerd.sock.
+  containerdSocket: /run/containerd/containerd.sock
+  # The host directory for credentials, module bundles and rows.
+  stateDir: /var/lib/trivet
+  # auto, sk_lookup or nftables.
+  steal: auto
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 2Gi}
+  # Pods can be intercepted only on nodes that run trivet.
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: [{operator: Exists}]
+  # Defaults to a class that the chart creates, which ranks above ordinary workloads
+  # but never preempts them.
+  priorityClassName: ""
+
+# Nodes run modules only if one of these is set.
+modules:
+  # The public keys of trusted signers by name:
+  # --set-file modules.trustedKeys.release=release.pub
+  trustedKeys: {}
+  allowUnsigned: false
+
+debug:
+  # Serves "trivet debug" on each node.
+  enabled: true
+  # Lets operators read logs and trace without the debug role.
+  allowOperators: false
+  kubeconfig:
+    # A TLS Secret with the certificate and key of the API server's client CA.
+    # It enables "trivet debug kubeconfig" and puts the key on every node.
+    caSecret: ""
+    # The URL at which users reach the API server. Required with caSecret.
+    server: ""
+
+metrics:
+  # Adds the prometheus.io annotations to all pods.
+  annotations: true
+  # Needs the Prometheus Operator.
+  podMonitor:
+    enabled: false
+    labels: {}
+
+telepresence:
+  # The namespaces that stock Telepresence clients may use.
+  namespaces: []

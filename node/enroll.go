@@ -1,0 +1,28 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+)
+
+// enrollServiceAccount makes sure that a node on Kubernetes has credentials. It retries
+// until ctx is done, because the servers may start later.
+func (c *Config) enrollServiceAccount(ctx context.Context, logger *slog.Logger) error {
+	backoff := retry.Backoff{Min: time.Second, Max: 10 * time.Second}
+	for {
+		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
+		err := c.ServiceAccount.Enroll(attempt, c.Credentials, c.Name, c.Servers)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		logger.Warn("failed to enroll; retrying", "err", err, "hint", errs.From(err).Hint)
+		if backoff.Wait(ctx) != nil {
+			return err
+		}
+	}
+}
