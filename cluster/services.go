@@ -70,6 +70,9 @@ func (s *Server) wireServices() (err error) {
 	if svc.authority, err = identity.New(authority); err != nil {
 		return err
 	}
+	if cfg.Kubernetes != nil {
+		s.wireLogin(svc)
+	}
 	if svc.modules, err = s.newModuleServices(); err != nil {
 		return err
 	}

@@ -93,6 +93,10 @@ func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name str
 		name = glob
 	}
 	id := pki.ID{Cluster: a.cfg.Source.Credentials().ID.Cluster, Role: role, Name: name}
+	if id.IsKubernetes() {
+		return pki.ID{}, errs.New(codes.InvalidArgument, pki.ReasonNoIdentity, "name %q is reserved for a Kubernetes user", name).
+			WithHint("choose a name that does not start with %s", pki.KubernetesPrefix)
+	}
 	if err := id.Validate(); err != nil {
 		e := errs.From(err)
 		e.Code = codes.InvalidArgument
@@ -104,6 +108,10 @@ func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name str
 // Renew issues a new certificate for caller, who may have authenticated with a
 // recently expired one.
 func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
+	if caller.IsKubernetes() {
+		return nil, errs.New(codes.PermissionDenied, ReasonNotRenewable, "certificates of Kubernetes users cannot be renewed").
+			WithHint("log in again with your kubeconfig")
+	}
 	if !pki.Renewable(caller.Role) {
 		return nil, errs.New(codes.PermissionDenied, ReasonNotRenewable, "certificates of role %s cannot be renewed", caller.Role).
 			WithHint("ask an operator for a token: trivet token create --role %s", caller.Role)
@@ -120,21 +128,12 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*oper
 	if err != nil {
 		return nil, err
 	}
-	if isUserRole(caller.Role) {
+	if caller.Role.IsUser() {
 		if err := a.audit(ctx, caller.String(), "identity.renew", caller.String(), ""); err != nil {
 			return nil, err
 		}
 	}
 	return a.issue(ca, caller, csr)
-}
-
-// isUserRole reports whether role is held by users rather than by daemons.
-func isUserRole(role pki.Role) bool {
-	switch role {
-	case pki.RoleClient, pki.RoleOperator, pki.RoleViewer, pki.RoleDebug:
-		return true
-	}
-	return false
 }
 
 // audit appends a security record to the audit log.

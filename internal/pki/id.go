@@ -63,11 +63,12 @@ type ID struct {
 	Cluster string
 	Role    Role
 	// Name is a path segment of letters, digits, '.', '-' and '_'; an agent's
-	// may be several segments, joined by '/'.
+	// may be several segments, joined by '/'. See also KubernetesName.
 	Name string
 }
 
-// String returns the SPIFFE URI of id. It does not check id.
+// String returns the SPIFFE URI of id, without escaping the name of a Kubernetes user.
+// It does not check id.
 func (id ID) String() string {
 	return spiffePrefix + id.Cluster + "/" + string(id.Role) + "/" + id.Name
 }
@@ -86,6 +87,9 @@ func (id ID) Validate() error {
 	if !id.Role.Valid() {
 		return badIdentity("unknown role %q", string(id.Role)).
 			WithHint("use one of: %s", joinRoles(Roles()))
+	}
+	if id.IsKubernetes() {
+		return validateKubernetesID(id)
 	}
 	return validateName(id.Role, id.Name)
 }
@@ -135,8 +139,8 @@ func validateName(role Role, name string) error {
 	return nil
 }
 
-// ParseID parses a SPIFFE URI in canonical form. It rejects ports, user info,
-// queries, fragments and percent encoding.
+// ParseID is the inverse of ID.String. Outside the name of a Kubernetes user, it rejects
+// ports, user info, queries, fragments and percent encoding.
 func ParseID(uri string) (ID, error) {
 	// Check the length first to bound the work done on untrusted input.
 	if len(uri) > len(spiffePrefix)+MaxClusterLen+MaxNameLen+32 {
@@ -160,8 +164,12 @@ func CertID(cert *x509.Certificate) (ID, error) {
 	if len(cert.URIs) != 1 {
 		return ID{}, badIdentity("certificate has %d URI names, want exactly one", len(cert.URIs))
 	}
-	// URL.String preserves escapes, ports and queries, so ParseID rejects them.
-	return ParseID(cert.URIs[0].String())
+	uri := cert.URIs[0]
+	id, err := ParseID(uri.Scheme + "://" + uri.Host + uri.Path)
+	if err == nil && id.URI().String() != uri.String() {
+		return ID{}, badIdentity("identity %q is not in canonical form", uri)
+	}
+	return id, err
 }
 
 // PeerID returns the peer's identity. The connection must have been verified by a

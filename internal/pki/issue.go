@@ -47,6 +47,9 @@ type Template struct {
 	// DNS and IPs are extra SANs for browsers and other tools. trivet ignores them.
 	DNS []string
 	IPs []net.IP
+	// Attributes describes a Kubernetes user. It is required for one, and must be empty
+	// otherwise.
+	Attributes string
 }
 
 // Issue generates a key and issues a certificate for it.
@@ -149,6 +152,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 			"issue certificate for %s: CA belongs to cluster %q", t.ID, ca.Cluster).
 			WithHint("request spiffe://%s/%s/%s", ca.Cluster, t.ID.Role, t.ID.Name)
 	}
+	if err := checkAttributes(t); err != nil {
+		return nil, err
+	}
 	end, err := ca.leafExpiry(t, now)
 	if err != nil {
 		return nil, err
@@ -163,6 +169,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	if t.Attributes != "" {
+		tmpl.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: oidDescription, Value: t.Attributes}}
 	}
 	if t.ID.Role == RoleServer {
 		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)

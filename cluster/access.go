@@ -1,0 +1,27 @@
+package cluster
+
+import (
+	"context"
+
+	"trivet/cluster/kubernetes/login"
+	"trivet/cluster/kubernetes/rbac"
+	"trivet/cluster/metrics"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// wireLogin lets Kubernetes users log in. It returns the source of their permissions.
+func (s *Server) wireLogin(svc *services) *rbac.Reviewer {
+	client := s.cfg.Kubernetes.Client
+	reviewer := rbac.New(client)
+	signer := login.New(login.Config{
+		Client: client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: svc.authority.IssueLogin,
+		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
+		Audit: func(ctx context.Context, identity string, record *commandv1.RecordAudit) error {
+			_, err := s.engine.Propose(ctx, identity, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}})
+			return err
+		},
+	})
+	svc.metrics.MustRegister(metrics.Login(signer, reviewer))
+	s.tasks = append(s.tasks, reviewer.Run, signer.Run)
+	return reviewer
+}

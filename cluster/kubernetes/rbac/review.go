@@ -1,0 +1,154 @@
+package rbac
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc/codes"
+	authorizationv1 "k8s.io/api/authorization/v1"
+	"k8s.io/utils/lru"
+
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+)
+
+const (
+	// allowTTL is the main part of the 30 s within which a revocation takes effect.
+	allowTTL = 10 * time.Second
+	denyTTL  = 2 * time.Second
+	// reviewTimeout includes the wait for one of the maxReviews slots.
+	reviewTimeout = 4 * time.Second
+	maxReviews    = 32
+	// maxDecisions bounds the cache at about 10 MiB. It evicts the least recently used.
+	maxDecisions = 50_000
+)
+
+// A Reviewer makes and caches SubjectAccessReviews. It is safe for concurrent use.
+type Reviewer struct {
+	client    *kube.Client
+	now       func() time.Time
+	decisions *lru.Cache
+	bindings  *bindings
+	// Rechecks have their own lane, so that a flood of requests cannot delay revocation.
+	requests, rechecks lane
+
+	hits, allowed, denied, failed atomic.Uint64
+}
+
+// A lane limits concurrent reviews and merges identical ones.
+type lane struct {
+	slots   *semaphore.Weighted
+	flights singleflight.Group
+}
+
+type decision struct {
+	allowed    bool
+	at         time.Time
+	generation uint64 // of the bindings
+}
+
+// New returns a Reviewer. Candidates requires a concurrent call to Run.
+func New(client *kube.Client) *Reviewer {
+	return &Reviewer{
+		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(client),
+		requests: lane{slots: semaphore.NewWeighted(maxReviews)}, rechecks: lane{slots: semaphore.NewWeighted(maxReviews)},
+	}
+}
+
+// Check reports whether user has rule. An error means that the answer is unknown; it
+// never has the code PermissionDenied.
+func (r *Reviewer) Check(ctx context.Context, user kube.User, rule kube.Rule) (bool, error) {
+	return r.decide(ctx, &r.requests, user, rule)
+}
+
+// Recheck is like Check, for access that is already in use.
+func (r *Reviewer) Recheck(ctx context.Context, user kube.User, rule kube.Rule) (bool, error) {
+	return r.decide(ctx, &r.rechecks, user, rule)
+}
+
+func (r *Reviewer) decide(ctx context.Context, l *lane, user kube.User, rule kube.Rule) (bool, error) {
+	key := sha256.Sum256(fmt.Appendf(nil, "%q %s", []string{rule.Verb, rule.Group, rule.Resource, rule.Namespace, rule.Name}, user))
+	if cached, ok := r.decisions.Get(key); ok && r.isFresh(cached.(decision)) {
+		r.hits.Add(1)
+		return cached.(decision).allowed, nil
+	}
+	if err := ctx.Err(); err != nil {
+		return false, err
+	}
+	result := l.flights.DoChan(string(key[:]), func() (any, error) {
+		// Other callers may be waiting for this review.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reviewTimeout)
+		defer cancel()
+		d, err := r.review(ctx, l, user, rule)
+		switch {
+		case err != nil:
+			r.failed.Add(1)
+			return false, unavailable(err)
+		case d.allowed:
+			r.allowed.Add(1)
+		default:
+			r.denied.Add(1)
+		}
+		r.decisions.Add(key, d)
+		return d.allowed, nil
+	})
+	select {
+	case res := <-result:
+		return res.Val.(bool), res.Err
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+}
+
+// isFresh reports whether d may be reused. Any RBAC change expires the denials, so a new
+// binding works at once.
+func (r *Reviewer) isFresh(d decision) bool {
+	age := r.now().Sub(d.at)
+	if d.allowed {
+		return age < allowTTL
+	}
+	return age < denyTTL && d.generation == r.bindings.generation.Load()
+}
+
+func (r *Reviewer) review(ctx context.Context, l *lane, user kube.User, rule kube.Rule) (decision, error) {
+	info, err := user.Info()
+	if err != nil {
+		return decision{}, fmt.Errorf("decode user: %w", err)
+	}
+	if err := l.slots.Acquire(ctx, 1); err != nil {
+		return decision{}, kube.Explain(err, rule)
+	}
+	defer l.slots.Release(1)
+	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
+		User: info.Username, UID: info.UID, Groups: info.Groups, Extra: map[string]authorizationv1.ExtraValue{},
+		ResourceAttributes: &authorizationv1.ResourceAttributes{
+			Verb: rule.Verb, Group: rule.Group, Resource: rule.Resource, Namespace: rule.Namespace, Name: rule.Name,
+		},
+	}}
+	for key, values := range info.Extra {
+		review.Spec.Extra[key] = authorizationv1.ExtraValue(values)
+	}
+	d := decision{at: r.now(), generation: r.bindings.generation.Load()}
+	err = r.client.Create(ctx, kube.SubjectAccessReviews, "", review)
+	d.allowed = review.Status.Allowed
+	return d, err
+}
+
+// unavailable wraps the failure of one of the server's own requests, which must not be
+// mistaken for a denial of the user.
+func unavailable(err error) error {
+	return errs.New(codes.FailedPrecondition, kube.ReasonUnavailable, "the trivet server cannot check permissions: %s", err.Error()).
+		WithHint("%s", errs.From(err).Hint)
+}
+
+// Stats returns the number of checks by result, and the number of cached decisions.
+func (r *Reviewer) Stats() (checks map[string]uint64, cached int) {
+	return map[string]uint64{
+		"cached": r.hits.Load(), "allowed": r.allowed.Load(), "denied": r.denied.Load(), "failed": r.failed.Load(),
+	}, r.decisions.Len()
+}

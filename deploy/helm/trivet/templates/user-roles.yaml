@@ -1,0 +1,113 @@
+{{- /* The roles that docs/kubernetes/access.md describes. */ -}}
+{{- $groups := dig "groups" (list "system:authenticated") (.Values.login | default dict) -}}
+# Bind this role in each namespace that a developer works in.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trivet-developer
+  labels: {app.kubernetes.io/name: trivet}
+rules:
+  - apiGroups: [trivet.dev]
+    resources: [workloads]
+    verbs: [steal, copy, replace, connect, env, files]
+{{- range list "viewer" "debug" "operator" }}
+---
+# This role has an effect only in a ClusterRoleBinding.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trivet-{{ . }}
+  labels: {app.kubernetes.io/name: trivet}
+rules:
+  - apiGroups: [trivet.dev]
+    resources: [roles]
+    resourceNames: [{{ . }}]
+    verbs: [use]
+{{- end }}
+---
+# Logging in gives access to no namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trivet-login
+  labels: {app.kubernetes.io/name: trivet}
+  annotations:
+    trivet.dev/namespace: {{ .Release.Namespace | quote }}
+rules:
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    resourceNames: [trivet-login]
+    verbs: [get]
+  - apiGroups: [certificates.k8s.io]
+    resources: [certificatesigningrequests]
+    verbs: [create, get, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: trivet-login
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {app.kubernetes.io/name: trivet}
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [trivet-cluster]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods/portforward]
+    resourceNames:
+      {{- range until (int (dig "replicas" 3 (.Values.server | default dict))) }}
+      - traffic-manager-{{ . }}
+      {{- end }}
+    verbs: [get, create]
+{{- range $kind := list "ClusterRole" "Role" }}
+{{- if $groups }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: trivet-login
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
+  labels: {app.kubernetes.io/name: trivet}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: trivet-login}
+subjects:
+  {{- range $groups }}
+  - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote . }}}
+  {{- end }}
+{{- end }}
+{{- end }}
+---
+# The servers answer logins and check the permissions of users.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: trivet-server-access
+  labels: {app.kubernetes.io/name: trivet}
+rules:
+  - apiGroups: [certificates.k8s.io]
+    resources: [certificatesigningrequests]
+    verbs: [list, watch, delete]
+  - apiGroups: [certificates.k8s.io]
+    resources: [certificatesigningrequests/approval, certificatesigningrequests/status]
+    verbs: [update]
+  - apiGroups: [certificates.k8s.io]
+    resources: [signers]
+    resourceNames: [trivet.dev/user]
+    verbs: [approve, sign]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [roles, rolebindings, clusterroles, clusterrolebindings]
+    verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: trivet-server-access
+  labels: {app.kubernetes.io/name: trivet}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: trivet-server-access}
+subjects:
+  - {kind: ServiceAccount, name: trivet-server, namespace: {{ .Release.Namespace | quote }}}
