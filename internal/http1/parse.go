@@ -1,0 +1,235 @@
+package http1
+
+import (
+	"bytes"
+	"strconv"
+)
+
+// An Error describes a malformed or ambiguous message.
+type Error struct {
+	// Status is the status code with which to refuse such a request.
+	Status int
+	Text   string
+}
+
+func (e *Error) Error() string { return e.Text }
+
+var (
+	errTooLarge    = &Error{431, "head is too large"}
+	errRequestLine = &Error{400, "malformed request line"}
+	errStatusLine  = &Error{400, "malformed status line"}
+	errLineEnd     = &Error{400, "line does not end in CRLF"}
+	errField       = &Error{400, "malformed header line"}
+	errLength      = &Error{400, "invalid or conflicting Content-Length"}
+	errCoding      = &Error{400, "ambiguous Transfer-Encoding"}
+	errChunk       = &Error{400, "malformed chunk"}
+)
+
+// maxFields bounds the memory for a head, which is 48 bytes per field.
+const maxFields = 4096
+
+// tokenChars marks the tchar set of RFC 9110, section 5.6.2.
+var tokenChars = func() (set [256]bool) {
+	for _, c := range "!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ" {
+		set[c] = true
+	}
+	return set
+}()
+
+// TokenLength returns the length of the longest prefix of b that is a valid method or
+// field name.
+func TokenLength(b []byte) int {
+	for i, c := range b {
+		if !tokenChars[c] {
+			return i
+		}
+	}
+	return len(b)
+}
+
+// Detect reports whether b begins with a request line. If it needs more bytes to tell,
+// certain is false.
+func Detect(b []byte) (isRequest, certain bool) {
+	line, _, complete := bytes.Cut(trimEmptyLines(b), []byte("\n"))
+	line = bytes.TrimSuffix(line, []byte("\r"))
+	if complete {
+		_, err := new(Request).parseLine(line)
+		return err == nil, true
+	}
+	n := TokenLength(line)
+	if n < len(line) && (n == 0 || line[n] != ' ') || hasControl(line) {
+		return false, true
+	}
+	if len(b) >= MaxHead {
+		return bytes.HasPrefix(line[n:], []byte(" /")), true
+	}
+	return false, false
+}
+
+func (r *Request) parseLine(line []byte) (http10 bool, err error) {
+	n, last := TokenLength(line), bytes.LastIndexByte(line, ' ')
+	if n == 0 || last <= n+1 || line[n] != ' ' || !isVersion(line[last+1:]) || hasControl(line) {
+		return false, errRequestLine
+	}
+	r.Method, r.Target = line[:n], trimSpace(line[n+1:last])
+	return line[len(line)-1] == '0', nil
+}
+
+func (r *Request) parse(raw []byte) error {
+	r.Reset()
+	r.Raw = raw
+	line, rest := cutLine(trimEmptyLines(raw))
+	http10, err := r.parseLine(line)
+	if err != nil {
+		return err
+	}
+	f, err := r.parseFields(rest, http10, true)
+	switch {
+	case err != nil:
+		return err
+	case !f.coded:
+		r.BodyLength = f.length
+	case http10 || f.lengthText != nil || !f.endsChunked || f.timesChunked > 1:
+		return errCoding
+	default:
+		r.BodyLength = Chunked
+	}
+	return nil
+}
+
+func (r *Response) parse(raw []byte) error {
+	*r = Response{Head: Head{Raw: raw, Fields: r.Fields[:0]}}
+	line, rest := cutLine(trimEmptyLines(raw))
+	version, line, _ := bytes.Cut(line, []byte(" "))
+	code, _, _ := bytes.Cut(trimSpace(line), []byte(" "))
+	status, ok := parseNumber(code, 10)
+	if !isVersion(version) || !ok || status < 100 || len(code) != 3 {
+		return errStatusLine
+	}
+	r.Status = int(status)
+	http10 := string(version) == "HTTP/1.0"
+	f, err := r.parseFields(rest, http10, false)
+	switch {
+	case f.endsChunked && !http10:
+		r.length = Chunked
+	case f.coded || f.lengthText == nil:
+		r.length = UntilClose
+	default:
+		r.length = f.length
+	}
+	return err
+}
+
+// framing collects the fields that determine where a message and its connection end.
+type framing struct {
+	length             int64
+	lengthText         []byte
+	coded, endsChunked bool
+	timesChunked       int
+	close, keepAlive   bool
+}
+
+func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error) {
+	for line, rest := cutLine(b); len(line) > 0; line, rest = cutLine(rest) {
+		field, ok := parseField(line)
+		switch {
+		case !ok && strict:
+			return f, errField
+		case !ok:
+			continue
+		case len(h.Fields) == maxFields:
+			return f, errTooLarge
+		case field.Is("upgrade"):
+			h.Upgrade = field.Value
+		}
+		h.Fields = append(h.Fields, field)
+		if err := f.add(field); err != nil {
+			return f, err
+		}
+	}
+	h.Close = f.close || http10 && !f.keepAlive
+	return f, nil
+}
+
+func (f *framing) add(field Field) error {
+	switch {
+	case field.Is("content-length"):
+		n, ok := parseNumber(field.Value, 10)
+		if !ok || f.lengthText != nil && !bytes.Equal(f.lengthText, field.Value) {
+			return errLength
+		}
+		f.length, f.lengthText = n, field.Value
+	case field.Is("transfer-encoding"):
+		f.coded = true
+		for coding := range bytes.SplitSeq(field.Value, comma) {
+			if f.endsChunked = equalFold(trimSpace(coding), "chunked"); f.endsChunked {
+				f.timesChunked++
+			}
+		}
+	case field.Is("connection"):
+		for option := range bytes.SplitSeq(field.Value, comma) {
+			f.close = f.close || equalFold(trimSpace(option), "close")
+			f.keepAlive = f.keepAlive || equalFold(trimSpace(option), "keep-alive")
+		}
+	}
+	return nil
+}
+
+var comma = []byte(",")
+
+func parseField(line []byte) (Field, bool) {
+	n := TokenLength(line)
+	if n == 0 || n == len(line) || line[n] != ':' || bytes.IndexByte(line, '\r') >= 0 || bytes.IndexByte(line, 0) >= 0 {
+		return Field{}, false
+	}
+	return Field{line[:n], trimSpace(line[n+1:])}, true
+}
+
+func parseChunkSize(line []byte) (int64, bool) {
+	size, _, _ := bytes.Cut(line, []byte(";"))
+	n, ok := parseNumber(bytes.TrimRight(size, " \t"), 16)
+	return n, ok && bytes.IndexByte(line, '\r') < 0
+}
+
+func parseNumber(b []byte, base int) (int64, bool) {
+	n, err := strconv.ParseUint(string(b), base, 63)
+	return int64(n), err == nil
+}
+
+func isVersion(b []byte) bool {
+	return len(b) == 8 && string(b[:7]) == "HTTP/1." && '0' <= b[7] && b[7] <= '9'
+}
+
+func hasControl(b []byte) bool {
+	for _, c := range b {
+		if c < ' ' {
+			return true
+		}
+	}
+	return false
+}
+
+func cutLine(b []byte) (line, rest []byte) {
+	line, rest, _ = bytes.Cut(b, []byte("\n"))
+	return bytes.TrimSuffix(line, []byte("\r")), rest
+}
+
+func trimEmptyLines(b []byte) []byte {
+	for {
+		rest, ok := bytes.CutPrefix(bytes.TrimPrefix(b, []byte("\r")), []byte("\n"))
+		if !ok {
+			return b
+		}
+		b = rest
+	}
+}
+
+func trimSpace(b []byte) []byte {
+	for len(b) > 0 && (b[0] == ' ' || b[0] == '\t') {
+		b = b[1:]
+	}
+	for len(b) > 0 && (b[len(b)-1] == ' ' || b[len(b)-1] == '\t') {
+		b = b[:len(b)-1]
+	}
+	return b
+}
