@@ -33,20 +33,32 @@ type Context struct {
 	Key         string `json:"key,omitempty"`
 	// Namespace is the default namespace.
 	Namespace string `json:"namespace,omitempty"`
+	// Kubernetes is set by [LoadContext] if the cluster comes from a kubeconfig. Servers is
+	// then optional, and the credentials are unused.
+	Kubernetes *Kubernetes `json:"-"`
 }
+
+// DefaultNamespace applies if no namespace is specified.
+const DefaultNamespace = "default"
 
 // Validate checks that the context is complete. It does not read any files.
 func (c Context) Validate() error {
 	bad := func(format string, args ...any) *errs.Error {
 		return errs.New(codes.InvalidArgument, ReasonBadContext, "context %q: "+format, append([]any{c.Name}, args...)...)
 	}
-	if len(c.Servers) == 0 {
+	if len(c.Servers) == 0 && c.Kubernetes == nil {
 		return bad("no servers").WithHint(`list the server addresses under "servers", or use --server`)
 	}
 	for _, s := range c.Servers {
 		if err := ValidateAddress(s); err != nil {
 			return bad("%w", err)
 		}
+	}
+	if k := c.Kubernetes; k != nil {
+		if k.cluster == nil {
+			return bad("Kubernetes was not set by LoadContext")
+		}
+		return nil
 	}
 	inline := []string{c.CA, c.Certificate, c.Key}
 	switch given := 3 - len(slices.DeleteFunc(slices.Clone(inline), func(s string) bool { return s != "" })); {
@@ -185,9 +197,9 @@ func (f *File) Put(c Context) {
 	f.Contexts = append(f.Contexts, c)
 }
 
-// Use sets the current context.
+// Use sets the current context, which may be [KubernetesContext].
 func (f *File) Use(name string) error {
-	if _, err := f.Get(name); err != nil {
+	if _, err := f.Get(name); err != nil && name != KubernetesContext {
 		return err
 	}
 	f.CurrentContext = name

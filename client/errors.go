@@ -7,6 +7,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/existing"
+	"trivet/internal/kube"
+	"trivet/internal/kube/access"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
 )
@@ -76,6 +78,22 @@ const (
 	ReasonRoleNotAllowed = "ROLE_NOT_ALLOWED"
 	// ReasonIdentityDenied means that the identity is on the deny list.
 	ReasonIdentityDenied = "IDENTITY_DENIED"
+)
+
+// Reasons for errors on Kubernetes.
+const (
+	// ReasonNoKubeconfig means that the kubeconfig or its named context does not exist.
+	ReasonNoKubeconfig = access.ReasonNoKubeconfig
+	// ReasonNotInstalled means that the cluster has no trivet installation.
+	ReasonNotInstalled = access.ReasonNotInstalled
+	// ReasonLoginRefused means that the servers issued no certificate for the requested roles.
+	ReasonLoginRefused = access.ReasonLoginRefused
+	// ReasonKubernetesForbidden means that an RBAC rule is missing. The message names it.
+	ReasonKubernetesForbidden = kube.ReasonForbidden
+	// ReasonKubernetesUnauthorized means that the Kubernetes credentials are invalid or expired.
+	ReasonKubernetesUnauthorized = kube.ReasonUnauthorized
+	// ReasonKubernetesUnavailable means that the API server is down or slow.
+	ReasonKubernetesUnavailable = kube.ReasonUnavailable
 )
 
 // Reasons for port forwarding errors.

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/dialer"
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
+	"trivet/internal/kube/access"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
 )
@@ -65,7 +66,8 @@ type Options struct {
 	// PingTimeout bounds a health check, in addition to the network's delay.
 	PingTimeout time.Duration
 	// Dialer opens all connections to servers, relays and nodes. The default honors
-	// HTTPS_PROXY, ALL_PROXY and NO_PROXY.
+	// HTTPS_PROXY, ALL_PROXY and NO_PROXY. On Kubernetes, the servers and their relays
+	// are reached by port-forward instead.
 	Dialer Dialer
 	// Log receives connection events. The default discards them.
 	Log *slog.Logger
@@ -75,10 +77,12 @@ type Options struct {
 // implements [grpc.ClientConnInterface], so it can be passed to any generated
 // gRPC client. It is safe for concurrent use.
 type Pool struct {
-	servers *serverpool.Pool
-	opts    Options
-	source  *pki.Source
-	writer  *writer
+	servers    *serverpool.Pool
+	opts       Options
+	source     *pki.Source
+	writer     *writer
+	namespace  string         // of the context
+	kubernetes *access.Dialer // nil without Kubernetes
 
 	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
@@ -92,52 +96,65 @@ func Dial(ctx context.Context, c Context, opts Options) (*Pool, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	source, err := pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key)
-	if err != nil {
-		return nil, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
-	}
 	if opts.Dialer == nil {
 		opts.Dialer = dialer.FromEnvironment(os.Getenv)
 	}
-	// The certificate may have expired since the last use.
-	if err := enroll.Refresh(ctx, source, opts.Dialer, c.Servers); err != nil {
-		return nil, err
-	}
-	if err := source.Credentials().ValidAt(time.Now()); err != nil {
-		return nil, err
-	}
 	opts.Log = cmp.Or(opts.Log, slog.New(slog.DiscardHandler))
 	opts.PingTimeout = cmp.Or(opts.PingTimeout, DefaultPingTimeout)
-	addresses := slices.Clone(c.Servers)
-	if opts.Prefer != "" {
-		others := slices.DeleteFunc(addresses, func(addr string) bool { return addr == opts.Prefer })
-		addresses = slices.Insert(others, 0, opts.Prefer)
-	}
-	p := &Pool{opts: opts, source: source, writer: newWriter()}
-	p.servers, err = serverpool.New(serverpool.Config{
-		Servers:       addresses,
-		Credentials:   serverpool.MutualTLS(source),
-		CallTimeout:   opts.CallTimeout,
-		OutageTimeout: opts.OutageTimeout,
-		DialTimeout:   opts.DialTimeout,
-		PingAfter:     opts.PingAfter,
-		PingTimeout:   opts.PingTimeout,
-		Dialer:        opts.Dialer,
-		AddMetadata:   p.addConsistency,
-		Logger:        opts.Log,
-	})
-	if err != nil {
+	p := &Pool{opts: opts, namespace: cmp.Or(c.Namespace, DefaultNamespace), writer: newWriter()}
+	p.ctx, p.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	if err := p.start(ctx, c); err != nil {
+		p.cancel()
+		p.renewal.Wait()
 		return nil, err
 	}
-	p.ctx, p.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	p.renewal.Go(func() {
-		enroll.AutoRenew(p.ctx, source, enroll.RemoteSigner(source, opts.Dialer, func() []string { return c.Servers }), opts.Log)
-	})
 	if _, err := p.servers.Current(ctx); err != nil {
 		p.Close()
 		return nil, err
 	}
 	return p, nil
+}
+
+// start obtains the credentials for c and begins to dial its servers.
+func (p *Pool) start(ctx context.Context, c Context) error {
+	use := p.useCredentials
+	if c.Kubernetes != nil {
+		use = p.useKubernetes
+	}
+	cfg, err := use(ctx, c)
+	if err != nil {
+		return err
+	}
+	if err := p.source.Credentials().ValidAt(time.Now()); err != nil {
+		return err
+	}
+	opts := p.opts
+	cfg.Servers = slices.Clone(cfg.Servers)
+	if opts.Prefer != "" {
+		others := slices.DeleteFunc(cfg.Servers, func(addr string) bool { return addr == opts.Prefer })
+		cfg.Servers = slices.Insert(others, 0, opts.Prefer)
+	}
+	cfg.CallTimeout, cfg.OutageTimeout, cfg.DialTimeout = opts.CallTimeout, opts.OutageTimeout, opts.DialTimeout
+	cfg.PingAfter, cfg.PingTimeout = opts.PingAfter, opts.PingTimeout
+	cfg.Dialer, cfg.AddMetadata, cfg.Logger = opts.Dialer, p.addConsistency, opts.Log
+	p.servers, err = serverpool.New(cfg)
+	return err
+}
+
+// useCredentials loads the certificate of c and keeps it renewed. It returns the servers
+// and credentials for the pool's configuration.
+func (p *Pool) useCredentials(ctx context.Context, c Context) (cfg serverpool.Config, err error) {
+	if p.source, err = pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key); err != nil {
+		return cfg, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
+	}
+	// The certificate may have expired since the last use.
+	if err := enroll.Refresh(ctx, p.source, p.opts.Dialer, c.Servers); err != nil {
+		return cfg, err
+	}
+	p.renewal.Go(func() {
+		enroll.AutoRenew(p.ctx, p.source, enroll.RemoteSigner(p.source, p.opts.Dialer, func() []string { return c.Servers }), p.opts.Log)
+	})
+	return serverpool.Config{Servers: c.Servers, Credentials: serverpool.MutualTLS(p.source)}, nil
 }
 
 // Close closes all connections, which fails the RPCs in flight, and waits for

@@ -34,6 +34,10 @@ const (
 	directProbeTimeout             = 10 * time.Second
 )
 
+// anyRelay stands for the relay of a route that has had no carrier yet and does not
+// expect the direct path to work.
+const anyRelay = "*"
+
 var errNoDirect = errors.New("node does not accept direct connections")
 
 // A nodeCarrier is a carrier client that dials through a router.
@@ -130,6 +134,8 @@ func (rt *route) dial(ctx context.Context, attempt int) (net.Conn, string, error
 	path, address := rt.router.path, rt.peer.Load().GetAddress()
 	if !rt.isRelayed() {
 		attempt = (attempt + carrier.MaxPaths - 1) % carrier.MaxPaths
+	} else if rt.router.pool.kubernetes != nil && path != PathDirect {
+		path = PathRelay // pod addresses are rarely routable; watchDirect finds out
 	}
 	switch direct := attempt == carrier.MaxPaths-1; {
 	case path == PathDirect && address == "":

@@ -132,6 +132,9 @@ func (r *router) update(resp *carrierv1.GetRelayTicketsResponse) {
 // addRoute returns a route to peer, which receives new tickets until it is removed.
 func (r *router) addRoute(peer *carrierv1.Peer) *route {
 	rt := &route{router: r}
+	if r.pool.kubernetes != nil {
+		rt.relay = anyRelay
+	}
 	rt.peer.Store(peer)
 	r.mu.Lock()
 	defer r.mu.Unlock()

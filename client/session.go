@@ -43,7 +43,8 @@ type SessionOptions struct {
 	InstallID string
 	// Version is the program's version, for display only.
 	Version string
-	// Namespace is the default namespace for intercepts.
+	// Namespace is the default namespace for intercepts. It defaults to that of the
+	// pool's context, or [DefaultNamespace].
 	Namespace string
 	// HeartbeatInterval is the time between session heartbeats.
 	HeartbeatInterval time.Duration
@@ -115,6 +116,10 @@ type Session struct {
 // OpenSession creates a session on the manager. Its streams open in the background;
 // see [EventConnected]. The caller must close the session before closing pool.
 func OpenSession(ctx context.Context, pool *Pool, opts SessionOptions) (*Session, error) {
+	opts.Namespace = cmp.Or(opts.Namespace, pool.namespace)
+	if opts.Path != PathDirect {
+		pool.prepareRelays(preparedCarriers)
+	}
 	s := &Session{
 		pool:       pool,
 		opts:       opts.withDefaults(),

@@ -56,6 +56,9 @@ type Config struct {
 	OutageTimeout time.Duration
 	// DialTimeout bounds one connection attempt, including the handshake.
 	DialTimeout time.Duration
+	// DialStagger is the head start of the dial to each server over the next. The
+	// default is one second.
+	DialStagger time.Duration
 	// PingAfter is how long a connection may be silent before a health check.
 	PingAfter time.Duration
 	// PingTimeout bounds a health check, in addition to the network's delay.
@@ -72,6 +75,7 @@ func (c Config) withDefaults() Config {
 	c.CallTimeout = cmp.Or(c.CallTimeout, DefaultCallTimeout)
 	c.OutageTimeout = cmp.Or(c.OutageTimeout, DefaultOutageTimeout)
 	c.DialTimeout = cmp.Or(c.DialTimeout, DefaultDialTimeout)
+	c.DialStagger = cmp.Or(c.DialStagger, dialStagger)
 	c.PingAfter = cmp.Or(c.PingAfter, DefaultPingAfter)
 	c.PingTimeout = cmp.Or(c.PingTimeout, DefaultPingTimeout)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))

@@ -16,7 +16,7 @@ import (
 // stableAfter is how long a connection or stream must last to reset its backoff.
 const stableAfter = time.Second
 
-// dialStagger is the head start of each dial over the next.
+// dialStagger is the default of Config.DialStagger.
 const dialStagger = time.Second
 
 // An outage is a period in which no server is reachable.
@@ -71,14 +71,14 @@ func (p *Pool) connectAny(last *server) (*Conn, []error) {
 			results <- result{s, a}
 		})
 	}
-	stagger := time.NewTicker(dialStagger)
+	stagger := time.NewTicker(p.cfg.DialStagger)
 	defer stagger.Stop()
 	// Redials do not extend the round beyond the first dial of every server.
 	for answered := make(map[*server]bool); len(answered) < len(p.servers); {
 		if len(untried) > 0 {
 			start(untried[0])
 			untried = untried[1:]
-			stagger.Reset(dialStagger)
+			stagger.Reset(p.cfg.DialStagger)
 		}
 		select {
 		case r := <-results:

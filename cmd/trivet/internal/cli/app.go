@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"golang.org/x/term"
@@ -32,20 +33,27 @@ type App struct {
 
 	Flags GlobalFlags
 	Args  []string // without the program name
+
+	context    func() (client.Context, error)
+	roles      []client.Role // that the command can use
+	completing bool          // the shell is asking for completions
 }
 
 // GlobalFlags holds the flags common to all commands.
 type GlobalFlags struct {
-	Context, Namespace, output, consistency string
-	Servers                                 []string
-	Timeout                                 time.Duration
+	Context, Namespace, output, consistency   string
+	kubeconfig, kubeContext, managerNamespace string
+	Servers                                   []string
+	Timeout                                   time.Duration
 
 	format render.Format // parsed from output
 }
 
 // NewApp returns an App that uses the given streams and environment.
 func NewApp(in io.Reader, out, errOut io.Writer, lookupEnv func(string) (string, bool)) *App {
-	return &App{In: in, Out: out, Err: errOut, LookupEnv: lookupEnv, Now: time.Now}
+	a := &App{In: in, Out: out, Err: errOut, LookupEnv: lookupEnv, Now: time.Now}
+	a.context = sync.OnceValues(a.loadContext)
+	return a
 }
 
 // Getenv returns the value of an environment variable, or "" if it is unset.
@@ -94,9 +102,11 @@ func (a *App) Timeout(ctx context.Context) (context.Context, context.CancelFunc)
 }
 
 // TimeoutOr returns a context that expires after --timeout, or fallback if it is unset.
+// The fallback starts once the user has signed in to Kubernetes.
 func (a *App) TimeoutOr(ctx context.Context, fallback time.Duration) (context.Context, context.CancelFunc) {
 	d := a.Flags.Timeout
 	if d == 0 {
+		a.awaitSignIn(ctx)
 		d = fallback
 	}
 	return context.WithTimeout(ctx, d)
@@ -116,30 +126,6 @@ func (a *App) ContextFile() (*client.File, error) {
 		a.Printer().Notef("Warning: %s", w)
 	}
 	return f, nil
-}
-
-// Context returns the selected context with --namespace and --server applied.
-func (a *App) Context() (client.Context, error) {
-	f, err := a.ContextFile()
-	if err != nil {
-		return client.Context{}, err
-	}
-	c, err := f.Get(a.Flags.Context)
-	if err != nil {
-		return client.Context{}, err
-	}
-	if a.Flags.Namespace != "" {
-		c.Namespace = a.Flags.Namespace
-	}
-	if len(a.Flags.Servers) > 0 {
-		c.Servers = a.Flags.Servers
-	}
-	for _, s := range c.Servers {
-		if err := client.ValidateAddress(s); err != nil {
-			return client.Context{}, err
-		}
-	}
-	return c, nil
 }
 
 // Dial connects to the servers of the selected context. The caller must close the

@@ -51,6 +51,7 @@ denied, 5 conflict, 6 unavailable, 7 timeout, 130 interrupted.`,
 		if err := a.applyEnvironment(cmd.Root().PersistentFlags()); err != nil {
 			return err
 		}
+		a.roles, a.completing = rolesFor(cmd), cmd.Name() == cobra.ShellCompRequestCmd
 		return a.parseGlobalFlags()
 	}
 	for _, newCommand := range commands {
@@ -110,6 +111,9 @@ func mergeCommand(parent, cmd *cobra.Command) {
 
 func (a *App) addGlobalFlags(f *pflag.FlagSet) {
 	f.StringVar(&a.Flags.Context, "context", "", "Use this `context` instead of the current one")
+	f.StringVar(&a.Flags.kubeconfig, "kubeconfig", "", "Use the Kubernetes cluster of this `file`")
+	f.StringVar(&a.Flags.kubeContext, "kube-context", "", "Use this `context` of the kubeconfig")
+	f.StringVar(&a.Flags.managerNamespace, "manager-namespace", "", "Look for trivet in this `namespace`")
 	f.StringArrayVar(&a.Flags.Servers, "server", nil,
 		"Server `address`, overriding the context (repeatable)")
 	f.StringVarP(&a.Flags.Namespace, "namespace", "n", "", "Use this `namespace`")
@@ -122,10 +126,15 @@ func (a *App) addGlobalFlags(f *pflag.FlagSet) {
 // applyEnvironment fills unset global flags from TRIVET_<NAME> variables.
 func (a *App) applyEnvironment(f *pflag.FlagSet) error {
 	var firstErr error
+	// A cluster that is named on the command line beats one in the environment.
+	overridden := map[string]bool{
+		"context":    f.Changed("kubeconfig") || f.Changed("kube-context"),
+		"kubeconfig": f.Changed("context"), "kube-context": f.Changed("context"),
+	}
 	f.VisitAll(func(flag *pflag.Flag) {
 		variable := "TRIVET_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
 		value := a.Getenv(variable)
-		if flag.Changed || value == "" || flag.Name == "help" {
+		if flag.Changed || overridden[flag.Name] || value == "" || flag.Name == "help" {
 			return
 		}
 		values := []string{value}

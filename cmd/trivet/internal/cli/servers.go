@@ -56,6 +56,10 @@ func DialListedServers(ctx context.Context, c client.Context) (*Servers, error) 
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
+	c, err := c.Login(ctx)
+	if err != nil {
+		return nil, err
+	}
 	s := &Servers{cluster: c}
 	// Of two addresses for one server, keep the later: login lists a load balancer first.
 	for _, server := range slices.Backward(s.dialAll(ctx, c.Servers, nil)) {

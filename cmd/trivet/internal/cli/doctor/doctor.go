@@ -86,6 +86,10 @@ any finding is critical.`,
 
 // Diagnose runs all checks and returns the findings, most severe first.
 func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
+	c, err := c.Login(ctx)
+	if err != nil {
+		return []Finding{{"context", "login", "critical", render.Cause(err), errs.From(err).Hint}}
+	}
 	findings := checkCredentials(a, c)
 	var (
 		mu              sync.Mutex
@@ -104,7 +108,7 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 	defer servers.Close()
 	servers.ForEach(ctx, servers.ProbeTimeout(), func(ctx context.Context, _ int, s cli.Server) {
 		unreachable := func(err error) {
-			add(Finding{cmp.Or(s.Name, s.Address), "reachable", "critical", render.Cause(err), "check that the server is running and that 'trivet context show' has its address"})
+			add(Finding{cmp.Or(s.Name, s.Address), "reachable", "critical", render.Cause(err), unreachableHint(c)})
 		}
 		switch {
 		case s.Hidden:
@@ -144,7 +148,17 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 	return findings
 }
 
+func unreachableHint(c client.Context) string {
+	if k := c.Kubernetes; k != nil {
+		return fmt.Sprintf("check the server with 'kubectl -n %s get pods'", k.ManagerNamespace)
+	}
+	return "check that the server is running and that 'trivet context show' has its address"
+}
+
 func checkCredentials(a *cli.App, c client.Context) []Finding {
+	if k := c.Kubernetes; k != nil {
+		return []Finding{{"context", "login", "ok", fmt.Sprintf("Kubernetes user %s with role %s at %s", k.User, k.Role, k.Server), ""}}
+	}
 	src, err := cli.Credentials(c)
 	if err != nil {
 		return []Finding{{"context", "certificate", "critical", render.Cause(err), errs.From(err).Hint}}

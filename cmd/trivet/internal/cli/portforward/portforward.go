@@ -2,7 +2,6 @@
 package portforward
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -70,7 +69,7 @@ func run(ctx context.Context, a *cli.App, opts client.PortForwardOptions, listen
 		return err
 	}
 	r := &reporter{printer: a.Printer(), now: a.Now, listeners: listeners}
-	opts.Namespace, opts.OnStatus = cmp.Or(c.Namespace, "default"), r.printStatus
+	opts.Namespace, opts.OnStatus = c.Namespace, r.printStatus
 	for _, ln := range listeners {
 		if !slices.Contains(opts.Ports, ln.remote) {
 			opts.Ports = append(opts.Ports, ln.remote)

@@ -20,16 +20,17 @@ import (
 
 // statusView is the output of the status command.
 type statusView struct {
-	Context    string       `json:"context"`
-	ClusterID  string       `json:"clusterId"`
-	Ready      bool         `json:"ready"`
-	Leader     string       `json:"leader"`
-	Term       uint64       `json:"term"`
-	Revision   uint64       `json:"revision"`
-	Counts     countsView   `json:"counts"`
-	Servers    []serverView `json:"servers"`
-	Nodes      []node.View  `json:"nodes"`
-	NodesError string       `json:"nodesError,omitempty"`
+	Context    string             `json:"context"`
+	Kubernetes *client.Kubernetes `json:"kubernetes,omitempty"`
+	ClusterID  string             `json:"clusterId"`
+	Ready      bool               `json:"ready"`
+	Leader     string             `json:"leader"`
+	Term       uint64             `json:"term"`
+	Revision   uint64             `json:"revision"`
+	Counts     countsView         `json:"counts"`
+	Servers    []serverView       `json:"servers"`
+	Nodes      []node.View        `json:"nodes"`
+	NodesError string             `json:"nodesError,omitempty"`
 }
 
 type countsView struct {
@@ -68,7 +69,7 @@ doctor" or the "ready" field of -o json.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
 			defer cancel()
-			c, err := a.Context()
+			c, err := a.Login(ctx)
 			if err != nil {
 				return err
 			}
@@ -115,7 +116,7 @@ func collectStatus(ctx context.Context, c client.Context) (statusView, error) {
 	}
 	st := best.status
 	v := statusView{
-		Context: c.Name, ClusterID: st.GetClusterId(), Ready: st.GetReady(), Leader: st.GetLeader(),
+		Context: c.Name, Kubernetes: c.Kubernetes, ClusterID: st.GetClusterId(), Ready: st.GetReady(), Leader: st.GetLeader(),
 		Term: st.GetTerm(), Revision: st.GetRevision(),
 		Counts: countsView{
 			Agents: st.GetAgents(), Clients: st.GetClients(), Intercepts: st.GetIntercepts(),
@@ -204,6 +205,13 @@ func findServer(servers []*operatorv1.Server, match func(*operatorv1.Server) boo
 }
 
 func printStatus(a *cli.App, w io.Writer, v statusView) error {
+	if k := v.Kubernetes; k != nil {
+		line := fmt.Sprintf("Kubernetes context %s (%s): user %s, role %s, trivet in namespace %s",
+			cmp.Or(k.Context, "in-cluster"), k.Server, k.User, k.Role, k.ManagerNamespace)
+		if _, err := fmt.Fprintln(w, render.Clean(line)); err != nil {
+			return err
+		}
+	}
 	leader := "no leader"
 	if v.Leader != "" {
 		leader = "leader " + v.Leader

@@ -1,0 +1,137 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/kube/access"
+	"trivet/internal/pki"
+	"trivet/internal/serverpool"
+)
+
+// A Role determines the calls that a user may make.
+type Role = pki.Role
+
+// The roles of users. On Kubernetes, every user has RoleClient, and RBAC grants the others.
+const (
+	RoleClient   = pki.RoleClient   // intercepts and port forwarding
+	RoleViewer   = pki.RoleViewer   // read-only access to the whole cluster
+	RoleDebug    = pki.RoleDebug    // the debug service of nodes
+	RoleOperator = pki.RoleOperator // all calls
+)
+
+const (
+	// forwardStagger is the delay that a hung server adds to a command on Kubernetes,
+	// where users cannot reorder the servers. It is that of RFC 8305.
+	forwardStagger = 250 * time.Millisecond
+	// preparedCarriers is the number of port-forwards that a new session opens for its
+	// carriers, before it knows how many nodes it needs.
+	preparedCarriers = 2
+)
+
+// Kubernetes describes a cluster that is reached through its API server. Obtain one from
+// [LoadContext]. Its fields are for display only.
+type Kubernetes struct {
+	// Context names the context of the kubeconfig. It is empty in a pod without one.
+	Context string `json:"context,omitempty"`
+	// Server is the URL of the API server.
+	Server string `json:"server"`
+	// User names the user entry of the kubeconfig or, after [Context.Login], the
+	// authenticated user.
+	User string `json:"user,omitempty"`
+	// ManagerNamespace, Role and Identity, a SPIFFE URI, are set by [Context.Login].
+	ManagerNamespace string `json:"managerNamespace,omitempty"`
+	Role             Role   `json:"role,omitempty"`
+	Identity         string `json:"identity,omitempty"`
+
+	cluster *access.Cluster
+	roles   []Role
+	login   *access.Login // nil before Context.Login
+}
+
+func loadKubernetes(opts LoadOptions) (Context, error) {
+	if opts.Context != KubernetesContext {
+		opts.KubeContext = cmp.Or(opts.KubeContext, opts.Context)
+	}
+	cluster, err := access.Load(access.Options{
+		Kubeconfig: opts.Kubeconfig, Context: opts.KubeContext, ManagerNamespace: opts.ManagerNamespace,
+		NonInteractive: opts.NonInteractive, Getenv: opts.Getenv,
+	})
+	if err != nil {
+		return Context{}, err
+	}
+	k := &Kubernetes{Context: cluster.Context, Server: cluster.Server, User: cluster.User, cluster: cluster, roles: slices.Clone(opts.Roles)}
+	if len(k.roles) == 0 {
+		k.roles = []Role{RoleOperator, RoleClient}
+	}
+	return Context{Name: KubernetesContext, Namespace: cluster.Namespace, Kubernetes: k}, nil
+}
+
+// Authenticate runs the kubeconfig's credential plug-in, if any. [Dial] does so too; call
+// Authenticate first to give the user more time to sign in than Dial has.
+func (k *Kubernetes) Authenticate(ctx context.Context) error { return k.cluster.Authenticate(ctx) }
+
+// Login finds trivet in the Kubernetes cluster of c and logs in. It returns a copy of c
+// that lists the servers and describes the user. Other contexts are returned unchanged.
+// [Dial] logs in by itself; call Login to share one login among several pools.
+func (c Context) Login(ctx context.Context) (Context, error) {
+	if c.Kubernetes == nil || c.Kubernetes.login != nil {
+		return c, nil
+	}
+	if err := c.Validate(); err != nil {
+		return c, err
+	}
+	login, err := c.Kubernetes.cluster.Login(ctx, c.Kubernetes.roles)
+	if err != nil {
+		return c, err
+	}
+	return c.withLogin(login), nil
+}
+
+func (c Context) withLogin(login *access.Login) Context {
+	k, id := *c.Kubernetes, login.Source.Credentials().ID
+	k.login, k.User, k.ManagerNamespace, k.Role, k.Identity = login, login.User, login.Installation().Namespace, id.Role, id.String()
+	c.Kubernetes = &k
+	if len(c.Servers) == 0 {
+		c.Servers = slices.Clone(login.Installation().Servers)
+	}
+	return c
+}
+
+// useKubernetes logs in and routes the pool's connections through the API server. It
+// returns the part of the pool's configuration that depends on that.
+func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Config, err error) {
+	if k := c.Kubernetes; k.login != nil {
+		p.kubernetes = k.login.NewDialer(p.opts.Dialer)
+	} else if p.kubernetes, err = k.cluster.Connect(ctx, k.roles, p.opts.Dialer); err != nil {
+		return cfg, err
+	}
+	p.source, p.opts.Dialer = p.kubernetes.Source, p.kubernetes
+	p.renewal.Go(func() {
+		defer p.kubernetes.Close()
+		p.kubernetes.KeepFresh(p.ctx, p.opts.Log)
+	})
+	creds := serverpool.MutualTLS(p.source)
+	creds.Explain = func(err error) error {
+		if err = pki.ExplainHandshake(err, p.source); errs.Code(err) == codes.Unauthenticated {
+			p.kubernetes.ReportRejection()
+		}
+		return err
+	}
+	return serverpool.Config{Servers: c.withLogin(p.kubernetes.Login).Servers, Credentials: creds, DialStagger: forwardStagger}, nil
+}
+
+// prepareRelays starts to open n connections to the relay that carriers try first.
+func (p *Pool) prepareRelays(n int) {
+	if p.kubernetes == nil {
+		return
+	}
+	for range n {
+		p.kubernetes.Prepare(p.servers.Addresses()[0])
+	}
+}

@@ -1,0 +1,103 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/go-logr/logr"
+	"github.com/spf13/cobra"
+	"k8s.io/klog/v2"
+
+	"trivet/client"
+)
+
+// signInTimeout is how long a credential plug-in may wait for the user.
+const signInTimeout = 5 * time.Minute
+
+// A certificate has one role, so on Kubernetes each command asks for those that it can use,
+// most capable first.
+var (
+	readerRoles    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}
+	developerRoles = []client.Role{client.RoleOperator, client.RoleClient}
+	debugRoles     = []client.Role{client.RoleOperator, client.RoleDebug}
+
+	// commandRoles also applies to subcommands. The default is readerRoles.
+	commandRoles = map[string][]client.Role{
+		"debug":            debugRoles,
+		"intercept create": developerRoles,
+		"intercept delete": developerRoles,
+		"port-forward":     developerRoles,
+	}
+)
+
+// silenceKlog discards client-go's log, which repeats the errors that it returns.
+var silenceKlog = sync.OnceFunc(func() { klog.SetLogger(logr.Discard()) })
+
+// rolesFor returns the roles that cmd can use.
+func rolesFor(cmd *cobra.Command) []client.Role {
+	if own, _ := cmd.Flags().GetBool("own"); own {
+		return developerRoles // the role is part of an intercept's owner
+	}
+	for ; cmd.HasParent(); cmd = cmd.Parent() {
+		_, path, _ := strings.Cut(cmd.CommandPath(), " ")
+		if roles, ok := commandRoles[path]; ok {
+			return roles
+		}
+	}
+	return readerRoles
+}
+
+// LoadOptions returns the global flags that select a cluster.
+func (a *App) LoadOptions() client.LoadOptions {
+	silenceKlog()
+	return client.LoadOptions{
+		Context: a.Flags.Context, Kubeconfig: a.Flags.kubeconfig, KubeContext: a.Flags.kubeContext,
+		ManagerNamespace: a.Flags.managerNamespace, Roles: a.roles, NonInteractive: a.completing, Getenv: a.Getenv,
+	}
+}
+
+// Context returns the selected context with --namespace and --server applied. It does
+// not contact the cluster. The selection is made once, so a running command is not
+// affected by "kubectl config use-context".
+func (a *App) Context() (client.Context, error) { return a.context() }
+
+func (a *App) loadContext() (client.Context, error) {
+	opts := a.LoadOptions()
+	opts.Warn = func(message string) { a.Printer().Notef("Warning: %s", message) }
+	c, err := client.LoadContext(opts)
+	if err != nil {
+		return client.Context{}, err
+	}
+	c.Namespace = cmp.Or(a.Flags.Namespace, c.Namespace, client.DefaultNamespace)
+	if len(a.Flags.Servers) > 0 {
+		c.Servers = a.Flags.Servers
+	}
+	for _, s := range c.Servers {
+		if err := client.ValidateAddress(s); err != nil {
+			return client.Context{}, err
+		}
+	}
+	return c, nil
+}
+
+// Login is like [App.Context], but also logs in if the cluster is on Kubernetes.
+func (a *App) Login(ctx context.Context) (client.Context, error) {
+	c, err := a.Context()
+	if err != nil {
+		return c, err
+	}
+	return c.Login(ctx)
+}
+
+// awaitSignIn waits for the kubeconfig's credential plug-in, which may prompt the user.
+// Dial reports any error.
+func (a *App) awaitSignIn(ctx context.Context) {
+	if c, err := a.Context(); err == nil && c.Kubernetes != nil {
+		ctx, cancel := context.WithTimeout(ctx, signInTimeout)
+		defer cancel()
+		_ = c.Kubernetes.Authenticate(ctx)
+	}
+}

@@ -1,0 +1,74 @@
+package access
+
+import (
+	"context"
+	"net"
+
+	"trivet/internal/dialer"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	"trivet/internal/kube/portforward"
+	"trivet/internal/pki"
+)
+
+// A Dialer reaches the servers of an installation by port-forward. It implements
+// [dialer.Dialer].
+type Dialer struct {
+	*Login
+	forwarder *portforward.Forwarder
+	other     dialer.Dialer
+}
+
+// NewDialer returns a Dialer that passes addresses other than the servers' to other. The
+// caller must close it.
+func (l *Login) NewDialer(other dialer.Dialer) *Dialer {
+	return &Dialer{Login: l, forwarder: portforward.New(l.cluster.client.Load), other: other}
+}
+
+// Connect combines [Cluster.Login] and [Login.NewDialer]. It is faster, because it
+// prepares a port-forward to the first server meanwhile.
+func (c *Cluster) Connect(ctx context.Context, roles []pki.Role, other dialer.Dialer) (*Dialer, error) {
+	d := &Dialer{forwarder: portforward.New(c.client.Load), other: other}
+	var err error
+	if d.Login, err = c.login(ctx, roles, func(in *Installation) { d.prepare(in, in.Servers[0]) }); err != nil {
+		d.Close()
+		return nil, err
+	}
+	return d, nil
+}
+
+// Close releases the dialer's resources. It does not close connections.
+func (d *Dialer) Close() { d.forwarder.Close() }
+
+// Prepare speeds up an imminent Dial to address.
+func (d *Dialer) Prepare(address string) { d.prepare(d.Installation(), address) }
+
+func (d *Dialer) prepare(in *Installation, address string) {
+	if target, ok := in.target(address); ok {
+		d.forwarder.Prepare(target)
+	}
+}
+
+// Dial connects to address, after logging in again if the certificate has expired.
+func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
+	if err := d.ensureUsable(ctx); err != nil {
+		return nil, err
+	}
+	target, ok := d.Installation().target(address)
+	if !ok {
+		return d.other.Dial(ctx, address)
+	}
+	conn, err := d.forward(ctx, target)
+	if errs.Reason(err) == kube.ReasonUnauthorized && ctx.Err() == nil {
+		d.cluster.reload()
+		return d.forward(ctx, target)
+	}
+	return conn, err
+}
+
+func (d *Dialer) forward(ctx context.Context, target portforward.Target) (net.Conn, error) {
+	if err := d.cluster.Authenticate(ctx); err != nil {
+		return nil, err
+	}
+	return d.forwarder.Dial(ctx, target)
+}
