@@ -77,31 +77,42 @@ func (r *Resolver) Addresses(ctx context.Context, scope Scope, name string) ([]n
 	return toAddrs(records), err
 }
 
-// search returns the records of the first candidate for name that has any. If none
-// does, a failed lookup takes precedence over an unknown name.
+// search returns the records of the first candidate for name that has any, or else
+// those of a workload. A failed lookup takes precedence over an unknown name.
 func (r *Resolver) search(ctx context.Context, scope Scope, name string, qtype uint16) ([]dns.RR, error) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	var firstErr error
 	for _, candidate := range scope.candidates(name) {
-		records, err := r.lookup(ctx, scope, candidate, qtype)
+		if firstErr != nil && candidate != name {
+			continue // the cluster domain is failing; leave time for the name itself
+		}
+		records, err := r.lookup(ctx, candidate, qtype)
 		if err == nil && len(records) > 0 {
 			return records, nil
 		}
 		firstErr = cmp.Or(firstErr, err)
 	}
+	// Outside Kubernetes, no name server knows the workloads. After a timeout, a
+	// Service of the same name may exist.
+	if (qtype == dns.TypeA || qtype == dns.TypeAAAA) && !isTimeout(firstErr) {
+		if addrs := scope.workloadAddrs(name); len(addrs) > 0 {
+			return toRecords(name, addrs), nil
+		}
+	}
 	return nil, firstErr
 }
 
+func isTimeout(err error) bool {
+	var netErr net.Error
+	return errors.As(err, &netErr) && netErr.Timeout()
+}
+
 // lookup resolves one candidate. For A and AAAA it returns both families.
-func (r *Resolver) lookup(ctx context.Context, scope Scope, name string, qtype uint16) ([]dns.RR, error) {
+func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
 	switch qtype {
 	case dns.TypeA, dns.TypeAAAA:
 		addrs, err := r.lookupAddrs(ctx, name)
-		if err == nil && len(addrs) == 0 {
-			// Outside Kubernetes, no name server knows the workloads.
-			addrs = scope.workloadAddrs(name)
-		}
 		return toRecords(name, addrs), err
 	case dns.TypeCNAME:
 		if records, err := r.upstream.Lookup(ctx, name, qtype); err != nil || len(records) > 0 {
@@ -146,7 +157,7 @@ func Failure(err error) (rcode int32, status error) {
 	switch {
 	case errors.Is(err, errUnsupported):
 		return dns.RcodeNotImplemented, errs.New(codes.Unimplemented, "DNS_TYPE", "%w", err)
-	case isDNS && dnsErr.IsTimeout, errors.Is(err, context.DeadlineExceeded):
+	case isTimeout(err), errors.Is(err, context.DeadlineExceeded):
 		return dns.RcodeServerFailure, errs.New(codes.DeadlineExceeded, "DNS_TIMEOUT", "%w", err).WithHint(hint)
 	case isDNS && dnsErr.IsTemporary, errors.Is(err, context.Canceled):
 		return dns.RcodeServerFailure, errs.New(codes.Unavailable, "DNS_FAILED", "%w", err).WithHint(hint)

@@ -90,12 +90,20 @@ func hexName(name string) string {
 }
 
 func TestNamespaceSearch(t *testing.T) {
-	upstream := &fakeUpstream{zone: dnstest.Zone{"web.shop.": {"A 10.0.0.1"}, "web.": {"A 10.9.9.9"}, "api.other.shop.": {"A 10.0.0.2"}, "far.example.": {"A 192.0.2.1"}}}
+	upstream := &fakeUpstream{zone: dnstest.Zone{
+		"web.shop.svc.cluster.local.": {"A 10.0.0.1"}, "api.other.svc.cluster.local.": {"A 10.0.0.2"}, "db-0.db.shop.svc.cluster.local.": {"A 10.0.0.3"},
+		"web.": {"A 10.9.9.9"}, "web.shop.": {"A 10.9.9.9"}, "nobody.shop.": {"A 10.9.9.9"}, "far.example.": {"A 192.0.2.1"},
+	}, fails: map[string]error{"worker.": errors.New("refused"), "far.example.shop.svc.cluster.local.": errors.New("refused")}}
 	r := dns.NewResolver(upstream)
-	pods := map[string][]netip.Addr{"shop/worker": {netip.MustParseAddr("10.1.0.1")}}
+	pods := map[string][]netip.Addr{"shop/worker": {netip.MustParseAddr("10.1.0.1")}, "shop/web": {netip.MustParseAddr("10.1.0.2")}}
 	scope := dns.Scope{Namespace: "shop", Domain: domain, Workload: func(ns, name string) []netip.Addr { return pods[ns+"/"+name] }}
 	for name, want := range map[string]string{
 		"web.":                            "10.0.0.1", // the namespace takes precedence
+		"web.shop.":                       "10.0.0.1",
+		"web.shop.svc.":                   "10.0.0.1",
+		"web.shop.svc.cluster.local.":     "10.0.0.1",
+		"db-0.db.":                        "10.0.0.3",
+		"Worker.SHOP.":                    "10.1.0.1",
 		"api.other.":                      "10.0.0.2",
 		"far.example.":                    "192.0.2.1",
 		"nobody.":                         "",
@@ -123,7 +131,7 @@ func TestNamespaceSearch(t *testing.T) {
 			t.Errorf("%s: records %x do not carry the queried name", name, resp.GetRrs())
 		}
 	}
-	if slices.Contains(upstream.queried, "nobody.svc.cluster.local.shop.") {
+	if slices.Contains(upstream.queried, "nobody.svc.cluster.local.shop.svc.cluster.local.") {
 		t.Error("namespace was appended to a name in the cluster domain")
 	}
 }

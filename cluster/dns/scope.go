@@ -15,29 +15,30 @@ type Scope struct {
 	Workload func(namespace, name string) []netip.Addr
 }
 
-// candidates returns the names to try, in the order of the Telepresence manager.
-// The client's namespace comes first for a single label and last otherwise.
+// candidates returns the names to try, in the order of a pod's search list. The
+// last one is name itself.
 func (s Scope) candidates(name string) []string {
-	if s.Namespace == "" {
+	lower := strings.ToLower(name)
+	if s.Domain == "" || strings.HasSuffix(lower, "."+s.Domain) || strings.HasSuffix(lower, ".arpa.") {
 		return []string{name}
 	}
-	namespaced := name + s.Namespace + "."
-	switch {
-	case strings.Count(name, ".") == 1:
-		return []string{namespaced, name}
-	case strings.HasSuffix(name, "."+s.Domain), strings.HasSuffix(name, "."+s.Namespace+"."), strings.HasSuffix(name, ".arpa."):
-		return []string{name}
+	var names []string
+	if s.Namespace != "" {
+		names = append(names, name+s.Namespace+".svc."+s.Domain)
 	}
-	return []string{name, namespaced}
+	return append(names, name+"svc."+s.Domain, name+s.Domain, name)
 }
 
 // workloadAddrs returns the pod addresses for a name of the form
-// WORKLOAD.NAMESPACE[.svc][.DOMAIN].
+// WORKLOAD[.NAMESPACE[.svc][.DOMAIN]].
 func (s Scope) workloadAddrs(name string) []netip.Addr {
 	if s.Workload == nil {
 		return nil
 	}
-	rest := strings.TrimSuffix(name, ".")
+	rest := strings.ToLower(strings.TrimSuffix(name, "."))
+	if !strings.Contains(rest, ".") {
+		return s.Workload(s.Namespace, rest)
+	}
 	if s.Domain != "" {
 		rest = strings.TrimSuffix(rest, "."+strings.TrimSuffix(s.Domain, "."))
 	}
