@@ -99,6 +99,8 @@ type Compat struct {
 	// AgentPort is the port of the agent service in pods that have an agent and their
 	// own network namespace. Zero disables it.
 	AgentPort uint16 `json:"agentPort,omitempty"`
+	// Namespaces, if not empty, restricts the agent service to their pods.
+	Namespaces []string `json:"namespaces,omitempty"`
 }
 
 // LogConfig configures logging.

@@ -51,6 +51,7 @@ type ProcessConfig struct {
 	Containerd       *containerd.Settings
 	Advertise        string
 	AgentPort        uint16
+	AgentNamespaces  []string
 	ModulesEnabled   bool
 	DebugEnabled     bool
 	DrainTimeout     time.Duration
@@ -133,7 +134,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
-		Status: status.setStatus, AgentPort: cfg.AgentPort,
+		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: s.handover(cfg.DrainTimeout, logger),
 		PublishActors: func(system *actor.System) { inspect.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,

@@ -58,6 +58,8 @@ type Config struct {
 	Status func(ipc.Status) error
 	// AgentPort is the port of the agent service in pods. Zero disables it.
 	AgentPort uint16
+	// AgentNamespaces, if not empty, restricts the agent service to their pods.
+	AgentNamespaces []string
 	// Native accepts carriers from trivet clients. It may be nil.
 	Native *native.Native
 	// ShutdownGrace overrides DefaultShutdownGrace if nonzero.
@@ -156,7 +158,8 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 				agent: func(pod *workload.Pod) agent.Config {
 					return agent.Config{
 						Pod: pod, Node: p.cfg.Hello.GetName(), Version: agent.ContractVersion, Pool: p.cfg.Pool,
-						ServicePort: p.cfg.AgentPort, Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: monitor, Forwarder: p.forwarder, Logger: p.cfg.Logger, Metrics: metrics,
+						ServicePort: p.cfg.AgentPort, ServiceNamespaces: p.cfg.AgentNamespaces,
+						Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: monitor, Forwarder: p.forwarder, Logger: p.cfg.Logger, Metrics: metrics,
 						Activated: p.cfg.Handover.Activated,
 					}
 				},

@@ -46,7 +46,9 @@ type Config struct {
 	// ServicePort is the port in the pod on which the agent serves stock Telepresence
 	// clients, without authentication. Zero disables the service.
 	ServicePort uint16
-	Pool        *serverpool.Pool
+	// ServiceNamespaces, if not empty, disables that service in other namespaces.
+	ServiceNamespaces []string
+	Pool              *serverpool.Pool
 	// Attach returns the pod's steal backend. The agent closes it.
 	Attach func(context.Context, *workload.Pod) (steal.Backend, error)
 	// Replace pauses exactly the named containers of a pod and reports the result on
@@ -175,7 +177,7 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	self := ctx.Self()
 	sessions := &sessionLoop{
 		pod: a.cfg.Pod, version: a.cfg.Version, pool: a.cfg.Pool, logger: a.cfg.Logger, metrics: a.cfg.Metrics,
-		apiPort: servicePort(a.cfg.Pod, a.cfg.ServicePort), forwarder: a.cfg.Forwarder,
+		apiPort: a.cfg.servicePort(), forwarder: a.cfg.Forwarder,
 		id:   a.session,
 		push: func(ctx context.Context, m Msg) error { return self.Push(ctx, m) },
 	}

@@ -2,12 +2,12 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"trivet/internal/retry"
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/podnet"
-	"trivet/node/workload"
 )
 
 // serviceMin and serviceMax bound the backoff between attempts to listen in a pod.
@@ -16,17 +16,29 @@ const (
 	serviceMax = 10 * time.Second
 )
 
-// servicePort returns port, or 0 if pod has no network namespace of its own.
-func servicePort(pod *workload.Pod, port uint16) uint16 {
-	if !podnet.Of(pod).HasNamespace() {
+// servicePort returns the port of the pod's agent service, or 0 if it has none. It
+// skips the ports that the pod declares.
+func (c *Config) servicePort() uint16 {
+	listed := len(c.ServiceNamespaces) == 0 || slices.Contains(c.ServiceNamespaces, c.Pod.Namespace)
+	if !listed || !podnet.Of(c.Pod).HasNamespace() {
 		return 0
+	}
+	declared := make(map[uint16]bool)
+	for _, container := range c.Pod.Containers {
+		for _, p := range container.Ports {
+			declared[p.Number] = true
+		}
+	}
+	port := c.ServicePort
+	for port != 0 && declared[port] {
+		port++
 	}
 	return port
 }
 
 // newService returns the pod's agent service, or nil if it is disabled.
 func (a *Agent) newService() *agentapi.Service {
-	if servicePort(a.cfg.Pod, a.cfg.ServicePort) == 0 {
+	if a.cfg.servicePort() == 0 {
 		return nil
 	}
 	return agentapi.New(agentapi.Config{
@@ -40,16 +52,16 @@ func (a *Agent) newService() *agentapi.Service {
 func (a *Agent) serveClients(ctx context.Context, service *agentapi.Service) {
 	defer a.cfg.Forwarder.DrainService(service)
 	backoff := retry.Backoff{Min: serviceMin, Max: serviceMax}
-	network := podnet.Of(a.cfg.Pod)
+	network, port := podnet.Of(a.cfg.Pod), a.cfg.servicePort()
 	for ctx.Err() == nil {
-		ln, err := network.Listen(ctx, a.cfg.ServicePort)
+		ln, err := network.Listen(ctx, port)
 		if err == nil {
-			a.cfg.Logger.Info("agent service listening", "port", a.cfg.ServicePort)
+			a.cfg.Logger.Info("agent service listening", "port", port)
 			err = service.Serve(ctx, ln)
 		}
 		if err != nil && ctx.Err() == nil {
 			a.cfg.Metrics.serviceFailures.Inc()
-			a.cfg.Logger.Warn("agent service failed; retrying", "port", a.cfg.ServicePort, "err", err)
+			a.cfg.Logger.Warn("agent service failed; retrying", "port", port, "err", err)
 		}
 		if backoff.Wait(ctx) != nil {
 			return

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strconv"
 
 	"trivet/internal/netns"
 	"trivet/node/workload"
@@ -70,8 +71,9 @@ func (n Network) appAddr(network string, to netip.AddrPort) netip.AddrPort {
 	return to
 }
 
-// Listen listens on all addresses of the pod with SO_REUSEPORT, so that the next
-// traffic process can bind the same port.
+// Listen listens in the pod with SO_REUSEPORT, so that the next traffic process can
+// bind the same port. On Kubernetes it binds only the loopback address, where
+// port-forwards arrive, and elsewhere all addresses.
 func (n Network) Listen(ctx context.Context, port uint16) (*net.TCPListener, error) {
 	if !n.HasNamespace() {
 		return nil, ErrNoNamespace
@@ -81,5 +83,9 @@ func (n Network) Listen(ctx context.Context, port uint16) (*net.TCPListener, err
 		return nil, err
 	}
 	defer ns.Close()
-	return netns.ListenShared(ctx, ns, "tcp", fmt.Sprintf(":%d", port))
+	host := ""
+	if n.pod.Kubernetes {
+		host = "127.0.0.1"
+	}
+	return netns.ListenShared(ctx, ns, "tcp", net.JoinHostPort(host, strconv.Itoa(int(port))))
 }
