@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"trivet/actors"
-	"trivet/cluster/authz"
 	"trivet/cluster/dns"
 	"trivet/cluster/kubernetes/bootstrap"
 	"trivet/cluster/limits"
@@ -162,7 +161,7 @@ func (c Config) Validate() error {
 	if c.TunnelIdle.TCP < 0 || c.TunnelIdle.UDP < 0 {
 		addf("tunnelIdle is negative")
 	}
-	problems = append(problems, c.Compat.validate()...)
+	problems = append(problems, c.Compat.validate(c.Kubernetes)...)
 	switch n := len(c.Peers); {
 	case n == 0 && len(c.Join) > 0:
 	case n > 0 && len(c.Join) > 0:
@@ -189,41 +188,4 @@ func (c Config) Validate() error {
 		addf("peers does not list this server (%s)", c.Name)
 	}
 	return errors.Join(problems...)
-}
-
-// Compat configures the optional plaintext port for stock Telepresence and
-// Tricorder peers, which have no certificates.
-type Compat struct {
-	Listen     string   `json:"listen,omitempty" doc:"address of the plaintext port for peers without certificates; empty disables it"`
-	Clients    bool     `json:"clients,omitempty" doc:"accept stock Telepresence clients"`
-	Agents     bool     `json:"agents,omitempty" doc:"accept stock Telepresence agents"`
-	Modules    bool     `json:"modules,omitempty" doc:"accept stock Tricorder agents"`
-	Namespaces []string `json:"namespaces,omitempty" doc:"namespaces that compat peers may access; '*' allows all"`
-}
-
-func (c Compat) validate() []error {
-	if c.Listen == "" {
-		return nil
-	}
-	var problems []error
-	addf := func(format string, args ...any) { problems = append(problems, fmt.Errorf("compat: "+format, args...)) }
-	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
-		addf("listen %q is not host:port: %w", c.Listen, err)
-	}
-	if !c.Clients && !c.Agents && !c.Modules {
-		addf("enable at least one of clients, agents and modules")
-	}
-	if (c.Clients || c.Agents) && len(c.Namespaces) == 0 {
-		addf(`namespaces is empty; use "*" to allow all`)
-	}
-	return problems
-}
-
-// confinement returns the permissions of compat peers, or nil if the port is
-// disabled.
-func (c Compat) confinement() *authz.Confinement {
-	if c.Listen == "" {
-		return nil
-	}
-	return &authz.Confinement{Clients: c.Clients, Agents: c.Agents, Modules: c.Modules, Namespaces: c.Namespaces}
 }

@@ -82,7 +82,7 @@ func (s *Server) wireServices() (err error) {
 	})
 	svc.manager = managerapi.New(managerapi.Config{
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
-		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Address: cfg.Advertise, Compat: cfg.Compat.confinement(),
+		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
 		Resolver: dns.NewResolver(cfg.DNS), Shedding: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
 	})

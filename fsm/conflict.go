@@ -29,11 +29,20 @@ func (c *Conflict) Displaceable() bool {
 // abandonedBy reports whether the existing intercept is a leftover of the same
 // user's earlier session, as after a client was killed. The names must match,
 // because a different intercept may belong to the user's other, sleeping laptop.
-// Clients without certificates share an identity and never qualify.
+// Clients without certificates can claim any name and never qualify.
 func (c *Conflict) abandonedBy(session *commandv1.SessionRow, spec *manager.InterceptSpec) bool {
 	return c.Displaceable() && c.With.GetSpec().GetName() == spec.GetName() &&
 		session.GetIdentity() != "" && c.With.GetIdentity() == session.GetIdentity() &&
 		!session.GetCompat() && !c.With.GetCompat()
+}
+
+// compatAwayMinutes is how long the intercept of an absent stock client keeps its
+// claim. Such clients exit when their server dies, and their colleagues cannot force.
+const compatAwayMinutes = 3
+
+// lapsed reports whether the existing intercept yields to any other at the time now.
+func (c *Conflict) lapsed(now int64) bool {
+	return c.Displaceable() && c.With.GetCompat() && now-c.With.GetAwaySince() >= compatAwayMinutes*60*1e9
 }
 
 // Message describes the conflict in one line.
@@ -44,6 +53,9 @@ func (c *Conflict) Message() string {
 
 // Hint suggests how to resolve the conflict.
 func (c *Conflict) Hint() string {
+	if c.Displaceable() && c.With.GetCompat() {
+		return fmt.Sprintf("its owner is away: retry in %d minutes, or with `trivet intercept create --force`", compatAwayMinutes)
+	}
 	if c.Displaceable() {
 		return "its owner is away: retry with force to displace it"
 	}
@@ -66,15 +78,16 @@ func claimsTraffic(d manager.InterceptDispositionType) bool {
 
 // CheckConflict returns the first conflict, in ID order, that would make
 // CreateIntercept fail without force, or nil. It ignores the session's own
-// intercept of the same name and any that the same user abandoned.
-func (r *Root) CheckConflict(spec *manager.InterceptSpec, sessionID string) *Conflict {
+// intercept of the same name and any that the same user abandoned or that have
+// lapsed by now, in Unix nanoseconds.
+func (r *Root) CheckConflict(spec *manager.InterceptSpec, sessionID string, now int64) *Conflict {
 	workload, _ := r.Workload(spec.GetNamespace(), spec.GetAgent())
 	if resolved, err := resolveSpec(workload, spec); err == nil {
 		spec = resolved
 	}
 	session, _ := r.Session(sessionID)
 	for _, c := range r.conflicts(spec, interceptID(sessionID, spec.GetName()), 0) {
-		if !c.abandonedBy(session, spec) {
+		if !c.abandonedBy(session, spec) && !c.lapsed(now) {
 			return c
 		}
 	}

@@ -217,13 +217,13 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *manager.I
 
 // displaceConflicts deactivates all conflicting intercepts or rejects the command.
 // Their owners must be away, and force is required unless the caller abandoned
-// them. notice describes them for the caller.
+// them or they have lapsed. notice describes them for the caller.
 func (t *tx) displaceConflicts(
 	session *commandv1.SessionRow, spec *manager.InterceptSpec, id string, force bool,
 ) (notice string, res *commandv1.Result) {
 	all := t.work.conflicts(spec, id, 0)
 	for _, c := range all {
-		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) {
+		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) && !c.lapsed(t.now()) {
 			return "", c.result()
 		}
 	}
@@ -321,6 +321,9 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 		row.OwnerState = commandv1.OwnerState_OWNER_STATE_PRESENT
 	default:
 		row.OwnerState = state
+	}
+	if away := commandv1.OwnerState_OWNER_STATE_AWAY; row.GetCompat() && row.GetOwnerState() == away && old.GetOwnerState() != away {
+		row.AwaySince = t.now()
 	}
 	if op.GetClearAgent() {
 		clearAgent(row)

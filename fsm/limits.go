@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"iter"
+	"math"
 
 	"google.golang.org/protobuf/proto"
 
@@ -65,6 +66,26 @@ func (t *tx) checkSessionLimit(kind commandv1.SessionKind, limit uint32, reason,
 		}
 	}
 	return checkCount(t.work.sessions.rows.Len(), have, limit, reason, name, "%s has reached its limit of %d sessions", caller, limit)
+}
+
+// compatSessionFactor multiplies sessionsPerIdentity to bound all clients of the
+// compat port together, because they choose their own names.
+const compatSessionFactor = 64
+
+func (t *tx) checkCompatSessions(op *commandv1.ArriveClient) *commandv1.Result {
+	if !op.GetCompat() {
+		return nil
+	}
+	have := func(yield func(*commandv1.SessionRow) bool) {
+		for row := range t.work.Sessions {
+			if row.GetCompat() && row.GetClient() != nil && !yield(row) {
+				return
+			}
+		}
+	}
+	limit := min(t.work.limits.GetSessionsPerIdentity(), math.MaxUint32/compatSessionFactor) * compatSessionFactor
+	return checkCount(t.work.sessions.rows.Len(), have, limit, ReasonLimitSessions, "sessionsPerIdentity",
+		"the compat port has reached its limit of %d sessions", limit)
 }
 
 // checkCount rejects the command if have already yields limit rows. It skips

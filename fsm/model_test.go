@@ -231,7 +231,7 @@ func (s *modelRun) create(t *rapid.T) {
 		spec.HeaderFilters = map[string]string{"X-User": i.header}
 	}
 	id := interceptID(i.owner, name)
-	conflict := s.m.Root().CheckConflict(spec, i.owner)
+	conflict := s.m.Root().CheckConflict(spec, i.owner, 0)
 	res := s.apply(t, cmdCreate(i.owner, spec))
 
 	hasAgent := slices.ContainsFunc(slices.Collect(maps.Values(s.model.agents)), func(a modelAgent) bool {

@@ -221,7 +221,7 @@ func TestConflictTable(t *testing.T) {
 				t.Fatalf("%s: %v", a, compact(res))
 			}
 			want := conflict[a+" "+b] || conflict[b+" "+a]
-			c := r.m.Root().CheckConflict(second, "bob")
+			c := r.m.Root().CheckConflict(second, "bob", 0)
 			if (c != nil) != want {
 				t.Errorf("%s, then %s: %v", a, b, c)
 			}

@@ -324,7 +324,7 @@ func (in *interpreter) info(a arguments) string {
 }
 
 func (in *interpreter) check(a arguments) string {
-	c := in.m.Root().CheckConflict(spec(a), a.pos(0))
+	c := in.m.Root().CheckConflict(spec(a), a.pos(0), in.now)
 	if c == nil {
 		return "no conflict"
 	}

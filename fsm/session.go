@@ -33,6 +33,7 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		checkLengths("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
 			"namespace", info.GetNamespace()),
 		t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), ReasonLimitSessions, "sessionsPerIdentity"),
+		t.checkCompatSessions(op),
 	); res != nil {
 		return res
 	}

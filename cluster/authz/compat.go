@@ -2,9 +2,12 @@ package authz
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
+	"regexp"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -48,6 +51,24 @@ const compatPrefix = "compat:"
 // CompatNode returns the internal name of a node reported by an unauthenticated
 // agent. It never equals the name of an enrolled node.
 func CompatNode(name string) string { return compatPrefix + name }
+
+// maxClientName is the longest client name in an identity, in characters.
+const maxClientName = 128
+
+// SessionOwner returns the identity of a new client session. Unauthenticated
+// clients share an address behind port-forwards, so the name that they claim is
+// appended, as in "compat:127.0.0.1:alice@laptop".
+func SessionOwner(ctx context.Context, clientName string) string {
+	id := Caller(ctx)
+	if strings.HasPrefix(id.Name, compatPrefix) {
+		id.Name += fmt.Sprintf(":%.*s", maxClientName, unsafeInName.ReplaceAllString(clientName, "_"))
+	}
+	return id.String()
+}
+
+// unsafeInName matches characters that could evade a policy's pattern or forge
+// audit output.
+var unsafeInName = regexp.MustCompile(`[^\pL\pN@._-]`)
 
 // Manager RPCs allowed on the compat port: those that stock peers call.
 var (

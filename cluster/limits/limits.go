@@ -10,9 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/authz"
 	"trivet/internal/errs"
-	"trivet/internal/pki"
 )
 
 // Error reasons.
@@ -97,7 +95,9 @@ func (l *Limiter) Refused() map[string]uint64 {
 // Unary is an interceptor that limits the call rate. It must run after
 // authentication.
 func (l *Limiter) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	if err := l.allowCall(authz.Caller(ctx)); err != nil {
+	c := &call{limiter: l}
+	ctx, err := c.admit(ctx)
+	if err != nil {
 		return nil, err
 	}
 	return next(ctx, req)
@@ -105,63 +105,54 @@ func (l *Limiter) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 
 // Stream is an interceptor that limits the call rate and open streams.
 func (l *Limiter) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	id := authz.Caller(ss.Context())
-	if err := l.allowCall(id); err != nil {
-		return err
-	}
-	done, err := l.acquireStream(id, info.FullMethod)
+	c := &call{limiter: l, stream: info.FullMethod}
+	defer c.release()
+	ctx, err := c.admit(ss.Context())
 	if err != nil {
 		return err
 	}
-	defer done()
-	return next(srv, ss)
+	return next(srv, &callStream{ss, ctx})
 }
 
-// allowCall takes one token from the identity's bucket.
-func (l *Limiter) allowCall(id pki.ID) error {
-	switch id.Role {
-	case pki.RoleServer, pki.RoleNode, pki.RoleOperator, "":
-		return nil
-	}
-	if l.cfg.CallsPerSecond < 0 {
+// allowCall takes one token from the account's bucket.
+func (l *Limiter) allowCall(a account) error {
+	limit := l.cfg.CallsPerSecond * a.calls
+	if limit <= 0 {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.usageLocked(id)
+	u := l.usageLocked(a.key)
 	if u.bucket == nil {
-		u.bucket = rate.NewLimiter(rate.Limit(l.cfg.CallsPerSecond), 2*l.cfg.CallsPerSecond)
+		u.bucket = rate.NewLimiter(rate.Limit(limit), 2*limit)
 	}
 	if u.bucket.AllowN(l.now(), 1) {
 		return nil
 	}
 	l.refused[ReasonRate]++
-	return errs.New(codes.ResourceExhausted, ReasonRate, "%s exceeded the limit of %d calls per second", id, l.cfg.CallsPerSecond).
+	return errs.New(codes.ResourceExhausted, ReasonRate, "%s exceeded the limit of %d calls per second", a.name, limit).
 		WithHint("reduce the call rate, or raise limits.callsPerSecond on the servers").WithRetry(time.Second)
 }
 
 // acquireStream counts a stream against its limit until done is called.
-func (l *Limiter) acquireStream(id pki.ID, method string) (done func(), err error) {
+func (l *Limiter) acquireStream(a account, method string) (done func(), err error) {
 	limit, reason, kind := l.cfg.Watches, ReasonWatches, "watches"
 	if strings.HasSuffix(method, "/Tunnel") {
 		limit, reason, kind = l.cfg.Tunnels, ReasonTunnels, "tunnels"
 	}
-	if limit < 0 || id.Role == pki.RoleServer || id.Role == "" {
+	if limit *= a.streams; limit <= 0 {
 		return func() {}, nil
-	}
-	if id.Role == pki.RoleNode {
-		limit *= NodeFactor
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.usageLocked(id)
+	u := l.usageLocked(a.key)
 	count := &u.watches
 	if reason == ReasonTunnels {
 		count = &u.tunnels
 	}
 	if *count >= limit {
 		l.refused[reason]++
-		return nil, errs.New(codes.ResourceExhausted, reason, "%s reached the limit of %d open %s on this server", id, *count, kind).
+		return nil, errs.New(codes.ResourceExhausted, reason, "%s reached the limit of %d open %s on this server", a.name, *count, kind).
 			WithHint("close some, or raise limits.%sPerIdentity on the servers", kind)
 	}
 	*count++
@@ -172,9 +163,9 @@ func (l *Limiter) acquireStream(id pki.ID, method string) (done func(), err erro
 	}, nil
 }
 
-// usageLocked finds or creates the identity's record.
-func (l *Limiter) usageLocked(id pki.ID) *usage {
-	key, now := id.String(), l.now()
+// usageLocked finds or creates an account's record.
+func (l *Limiter) usageLocked(key string) *usage {
+	now := l.now()
 	u := l.users[key]
 	if u == nil {
 		if len(l.users) >= maxIdentities {

@@ -34,7 +34,7 @@ func TestStreamsOfAnIdentityAreBounded(t *testing.T) {
 	l := New(Config{Watches: 2, Tunnels: 1})
 	var done []func()
 	open := func(id pki.ID, method string) error {
-		d, err := l.acquireStream(id, method)
+		d, err := l.acquireStream(identityAccount(id), method)
 		if err == nil {
 			done = append(done, d)
 		}
@@ -78,24 +78,24 @@ func TestCallsPerSecondAreBounded(t *testing.T) {
 	l := New(Config{CallsPerSecond: 10})
 	l.now = func() time.Time { return now }
 	for i := range 20 {
-		if err := l.allowCall(alice); err != nil {
+		if err := l.allowCall(identityAccount(alice)); err != nil {
 			t.Fatalf("burst call %d: %v", i, err)
 		}
 	}
-	err := l.allowCall(alice)
+	err := l.allowCall(identityAccount(alice))
 	wantRejected(t, err, ReasonRate)
-	if err := l.allowCall(bob); err != nil {
+	if err := l.allowCall(identityAccount(bob)); err != nil {
 		t.Fatalf("another identity: %v", err)
 	}
 	now = now.Add(time.Second)
 	for i := range 10 {
-		if err := l.allowCall(alice); err != nil {
+		if err := l.allowCall(identityAccount(alice)); err != nil {
 			t.Fatalf("call %d a second later: %v", i, err)
 		}
 	}
-	wantRejected(t, l.allowCall(alice), ReasonRate)
+	wantRejected(t, l.allowCall(identityAccount(alice)), ReasonRate)
 	for range 1000 {
-		if err := l.allowCall(node); err != nil {
+		if err := l.allowCall(identityAccount(node)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -105,13 +105,13 @@ func TestIdleIdentityEviction(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	l := New(Config{})
 	l.now = func() time.Time { return now }
-	done, err := l.acquireStream(alice, watch)
+	done, err := l.acquireStream(identityAccount(alice), watch)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 * maxIdentities {
 		now = now.Add(time.Millisecond)
-		if err := l.allowCall(pki.ID{Cluster: "test", Role: pki.RoleClient, Name: fmt.Sprint("user-", i)}); err != nil {
+		if err := l.allowCall(identityAccount(pki.ID{Cluster: "test", Role: pki.RoleClient, Name: fmt.Sprint("user-", i)})); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -2,12 +2,11 @@ package managerapi
 
 import (
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/encoded"
 	"trivet/fsm"
@@ -35,7 +34,9 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 		all:  func(root *fsm.Root, yield func(string, *manager.ClusterInfo)) { yield(only, s.clusterInfo(root)) },
 	}
 	return streamItems(s, stream, info.GetSessionId(), workloadCoalesceDelay, it, func(_ delta[*manager.ClusterInfo], all sentItems[*manager.ClusterInfo], _ encoded.State) error {
-		return stream.Send(all[only])
+		out := proto.CloneOf(all[only])
+		out.ManagerPodIp, out.ManagerPodPort = s.cfg.Endpoint.resolve(stream.Context()).AsSlice(), int32(s.cfg.Endpoint.Port)
+		return stream.Send(out)
 	})
 }
 
@@ -73,14 +74,6 @@ func (s *Service) clusterInfo(root *fsm.Root) *manager.ClusterInfo {
 	}
 	if len(n.ServiceSubnets) > 0 {
 		out.ServiceSubnet = ipNet(n.ServiceSubnets[0])
-	}
-	if host, port, err := net.SplitHostPort(s.cfg.Address); err == nil {
-		if ip, err := netip.ParseAddr(host); err == nil {
-			out.ManagerPodIp = ip.Unmap().AsSlice()
-		}
-		if n, err := strconv.ParseInt(port, 10, 32); err == nil {
-			out.ManagerPodPort = int32(n)
-		}
 	}
 	return out
 }

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
-	"strconv"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -26,6 +24,15 @@ func (s *Service) GetClientConfig(ctx context.Context, _ *emptypb.Empty) (*manag
 		return nil, err
 	}
 	row, _ := root.Config(settings.KeyClientConfig)
+	var mapping map[string]any
+	if err := yaml.Unmarshal(row.GetValue(), &mapping); err != nil {
+		return nil, errs.New(codes.FailedPrecondition, "CLIENT_CONFIG_INVALID", "%s is not a YAML mapping: %w", settings.KeyClientConfig, err).
+			WithHint("correct it with `trivet operator config set %s @FILE`", settings.KeyClientConfig)
+	}
+	if mapping == nil {
+		// Stock clients decode an empty document as null, which zeroes their defaults.
+		return &manager.CLIConfig{ConfigYaml: []byte("{}\n")}, nil
+	}
 	return &manager.CLIConfig{ConfigYaml: row.GetValue()}, nil
 }
 
@@ -144,10 +151,7 @@ func workloadNotFound(ns, name string) error {
 
 func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 	out := sidecar{AgentName: row.GetName(), Namespace: row.GetNamespace(), WorkloadName: row.GetName(), WorkloadKind: row.GetKind()}
-	if host, port, err := net.SplitHostPort(s.cfg.Address); err == nil {
-		out.ManagerHost = host
-		out.ManagerPort, _ = strconv.Atoi(port) // the port is always numeric
-	}
+	out.ManagerHost, out.ManagerPort = s.cfg.Endpoint.Host, s.cfg.Endpoint.Port
 	if len(row.GetPods()) == 0 {
 		return out
 	}

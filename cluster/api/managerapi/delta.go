@@ -114,16 +114,16 @@ const (
 	// nativeProduct is the product name of trivet clients, which always have a dial
 	// stream.
 	nativeProduct = "trivet"
-	// firstWithoutDial is the first Telepresence version whose clients receive dial
-	// requests from agents rather than from the manager.
-	firstWithoutDial = "2.22.0"
+	// firstWithAgentDial is the first Telepresence version whose clients may take dial
+	// requests from agents only. Some also open a dial stream to the manager.
+	firstWithAgentDial = "2.22.0"
 )
 
-// openWatch records a session's stream in the presence registry. A client that uses
+// openWatch records a session's stream in the presence registry. A client that needs
 // no dial stream counts as attached while it has any watch.
 func (s *Service) openWatch(session string) (closeWatch func(endedByPeer bool)) {
 	row, _ := s.cfg.Core.Root().Session(session)
-	if c := row.GetClient(); c != nil && c.GetProduct() != nativeProduct && fsm.AtLeast(c.GetVersion(), firstWithoutDial) {
+	if c := row.GetClient(); c != nil && c.GetProduct() != nativeProduct && fsm.AtLeast(c.GetVersion(), firstWithAgentDial) {
 		return s.cfg.Registry.OpenOwner(session)
 	}
 	return s.cfg.Registry.OpenWatch(session)

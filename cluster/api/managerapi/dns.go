@@ -83,7 +83,7 @@ func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerSt
 // markLegacyAgent records that an agent called an RPC that only legacy Telepresence
 // agents use.
 func (s *Service) markLegacyAgent(ctx context.Context, row *commandv1.SessionRow) error {
-	if row.GetKind() != commandv1.SessionKind_SESSION_KIND_AGENT || row.GetGeneration() != commandv1.Generation_GENERATION_UNSPECIFIED {
+	if row.GetKind() != commandv1.SessionKind_SESSION_KIND_AGENT || row.GetGeneration() == commandv1.Generation_GENERATION_LEGACY {
 		return nil
 	}
 	_, err := s.cfg.Core.Propose(ctx, row.GetIdentity(), nil, &commandv1.Command{Op: &commandv1.Command_SetGeneration{
@@ -258,7 +258,10 @@ func agentsFor(root *fsm.Root, sess *commandv1.SessionRow) []string {
 	}
 	if ns := sess.GetClient().GetNamespace(); len(out) == 0 && ns != "" {
 		for a := range root.AgentsIn(ns) {
-			add(a)
+			// An unauthenticated agent must not redirect an authenticated client.
+			if !a.GetCompat() || sess.GetCompat() {
+				add(a)
+			}
 		}
 	}
 	return out

@@ -54,7 +54,10 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 	if _, res := root.CheckPolicy(sess.GetIdentity(), resolved); res != nil {
 		return refuse("%s; %s", res.GetMessage(), res.GetHint())
 	}
-	if c := root.CheckConflict(resolved, sess.GetId()); c != nil {
+	if c := root.CheckConflict(resolved, sess.GetId(), time.Now().UnixNano()); c != nil {
+		if sess.GetCompat() && c.Displaceable() {
+			return refuse("%s; %s", c.Message(), c.Hint())
+		}
 		return refuse("%s", c.Message())
 	}
 	return &manager.PreparedIntercept{
@@ -208,6 +211,7 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 		return nil, errs.New(codes.Internal, "AGENT_NOT_READY", "failed to ensure agent for workload %s: no agents became active", req.GetName()).
 			WithHint("check that the workload's node is connected with `trivet node list`")
 	}
+	s.podFeeds.await(ctx, sess.GetId(), agentPods(out.GetAgents()))
 	return out, nil
 }
 

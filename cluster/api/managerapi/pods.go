@@ -24,7 +24,7 @@ func (s *Service) WatchAgentPods(info *manager.SessionInfo, stream grpc.ServerSt
 		return err
 	}
 	cacheKey := "pods " + in.String()
-	return streamItems(s, stream, row.GetId(), coalesceDelay, podItems(row.GetId(), in),
+	return s.streamPods(row, in, stream,
 		func(_ delta[*manager.AgentPodInfo], all sentItems[*manager.AgentPodInfo], at encoded.State) error {
 			snapshot := func() proto.Message { return &manager.AgentPodInfoSnapshot{Agents: byKey(all)} }
 			for _, p := range all {
@@ -66,7 +66,7 @@ func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, st
 }
 
 func (s *Service) podDeltas(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentPodInfoDelta]) error {
-	return streamItems(s, stream, row.GetId(), coalesceDelay, podItems(row.GetId(), in),
+	return s.streamPods(row, in, stream,
 		func(d delta[*manager.AgentPodInfo], _ sentItems[*manager.AgentPodInfo], _ encoded.State) error {
 			return stream.Send(&manager.AgentPodInfoDelta{Upserts: d.upserts, Removals: d.removals})
 		})

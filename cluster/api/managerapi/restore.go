@@ -54,7 +54,7 @@ func (s *Service) restoreClient(ctx context.Context, req *manager.ReconnectClien
 	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return nil, err
 	}
-	res, err := s.propose(ctx, arriveClientCommand(ctx, info, id))
+	res, err := s.proposeAs(ctx, authz.SessionOwner(ctx, info.GetName()), arriveClientCommand(ctx, info, id))
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"trivet/cluster/egress"
 	"trivet/cluster/encoded"
 	"trivet/cluster/engine"
+	"trivet/cluster/limits"
 	"trivet/cluster/presence"
 	"trivet/cluster/rendezvous"
 	"trivet/fsm"
@@ -54,9 +55,8 @@ type Config struct {
 	Names    Agents
 	Resolver *dns.Resolver
 	// Compat restricts callers without a certificate. If nil, they are not served.
-	Compat *authz.Confinement
-	// Address is this server's advertised address.
-	Address string
+	Compat   *authz.Confinement
+	Endpoint Endpoint
 	// Stopping is closed when shutdown begins. Streams that end later do not count as
 	// closed by the peer.
 	Stopping <-chan struct{}
@@ -76,6 +76,7 @@ type Service struct {
 	lookups        chan struct{}
 	lookupsRefused atomic.Uint64
 	pods           *egress.Pods
+	podFeeds       podFeeds
 	snapshots      *encoded.Cache
 }
 
@@ -100,6 +101,9 @@ func (s *Service) session(ctx context.Context, info *manager.SessionInfo, kind c
 		return nil, unknownSession(id)
 	}
 	if err := checkOwner(ctx, row); err != nil {
+		return nil, err
+	}
+	if err := limits.ChargeSession(ctx, id); err != nil {
 		return nil, err
 	}
 	return row, nil

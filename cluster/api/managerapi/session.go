@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -18,8 +19,9 @@ import (
 )
 
 // Version returns the implemented Telepresence version. It requires no session.
+// Stock clients take a name without the prefix "OSS " for a commercial manager.
 func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo2, error) {
-	return &manager.VersionInfo2{Name: "trivet", Version: contractVersion}, nil
+	return &manager.VersionInfo2{Name: "OSS trivet", Version: contractVersion}, nil
 }
 
 // ArriveAsClient starts a client session.
@@ -27,7 +29,7 @@ func (s *Service) ArriveAsClient(ctx context.Context, info *manager.ClientInfo) 
 	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return nil, err
 	}
-	res, err := s.propose(ctx, arriveClientCommand(ctx, info, s.newClientID(authz.Caller(ctx).String(), info.GetInstallId())))
+	res, err := s.proposeAs(ctx, authz.SessionOwner(ctx, info.GetName()), arriveClientCommand(ctx, info, s.newClientID(authz.Caller(ctx).String(), info.GetInstallId())))
 	if err != nil {
 		return nil, err
 	}
@@ -201,9 +203,15 @@ func unknownKeepalive(id string) error {
 		WithHint("the session has expired or ended; start a new one")
 }
 
-// keepaliveAborted wraps err as Aborted, the code that Telepresence retries.
+// keepaliveAborted wraps err in the code that the session's peer survives. Stock
+// clients end their session on Unavailable, and stock agents never return after
+// Aborted.
 func keepaliveAborted(id string, err error) error {
-	return errs.New(codes.Aborted, "KEEPALIVE_HELD", "the keepalive of session %q did not reach a leader: %w", id, err).
+	code := codes.Aborted
+	if strings.HasPrefix(id, agentSessionPrefix) {
+		code = codes.Unavailable
+	}
+	return errs.New(code, "KEEPALIVE_HELD", "the keepalive of session %q did not reach a leader: %w", id, err).
 		WithHint("retry the request")
 }
 

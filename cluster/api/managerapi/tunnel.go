@@ -24,8 +24,10 @@ func (s *Service) WatchDial(info *manager.SessionInfo, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	if err := s.markLegacyAgent(ctx, row); err != nil {
-		return err
+	if row.GetAgent().GetPodUid() == "" {
+		if err := s.markLegacyAgent(ctx, row); err != nil {
+			return err
+		}
 	}
 	d := s.cfg.Registry.OpenDial(row.GetId())
 	defer func() { d.Close(s.endedByPeer()) }()

@@ -28,7 +28,8 @@ func (s *Service) WatchIntercepts(info *manager.SessionInfo, stream grpc.ServerS
 	if err != nil {
 		return err
 	}
-	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(_ delta[*manager.InterceptInfo], all sentItems[*manager.InterceptInfo], _ encoded.State) error {
+	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], all sentItems[*manager.InterceptInfo], _ encoded.State) error {
+		s.podFeeds.await(stream.Context(), info.GetSessionId(), interceptPods(d.upserts))
 		return stream.Send(&manager.InterceptInfoSnapshot{Intercepts: byKey(all)})
 	})
 }
@@ -40,6 +41,7 @@ func (s *Service) WatchInterceptsDelta(info *manager.SessionInfo, stream grpc.Se
 		return err
 	}
 	return streamItems(s, stream, info.GetSessionId(), 0, view.items(), func(d delta[*manager.InterceptInfo], _ sentItems[*manager.InterceptInfo], _ encoded.State) error {
+		s.podFeeds.await(stream.Context(), info.GetSessionId(), interceptPods(d.upserts))
 		return stream.Send(&manager.InterceptInfoDelta{Upserts: d.upserts, Removals: d.removals})
 	})
 }

@@ -536,7 +536,9 @@ type InterceptRow struct {
 	// with its parent and is visible only to agents and operators.
 	Parent string `protobuf:"bytes,28,opt,name=parent,proto3" json:"parent,omitempty"`
 	// If set, each pod's port of this name takes precedence over the spec's number.
-	PortName      string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
+	PortName string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
+	// When the owner of a compat intercept was last marked away.
+	AwaySince     int64 `protobuf:"varint,30,opt,name=away_since,json=awaySince,proto3" json:"away_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -772,6 +774,13 @@ func (x *InterceptRow) GetPortName() string {
 		return x.PortName
 	}
 	return ""
+}
+
+func (x *InterceptRow) GetAwaySince() int64 {
+	if x != nil {
+		return x.AwaySince
+	}
+	return 0
 }
 
 // NodeRow is a registered node.
@@ -3161,7 +3170,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12/\n" +
-	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\"\xa5\v\n" +
+	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\"\xc4\v\n" +
 	"\fInterceptRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -3198,7 +3207,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x12sealed_environment\x18\x1a \x01(\fR\x11sealedEnvironment\x12\x16\n" +
 	"\x06policy\x18\x1b \x01(\tR\x06policy\x12\x16\n" +
 	"\x06parent\x18\x1c \x01(\tR\x06parent\x12\x1b\n" +
-	"\tport_name\x18  \x01(\tR\bportName\x1a>\n" +
+	"\tport_name\x18  \x01(\tR\bportName\x12\x1d\n" +
+	"\n" +
+	"away_since\x18\x1e \x01(\x03R\tawaySince\x1a>\n" +
 	"\x10EnvironmentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +

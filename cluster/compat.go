@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"fmt"
+	"net"
+	"strconv"
+
+	"trivet/cluster/api/managerapi"
+	"trivet/cluster/authz"
+)
+
+// Compat configures the optional plaintext port for stock Telepresence and
+// Tricorder peers, which have no certificates.
+type Compat struct {
+	Listen     string   `json:"listen,omitempty" doc:"address of the plaintext port for peers without certificates; empty disables it"`
+	Clients    bool     `json:"clients,omitempty" doc:"accept stock Telepresence clients"`
+	Agents     bool     `json:"agents,omitempty" doc:"accept stock Telepresence agents"`
+	Modules    bool     `json:"modules,omitempty" doc:"accept stock Tricorder agents"`
+	Namespaces []string `json:"namespaces,omitempty" doc:"namespaces that compat peers may access; '*' allows all"`
+}
+
+func (c Compat) validate(k *Kubernetes) []error {
+	if c.Listen == "" {
+		return nil
+	}
+	var problems []error
+	addf := func(format string, args ...any) { problems = append(problems, fmt.Errorf("compat: "+format, args...)) }
+	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
+		addf("listen %q is not host:port: %w", c.Listen, err)
+	}
+	if !c.Clients && !c.Agents && !c.Modules {
+		addf("enable at least one of clients, agents and modules")
+	}
+	if (c.Clients || c.Agents) && len(c.Namespaces) == 0 {
+		addf(`namespaces is empty; use "*" to allow all`)
+	}
+	if k != nil && c.confinement().Allows(k.Namespace) {
+		addf(`namespaces must not contain "*" or trivet's own namespace %q`, k.Namespace)
+	}
+	return problems
+}
+
+// confinement returns the permissions of compat peers, or nil if the port is
+// disabled.
+func (c Compat) confinement() *authz.Confinement {
+	if c.Listen == "" {
+		return nil
+	}
+	return &authz.Confinement{Clients: c.Clients, Agents: c.Agents, Modules: c.Modules, Namespaces: c.Namespaces}
+}
+
+// compatService is the Service at which stock Telepresence peers expect the manager.
+const compatService = "traffic-manager"
+
+// managerEndpoint returns the address that the server reports to stock peers.
+func (s *Server) managerEndpoint() managerapi.Endpoint {
+	// Both addresses have been validated.
+	host, port, _ := net.SplitHostPort(s.cfg.Advertise)
+	if ln := s.ports.Compat; ln != nil {
+		_, port, _ = net.SplitHostPort(ln.Addr().String())
+	}
+	e := managerapi.Endpoint{Host: host}
+	e.Port, _ = strconv.Atoi(port)
+	if k := s.cfg.Kubernetes; k != nil {
+		e.Host, e.PodIP = compatService+"."+k.Namespace, k.PodIP
+	}
+	return e
+}
