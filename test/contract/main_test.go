@@ -83,6 +83,7 @@ var tables = []struct {
 	{"tunnel", tunnelCases},
 	{"outbound", outboundCases},
 	{"without a certificate", compatCases},
+	{"stock", stockCases},
 	{"upstream", upstreamCases},
 	{"peer", peerCases},
 }
@@ -145,7 +146,7 @@ func newSuite(t *testing.T) *suite {
 	}
 	// The servers inherit these variables, which override their configuration files.
 	for variable, value := range map[string]string{
-		"TRIVET_SERVER_NAME_SERVERS": dnstest.Listen(t, externalZone), "TRIVET_SERVER_TUNNEL_IDLE_TCP": idleTCP.String(),
+		"TRIVET_SERVER_NAME_SERVERS": dnstest.Listen(t, clusterZone(all)), "TRIVET_SERVER_TUNNEL_IDLE_TCP": idleTCP.String(),
 	} {
 		t.Setenv(variable, value)
 	}

@@ -4,17 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
+	"sigs.k8s.io/yaml"
 
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 )
 
-// baseClient holds the session state and user operations common to both clients.
+// baseClient holds the session state and user operations common to all clients.
 type baseClient struct {
 	*peer
 
@@ -128,6 +131,52 @@ func fetchConfig(ctx context.Context, m managersvc.ManagerClient, s *manager.Ses
 	if _, err := m.GetKnownWorkloadKinds(ctx, s); err != nil && code(err) != codes.Unimplemented {
 		return fmt.Errorf("GetKnownWorkloadKinds: %w", err)
 	}
-	_, _ = m.GetClientConfig(ctx, new(emptypb.Empty)) // the stock client only logs this error
+	// The stock client only logs an RPC error, but null zeroes its timeouts.
+	if cfg, err := m.GetClientConfig(ctx, new(emptypb.Empty)); err == nil {
+		var mapping map[string]any
+		if yaml.Unmarshal(cfg.GetConfigYaml(), &mapping) != nil || mapping == nil {
+			return fmt.Errorf("client configuration %q is not a mapping", cfg.GetConfigYaml())
+		}
+	}
 	return nil
+}
+
+// checkClusterInfo fails where a stock client refuses to set up its network.
+func checkClusterInfo(info *manager.ClusterInfo) error {
+	if _, ok := netip.AddrFromSlice(info.GetManagerPodIp()); !ok {
+		return fmt.Errorf("manager_pod_ip has %d bytes", len(info.GetManagerPodIp()))
+	}
+	return nil
+}
+
+// openSession resumes s if it is valid, and otherwise starts a new session.
+func (c *baseClient) openSession(ctx context.Context, m managersvc.ManagerClient, info *manager.ClientInfo, s *manager.SessionInfo) (*manager.SessionInfo, error) {
+	if err := checkVersion(ctx, m); err != nil {
+		return nil, err
+	}
+	if s != nil {
+		_, err := m.Remain(ctx, &manager.RemainRequest{Session: s})
+		if err != nil {
+			s = nil
+		}
+	}
+	if s != nil {
+		c.add(Event{Kind: Reused, Session: s.GetSessionId()})
+	} else {
+		var err error
+		if s, err = m.ArriveAsClient(ctx, info); err != nil {
+			return nil, err
+		}
+		c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
+	}
+	return s, fetchConfig(ctx, m, s)
+}
+
+// DialOut opens the tunnel of an outbound connection.
+func (c *baseClient) DialOut(ctx context.Context, conn Conn) (*Tunnel, error) {
+	m, s, err := c.Manager()
+	if err != nil {
+		return nil, err
+	}
+	return OpenTunnel(ctx, m, Info{Latency: 2 * time.Second, DialTimeout: 3 * time.Second, ConnID: conn.ID(), Session: s.GetSessionId()}, "")
 }

@@ -13,6 +13,7 @@
 //     calling ReconnectAgent.
 //   - [LegacyClient] departs when a keepalive returns NotFound or Unavailable. If
 //     Depart also fails, it tries to reuse the session.
+//   - [Client22] exits when a watch breaks, like Telepresence 2.22.
 //   - [ModernClient] redials and calls ReconnectClient when a keepalive fails.
 //
 // [ModuleAgent] simulates a Tricorder agent.

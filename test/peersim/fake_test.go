@@ -152,7 +152,7 @@ func (f *fakeManager) ReconnectClient(_ context.Context, r *manager.ReconnectCli
 }
 
 func (f *fakeManager) GetClientConfig(context.Context, *emptypb.Empty) (*manager.CLIConfig, error) {
-	return new(manager.CLIConfig), f.call("GetClientConfig")
+	return &manager.CLIConfig{ConfigYaml: []byte("{}")}, f.call("GetClientConfig")
 }
 
 func (f *fakeManager) GetKnownWorkloadKinds(context.Context, *manager.SessionInfo) (*manager.KnownWorkloadKinds, error) {
@@ -224,7 +224,7 @@ func (f *fakeManager) WatchAgentPods(_ *manager.SessionInfo, s grpc.ServerStream
 }
 
 func (f *fakeManager) WatchClusterInfo(_ *manager.SessionInfo, s grpc.ServerStreamingServer[manager.ClusterInfo]) error {
-	return serveStream(f, "WatchClusterInfo", s, new(manager.ClusterInfo), nil)
+	return serveStream(f, "WatchClusterInfo", s, &manager.ClusterInfo{ManagerPodIp: []byte{10, 0, 0, 1}}, nil)
 }
 
 // Tunnel hands the stream to the test, which ends it through the end channel.

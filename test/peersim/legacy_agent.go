@@ -20,8 +20,8 @@ import (
 // LegacyAgentConfig configures a [LegacyAgent].
 type LegacyAgentConfig struct {
 	Dial Dialer
-	// Info is sent on arrival. Legacy agents omit the pod UID, containers and
-	// workload kind.
+	// Info is sent on arrival. With a pod UID, the agent behaves like Telepresence
+	// 2.22: it exits after the codes Aborted and AlreadyExists.
 	Info *manager.AgentInfo
 	// Containers names the pod's containers. If it is empty, any name matches.
 	Containers []string
@@ -36,7 +36,7 @@ type LegacyAgentConfig struct {
 	Limits Limits
 }
 
-// LegacyAgent simulates a Telepresence 2.20 agent.
+// LegacyAgent simulates a Telepresence 2.20 or 2.22 agent.
 type LegacyAgent struct {
 	*peer
 	cfg LegacyAgentConfig
@@ -61,7 +61,9 @@ func (a *LegacyAgent) run() {
 	tick := time.NewTicker(a.timing.Retry)
 	defer tick.Stop()
 	for {
-		a.runConn()
+		if c := code(a.runConn()); a.cfg.Info.GetPodUid() != "" && (c == codes.Aborted || c == codes.AlreadyExists) {
+			return
+		}
 		select {
 		case <-tick.C: // discard a tick that fired during the session
 		default:
@@ -75,22 +77,22 @@ func (a *LegacyAgent) run() {
 }
 
 // runConn connects to the manager and runs one session.
-func (a *LegacyAgent) runConn() {
+func (a *LegacyAgent) runConn() error {
 	conn, release, err := a.cfg.Dial(a.ctx)
 	if err != nil {
 		a.add(Event{Kind: Failed, Subject: "dial", Err: err})
-		return
+		return err
 	}
 	defer release()
 	m := managersvc.NewManagerClient(conn)
 	if err := checkVersion(a.ctx, m); err != nil {
 		a.add(Event{Kind: Failed, Subject: "Version", Err: err})
-		return
+		return err
 	}
 	s, err := m.ArriveAsAgent(a.ctx, a.cfg.Info)
 	if err != nil {
 		a.add(Event{Kind: Failed, Subject: "ArriveAsAgent", Err: err})
-		return
+		return err
 	}
 	a.add(Event{Kind: Arrived, Session: s.GetSessionId()})
 	a.setSession(s, m)
@@ -102,6 +104,7 @@ func (a *LegacyAgent) runConn() {
 	}
 	a.add(Event{Kind: Ended, Session: s.GetSessionId(), Err: err})
 	a.depart(m, s)
+	return err
 }
 
 func (a *LegacyAgent) setSession(s *manager.SessionInfo, m managersvc.ManagerClient) {

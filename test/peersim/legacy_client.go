@@ -89,26 +89,7 @@ func (c *LegacyClient) runConn() (hadSession bool) {
 func (c *LegacyClient) connect(m managersvc.ManagerClient) (*manager.SessionInfo, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, c.timing.Call)
 	defer cancel()
-	if err := checkVersion(ctx, m); err != nil {
-		return nil, err
-	}
-	s := c.cached
-	if s != nil {
-		_, err := m.Remain(ctx, &manager.RemainRequest{Session: s})
-		if err != nil {
-			s = nil
-		}
-	}
-	if s != nil {
-		c.add(Event{Kind: Reused, Session: s.GetSessionId()})
-	} else {
-		var err error
-		if s, err = m.ArriveAsClient(ctx, c.cfg.Info); err != nil {
-			return nil, err
-		}
-		c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
-	}
-	return s, fetchConfig(ctx, m, s)
+	return c.openSession(ctx, m, c.cfg.Info, c.cached)
 }
 
 // runSession runs the watches and keepalives until Remain returns NotFound or
@@ -197,19 +178,13 @@ func (c *LegacyClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *
 	})
 	watch("WatchClusterInfo", longBackoff, func(err error) bool { return code(err) != codes.Canceled }, func(resetBackoff func()) error {
 		stream, err := m.WatchClusterInfo(ctx, s)
-		return receive(stream, err, func(*manager.ClusterInfo) error {
+		return receive(stream, err, func(info *manager.ClusterInfo) error {
+			if err := checkClusterInfo(info); err != nil {
+				return err
+			}
 			resetBackoff()
 			c.add(Event{Kind: Network, Session: s.GetSessionId()})
 			return nil
 		})
 	})
-}
-
-// DialOut opens the tunnel of an outbound connection.
-func (c *LegacyClient) DialOut(ctx context.Context, conn Conn) (*Tunnel, error) {
-	m, s, err := c.Manager()
-	if err != nil {
-		return nil, err
-	}
-	return OpenTunnel(ctx, m, Info{Latency: 2 * time.Second, DialTimeout: 3 * time.Second, ConnID: conn.ID(), Session: s.GetSessionId()}, "")
 }

@@ -200,7 +200,10 @@ func (c *ModernClient) startWatches(ctx context.Context, wg *sync.WaitGroup, s *
 	})
 	watch(func() string { return "WatchClusterInfo" }, func(resetBackoff func()) error {
 		stream, err := m.WatchClusterInfo(ctx, s)
-		return receive(stream, err, func(*manager.ClusterInfo) error {
+		return receive(stream, err, func(info *manager.ClusterInfo) error {
+			if err := checkClusterInfo(info); err != nil {
+				return err
+			}
 			resetBackoff()
 			c.add(Event{Kind: Network, Session: s.GetSessionId()})
 			return nil
