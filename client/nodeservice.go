@@ -37,6 +37,7 @@ func (p *Pool) DialRows(ctx context.Context, nodes []string, purpose string) ([]
 //
 // The caller must close the connections before the pool.
 func (p *Pool) DialNodes(ctx context.Context, service carrierv1.Service, nodes []string, purpose string) ([]*grpc.ClientConn, error) {
+	p.prepareRelays(len(nodes))
 	r := p.newRouter(routerConfig{request: func() *carrierv1.GetRelayTicketsRequest {
 		return &carrierv1.GetRelayTicketsRequest{Service: service, Nodes: nodes, Purpose: purpose}
 	}})

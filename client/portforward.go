@@ -24,7 +24,7 @@ const podWaitTimeout = 15 * time.Second
 
 // PortForwardOptions configures a [PortForward].
 type PortForwardOptions struct {
-	// Namespace and Workload are required.
+	// Workload is required. Namespace defaults to that of the pool's context.
 	Namespace, Workload string
 	// Ports lists the TCP ports that may be dialed, as numbers or container port names.
 	Ports []string
@@ -77,6 +77,7 @@ type podRoute struct {
 // listening yet. ctx bounds only that wait. The manager checks its policies and records
 // the access in its audit log. The caller must close the result before the pool.
 func (p *Pool) PortForward(ctx context.Context, opts PortForwardOptions) (*PortForward, error) {
+	opts.Namespace = cmp.Or(opts.Namespace, p.namespace)
 	if opts.Path = cmp.Or(opts.Path, PathAuto); !slices.Contains(Paths(), opts.Path) {
 		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid path %q: must be one of %v", opts.Path, Paths())
 	}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
@@ -14,9 +15,13 @@ import (
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 )
 
-// minFetchInterval is the minimum time between ticket requests, and maxFetchDelay
+// minFetchInterval is the average time between ticket requests, and maxFetchDelay
 // the longest delay after a failed one.
 const minFetchInterval, maxFetchDelay = 250 * time.Millisecond, 10 * time.Second
+
+// fetchBurst exempts the first few requests, which follow the agents of a new intercept
+// as they arrive.
+const fetchBurst = 4
 
 type routerConfig struct {
 	// path defaults to PathAuto.
@@ -74,6 +79,7 @@ func (r *router) requestRefresh() {
 
 func (r *router) run(ctx context.Context) {
 	backoff := retry.Backoff{Min: minFetchInterval, Max: maxFetchDelay}
+	limiter := rate.NewLimiter(rate.Every(minFetchInterval), fetchBurst)
 	for {
 		select {
 		case <-r.renewal.C:
@@ -87,7 +93,7 @@ func (r *router) run(ctx context.Context) {
 		} else {
 			backoff.Reset()
 		}
-		if retry.Sleep(ctx, minFetchInterval) != nil {
+		if limiter.Wait(ctx) != nil {
 			return
 		}
 	}

@@ -3,6 +3,10 @@ package access
 import (
 	"context"
 	"net"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
 
 	"trivet/internal/dialer"
 	"trivet/internal/errs"
@@ -11,12 +15,18 @@ import (
 	"trivet/internal/pki"
 )
 
+// startupGrace is how long denials count as temporary after an outage. An API server
+// accepts requests before it has loaded its RBAC rules and ServiceAccounts.
+const startupGrace = 30 * time.Second
+
 // A Dialer reaches the servers of an installation by port-forward. It implements
 // [dialer.Dialer].
 type Dialer struct {
 	*Login
 	forwarder *portforward.Forwarder
 	other     dialer.Dialer
+	// downAt is when the API server was last unreachable.
+	downAt atomic.Pointer[time.Time]
 }
 
 // NewDialer returns a Dialer that passes addresses other than the servers' to other. The
@@ -70,5 +80,14 @@ func (d *Dialer) forward(ctx context.Context, target portforward.Target) (net.Co
 	if err := d.cluster.Authenticate(ctx); err != nil {
 		return nil, err
 	}
-	return d.forwarder.Dial(ctx, target)
+	conn, err := d.forwarder.Dial(ctx, target)
+	switch reason := errs.Reason(err); reason {
+	case kube.ReasonUnavailable:
+		d.downAt.Store(new(time.Now()))
+	case kube.ReasonForbidden, kube.ReasonUnauthorized:
+		if at := d.downAt.Load(); at != nil && time.Since(*at) < startupGrace {
+			err = errs.New(codes.Unavailable, reason, "%w", err).WithHint("the API server may still be starting")
+		}
+	}
+	return conn, err
 }

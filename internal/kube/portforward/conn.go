@@ -56,10 +56,7 @@ func connect(ctx context.Context, t *tunnel, target Target) (net.Conn, error) {
 	}
 	c.Conn, c.inner = net.Pipe()
 	c.ended, c.end = context.WithCancelCause(context.Background())
-	c.wg.Go(func() {
-		c.end(c.receive())
-		_ = c.inner.Close()
-	})
+	c.wg.Go(func() { c.fail(c.receive()) })
 	c.wg.Go(func() {
 		c.send()
 		_ = t.Close()
@@ -81,8 +78,7 @@ func connect(ctx context.Context, t *tunnel, target Target) (net.Conn, error) {
 	return nil, err
 }
 
-// send opens the streams and copies the caller's data. It leaves errors to receive,
-// which fails too once the tunnel is closed.
+// send opens the streams and copies the caller's data.
 func (c *conn) send() {
 	err := c.writeFrames(c.openFrame(errorStream, corev1.StreamTypeError), c.openFrame(dataStream, corev1.StreamTypeData))
 	for buf := make([]byte, frameSize); err == nil; {
@@ -93,7 +89,18 @@ func (c *conn) send() {
 		}
 		err = c.writeFrames(&spdy.DataFrame{StreamId: dataStream, Data: buf[:n]})
 	}
-	_ = c.Conn.SetWriteDeadline(time.Now()) // no goroutine reads the pipe any more
+	c.fail(c.lostError(err))
+}
+
+// fail ends the caller's reads and writes with err.
+func (c *conn) fail(err error) {
+	c.end(err)
+	_ = c.inner.Close()
+}
+
+// lostError does not wrap cause, which may be io.EOF and pass for an orderly end.
+func (c *conn) lostError(cause error) error {
+	return podError(c.target, errors.New("connection lost: "+cause.Error()))
 }
 
 func (c *conn) openFrame(id spdy.StreamId, kind string) spdy.Frame {
@@ -117,7 +124,7 @@ func (c *conn) receive() error {
 	for {
 		frame, err := c.framer.ReadFrame()
 		if err != nil {
-			return podError(c.target, errors.New("connection lost: "+err.Error())) // must not match io.EOF
+			return c.lostError(err)
 		}
 		switch frame := frame.(type) {
 		case *spdy.SynReplyFrame:

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
+	"github.com/google/uuid"
 	"golang.org/x/term"
 	"google.golang.org/grpc/codes"
 
@@ -96,6 +98,9 @@ func (a *App) Printer() *render.Printer {
 	return p
 }
 
+// Warn prints a warning to standard error.
+func (a *App) Warn(message string) { a.Printer().Notef("Warning: %s", message) }
+
 // Timeout returns a context that expires after --timeout or [DefaultTimeout].
 func (a *App) Timeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return a.TimeoutOr(ctx, DefaultTimeout)
@@ -104,12 +109,15 @@ func (a *App) Timeout(ctx context.Context) (context.Context, context.CancelFunc)
 // TimeoutOr returns a context that expires after --timeout, or fallback if it is unset.
 // The fallback starts once the user has signed in to Kubernetes.
 func (a *App) TimeoutOr(ctx context.Context, fallback time.Duration) (context.Context, context.CancelFunc) {
-	d := a.Flags.Timeout
-	if d == 0 {
-		a.awaitSignIn(ctx)
-		d = fallback
+	if a.Flags.Timeout == 0 {
+		a.AwaitSignIn(ctx)
 	}
-	return context.WithTimeout(ctx, d)
+	return a.LocalTimeout(ctx, fallback)
+}
+
+// LocalTimeout is like [App.TimeoutOr] for commands that do not use the selected context.
+func (a *App) LocalTimeout(ctx context.Context, fallback time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, cmp.Or(a.Flags.Timeout, fallback))
 }
 
 // ContextFile loads the context file and warns if its permissions are too open.
@@ -123,9 +131,25 @@ func (a *App) ContextFile() (*client.File, error) {
 		return nil, err
 	}
 	if w := f.Warning(); w != "" {
-		a.Printer().Notef("Warning: %s", w)
+		a.Warn(w)
 	}
 	return f, nil
+}
+
+// ContextFileOrNew is like [App.ContextFile], but returns an empty file if there is none.
+func (a *App) ContextFileOrNew() (*client.File, error) {
+	f, err := a.ContextFile()
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, err
+	}
+	path, err := client.DefaultPath(a.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, fmt.Errorf("create configuration directory: %w", err)
+	}
+	return client.NewFile(path), nil
 }
 
 // Dial connects to the servers of the selected context. The caller must close the
@@ -136,7 +160,7 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 		return nil, err
 	}
 	if src, err := Credentials(c); err == nil && src.Credentials().Warning() != "" {
-		a.Printer().Notef("Warning: %s", src.Credentials().Warning())
+		a.Warn(src.Credentials().Warning())
 	}
 	return client.Dial(ctx, c, client.Options{Consistency: a.Consistency()})
 }
@@ -145,6 +169,17 @@ func (a *App) Dial(ctx context.Context) (*client.Pool, error) {
 func (a *App) StateDir() (string, error) {
 	path, err := client.DefaultPath(a.Getenv)
 	return filepath.Dir(path), err
+}
+
+// InstallID returns the stored install ID, or a new one if the home directory is missing
+// or read-only. Sessions need it to be stable only within one process.
+func (a *App) InstallID() string {
+	if dir, err := a.StateDir(); err == nil {
+		if id, err := client.InstallID(dir); err == nil {
+			return id
+		}
+	}
+	return uuid.NewString()
 }
 
 // Consistency returns the value of --consistency.

@@ -12,6 +12,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"trivet/client"
+	"trivet/internal/pki"
 )
 
 // signInTimeout is how long a credential plug-in may wait for the user.
@@ -22,13 +23,16 @@ const signInTimeout = 5 * time.Minute
 var (
 	readerRoles    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}
 	developerRoles = []client.Role{client.RoleOperator, client.RoleClient}
-	debugRoles     = []client.Role{client.RoleOperator, client.RoleDebug}
+	// By default, nodes do not let operators read logs or trace.
+	debugRoles = []client.Role{client.RoleDebug, client.RoleOperator}
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
 		"intercept create": developerRoles,
 		"intercept delete": developerRoles,
+		"module query":     debugRoles,
+		"module watch":     debugRoles,
 		"port-forward":     developerRoles,
 	}
 )
@@ -40,6 +44,9 @@ var silenceKlog = sync.OnceFunc(func() { klog.SetLogger(logr.Discard()) })
 func rolesFor(cmd *cobra.Command) []client.Role {
 	if own, _ := cmd.Flags().GetBool("own"); own {
 		return developerRoles // the role is part of an intercept's owner
+	}
+	if cmd.Name() == "actors" && cmd.Flags().Changed("node") {
+		return debugRoles
 	}
 	for ; cmd.HasParent(); cmd = cmd.Parent() {
 		_, path, _ := strings.Cut(cmd.CommandPath(), " ")
@@ -66,10 +73,13 @@ func (a *App) Context() (client.Context, error) { return a.context() }
 
 func (a *App) loadContext() (client.Context, error) {
 	opts := a.LoadOptions()
-	opts.Warn = func(message string) { a.Printer().Notef("Warning: %s", message) }
+	opts.Warn = a.Warn
 	c, err := client.LoadContext(opts)
 	if err != nil {
 		return client.Context{}, err
+	}
+	if c.Kubernetes == nil && opts.ManagerNamespace != "" {
+		a.Warn("--manager-namespace does not apply to context " + c.Name + "; add --context kubernetes to use the kubeconfig")
 	}
 	c.Namespace = cmp.Or(a.Flags.Namespace, c.Namespace, client.DefaultNamespace)
 	if len(a.Flags.Servers) > 0 {
@@ -92,11 +102,27 @@ func (a *App) Login(ctx context.Context) (client.Context, error) {
 	return c.Login(ctx)
 }
 
-// awaitSignIn waits for the kubeconfig's credential plug-in, which may prompt the user.
+// Identity returns the user's identity in the selected context.
+func (a *App) Identity(ctx context.Context) (pki.ID, error) {
+	c, err := a.Login(ctx)
+	if err != nil {
+		return pki.ID{}, err
+	}
+	if c.Kubernetes != nil {
+		return pki.ParseID(c.Kubernetes.Identity)
+	}
+	src, err := Credentials(c)
+	if err != nil {
+		return pki.ID{}, err
+	}
+	return src.Credentials().ID, nil
+}
+
+// AwaitSignIn waits for the kubeconfig's credential plug-in, which may prompt the user.
 // Dial reports any error.
-func (a *App) awaitSignIn(ctx context.Context) {
+func (a *App) AwaitSignIn(ctx context.Context) {
 	if c, err := a.Context(); err == nil && c.Kubernetes != nil {
-		ctx, cancel := context.WithTimeout(ctx, signInTimeout)
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(a.Flags.Timeout, signInTimeout))
 		defer cancel()
 		_ = c.Kubernetes.Authenticate(ctx)
 	}

@@ -74,7 +74,7 @@ uncommitted log entries become committed.`,
 				members = append(members, replica.Member{ID: id, Address: address, Voter: true})
 				v.Servers = append(v.Servers, memberView{id, address})
 			}
-			ctx, cancel := a.TimeoutOr(cmd.Context(), offlineTimeout)
+			ctx, cancel := a.LocalTimeout(cmd.Context(), offlineTimeout)
 			defer cancel()
 			var err error
 			if v.Backup, err = recover.Recover(ctx, dir, members, a.Now()); err != nil {
@@ -117,7 +117,7 @@ POINT is a revision (1234), a log index (index:1234) or a time
 			if err != nil {
 				return err
 			}
-			ctx, cancel := a.TimeoutOr(cmd.Context(), offlineTimeout)
+			ctx, cancel := a.LocalTimeout(cmd.Context(), offlineTimeout)
 			defer cancel()
 			root, err := recover.State(ctx, dir, point)
 			if err != nil {

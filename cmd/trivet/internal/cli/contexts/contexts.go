@@ -22,17 +22,58 @@ type contextView struct {
 	Namespace   string   `json:"namespace,omitempty"`
 	Credentials string   `json:"credentials,omitempty"`
 	// Identity is empty if the credentials cannot be read.
-	Identity string `json:"identity,omitempty"`
+	Identity   string             `json:"identity,omitempty"`
+	Kubernetes *client.Kubernetes `json:"kubernetes,omitempty"`
 }
 
 func viewContext(c client.Context, current bool) contextView {
 	v := contextView{
 		Name: c.Name, Current: current, Servers: append([]string{}, c.Servers...), Namespace: c.Namespace, Credentials: c.Credentials,
+		Kubernetes: c.Kubernetes,
 	}
 	if src, err := cli.Credentials(c); err == nil {
 		v.Identity = src.Credentials().ID.String()
 	}
 	return v
+}
+
+func (v contextView) describeServers() string {
+	if k := v.Kubernetes; k != nil && k.Context != "" {
+		return fmt.Sprintf("%s (kubeconfig context %s, user %s)", k.Server, k.Context, k.User)
+	} else if k != nil {
+		return k.Server + " (the pod's ServiceAccount)"
+	}
+	return strings.Join(v.Servers, ",")
+}
+
+// listContexts returns the contexts of the file, followed by that of the kubeconfig.
+func listContexts(a *cli.App) ([]contextView, error) {
+	f, err := a.ContextFile()
+	if client.Reason(err) == client.ReasonNoContext {
+		f = new(client.File)
+	} else if err != nil {
+		return nil, err
+	}
+	opts := a.LoadOptions()
+	current, currentErr := client.LoadContext(opts)
+	items := cli.Map(f.Contexts, func(c client.Context) contextView { return viewContext(c, isSame(c, current)) })
+	if current.Kubernetes == nil {
+		opts.Context = client.KubernetesContext
+	}
+	if c, _ := client.LoadContext(opts); c.Kubernetes != nil {
+		return append(items, viewContext(c, isSame(c, current))), nil
+	}
+	if err != nil {
+		return nil, currentErr
+	}
+	return items, nil
+}
+
+func isSame(a, b client.Context) bool {
+	if a.Kubernetes == nil || b.Kubernetes == nil {
+		return a.Name == b.Name && a.Kubernetes == b.Kubernetes
+	}
+	return a.Kubernetes.Context == b.Kubernetes.Context && a.Kubernetes.Server == b.Kubernetes.Server
 }
 
 // NewCommand returns the "trivet context" command.
@@ -44,7 +85,10 @@ func NewCommand(a *cli.App) *cobra.Command {
 
 A context names a cluster's servers, your credentials and a default namespace.
 Contexts are stored in $TRIVET_CONFIG, or by default in trivet/config.yaml under
-$XDG_CONFIG_HOME or ~/.config.`,
+$XDG_CONFIG_HOME or ~/.config.
+
+The built-in context "kubernetes" follows the current context of your kubeconfig.
+It applies if you have no other context, or pass --kubeconfig or --kube-context.`,
 	})
 	context.AddCommand(newListCmd(a), newUseCmd(a), newShowCmd(a))
 	return context
@@ -56,17 +100,15 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Short: "List contexts",
 		Args:  cli.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			f, err := a.ContextFile()
+			items, err := listContexts(a)
 			if err != nil {
 				return err
 			}
-			current, _ := f.Get(a.Flags.Context) // there may be no current context
-			items := cli.Map(f.Contexts, func(c client.Context) contextView { return viewContext(c, c.Name == current.Name) })
 			return render.List(a.Printer(), items, 0, "contexts", []render.Column[contextView]{
 				{Name: "NAME", Value: func(c contextView) string { return c.Name }},
 				{Name: "CURRENT", Value: func(c contextView) string { return cli.YesNo(c.Current) }},
 				{Name: "NAMESPACE", Value: func(c contextView) string { return c.Namespace }},
-				{Name: "SERVERS", Value: func(c contextView) string { return strings.Join(c.Servers, ",") }},
+				{Name: "SERVERS", Value: contextView.describeServers},
 				{Name: "IDENTITY", Wide: true, Value: func(c contextView) string { return c.Identity }},
 			})
 		},
@@ -81,7 +123,7 @@ func newUseCmd(a *cli.App) *cobra.Command {
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteContexts),
 		RunE: func(_ *cobra.Command, args []string) error {
-			f, err := a.ContextFile()
+			f, err := a.ContextFileOrNew()
 			if err != nil {
 				return err
 			}
@@ -110,20 +152,17 @@ Defaults to the current context. Private keys are never printed.`,
 			if len(args) > 1 {
 				return cli.OneArg("")(cmd, args)
 			}
-			f, err := a.ContextFile()
-			if err != nil {
-				return err
-			}
-			current, _ := f.Get("") // there may be no current context
-			name := a.Flags.Context
+			opts := a.LoadOptions()
+			current, _ := client.LoadContext(client.LoadOptions{Getenv: a.Getenv}) // there may be none
 			if len(args) == 1 {
-				name = args[0]
+				opts.Context = args[0]
 			}
-			c, err := f.Get(name)
+			opts.Warn = a.Warn
+			c, err := client.LoadContext(opts)
 			if err != nil {
 				return err
 			}
-			v := viewContext(c, c.Name == current.Name)
+			v := viewContext(c, isSame(c, current))
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
 				data, err := yaml.Marshal(v)
 				if err != nil {

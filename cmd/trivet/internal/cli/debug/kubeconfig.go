@@ -29,7 +29,7 @@ unless the node's configuration allows them.`,
   kubectl --kubeconfig ./kubeconfig get pods`,
 		Args: cli.NoArgs,
 		RunE: t.withService(func(ctx context.Context, api debugsvc.NodeDebugServiceClient, _ []string) error {
-			ctx, cancel := t.a.Timeout(ctx)
+			ctx, cancel := t.a.LocalTimeout(ctx, cli.DefaultTimeout)
 			defer cancel()
 			if req.Id == "" {
 				if req.Id = t.a.UserName(); req.Id == "" {

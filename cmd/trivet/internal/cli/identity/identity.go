@@ -2,6 +2,7 @@
 package identity
 
 import (
+	"context"
 	"strings"
 	"time"
 
@@ -75,7 +76,7 @@ func newSetCmd(a *cli.App, denied bool) *cobra.Command {
 		cmd.Flags().StringVar(&reason, "reason", "", "Explanation shown to the denied user")
 	}
 	cmd.RunE = a.WithAPI(func(q cli.Request) error {
-		uri, err := identityURI(a, q.Args[0])
+		uri, err := identityURI(q.Ctx, a, q.Args[0])
 		if err != nil {
 			return err
 		}
@@ -93,20 +94,16 @@ func newSetCmd(a *cli.App, denied bool) *cobra.Command {
 }
 
 // identityURI expands ROLE/NAME to a SPIFFE URI in the current cluster.
-func identityURI(a *cli.App, text string) (string, error) {
+func identityURI(ctx context.Context, a *cli.App, text string) (string, error) {
 	if strings.HasPrefix(text, "spiffe://") {
 		return text, nil
 	}
-	c, err := a.Context()
-	if err != nil {
-		return "", err
-	}
-	src, err := cli.Credentials(c)
+	self, err := a.Identity(ctx)
 	if err != nil {
 		return "", err
 	}
 	role, name, _ := strings.Cut(text, "/")
-	id := pki.ID{Cluster: src.Credentials().ID.Cluster, Role: pki.Role(role), Name: name}
+	id := pki.ID{Cluster: self.Cluster, Role: pki.Role(role), Name: name}
 	if err := id.Validate(); err != nil {
 		return "", cli.Usagef("invalid identity %q: %w", text, err).WithHint("use ROLE/NAME, such as client/alice")
 	}

@@ -238,20 +238,12 @@ func openSession(ctx context.Context, a *cli.App, o createOptions) (*client.Pool
 			return nil, nil, err
 		}
 	}
-	dir, err := a.StateDir()
-	if err != nil {
-		return nil, nil, err
-	}
-	install, err := client.InstallID(dir)
-	if err != nil {
-		return nil, nil, err
-	}
 	pool, err := client.Dial(ctx, c, client.Options{Prefer: o.attach, Consistency: a.Consistency()})
 	if err != nil {
 		return nil, nil, err
 	}
 	session, err := client.OpenSession(ctx, pool, client.SessionOptions{
-		Name: client.UserName(a.Getenv), InstallID: install, Version: build.Version, Namespace: c.Namespace, Path: client.Path(o.path),
+		Name: client.UserName(a.Getenv), InstallID: a.InstallID(), Version: build.Version, Namespace: c.Namespace, Path: client.Path(o.path),
 	})
 	if err != nil {
 		pool.Close()

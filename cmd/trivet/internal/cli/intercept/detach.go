@@ -37,15 +37,8 @@ type detachedView struct {
 // runDetached reruns the command in the background without --detach and returns
 // once the intercept is active. The process exits when the intercept is deleted.
 func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) error {
-	dir, err := a.StateDir()
-	if err != nil {
-		return err
-	}
-	dir = filepath.Join(dir, "intercepts")
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("create log directory: %w", err)
-	}
-	log, err := os.OpenFile(filepath.Join(dir, spec.Name+".jsonl"), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	a.AwaitSignIn(cmd.Context()) // the background process has no terminal
+	log, err := createLog(a, spec.Name)
 	if err != nil {
 		return fmt.Errorf("create intercept log: %w", err)
 	}
@@ -86,6 +79,18 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 			return cli.ErrInterrupted
 		}
 	}
+}
+
+// createLog creates the log of a background process, as a temporary file if the home
+// directory is missing or read-only.
+func createLog(a *cli.App, name string) (*os.File, error) {
+	dir, err := a.StateDir()
+	if dir = filepath.Join(dir, "intercepts"); err == nil && os.MkdirAll(dir, 0o700) == nil {
+		if log, err := os.OpenFile(filepath.Join(dir, name+".jsonl"), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600); err == nil {
+			return log, nil
+		}
+	}
+	return os.CreateTemp("", "trivet-"+name+"-*.jsonl")
 }
 
 // detachedArgs returns the arguments for the background process.

@@ -4,8 +4,6 @@ package login
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,7 +38,9 @@ func NewCommand(a *cli.App) *cobra.Command {
 Exchanges the token for a certificate, saves a context and makes it current. The
 context is named after the cluster unless --context is set, and replaces any
 context with the same name. An interrupted login can be retried with the same
-token.`,
+token.
+
+On Kubernetes this is not needed: every command logs in with the kubeconfig.`,
 		Example: `  trivet login --server trivet.example.com:7400 --token @token.txt`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -51,7 +51,7 @@ token.`,
 			if err != nil {
 				return err
 			}
-			ctx, cancel := a.Timeout(cmd.Context())
+			ctx, cancel := a.LocalTimeout(cmd.Context(), cli.DefaultTimeout)
 			defer cancel()
 			return login(ctx, a, token, name)
 		},
@@ -66,7 +66,7 @@ func login(ctx context.Context, a *cli.App, token, name string) error {
 	if err != nil {
 		return err
 	}
-	file, err := contextFileOrNew(a)
+	file, err := a.ContextFileOrNew()
 	if err != nil {
 		return err
 	}
@@ -129,23 +129,6 @@ func chooseServers(ctx context.Context, c client.Context, advertised []string, t
 		return c.Servers
 	}
 	return slices.Concat(c.Servers, others)
-}
-
-// contextFileOrNew loads the context file, or returns an empty one if it does not
-// exist.
-func contextFileOrNew(a *cli.App) (*client.File, error) {
-	f, err := a.ContextFile()
-	if !errors.Is(err, fs.ErrNotExist) {
-		return f, err
-	}
-	path, err := client.DefaultPath(a.Getenv)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, fmt.Errorf("create configuration directory: %w", err)
-	}
-	return client.NewFile(path), nil
 }
 
 // loginServers returns the addresses from --server, the named context or the
