@@ -53,6 +53,9 @@ type Config struct {
 	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty"`
 	// StateDir holds persistent state. It cannot be shared between nodes.
 	StateDir string `json:"stateDir"`
+	// Instance identifies this daemon, for example by its pod's UID. If it is set, a
+	// daemon with another Instance and the same StateDir takes over from this one.
+	Instance string `json:"instance,omitempty"`
 	// WorkloadsFile lists the node's workloads. It is optional if Containerd is set.
 	WorkloadsFile string `json:"workloadsFile,omitempty"`
 	// Containerd, if set, enables workload discovery through containerd.

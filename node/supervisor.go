@@ -15,6 +15,7 @@ import (
 	"trivet/internal/pki"
 	"trivet/node/supervisor"
 	"trivet/node/workload"
+	"trivet/node/workload/containerd"
 )
 
 // Process names, as used in logs, metrics and PID files.
@@ -66,9 +67,22 @@ func Run(ctx context.Context, cfg *Config) error {
 		Version:     cfg.Version,
 		Steal:       cfg.Steal,
 		Admin:       cfg.Admin,
+		Instance:    cfg.Instance,
+		Cleanup:     func() { resumeContainers(cfg, logger) },
 		Preflight:   func(ctx context.Context) error { return preflight(ctx, cfg, logger) },
 		ForwardLogs: func() (*slog.Logger, func()) { return cfg.forwardLogs(logger, slog.LevelInfo, supervisorProcess) },
 	})
+}
+
+// resumeContainers resumes the containers that a killed traffic process left paused.
+// The state directory must be locked.
+func resumeContainers(cfg *Config, logger *slog.Logger) {
+	if cfg.Containerd == nil {
+		return
+	}
+	if err := containerd.ResumeAll(*cfg.Containerd, cfg.StateDir, logger); err != nil {
+		logger.Error("failed to resume paused containers", "err", err)
+	}
 }
 
 func childSpec(name string, argv []string, policy supervisor.Policy) supervisor.ChildSpec {

@@ -46,9 +46,11 @@ type Events struct {
 	Activate func()
 	// Retire reports that the next process is ready. Respond with Client.Retired.
 	Retire func()
-	// Conn delivers a client connection that another process accepted, with the bytes
-	// already read from it. The callee must close conn.
-	Conn func(conn *os.File, first []byte)
+	// Withdraw asks the process to stop stealing and to exit after its last connection.
+	// Retire may still follow.
+	Withdraw func()
+	// Reregister asks the process to describe the node to the manager again.
+	Reregister func()
 }
 
 // Connect takes ownership of socket and performs the handshake. It also returns the
@@ -111,7 +113,7 @@ func (c *Client) Run() error {
 			return err
 		}
 		switch m.Kind {
-		case kindAttached, kindDetached, kindPassed, kindListening:
+		case kindAttached, kindDetached, kindListening:
 			c.deliverResponse(m, files)
 		case kindMetrics:
 			writePipe(files, c.metrics)
@@ -129,9 +131,10 @@ func (c *Client) dispatchEvent(m *message, files []*os.File) {
 		c.On.Activate()
 	case m.Kind == kindRetire && c.On.Retire != nil:
 		c.On.Retire()
-	case m.Kind == kindConn && c.On.Conn != nil && len(files) == 1:
-		c.On.Conn(files[0], m.First)
-		return
+	case m.Kind == kindWithdraw && c.On.Withdraw != nil:
+		c.On.Withdraw()
+	case m.Kind == kindReregister && c.On.Reregister != nil:
+		c.On.Reregister()
 	}
 	closeAll(files)
 }
@@ -156,9 +159,9 @@ func (c *Client) failCalls() {
 	close(c.done)
 }
 
-// call sends a request and waits for the response. The caller must close the files
-// of both.
-func (c *Client) call(ctx context.Context, m *message, files ...*os.File) (response, error) {
+// call sends a request and waits for the response. The caller must close its
+// files.
+func (c *Client) call(ctx context.Context, m *message) (response, error) {
 	w := make(chan response, 1)
 	c.mu.Lock()
 	if c.pending == nil {
@@ -169,7 +172,7 @@ func (c *Client) call(ctx context.Context, m *message, files ...*os.File) (respo
 	m.ID = c.nextID
 	c.pending[m.ID] = w
 	c.mu.Unlock()
-	if err := c.conn.write(m, files); err != nil {
+	if err := c.conn.write(m, nil); err != nil {
 		c.abandonCall(m.ID, w)
 		return response{}, err
 	}
@@ -235,13 +238,6 @@ func (c *Client) Ready() error { return c.conn.write(&message{Kind: kindReady}, 
 
 // Retired reports that this process has stopped accepting.
 func (c *Client) Retired() error { return c.conn.write(&message{Kind: kindRetired}, nil) }
-
-// PassConn sends a client connection and the bytes already read from it to the
-// named traffic process. The caller must still close conn.
-func (c *Client) PassConn(ctx context.Context, process string, conn *os.File, first []byte) error {
-	_, err := c.call(ctx, &message{Kind: kindPass, Process: process, First: first}, conn)
-	return err
-}
 
 // Listen returns the listener for direct client connections, or nil if it is
 // disabled. The caller must close it.

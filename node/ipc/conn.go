@@ -56,7 +56,11 @@ func newConn(f *os.File) (*conn, error) {
 		nc.Close()
 		return nil, fmt.Errorf("open IPC socket: got %T, want a Unix socket", nc)
 	}
-	return &conn{c: uc, buf: make([]byte, maxPacket+1), oob: make([]byte, unix.CmsgSpace(4*MaxFiles))}, nil
+	return wrapConn(uc), nil
+}
+
+func wrapConn(c *net.UnixConn) *conn {
+	return &conn{c: c, buf: make([]byte, maxPacket+1), oob: make([]byte, unix.CmsgSpace(4*MaxFiles))}
 }
 
 // write sends m with files, which it does not close.

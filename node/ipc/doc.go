@@ -9,6 +9,8 @@
 // its metrics; see [Handler]. The traffic process also borrows descriptors from the
 // supervisor and takes part in handovers; see [TrafficHandler] and [Events].
 //
+// Processes that are not parent and child meet in the state directory; see [Peer].
+//
 // After an upgrade the two ends may be different builds, provided that they have
 // the same [Version]. Server and Client are safe for concurrent use.
 package ipc

@@ -25,14 +25,11 @@ func (nopHandler) Attach(_ context.Context, r AttachRequest) (Attached, []*os.Fi
 	}
 	return Attached{Backend: "proxy"}, nil, nil
 }
-func (nopHandler) Detach(string) error { return nil }
-func (nopHandler) Heartbeat()          {}
-func (nopHandler) Status(Status)       {}
-func (nopHandler) Ready()              {}
-func (nopHandler) Retired()            {}
-func (nopHandler) PassConn(process string, _ *os.File, _ []byte) error {
-	return errors.New("no process " + process)
-}
+func (nopHandler) Detach(string) error                 { return nil }
+func (nopHandler) Heartbeat()                          {}
+func (nopHandler) Status(Status)                       {}
+func (nopHandler) Ready()                              {}
+func (nopHandler) Retired()                            {}
 func (nopHandler) Processes(context.Context) []Process { return nil }
 func (nopHandler) Listen() (*os.File, error)           { return nil, nil }
 
@@ -94,7 +91,7 @@ func FuzzPacket(f *testing.F) {
 		if server.handle(t.Context(), nopHandler{}, m, nil) != nil {
 			return
 		}
-		if isRequest := m.Kind == kindHello || m.Kind == kindAttach || m.Kind == kindDetach || m.Kind == kindPass || m.Kind == kindListen; isRequest {
+		if isRequest := m.Kind == kindHello || m.Kind == kindAttach || m.Kind == kindDetach || m.Kind == kindListen; isRequest {
 			reply, _, err := peer.read()
 			if err != nil || reply.ID != m.ID {
 				t.Errorf("response to %q = %+v, %v; want the same ID", data, reply, err)

@@ -30,7 +30,6 @@ type fakeSupervisor struct {
 	shared    bool
 	processes func() []ipc.Process
 	attach    func(context.Context, ipc.AttachRequest) (ipc.Attached, []*os.File, error)
-	pass      func(process string, conn *os.File, first []byte) error
 
 	mu       sync.Mutex
 	detached []string
@@ -83,13 +82,6 @@ func (h *fakeSupervisor) Retired() {
 	defer h.mu.Unlock()
 	h.retired = true
 	h.notified <- struct{}{}
-}
-
-func (h *fakeSupervisor) PassConn(process string, conn *os.File, first []byte) error {
-	if h.pass == nil {
-		return errors.New("no such process")
-	}
-	return h.pass(process, conn, first)
 }
 
 func (h *fakeSupervisor) Processes(context.Context) []ipc.Process { return h.processes() }
@@ -337,13 +329,10 @@ func TestHandoverMessages(t *testing.T) {
 	}
 	events := make(chan string, 4)
 	client.On = ipc.Events{
-		Activate: func() { events <- "begin" },
-		Retire:   func() { events <- "retire" },
-		Conn: func(conn *os.File, first []byte) {
-			defer conn.Close()
-			rest, err := io.ReadAll(conn)
-			events <- fmt.Sprintf("client %s%s %v", first, rest, err)
-		},
+		Activate:   func() { events <- "begin" },
+		Retire:     func() { events <- "retire" },
+		Withdraw:   func() { events <- "withdraw" },
+		Reregister: func() { events <- "reregister" },
 	}
 	wg.Go(func() {
 		if err := client.Run(); err != nil {
@@ -352,34 +341,13 @@ func TestHandoverMessages(t *testing.T) {
 	})
 	defer func() { client.Close(); server.Close(); wg.Wait() }()
 
-	// Loop the connection back to the same client.
-	h.pass = func(process string, conn *os.File, first []byte) error {
-		if process != "other" {
-			return errors.New("no such process")
-		}
-		return server.SendConn(conn, first)
-	}
-	f, err := os.CreateTemp(t.TempDir(), "")
-	if err != nil {
+	if err := errors.Join(server.Retire(), server.Activate(), server.Withdraw(), server.Reregister()); err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
-	if _, err := f.WriteString("rest"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(server.Retire(), server.Activate(), client.PassConn(t.Context(), "other", f, []byte("first "))); err != nil {
-		t.Fatal(err)
-	}
-	for _, want := range []string{"retire", "begin", "client first rest <nil>"} {
+	for _, want := range []string{"retire", "begin", "withdraw", "reregister"} {
 		if got := <-events; got != want {
 			t.Errorf("event = %q, want %q", got, want)
 		}
-	}
-	if err := client.PassConn(t.Context(), "gone", f, nil); err == nil || err.Error() != "no such process" {
-		t.Errorf("PassConn() to unknown process = %v, want an error", err)
 	}
 	ln, err := client.Listen(t.Context())
 	if err != nil || ln == nil {

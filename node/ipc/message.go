@@ -27,13 +27,14 @@ const (
 	kindInspect   kind = "inspect"
 	kindProcesses kind = "processes"
 	// Handover between traffic processes.
-	kindReady    kind = "ready"
-	kindActivate kind = "activate"
-	kindRetire   kind = "retire"
-	kindRetired  kind = "retired"
-	kindPass     kind = "pass"
-	kindPassed   kind = "passed"
-	kindConn     kind = "conn"
+	kindReady      kind = "ready"
+	kindActivate   kind = "activate"
+	kindRetire     kind = "retire"
+	kindRetired    kind = "retired"
+	kindWithdraw   kind = "withdraw"
+	kindReregister kind = "reregister"
+	// All messages of a Peer.
+	kindPeer kind = "peer"
 	// The listener for direct client connections.
 	kindListen    kind = "listen"
 	kindListening kind = "listening"
@@ -50,10 +51,8 @@ type message struct {
 	Attached *Attached      `json:"attached,omitempty"`
 	Detach   string         `json:"detach,omitempty"`
 	Status   *Status        `json:"status,omitempty"`
-	// Process is the recipient of a passed connection. First holds the bytes already
-	// read from it.
-	Process string `json:"process,omitempty"`
-	First   []byte `json:"first,omitempty"`
+	// Body is the value of Peer.Send. Packets without it carry leading descriptors.
+	Body json.RawMessage `json:"body,omitempty"`
 	// Error is set in the response to a failed request.
 	Error string `json:"error,omitempty"`
 }
@@ -77,7 +76,7 @@ type Welcome struct {
 	// SharedHeartbeat is set if the message carries the heartbeat map. Otherwise the
 	// child must call Client.Heartbeat.
 	SharedHeartbeat bool `json:"sharedHeartbeat,omitempty"`
-	// Process is this process's ID for Client.PassConn.
+	// Process identifies this process among all traffic processes of the node.
 	Process string `json:"process"`
 	// Successor is set if another traffic process is active. This one must call
 	// Client.Ready, and use Client.Heartbeat until Events.Activate.

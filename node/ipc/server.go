@@ -32,7 +32,6 @@ type TrafficHandler interface {
 	Attach(context.Context, AttachRequest) (Attached, []*os.File, error)
 	Detach(uid string) error
 	Listen() (*os.File, error)
-	PassConn(process string, conn *os.File, first []byte) error
 	Status(Status)
 	Ready()
 	Retired()
@@ -138,14 +137,6 @@ func (s *Server) handleTraffic(ctx context.Context, h TrafficHandler, m *message
 		h.Ready()
 	case kindRetired:
 		h.Retired()
-	case kindPass:
-		reply := &message{Kind: kindPassed, ID: m.ID}
-		if len(files) != 1 {
-			reply.Error = fmt.Sprintf("got %d descriptors, want 1", len(files))
-		} else if err := h.PassConn(m.Process, files[0], m.First); err != nil {
-			reply.Error = err.Error()
-		}
-		return s.conn.write(reply, nil)
 	case kindListen:
 		return s.handleListen(h, m)
 	default:
@@ -176,15 +167,11 @@ func (s *Server) Activate() error {
 // Retire triggers Events.Retire in the child.
 func (s *Server) Retire() error { return s.conn.write(&message{Kind: kindRetire}, nil) }
 
-// sendConnTimeout bounds the write to a child that has stopped reading.
-const sendConnTimeout = time.Second
+// Withdraw triggers Events.Withdraw in the child.
+func (s *Server) Withdraw() error { return s.conn.write(&message{Kind: kindWithdraw}, nil) }
 
-// SendConn triggers Events.Conn in the child. The caller must still close conn.
-func (s *Server) SendConn(conn *os.File, first []byte) error {
-	_ = s.conn.c.SetWriteDeadline(time.Now().Add(sendConnTimeout))
-	defer func() { _ = s.conn.c.SetWriteDeadline(time.Time{}) }()
-	return s.conn.write(&message{Kind: kindConn, First: first}, []*os.File{conn})
-}
+// Reregister triggers Events.Reregister in the child.
+func (s *Server) Reregister() error { return s.conn.write(&message{Kind: kindReregister}, nil) }
 
 // File returns a duplicate of the socket, for AdoptServer after an exec.
 func (s *Server) File() (*os.File, error) {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 
 	"trivet/node/ipc"
@@ -29,18 +30,21 @@ type adminServer struct {
 	ln     net.Listener
 	file   string
 	done   chan struct{}
+	// sharesFile is set if another instance may have overwritten file.
+	sharesFile bool
 }
 
 // disabledAdmin returns an adminServer without a listener.
 func disabledAdmin() *adminServer { return &adminServer{done: make(chan struct{})} }
 
-// openAdmin listens on cfg.Admin, or reuses inherited if it is not nil.
-func openAdmin(cfg *DaemonConfig, inherited net.Listener, sup *Supervisor) (*adminServer, error) {
+// openAdmin listens on the admin address, unless a listener was inherited.
+func (d *daemon) openAdmin() (*adminServer, error) {
+	cfg := d.cfg
 	a := disabledAdmin()
 	if cfg.Admin == "" {
 		return a, nil
 	}
-	ln := inherited
+	ln := d.admin
 	if ln == nil {
 		var err error
 		if ln, err = net.Listen("tcp", cfg.Admin); err != nil {
@@ -48,37 +52,57 @@ func openAdmin(cfg *DaemonConfig, inherited net.Listener, sup *Supervisor) (*adm
 		}
 	}
 	a.ln, a.file = ln, filepath.Join(cfg.StateDir, adminFile)
+	a.sharesFile = cfg.Instance != ""
 	if err := os.WriteFile(a.file, []byte(ln.Addr().String()+"\n"), 0o644); err != nil {
 		ln.Close()
 		return nil, fmt.Errorf("write admin address: %w", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := sup.Ready(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		fmt.Fprintln(w, "ok")
-		if warning := sup.Warning(); warning != "" {
-			fmt.Fprintln(w, warning)
-		}
-	})
-	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
-		var out bytes.Buffer
-		if err := ipc.WriteMetrics(&out, cfg.Registry); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-			return
-		}
-		out.Write(sup.Metrics(r.Context()))
-		w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
-		_, _ = out.WriteTo(w) // the client has disconnected
-	})
+	mux.HandleFunc("GET /readyz", d.serveReadiness)
+	mux.HandleFunc("GET /metrics", d.serveMetrics)
 	a.server = &http.Server{
 		Handler: mux, ReadHeaderTimeout: adminTimeout, ReadTimeout: adminTimeout,
 		WriteTimeout: adminTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 	}
 	return a, nil
+}
+
+func (d *daemon) serveReadiness(w http.ResponseWriter, _ *http.Request) {
+	if d.standby.Load() {
+		// A rollback deletes the newer pod only while this one is ready.
+		fmt.Fprintln(w, "ok\nstanding by: a newer instance serves the node")
+		return
+	}
+	sup := d.current.Load()
+	if sup == nil {
+		http.Error(w, "waiting for the process that has locked the state directory", http.StatusServiceUnavailable)
+		return
+	}
+	if err := sup.Ready(); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ok")
+	if warning := sup.Warning(); warning != "" {
+		fmt.Fprintln(w, warning)
+	}
+}
+
+func (d *daemon) serveMetrics(w http.ResponseWriter, r *http.Request) {
+	var out bytes.Buffer
+	registries := prometheus.Gatherers{d.cfg.Registry}
+	// Without an active process, the supervisor's gauges would look like an outage.
+	if sup := d.current.Load(); sup != nil && !d.standby.Load() {
+		registries = append(registries, sup.cfg.Registry)
+		out.Write(sup.Metrics(r.Context()))
+	}
+	if err := ipc.WriteMetrics(&out, registries); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
+	_, _ = out.WriteTo(w) // the client has disconnected
 }
 
 // serve blocks until close is called or the listener fails.
@@ -98,6 +122,9 @@ func (a *adminServer) close() error {
 	close(a.done)
 	if a.server == nil {
 		return nil
+	}
+	if a.sharesFile {
+		return a.server.Close()
 	}
 	return errors.Join(a.server.Close(), os.Remove(a.file))
 }

@@ -9,7 +9,10 @@ import (
 	"os"
 	"os/signal"
 	"sync"
+	"sync/atomic"
 	"syscall"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/errs"
 	"trivet/node/traffic/steal"
@@ -24,9 +27,15 @@ type DaemonConfig struct {
 	Steal string
 	// Admin is the address for health checks and metrics; empty disables them.
 	Admin string
+	// Instance, if set, identifies this daemon among those that share StateDir during a
+	// rollout. It must stay the same across restarts.
+	Instance string
+	// Cleanup is called after the node has stopped without a successor, with StateDir
+	// still locked.
+	Cleanup func()
 	// Preflight validates the node's setup before a start or an upgrade.
 	Preflight func(context.Context) error
-	// ForwardLogs is called once StateDir is locked. It returns the logger to use
+	// ForwardLogs is called once StateDir exists. It returns the logger to use
 	// from then on and a function that closes it.
 	ForwardLogs func() (*slog.Logger, func())
 }
@@ -42,6 +51,10 @@ type daemon struct {
 	binary string
 	// upgraded is set if this binary was started by an upgrade.
 	upgraded bool
+	// current is the latest Supervisor. It is nil until an instance has had one.
+	current atomic.Pointer[Supervisor]
+	// standby is set while a newer instance owns the node.
+	standby atomic.Bool
 }
 
 // Run runs the supervisor process until ctx is done. Depending on the environment,
@@ -72,18 +85,30 @@ func Run(ctx context.Context, cfg *DaemonConfig) error {
 	logger, closeLog := cfg.ForwardLogs()
 	defer closeLog()
 	d.logger = logger
+	if cfg.Instance != "" {
+		return d.serve(ctx, d.runInstance)
+	}
 	sup, err := d.openSupervisor(ctx, from)
 	if err != nil {
 		return err
 	}
 	logger.Info("node starting", "version", cfg.Version, "backend", sup.backend.Name, "upgraded", d.upgraded)
-	return d.serve(ctx, sup)
+	d.current.Store(sup)
+	defer cfg.Cleanup()
+	return d.serve(ctx, sup.Run)
+}
+
+// supervisorConfig returns the configuration for a new Supervisor. Each has its own
+// registry, since an instance can have several in turn.
+func (d *daemon) supervisorConfig() Config {
+	cfg := d.cfg.Config
+	cfg.Logger, cfg.Registry = d.logger, prometheus.NewRegistry()
+	return cfg
 }
 
 // openSupervisor restores the previous binary's Supervisor, or creates one if from is nil.
 func (d *daemon) openSupervisor(ctx context.Context, from *upgradeHeader) (*Supervisor, error) {
-	cfg := d.cfg.Config
-	cfg.Logger = d.logger
+	cfg := d.supervisorConfig()
 	if from != nil {
 		return Restore(cfg, from.Supervisor, from.files)
 	}
@@ -100,23 +125,23 @@ func (d *daemon) openSupervisor(ctx context.Context, from *upgradeHeader) (*Supe
 	return New(cfg, backend)
 }
 
-// serve runs the supervisor and the admin server, and handles signals.
-func (d *daemon) serve(ctx context.Context, sup *Supervisor) error {
+// serve calls run, and meanwhile runs the admin server and handles signals.
+func (d *daemon) serve(ctx context.Context, run func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stopped := make(chan error, 1)
-	admin, err := openAdmin(d.cfg, d.admin, sup)
+	admin, err := d.openAdmin()
 	if err != nil && d.upgraded {
 		// Exiting now would break the inherited connections.
 		d.logger.Error("continuing without admin listener", "err", err)
 		admin, err = disabledAdmin(), nil
 	}
 	if err != nil {
-		cancel() // Run only releases its resources
-		return errors.Join(err, sup.Run(ctx))
+		cancel() // run only releases its resources
+		return errors.Join(err, run(ctx))
 	}
 	d.admin = admin.ln
-	go func() { stopped <- sup.Run(ctx) }()
+	go func() { stopped <- run(ctx) }()
 	served := make(chan error, 1)
 	go func() { served <- admin.serve(d.logger) }()
 	signals := make(chan os.Signal, 4)
@@ -130,7 +155,8 @@ func (d *daemon) serve(ctx context.Context, sup *Supervisor) error {
 	for {
 		select {
 		case s := <-signals:
-			switch {
+			switch sup := d.current.Load(); {
+			case sup == nil:
 			case s == syscall.SIGHUP:
 				d.logger.Info("reloading workloads and credentials")
 				sup.Signal(syscall.SIGHUP)

@@ -44,5 +44,7 @@ func (d *directListener) close() error {
 	if d.ln == nil {
 		return nil
 	}
-	return d.ln.Close()
+	ln := d.ln
+	d.ln = nil
+	return ln.Close()
 }

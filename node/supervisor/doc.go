@@ -17,6 +17,14 @@
 //   - When Run returns, all children have exited and all pods are detached. If the
 //     supervisor is killed, the kernel stops stealing and the children exit.
 //
+// # Rollouts
+//
+// A new container image cannot be executed in place, so several daemons, called
+// instances, may share a state directory. The owner holds its lock. A newer instance
+// starts a traffic process and, once that is ready, receives the lock and the
+// attachments over a socket. The older one drains and stands by until it is terminated;
+// it regains the node if the newer one exits first.
+//
 // # Concurrency
 //
 // Each ChildSpec has a slot, whose goroutine alone starts, promotes and stops its

@@ -1,15 +1,21 @@
 package supervisor
 
 import (
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fsutil"
 )
 
 var errInUse = errors.New("in use by another node")
@@ -31,4 +37,45 @@ func lockState(dir string) (*os.File, error) {
 			WithHint("stop the other node, or use a different stateDir")
 	}
 	return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
+}
+
+const (
+	// instancesFile, in the state directory, maps instance IDs to generations.
+	instancesFile = "instances.json"
+	// maxInstances bounds that file. The oldest instances are forgotten.
+	maxInstances = 256
+)
+
+// registerInstance returns the generation of an instance, which is higher than all
+// earlier ones on its first start and stays the same when it restarts.
+func registerInstance(ctx context.Context, dir, id string) (int, error) {
+	path := filepath.Join(dir, instancesFile)
+	lock, err := fsutil.Lock(ctx, path+".lock")
+	if err != nil {
+		return 0, err
+	}
+	defer lock.Close()
+	generations := map[string]int{}
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &generations)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return 0, fmt.Errorf("read %s: %w", path, err)
+	}
+	if g, ok := generations[id]; ok {
+		return g, nil
+	}
+	// Starting from the clock keeps the order even if the file is deleted.
+	next := int(time.Now().Unix())
+	for _, g := range generations {
+		next = max(next, g+1)
+	}
+	generations[id] = next
+	oldest := slices.Sorted(maps.Values(generations))[max(0, len(generations)-maxInstances)]
+	maps.DeleteFunc(generations, func(_ string, g int) bool { return g < oldest })
+	if data, err = json.Marshal(generations); err != nil {
+		return 0, err
+	}
+	return next, fsutil.WriteFile(path, data, 0o600)
 }

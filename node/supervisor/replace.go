@@ -30,9 +30,10 @@ func (sl *slot) advanceHandover() {
 		if sl.active.snapshot().retired {
 			sl.logger.Info("child process retired; draining connections", "pid", sl.active.proc.Pid)
 			sl.setRoles(nil, sl.successor)
+			sl.retireTimer = nil
 		}
 	}
-	if sl.successor == nil {
+	if sl.successor == nil || sl.preparing || sl.suspended {
 		return
 	}
 	next := sl.successor.snapshot()
@@ -46,10 +47,24 @@ func (sl *slot) advanceHandover() {
 	case sl.active == nil:
 		sl.promoteSuccessor()
 	case next.ready && sl.retireTimer == nil:
-		if err := sl.active.server.Retire(); err != nil {
-			sl.logger.Error("failed to send retire request", "err", err)
-		}
-		sl.retireTimer = time.After(sl.spec.Policy.RetireTimeout)
+		sl.retireActive()
+	}
+}
+
+func (sl *slot) retireActive() {
+	if err := sl.active.server.Retire(); err != nil {
+		sl.logger.Error("failed to send retire request", "err", err)
+	}
+	sl.retireTimer = time.After(sl.spec.Policy.RetireTimeout)
+}
+
+// bridgeHeartbeat keeps connections queuing between two active traffic processes.
+func (s *Supervisor) bridgeHeartbeat() {
+	if s.pods.beat == nil {
+		return
+	}
+	if err := s.pods.beat.Write(); err != nil {
+		s.cfg.Logger.Error("failed to write heartbeat", "err", err)
 	}
 }
 
@@ -63,12 +78,7 @@ func (sl *slot) promoteSuccessor() {
 		sl.activate(c) // the handshake will report it as active
 		return
 	}
-	if beat := sl.sup.pods.beat; beat != nil {
-		// Bridge the gap until the successor writes the map itself.
-		if err := beat.Write(); err != nil {
-			sl.logger.Error("failed to write heartbeat", "err", err)
-		}
-	}
+	sl.sup.bridgeHeartbeat()
 	sl.activate(c)
 	if err := c.server.Activate(); err != nil {
 		sl.logger.Error("failed to activate successor; killing it", "err", err)

@@ -35,6 +35,8 @@ type slot struct {
 	retireTimer  <-chan time.Time // non-nil while the active process is retiring
 	replacing    bool             // a successor is wanted
 	suspended    bool             // no process may start
+	preparing    bool             // the active process belongs to another supervisor
+	waiters      []func() bool    // called after each event until they return true
 
 	// Only run writes these fields, so it reads them without locking.
 	mu                sync.Mutex
@@ -74,6 +76,7 @@ func (sl *slot) run(ctx context.Context) {
 		if !sl.suspended && sl.successor == nil && sl.restartTimer == nil && (sl.active == nil || sl.replacing) {
 			sl.launch()
 		}
+		sl.waiters = slices.DeleteFunc(sl.waiters, func(done func() bool) bool { return done() })
 		select {
 		case <-ctx.Done():
 		case <-sl.wake:
@@ -97,6 +100,27 @@ func (sl *slot) call(f func() error) error {
 		return <-result
 	case <-sl.done:
 		return ErrStopped
+	}
+}
+
+// await blocks until cond, which runs on the slot's goroutine, is true.
+func (sl *slot) await(ctx context.Context, cond func() bool) error {
+	met := make(chan struct{})
+	check := func() bool {
+		if !cond() {
+			return ctx.Err() != nil
+		}
+		close(met)
+		return true
+	}
+	_ = sl.call(func() error { sl.waiters = append(sl.waiters, check); return nil }) // see sl.done below
+	select {
+	case <-met:
+		return nil
+	case <-sl.done:
+		return ErrStopped
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
 
@@ -151,8 +175,8 @@ func (sl *slot) launch() {
 	sl.mu.Lock()
 	sl.children, sl.successor = append(sl.children, c), c
 	sl.mu.Unlock()
-	sl.logger.Info("child process started", "pid", c.proc.Pid, "successor", sl.active != nil)
-	if sl.active == nil {
+	sl.logger.Info("child process started", "pid", c.proc.Pid, "successor", sl.active != nil || sl.preparing)
+	if sl.active == nil && !sl.preparing {
 		sl.activate(c)
 	}
 	go c.monitor()
@@ -178,7 +202,12 @@ func (sl *slot) handleExit(c *child, state childState) {
 		sl.backoff.Reset()
 	}
 	if wasActive {
+		sl.retireTimer = nil
 		sl.removePID()
+	}
+	if sl.suspended {
+		sl.logger.Info("child process exited", "pid", c.proc.Pid, "status", state.err)
+		return
 	}
 	sl.retireTimer = nil
 	if sl.successor == nil {
@@ -206,7 +235,9 @@ func (sl *slot) recordFailure(reason string, err error) {
 
 // stopAll terminates the slot's processes and waits for them.
 func (sl *slot) stopAll() {
-	defer sl.removePID()
+	if sl.active != nil { // otherwise the file may be another supervisor's
+		defer sl.removePID()
+	}
 	for _, c := range sl.children {
 		sl.logger.Info("stopping child process", "pid", c.proc.Pid)
 		_ = c.proc.Signal(syscall.SIGTERM) // it may have exited already

@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"trivet/internal/netns"
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
@@ -16,7 +17,7 @@ import (
 // same version in both builds.
 const StateVersion = 1
 
-// State is the supervisor state that survives an exec. It refers to descriptors by
+// State is the supervisor state that survives an upgrade. It refers to descriptors by
 // their index in an accompanying list.
 type State struct {
 	BootID  string  `json:"bootId"`
@@ -25,6 +26,8 @@ type State struct {
 	Beat   []int  `json:"beat,omitempty"`
 	Direct []int  `json:"direct,omitempty"`
 	Listen string `json:"listen,omitempty"`
+	// Netns is the network namespace of Direct.
+	Netns netns.ID `json:"netns,omitzero"`
 
 	Pods      []PodState     `json:"pods,omitempty"`
 	Processes []ProcessState `json:"processes,omitempty"`
@@ -82,10 +85,8 @@ const handoverRetryDelay = 50 * time.Millisecond
 // exec the new binary; if it returns, supervision resumes. A successor that is not
 // ready yet is killed, since the upgrade may be the fix for it.
 func (s *Supervisor) Handover(execute func(State, []*os.File) error) error {
-	for _, sl := range s.auxiliary {
-		sl.setSuspended(true)
-		defer sl.setSuspended(false)
-	}
+	s.suspendAuxiliary(true)
+	defer s.suspendAuxiliary(false)
 	sl := s.traffic
 	for {
 		var busy bool
@@ -117,7 +118,10 @@ func (s *Supervisor) exportState(execute func(State, []*os.File) error) error {
 	}
 	var files fileList
 	defer files.close()
-	state := State{BootID: s.bootID, Backend: s.backend, Listen: s.direct.address}
+	state, err := s.exportShared(&files)
+	if err != nil {
+		return err
+	}
 	for _, c := range children {
 		f, err := c.server.File()
 		if err != nil {
@@ -125,10 +129,19 @@ func (s *Supervisor) exportState(execute func(State, []*os.File) error) error {
 		}
 		state.Processes = append(state.Processes, ProcessState{PID: c.proc.Pid, Name: c.id, Active: c == s.traffic.active, Socket: files.add(f)[0]})
 	}
+	if state.Pods, err = s.pods.export(&files); err != nil {
+		return err
+	}
+	return execute(state, files)
+}
+
+// exportShared returns the state that a new traffic process needs before it is active.
+func (s *Supervisor) exportShared(files *fileList) (State, error) {
+	state := State{BootID: s.bootID, Backend: s.backend, Listen: s.direct.address, Netns: currentNetns()}
 	if s.pods.beat != nil {
 		f, err := s.pods.beat.File()
 		if err != nil {
-			return err
+			return State{}, err
 		}
 		state.Beat = files.add(f)
 	}
@@ -139,10 +152,17 @@ func (s *Supervisor) exportState(execute func(State, []*os.File) error) error {
 	if f != nil {
 		state.Direct = files.add(f)
 	}
-	if state.Pods, err = s.pods.export(&files); err != nil {
-		return err
+	return state, nil
+}
+
+// currentNetns returns the network namespace of this process, or zero if it is unknown.
+func currentNetns() netns.ID {
+	h, err := netns.Current()
+	if err != nil {
+		return netns.ID{}
 	}
-	return execute(state, files)
+	defer h.Close()
+	return h.ID()
 }
 
 // export describes the attachments and adds their descriptors to files.
@@ -185,9 +205,25 @@ func (p *podSet) export(files *fileList) ([]PodState, error) {
 // method first replaces the active traffic process with one from the new binary.
 // Attachments and processes that cannot be restored are logged and dropped.
 func Restore(cfg Config, state State, list []*os.File) (*Supervisor, error) {
-	s := newSupervisor(cfg, state.Backend, state.BootID)
 	files := fileList(list)
 	defer files.close()
+	s, err := restoreShared(cfg, state, files)
+	if err != nil {
+		return nil, err
+	}
+	s.restorePods(state.Pods, files)
+	for _, proc := range state.Processes {
+		if err := s.adoptChild(files, proc); err != nil {
+			cfg.Logger.Error("failed to adopt traffic process", "pid", proc.PID, "err", err)
+		}
+	}
+	s.traffic.replacing = true
+	return s, nil
+}
+
+// restoreShared returns a Supervisor with the result of exportShared.
+func restoreShared(cfg Config, state State, files fileList) (*Supervisor, error) {
+	s := newSupervisor(cfg, state.Backend, state.BootID)
 	if len(state.Beat) > 0 {
 		f, err := files.take(state.Beat[0])
 		if err != nil {
@@ -197,26 +233,27 @@ func Restore(cfg Config, state State, list []*os.File) (*Supervisor, error) {
 			return nil, err
 		}
 	}
-	if len(state.Direct) > 0 && state.Listen == cfg.Listen {
+	if len(state.Direct) > 0 && state.Listen == cfg.Listen && state.Netns == currentNetns() {
 		if err := s.direct.adopt(files, state.Direct[0]); err != nil {
 			cfg.Logger.Error("failed to restore client listener", "err", err)
 		}
 	}
-	for _, p := range state.Pods {
+	return s, nil
+}
+
+// restorePods replaces the attachments, of which none may be open, with pods.
+func (s *Supervisor) restorePods(pods []PodState, files fileList) {
+	s.pods.mu.Lock()
+	defer s.pods.mu.Unlock()
+	clear(s.pods.byUID)
+	for _, p := range pods {
 		pod, err := files.takePod(p)
 		if err != nil {
-			cfg.Logger.Error("failed to restore pod attachment; it will be recreated", "uid", p.UID, "err", err)
+			s.cfg.Logger.Error("failed to restore pod attachment; it will be recreated", "uid", p.UID, "err", err)
 			continue
 		}
 		s.pods.byUID[p.UID] = pod
 	}
-	for _, proc := range state.Processes {
-		if err := s.adoptChild(files, proc); err != nil {
-			cfg.Logger.Error("failed to adopt traffic process", "pid", proc.PID, "err", err)
-		}
-	}
-	s.traffic.replacing = true
-	return s, nil
 }
 
 func (p fileList) takeListener(index int) (*net.TCPListener, error) {

@@ -50,6 +50,9 @@ type Supervisor struct {
 	direct    *directListener
 	traffic   *slot
 	auxiliary []*slot
+
+	transferMu sync.Mutex // serializes handOver and withdraw
+	withdrawn  bool       // guarded by transferMu
 }
 
 // New returns a Supervisor that steals with backend. The caller must call Run,

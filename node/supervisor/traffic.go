@@ -3,7 +3,6 @@ package supervisor
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 
 	"trivet/node/ipc"
@@ -98,15 +97,6 @@ func (c trafficChild) Detach(uid string) error {
 }
 
 func (c trafficChild) Listen() (*os.File, error) { return c.slot.sup.direct.file() }
-
-func (c trafficChild) PassConn(process string, conn *os.File, first []byte) error {
-	for _, other := range c.slot.allChildren() {
-		if other.id == process && other != c.child {
-			return other.server.SendConn(conn, first)
-		}
-	}
-	return fmt.Errorf("traffic process %s not found", process)
-}
 
 func (c trafficChild) Status(status ipc.Status) { c.update(func(s *childState) { s.status = status }) }
 

@@ -115,7 +115,7 @@ func (hdr *upgradeHeader) checkCompatible(cfg *DaemonConfig) error {
 		return nil
 	}
 	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "cannot upgrade in place: %s", reason).
-		WithHint("restart the node; this closes its connections")
+		WithHint("restart the node (on Kubernetes, delete its old pod); this closes its connections")
 }
 
 // acquireState locks the state directory or, after an upgrade, adopts the inherited
@@ -128,7 +128,9 @@ func (d *daemon) acquireState(from *upgradeHeader) (err error) {
 		if err := os.MkdirAll(d.cfg.StateDir, 0o700); err != nil {
 			return fmt.Errorf("create state directory: %w", err)
 		}
-		d.lock, err = lockState(d.cfg.StateDir)
+		if d.cfg.Instance == "" { // an instance locks it for each term
+			d.lock, err = lockState(d.cfg.StateDir)
+		}
 		return err
 	}
 	d.upgraded = true
@@ -156,11 +158,16 @@ func binaryPath() (string, error) {
 	return os.Executable()
 }
 
+func (d *daemon) header() upgradeHeader {
+	return upgradeHeader{Version: StateVersion, Protocol: ipc.Version, Name: d.cfg.Name, StateDir: d.cfg.StateDir, Steal: d.cfg.Steal}
+}
+
 // upgrade re-executes the binary in this process. It returns only on failure.
 func (d *daemon) upgrade(ctx context.Context, sup *Supervisor) error {
-	hdr := upgradeHeader{
-		Version: StateVersion, Protocol: ipc.Version, Name: d.cfg.Name, StateDir: d.cfg.StateDir, Steal: d.cfg.Steal,
+	if d.cfg.Instance != "" {
+		return errors.New("a node with an instance ID is upgraded by starting another instance")
 	}
+	hdr := d.header()
 	d.logger.Info("upgrading node", "binary", d.binary)
 	if err := d.preflight(ctx, hdr); err != nil {
 		return err

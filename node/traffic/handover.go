@@ -12,6 +12,8 @@ import (
 const (
 	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
+	// drainedGrace replaces the shutdown grace period once connections have had theirs.
+	drainedGrace = time.Second
 	// syncTimeout is how long a connected process waits for its agents' first
 	// snapshots.
 	syncTimeout = 10 * time.Second
@@ -31,6 +33,38 @@ type Handover struct {
 	Retired func()
 	// DrainTimeout is how long connections may stay open after that.
 	DrainTimeout time.Duration
+	// Release, if set, is called first on Retire, to leave paused containers paused.
+	Release func()
+	// Withdraw is closed when the node stops and has no successor yet.
+	Withdraw <-chan struct{}
+	// Reregister is signaled after a successor has failed.
+	Reregister <-chan struct{}
+}
+
+// whileActive runs f from the process's activation until its retirement.
+func (s *Handover) whileActive(ctx context.Context, f func(context.Context)) {
+	if s.waitActive(ctx) {
+		runUntil(ctx, s.Retire, f)
+	}
+}
+
+// runUntil calls f with a context that is canceled by a receive from event, and reports
+// whether that happened.
+func runUntil(ctx context.Context, event <-chan struct{}, f func(context.Context)) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	received := make(chan bool, 1)
+	go func() {
+		select {
+		case <-event:
+			received <- true
+			cancel()
+		case <-ctx.Done():
+			received <- false
+		}
+	}()
+	f(ctx)
+	cancel()
+	return <-received
 }
 
 // waitActive blocks until the predecessor, if any, has retired. It returns false if
@@ -90,14 +124,36 @@ func (p *process) waitSynced(ctx context.Context) bool {
 	return true
 }
 
+// withdraw stops stealing and drains connections. If a successor appears meanwhile, the
+// process retires as usual.
+func (p *process) withdraw(ctx context.Context, failed <-chan error) error {
+	p.cfg.ShutdownGrace = drainedGrace
+	err := p.releasePods(ctx, (*agent.Agent).Withdraw)
+	if err != nil {
+		return err
+	}
+	if runUntil(ctx, p.cfg.Handover.Retire, func(ctx context.Context) { err = p.drain(ctx, shutdownFlushTimeout) }) {
+		return p.retire(ctx, failed)
+	}
+	return err
+}
+
+// releasePods ends reconciliation and calls release for every agent.
+func (p *process) releasePods(ctx context.Context, release func(*agent.Agent, context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, yieldTimeout)
+	defer cancel()
+	_, err := actor.Ask(ctx, p.reconciler, func(r actor.Reply[struct{}]) reconcilerMsg { return yield{release, r} })
+	return err
+}
+
 // retire yields all pods to the successor and drains connections, until the drain
 // timeout, ctx is done, or an actor failure escalates.
 func (p *process) retire(ctx context.Context, failed <-chan error) error {
 	p.cfg.Logger.Info("handing over to new traffic process")
-	yctx, cancel := context.WithTimeout(ctx, yieldTimeout)
-	_, err := actor.Ask(yctx, p.reconciler, func(r actor.Reply[struct{}]) reconcilerMsg { return yield{r} })
-	cancel()
-	if err != nil {
+	if release := p.cfg.Handover.Release; release != nil {
+		release()
+	}
+	if err := p.releasePods(ctx, (*agent.Agent).Yield); err != nil {
 		p.cfg.Logger.Error("failed to yield pods", "err", err)
 	}
 	p.cfg.Handover.Retired()

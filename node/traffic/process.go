@@ -28,6 +28,7 @@ import (
 	"trivet/node/workload/containerd"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/tunnel/carrier"
 )
 
 // reloadInterval is how often credentials are reread, since another process may
@@ -85,7 +86,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		return err
 	}
 	status := &statusMerger{send: s.client.Status}
-	sources, err := openSources(ctx, &cfg, status.setWarning, registry, logger)
+	sources, err := openSources(ctx, &cfg, s.activated, status.setWarning, registry, logger)
 	if err != nil {
 		return err
 	}
@@ -108,9 +109,18 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	})
 
 	clients := native.New(native.Config{
-		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process, Pass: s.passConn,
+		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process,
+		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
 	})
-	s.handleEvents(clients, logger)
+	ipc.RemoveStaleSockets(cfg.StateDir, handoffSocket(""))
+	handoffs, err := ipc.Listen(cfg.StateDir, handoffSocket(welcome.Process))
+	if err != nil {
+		return err
+	}
+	wg.Go(func() { receiveHandoffs(background, handoffs, clients, logger) })
+	s.handleEvents()
+	handover := s.handover(cfg.DrainTimeout, logger)
+	handover.Release = sources.release
 	wg.Go(func() {
 		defer cancel()
 		if err := cfg.Supervisor.Run(); err != nil {
@@ -118,10 +128,13 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		}
 	})
 	wg.Go(func() {
-		ln := relayclient.Listen(background, &wg, pool, logger, carrierv1.Service_SERVICE_INSPECT)
-		if err := inspect.Serve(background, ln, certs, cfg.Supervisor, logger); err != nil {
-			logger.Error("node inspector failed", "err", err)
-		}
+		// An inactive process may belong to a supervisor that does not serve the node.
+		handover.whileActive(background, func(ctx context.Context) {
+			ln := relayclient.Listen(ctx, &wg, pool, logger, carrierv1.Service_SERVICE_INSPECT)
+			if err := inspect.Serve(ctx, ln, certs, cfg.Supervisor, logger); err != nil {
+				logger.Error("node inspector failed", "err", err)
+			}
+		})
 	})
 	address := clients.SetDirect(s.directListener(ctx, &cfg, logger))
 	attacher := newPodAttacher(s.client, s.activated != nil)
@@ -135,7 +148,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Attach: attacher.Attach, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
-		Native: clients, Handover: s.handover(cfg.DrainTimeout, logger),
+		Native: clients, Handover: handover,
 		PublishActors: func(system *actor.System) { inspect.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

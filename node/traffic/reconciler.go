@@ -45,9 +45,12 @@ type agentGone struct {
 // shutdown retires all agents permanently.
 type shutdown struct{ reply actor.Reply[struct{}] }
 
-// yield hands all pods to the next process. The agents remain for their open
+// yield gives up all pods by calling release. The agents remain for their open
 // connections.
-type yield struct{ reply actor.Reply[struct{}] }
+type yield struct {
+	release func(*agent.Agent, context.Context) error
+	reply   actor.Reply[struct{}]
+}
 
 // listAgents requests the agents that are not retiring.
 type listAgents struct{ reply actor.Reply[[]*agent.Agent] }
@@ -94,7 +97,7 @@ type reconciler struct {
 	// closing holds the replies to send once all agents have stopped.
 	closing []actor.Reply[struct{}]
 	closed  bool
-	// yielded is set once the pods belong to the next process.
+	// yielded is set once the pods have been given up.
 	yielded bool
 }
 
@@ -134,7 +137,7 @@ func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) erro
 		r.dropFailed()
 	case yield:
 		r.yielded = true
-		r.yieldAll(ctx, m.reply)
+		r.yieldAll(ctx, m)
 	case listAgents:
 		m.reply.Send(r.liveAgents())
 	case workerDone:
@@ -281,17 +284,17 @@ func (r *reconciler) liveAgents() []*agent.Agent {
 }
 
 // yieldAll yields all pods concurrently and then replies.
-func (r *reconciler) yieldAll(ctx *actor.Ctx[reconcilerMsg], reply actor.Reply[struct{}]) {
+func (r *reconciler) yieldAll(ctx *actor.Ctx[reconcilerMsg], m yield) {
 	agents := r.liveAgents()
 	ctx.Go("yield", func(ctx context.Context) reconcilerMsg {
 		var all errgroup.Group
 		for _, a := range agents {
-			all.Go(func() error { return a.Yield(ctx) })
+			all.Go(func() error { return m.release(a, ctx) })
 		}
 		if err := all.Wait(); err != nil {
 			r.cfg.logger.Error("failed to yield pod", "err", err)
 		}
-		reply.Send(struct{}{})
+		m.reply.Send(struct{}{})
 		return workerDone{}
 	})
 }

@@ -17,12 +17,15 @@ type sources struct {
 	workload.Watcher
 	// replace pauses containers. It is nil if no source supports that.
 	replace func(uid string, containers []string) <-chan error
+	// release leaves the paused containers to the next process. It is nil if replace is.
+	release func()
 }
 
 // openSources opens the workload sources. onHealth receives an error when one
 // becomes unreachable, and nil when it recovers.
 func openSources(
-	ctx context.Context, cfg *ProcessConfig, onHealth func(error), registry *prometheus.Registry, logger *slog.Logger,
+	ctx context.Context, cfg *ProcessConfig, activated <-chan struct{}, onHealth func(error),
+	registry *prometheus.Registry, logger *slog.Logger,
 ) (*sources, error) {
 	var all []workload.Watcher
 	out := &sources{}
@@ -40,11 +43,12 @@ func openSources(
 	if cfg.Containerd != nil {
 		source, err := containerd.Open(ctx, containerd.Config{
 			Settings: *cfg.Containerd, Node: cfg.Name, Dir: cfg.StateDir, State: onHealth, Logger: logger, Registry: registry,
+			Activated: activated,
 		})
 		if err != nil {
 			return nil, err
 		}
-		out.replace = source.Replace
+		out.replace, out.release = source.Replace, source.Release
 		all = append(all, source)
 	}
 	if out.Watcher = all[0]; len(all) > 1 {

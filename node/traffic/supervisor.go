@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/traffic/native"
 	"trivet/node/traffic/steal/sklookup"
-	"trivet/tunnel/carrier"
 )
 
 // ipcTimeout bounds a request to the supervisor.
@@ -26,12 +24,12 @@ type supervisorLink struct {
 	// beatMap is nil without sk_lookup. Only the active process writes it.
 	beatMap *sklookup.Beat
 	active  atomic.Bool
-	// activated and retire back the channels of Handover.
-	activated, retire chan struct{}
+	// These are the channels of Handover.
+	activated, retire, withdraw, reregister chan struct{}
 }
 
 func newSupervisorLink(client *ipc.Client, w ipc.Welcome) *supervisorLink {
-	s := &supervisorLink{client: client, retire: make(chan struct{})}
+	s := &supervisorLink{client: client, retire: make(chan struct{}), withdraw: make(chan struct{}), reregister: make(chan struct{}, 1)}
 	s.active.Store(!w.Successor)
 	if w.Successor {
 		s.activated = make(chan struct{})
@@ -40,7 +38,7 @@ func newSupervisorLink(client *ipc.Client, w ipc.Welcome) *supervisorLink {
 }
 
 // handleEvents installs the callbacks for the supervisor's events.
-func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
+func (s *supervisorLink) handleEvents() {
 	activate := sync.OnceFunc(func() {
 		if s.activated != nil {
 			close(s.activated)
@@ -51,15 +49,13 @@ func (s *supervisorLink) handleEvents(n *native.Native, logger *slog.Logger) {
 			s.active.Store(true)
 			activate()
 		},
-		Retire: sync.OnceFunc(func() { close(s.retire) }),
-		Conn: func(f *os.File, first []byte) {
-			defer f.Close()
-			conn, err := net.FileConn(f)
-			if err != nil {
-				logger.Warn("failed to adopt passed client connection", "err", err)
-				return
+		Retire:   sync.OnceFunc(func() { close(s.retire) }),
+		Withdraw: sync.OnceFunc(func() { close(s.withdraw) }),
+		Reregister: func() {
+			select {
+			case s.reregister <- struct{}{}:
+			default: // already pending
 			}
-			n.ServeConn(&carrier.Handoff{Conn: conn, Prefix: first})
 		},
 	}
 }
@@ -72,22 +68,6 @@ func (s *supervisorLink) sendHeartbeat() error {
 	return s.client.Heartbeat()
 }
 
-// passConn passes a client connection to another traffic process.
-func (s *supervisorLink) passConn(process string, client *carrier.Handoff) error {
-	file, ok := client.Conn.(interface{ File() (*os.File, error) })
-	if !ok {
-		return fmt.Errorf("cannot pass connection of type %T", client.Conn)
-	}
-	f, err := file.File()
-	if err != nil {
-		return fmt.Errorf("duplicate client connection: %w", err)
-	}
-	defer f.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), ipcTimeout)
-	defer cancel()
-	return s.client.PassConn(ctx, process, f, client.Prefix)
-}
-
 // handover returns a Handover that is driven by the supervisor.
 func (s *supervisorLink) handover(drainTimeout time.Duration, logger *slog.Logger) Handover {
 	logError := func(err error) {
@@ -97,6 +77,7 @@ func (s *supervisorLink) handover(drainTimeout time.Duration, logger *slog.Logge
 	}
 	return Handover{
 		Activated: s.activated, Ready: func() { logError(s.client.Ready()) }, Retire: s.retire, DrainTimeout: drainTimeout,
+		Withdraw: s.withdraw, Reregister: s.reregister,
 		Retired: func() {
 			logError(s.client.Retired())
 			s.active.Store(false)

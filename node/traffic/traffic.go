@@ -128,6 +128,8 @@ func Run(ctx context.Context, cfg Config) error {
 			cfg.Logger.Error("actor failure escalated; exiting", "err", err)
 		case <-cfg.Handover.Retire:
 			err = p.retire(ctx, failed)
+		case <-cfg.Handover.Withdraw:
+			err = p.withdraw(ctx, failed)
 		}
 	}
 	return errors.Join(err, p.stop(context.WithoutCancel(ctx)))
@@ -250,7 +252,9 @@ func (p *process) watchDesiredState(ctx context.Context) {
 			_ = p.reconciler.Push(ctx, desiredChanged{o})
 		},
 	}
-	control.Run(ctx)
+	for runUntil(ctx, p.cfg.Handover.Reregister, control.Run) {
+		p.cfg.Logger.Info("registering the node again")
+	}
 }
 
 // reportProcesses serves process list requests until the process retires.

@@ -76,6 +76,8 @@ type Agent struct {
 	inherits atomic.Bool
 	// yielded is set once the pod belongs to the next process.
 	yielded atomic.Bool
+	// withdrawn is set once the agent serves only its established connections.
+	withdrawn atomic.Bool
 }
 
 // Spawn starts an agent.
@@ -110,14 +112,21 @@ func (a *Agent) Retire(ctx context.Context) error {
 	if err := a.ref.Stop(ctx); err != nil {
 		return err
 	}
+	// All traffic processes share the pod's session, so only the active one may end it.
+	if a.isActive() && !a.yielded.Load() && !a.withdrawn.Load() {
+		a.endSession(ctx)
+	}
+	return nil
+}
+
+func (a *Agent) endSession(ctx context.Context) {
 	id := a.session.Load()
-	if id == nil || a.yielded.Load() {
-		return nil
+	if id == nil {
+		return
 	}
 	if err := depart(ctx, a.cfg.Pool, *id); err != nil {
 		a.cfg.Logger.Debug("failed to end agent session", "session", *id, "err", err)
 	}
-	return nil
 }
 
 // agentActor holds the agent state that a restart discards.
@@ -159,7 +168,7 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	a.existingNotes = map[forward.Port]string{}
 	a.serving, a.armed, a.reviews, a.polling = map[forward.Port]string{}, map[forward.Port]bool{}, map[string]*reviewState{}, map[string]bool{}
 	a.activeCtx, a.cancelActive = context.WithCancel(context.Background())
-	if a.yielded.Load() {
+	if a.yielded.Load() || a.withdrawn.Load() {
 		return nil
 	}
 	if a.service = a.newService(); a.service != nil {
@@ -201,8 +210,11 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	case arrived:
 		// Reviews sent to the previous server may have been lost. The next snapshot
 		// shows which are still needed.
-		a.reviews, a.snapshotCurrent = map[string]*reviewState{}, false
+		a.reviews, a.snapshotCurrent = map[string]*reviewState{}, a.withdrawn.Load()
 	case snapshot:
+		if a.withdrawn.Load() {
+			m.intercepts = nil
+		}
 		a.intercepts, a.hasSnapshot, a.snapshotCurrent = m.intercepts, true, true
 		a.markSynced()
 		a.recordLeases()
@@ -232,6 +244,8 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 	case pollAgain:
 		delete(a.polling, m.intercept)
 		a.pollMissingIntercepts(ctx)
+	case withdraw:
+		a.withdraw(ctx, m)
 	case yield:
 		a.yield(ctx, m)
 	case workerDone:

@@ -48,6 +48,9 @@ type reattach struct{}
 // yield hands the pod over to the next traffic process.
 type yield struct{ reply actor.Reply[struct{}] }
 
+// withdraw stops stealing for good.
+type withdraw struct{ reply actor.Reply[struct{}] }
+
 // replaced reports the result of pausing containers.
 type replaced struct {
 	containers []string
@@ -67,6 +70,7 @@ func (tick) isMsg()            {}
 func (pollResult) isMsg()      {}
 func (pollAgain) isMsg()       {}
 func (reattach) isMsg()        {}
+func (withdraw) isMsg()        {}
 func (yield) isMsg()           {}
 func (replaced) isMsg()        {}
 func (workerDone) isMsg()      {}

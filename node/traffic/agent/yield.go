@@ -18,6 +18,22 @@ func (a *Agent) Yield(ctx context.Context) error {
 	return err
 }
 
+// Withdraw disarms the pod, resumes its containers and ends the session. Established
+// connections stay open while their intercept exists. Yield may still follow.
+func (a *Agent) Withdraw(ctx context.Context) error {
+	_, err := actor.Ask(ctx, a.ref, func(r actor.Reply[struct{}]) Msg { return withdraw{r} })
+	a.endSession(ctx)
+	return err
+}
+
+func (a *agentActor) withdraw(ctx *actor.Ctx[Msg], m withdraw) {
+	a.withdrawn.Store(true)
+	a.cancelActive()
+	a.intercepts, a.hasSnapshot, a.snapshotCurrent = nil, true, true
+	a.reconcile(ctx)
+	m.reply.Send(struct{}{})
+}
+
 // isActive reports whether the previous process, if any, has yielded the pod.
 func (a *Agent) isActive() bool {
 	if a.cfg.Activated == nil {
@@ -61,7 +77,7 @@ func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 	a.cancelActive()
 	a.recordPassed()
 	clear(a.native)
-	a.resumeReplaced() // the next process pauses them again
+	a.replaced = replacement{} // the containers stay paused for the next process
 	pod := a.pod
 	if pod == nil {
 		m.reply.Send(struct{}{})

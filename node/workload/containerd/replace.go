@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/containerd/containerd/api/services/tasks/v1"
 	"github.com/containerd/containerd/api/types/task"
+	"github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/errdefs/pkg/errgrpc"
@@ -23,6 +25,8 @@ const (
 	pauseTimeout = 5 * time.Second
 	// resumeAllTimeout limits resuming all containers at shutdown.
 	resumeAllTimeout = 5 * time.Second
+	// inheritGrace is the time that agents have to claim the previous Source's pauses.
+	inheritGrace = 3 * time.Second
 )
 
 // pauseRequest lists the containers of a pod that should be paused.
@@ -35,6 +39,8 @@ type pauseRequest struct {
 type pauseRecord struct {
 	key
 	PID int `json:"pid"`
+	// inherited is set until Replace has claimed a pause of the previous Source.
+	inherited bool
 }
 
 // Replace keeps exactly the named containers of a pod paused, even across container
@@ -60,9 +66,66 @@ func (s *Source) Replace(uid string, containers []string) <-chan error {
 	return done
 }
 
+// Release leaves the paused containers to the next Source with the same directory.
+// Afterwards Replace has no effect and no result.
+func (s *Source) Release() {
+	s.pauseMu.Lock()
+	defer s.pauseMu.Unlock()
+	s.released = true
+}
+
+// ResumeAll resumes the containers that an earlier Source with the directory dir left
+// paused. No Source may be using dir.
+func ResumeAll(settings Settings, dir string, logger *slog.Logger) (err error) {
+	s := &Source{cfg: Config{Dir: dir, Logger: logger}, paused: map[key]pauseRecord{}}
+	if err := s.loadPaused(); err != nil || len(s.paused) == 0 {
+		return err
+	}
+	if s.client, err = client.New(settings.Address, client.WithTimeout(redialInterval)); err != nil {
+		return err
+	}
+	defer s.client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), resumeAllTimeout)
+	defer cancel()
+	for _, p := range s.paused {
+		err = errors.Join(err, s.resumeContainer(ctx, p))
+	}
+	return err
+}
+
+// loadPaused reads the pause records of the previous Source.
+func (s *Source) loadPaused() error {
+	var records []pauseRecord
+	if err := s.readStateFile(pausedFile, &records); err != nil {
+		return fmt.Errorf("load paused containers: %w", err)
+	}
+	for _, p := range records {
+		p.inherited = true
+		s.paused[p.key] = p
+	}
+	return nil
+}
+
+// inheritPauses takes over the pauses if the previous Source has just been released.
+func (s *Source) inheritPauses() {
+	select {
+	case <-s.predecessor:
+		s.predecessor, s.inheritedUntil = nil, time.Now().Add(inheritGrace)
+		if err := s.loadPaused(); err != nil {
+			s.cfg.Logger.Error("containers may remain paused", "err", err)
+		}
+	default:
+	}
+}
+
 // reconcilePauses pauses and resumes containers as requested, and reports whether
 // all succeeded.
 func (s *Source) reconcilePauses(ctx context.Context) (done bool) {
+	s.pauseMu.Lock()
+	defer s.pauseMu.Unlock()
+	if s.inheritPauses(); s.released || s.predecessor != nil {
+		return true
+	}
 	waiters := map[string][]chan error{}
 	wanted := map[key]string{} // values are pod UIDs
 	s.mu.Lock()
@@ -84,9 +147,11 @@ func (s *Source) reconcilePauses(ctx context.Context) (done bool) {
 	unreachable := s.lastErr
 	for _, p := range slices.Collect(maps.Values(s.paused)) {
 		if r := s.byKey[p.key]; wanted[p.key] != "" && r.PID == p.PID {
+			p.inherited = false
+			s.paused[p.key] = p
 			continue
 		}
-		if unreachable != nil {
+		if unreachable != nil || p.inherited && time.Now().Before(s.inheritedUntil) {
 			done = false
 			continue
 		}
@@ -139,7 +204,7 @@ func (s *Source) pauseContainer(ctx context.Context, r *record) error {
 	if found.GetProcess().GetStatus() == task.Status_PAUSED {
 		return nil
 	}
-	s.paused[r.key] = pauseRecord{r.key, r.PID}
+	s.paused[r.key] = pauseRecord{key: r.key, PID: r.PID}
 	if err := s.savePaused(); err != nil {
 		delete(s.paused, r.key)
 		return err // without the record, a crash would leave it paused
@@ -192,6 +257,8 @@ func (s *Source) resumeAll() {
 		w.containers = nil
 	}
 	s.mu.Unlock()
+	s.inheritPauses()
+	s.inheritedUntil = time.Time{}
 	s.lastErr = nil // try once more even if containerd was unreachable
 	ctx, cancel := context.WithTimeout(context.Background(), resumeAllTimeout)
 	defer cancel()

@@ -2,6 +2,7 @@ package containerd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -43,6 +44,9 @@ type Config struct {
 	// State, if not nil, is called with an error when containerd becomes unreachable
 	// and with nil when it recovers.
 	State func(error)
+	// Activated is closed when the previous Source has been released, and is nil without
+	// one. Until then, this Source neither pauses nor resumes containers.
+	Activated <-chan struct{}
 	// Timeout limits one relist. Zero means DefaultTimeout.
 	Timeout  time.Duration
 	Logger   *slog.Logger
@@ -62,17 +66,25 @@ type Source struct {
 	mu       sync.Mutex
 	requests map[string]*pauseRequest // guarded by mu; keyed by pod UID
 
+	// pauseMu is held while containers are paused or resumed.
+	pauseMu  sync.Mutex
+	released bool // guarded by pauseMu
+
 	// Run owns the remaining fields.
-	docker    *docker
-	records   []*record
-	byKey     map[key]*record
-	targets   map[target]*record
-	paused    map[key]pauseRecord
-	processes map[processKey]*workload.Process
-	problems  map[key]error
-	lastErr   error         // non-nil while containerd is unreachable
-	wait      time.Duration // until the next relist
-	backoff   retry.Backoff
+	docker  *docker
+	records []*record
+	byKey   map[key]*record
+	targets map[target]*record
+	paused  map[key]pauseRecord
+	// predecessor is Config.Activated until the paused containers have been inherited.
+	predecessor <-chan struct{}
+	// inheritedUntil is the time at which unclaimed inherited pauses end.
+	inheritedUntil time.Time
+	processes      map[processKey]*workload.Process
+	problems       map[key]error
+	lastErr        error         // non-nil while containerd is unreachable
+	wait           time.Duration // until the next relist
+	backoff        retry.Backoff
 }
 
 // processKey identifies a container across restarts.
@@ -102,13 +114,10 @@ func Open(ctx context.Context, cfg Config) (*Source, error) {
 		docker: newDocker(cfg.Docker, cfg.Logger), paused: map[key]pauseRecord{}, wait: relistRetry,
 		backoff: retry.Backoff{Min: relistRetry, Max: relistInterval},
 	}
-	var records []pauseRecord
-	if err := s.readStateFile(pausedFile, &records); err != nil {
-		conn.Close()
-		return nil, fmt.Errorf("load paused containers: %w", err)
-	}
-	for _, p := range records {
-		s.paused[p.key] = p
+	if s.predecessor = cfg.Activated; s.predecessor == nil {
+		if err := s.loadPaused(); err != nil {
+			return nil, errors.Join(err, conn.Close())
+		}
 	}
 	s.records = s.loadCache()
 	s.relist(ctx, firstTimeout)
@@ -126,7 +135,8 @@ func (s *Source) Reload() {
 	}
 }
 
-// Run implements workload.Watcher. It resumes paused containers before returning.
+// Run implements workload.Watcher. Unless the Source was released, it resumes paused
+// containers before returning.
 func (s *Source) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer s.client.Close()
@@ -144,6 +154,8 @@ func (s *Source) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-s.predecessor:
+			continue
 		case <-s.requested:
 			continue
 		case <-s.changed:

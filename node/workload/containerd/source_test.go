@@ -44,6 +44,11 @@ type fixture struct {
 
 func startSource(t *testing.T, d *containerdtest.Daemon, dir string) *fixture {
 	t.Helper()
+	return startSuccessor(t, d, dir, nil)
+}
+
+func startSuccessor(t *testing.T, d *containerdtest.Daemon, dir string, activated <-chan struct{}) *fixture {
+	t.Helper()
 	r := &fixture{t: t, daemon: d, dir: dir, registry: prometheus.NewRegistry()}
 	cfg := containerd.Config{
 		Settings: containerd.Settings{Address: d.Address, Namespaces: []string{"default", "k8s.io"}}, Node: "node-a", Dir: dir,
@@ -52,7 +57,7 @@ func startSource(t *testing.T, d *containerdtest.Daemon, dir string) *fixture {
 			defer r.mu.Unlock()
 			r.lastErr = err
 		},
-		Timeout: 2 * time.Second, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registry: r.registry,
+		Timeout: 2 * time.Second, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registry: r.registry, Activated: activated,
 	}
 	cfg.SetDefaults()
 	source, err := containerd.Open(t.Context(), cfg)
@@ -254,6 +259,42 @@ func TestReplacedAppsArePaused(t *testing.T) {
 	if n := gauge(t, r.registry, "trivet_node_containers_paused"); n != 0 {
 		t.Errorf("%v containers are counted as paused", n)
 	}
+}
+
+func TestPausesAreHandedOver(t *testing.T) {
+	t.Parallel()
+	d, dir := containerdtest.Start(t), t.TempDir()
+	old := startSource(t, d, dir)
+	kept, _ := runContainer(t, d, "kept", map[string]string{"trivet/workload": "kept"})
+	ended, _ := runContainer(t, d, "ended", map[string]string{"trivet/workload": "ended"})
+	uid := old.awaitPod("kept", "a pod", exists).UID
+	old.replace(uid, "kept")
+	old.replace(old.awaitPod("ended", "a pod", exists).UID, "ended")
+	expect := func(want, when string) {
+		t.Helper()
+		if got := kept.Status(t); got != want {
+			t.Fatalf("container is %s %s, want %s", got, when, want)
+		}
+	}
+	old.Release()
+	old.stop()
+	activated := make(chan struct{})
+	startSuccessor(t, d, dir, activated).stop()
+	expect("paused", "after a released and an inactive Source have stopped")
+
+	next := startSuccessor(t, d, dir, activated)
+	close(activated)
+	next.replace("another pod")
+	expect("paused", "before its agent has claimed it")
+	next.replace(uid, "kept")
+	wait.Until(t, "the unclaimed container is resumed", func() bool { return ended.Status(t) == "running" })
+	expect("paused", "after its agent has claimed it")
+
+	next.Release()
+	if err := containerd.ResumeAll(containerd.Settings{Address: d.Address}, dir, slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
+	expect("running", "after ResumeAll")
 }
 
 func TestMetricsAreDocumented(t *testing.T) {

@@ -103,6 +103,9 @@ func (a *Attachment) DisarmAll() error { return a.table.clear() }
 // breaks established stolen connections.
 func (a *Attachment) Close() error { return errors.Join(a.table.remove(), a.closeFiles()) }
 
+// Release closes the descriptors and leaves the table to the process that called Resume.
+func (a *Attachment) Release() { _ = a.closeFiles() }
+
 func (a *Attachment) closeFiles() error {
 	var errs []error
 	if a.listener != nil {

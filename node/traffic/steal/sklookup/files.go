@@ -38,7 +38,7 @@ func (f Files) Close() error { return podns.CloseFiles(f.List()) }
 // HandoverCount is the number of descriptors in Handover.
 const HandoverCount = FileCount + 1
 
-// Handover holds all descriptors of an Attachment, for an exec of the supervisor.
+// Handover holds all descriptors of an Attachment, for the next supervisor.
 // Link keeps the program attached, so it must not reach any other process.
 type Handover struct {
 	Files

@@ -53,6 +53,10 @@ func (a *Attachment) Handover() (Handover, error) {
 	return Handover{Files: files, Link: l}, nil
 }
 
+// Release closes the descriptors without disarming, after another process has received
+// the result of Handover.
+func (a *Attachment) Release() { a.abandon() }
+
 func (a *Attachment) linkFile() (*os.File, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,0 +1,151 @@
+package supervisor
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/retry"
+	"trivet/node/ipc"
+)
+
+// claimMemory is how long after its last claim an instance is assumed to be waiting.
+const claimMemory = 4 * claimInterval
+
+// An owner is an instance during a term in which it holds the state directory's lock.
+type owner struct {
+	*instance
+	*term
+	terminating atomic.Bool
+	// claimedUntil is the time until which another instance is known to want the node.
+	claimedUntil atomic.Pointer[time.Time]
+}
+
+// ownNode serves the node until another instance takes over, or until ctx is done and
+// the node has been shut down.
+func (in *instance) ownNode(ctx context.Context, t *term) (handedOver bool, err error) {
+	defer t.lock.Close()
+	in.standby.Store(false)
+	ln, err := ipc.Listen(in.cfg.StateDir, ownerSocket)
+	if err != nil {
+		t.stop()
+		return false, err
+	}
+	o := &owner{instance: in, term: t}
+	if t.inherited {
+		o.expectClaim(claimMemory) // from the predecessor
+	}
+	if !o.serve(ctx, ln) {
+		t.stop()
+		in.cfg.Cleanup()
+		return false, nil
+	}
+	in.logger.Info("handed over the node; draining connections")
+	in.standby.Store(true)
+	in.terms.Go(func() {
+		_ = t.sup.awaitDrained(in.termsCtx)
+		t.stop()
+	})
+	return true, nil
+}
+
+// serve answers claims until one succeeds or the shutdown that ctx starts is over.
+func (o *owner) serve(ctx context.Context, ln *ipc.Listener) (handedOver bool) {
+	owning, resign := context.WithCancel(context.WithoutCancel(ctx))
+	defer resign()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		select {
+		case <-ctx.Done():
+			o.shutDown(owning)
+			resign()
+		case <-owning.Done():
+		}
+	})
+	ln.Serve(owning, func(peer *ipc.Peer) {
+		if handedOver = o.serveClaim(owning, peer); handedOver {
+			resign()
+		}
+	})
+	return handedOver
+}
+
+// shutDown stops stealing and drains, while giving other instances time to take over.
+// ctx is done when one has.
+func (o *owner) shutDown(ctx context.Context) {
+	o.terminating.Store(true)
+	if o.awaitClaimant(ctx); ctx.Err() != nil {
+		return
+	}
+	o.logger.Info("no successor; ending intercepts on this node and draining connections")
+	o.sup.withdraw()
+	drainCtx, cancel := context.WithTimeout(ctx, orphanTimeout)
+	defer cancel()
+	_ = o.sup.awaitDrained(drainCtx)
+	o.awaitClaimant(ctx)
+}
+
+// awaitClaimant blocks while another instance wants the node, for at most successorWait.
+func (o *owner) awaitClaimant(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, successorWait)
+	defer cancel()
+	for {
+		if until := o.claimedUntil.Load(); until == nil || time.Now().After(*until) || retry.Sleep(ctx, claimInterval) != nil {
+			return
+		}
+	}
+}
+
+func (o *owner) expectClaim(d time.Duration) { o.claimedUntil.Store(new(time.Now().Add(d))) }
+
+// serveClaim reports whether peer took over the node.
+func (o *owner) serveClaim(ctx context.Context, peer *ipc.Peer) bool {
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	var c claim
+	if _, err := peer.Receive(ctx, &c); err != nil {
+		return false // only checking for an owner
+	}
+	o.expectClaim(prepareTimeout)
+	defer o.expectClaim(claimMemory)
+	if c.Generation <= o.generation && !o.terminating.Load() {
+		_ = peer.Send(ctx, offer{Wait: true}) // the claim will be repeated
+		return false
+	}
+	err := o.sendNode(ctx, peer)
+	if err != nil {
+		o.logger.Warn("another instance failed to take over; keeping the node", "err", err)
+		o.sup.reregister()
+	}
+	return err == nil
+}
+
+// sendNode changes nothing until peer reports that it is prepared.
+func (o *owner) sendNode(ctx context.Context, peer *ipc.Peer) error {
+	if err := o.sendOffer(ctx, peer); err != nil {
+		return err
+	}
+	if _, err := peer.Receive(ctx, new(struct{})); err != nil {
+		return err
+	}
+	return o.sup.handOver(func(pods []PodState, files fileList) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), successorWait)
+		defer cancel()
+		return peer.Send(ctx, transfer{Pods: pods, Lock: len(files)}, append(files, o.term.lock)...)
+	})
+}
+
+func (o *owner) sendOffer(ctx context.Context, peer *ipc.Peer) error {
+	var files fileList
+	defer files.close()
+	state, err := o.sup.exportShared(&files)
+	if err != nil {
+		return err
+	}
+	for _, uid := range o.sup.pods.uids() {
+		state.Pods = append(state.Pods, PodState{UID: uid})
+	}
+	return peer.Send(ctx, offer{Header: o.header(), State: state}, files...)
+}

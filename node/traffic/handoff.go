@@ -1,0 +1,59 @@
+package traffic
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+
+	"trivet/node/ipc"
+	"trivet/node/traffic/native"
+	"trivet/tunnel/carrier"
+)
+
+// handoffSocket names the socket on which a traffic process receives client connections.
+// Only the active process is reachable from outside, so it passes on the clients that
+// resume streams of a draining one, which may run in another pod.
+func handoffSocket(process string) string { return "traffic-" + process }
+
+// sendHandoff passes a client connection to another traffic process.
+func sendHandoff(stateDir, process string, client *carrier.Handoff) error {
+	file, ok := client.Conn.(interface{ File() (*os.File, error) })
+	if !ok {
+		return fmt.Errorf("cannot pass connection of type %T", client.Conn)
+	}
+	peer, err := ipc.Dial(stateDir, handoffSocket(process))
+	if err != nil {
+		return err
+	}
+	defer peer.Close()
+	f, err := file.File()
+	if err != nil {
+		return fmt.Errorf("duplicate client connection: %w", err)
+	}
+	defer f.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), ipcTimeout)
+	defer cancel()
+	return peer.Send(ctx, client.Prefix, f)
+}
+
+// receiveHandoffs serves the connections of sendHandoff until ctx is done.
+func receiveHandoffs(ctx context.Context, ln *ipc.Listener, clients *native.Native, logger *slog.Logger) {
+	ln.Serve(ctx, func(peer *ipc.Peer) {
+		ctx, cancel := context.WithTimeout(ctx, ipcTimeout)
+		defer cancel()
+		var prefix []byte
+		files, err := peer.Receive(ctx, &prefix)
+		defer closeFiles(files)
+		if err != nil || len(files) != 1 {
+			return // the client retries
+		}
+		conn, err := net.FileConn(files[0])
+		if err != nil {
+			logger.Warn("failed to adopt passed client connection", "err", err)
+			return
+		}
+		clients.ServeConn(&carrier.Handoff{Conn: conn, Prefix: prefix})
+	})
+}
