@@ -84,7 +84,7 @@ func (c stealCollector) Collect(ch chan<- prometheus.Metric) {
 
 func byResult(s steal.Stats) map[string]uint64 {
 	return map[string]uint64{
-		"stolen": s.Stolen, "self": s.Self, "stale": s.Stale,
+		"stolen": s.Stolen, "exempt": s.Exempt, "stale": s.Stale,
 		"no_listener": s.NoListener, "assign_error": s.AssignError, "not_armed": s.NotArmed,
 	}
 }

@@ -270,7 +270,7 @@ func (p *podSet) stats() steal.Stats {
 // addStats sums the kernel-side counters.
 func addStats(a, b steal.Stats) steal.Stats {
 	a.Stolen += b.Stolen
-	a.Self += b.Self
+	a.Exempt += b.Exempt
 	a.Stale += b.Stale
 	a.NoListener += b.NoListener
 	a.AssignError += b.AssignError

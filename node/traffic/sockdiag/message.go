@@ -95,6 +95,7 @@ func parseSocket(b []byte) (Socket, error) {
 	s := Socket{family: b[0], id: sockID(b[4 : 4+idSize])}
 	s.Local, s.Remote = s.id.addresses(s.family)
 	s.Inode = binary.NativeEndian.Uint32(b[inodeOffset:])
+	s.Cookie = uint64(binary.NativeEndian.Uint32(s.id[44:]))<<32 | uint64(binary.NativeEndian.Uint32(s.id[40:]))
 	s.pending = binary.NativeEndian.Uint64(b[queuesOffset:]) != 0 // covers both queues
 	attrs, err := nl.ParseRouteAttr(b[diagMsgSize:])
 	if err != nil {

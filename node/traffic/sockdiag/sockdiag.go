@@ -1,12 +1,14 @@
 package sockdiag
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
@@ -16,10 +18,12 @@ import (
 // ErrNoListener reports that no socket listens on an address.
 var ErrNoListener = errors.New("no listener")
 
-// Masks of the TCP states in which the peer may still expect a response.
+// Masks of TCP states.
 const (
 	established = 1 << 1
 	closeWait   = 1 << 8
+	finWait     = 1<<4 | 1<<5
+	listening   = 1 << 10
 )
 
 // Socket is a TCP socket of a pod.
@@ -28,6 +32,11 @@ type Socket struct {
 	Local, Remote netip.AddrPort
 	// Inode is 0 until the connection is accepted.
 	Inode uint32
+	// PeerInode identifies the other end if that is in the same namespace. Only
+	// Connections sets it.
+	PeerInode uint32
+	// Cookie is the socket's SO_COOKIE.
+	Cookie uint64
 	// Cgroup is the socket's cgroup v2 ID, or 0 if the kernel does not report it.
 	Cgroup uint64
 
@@ -75,7 +84,7 @@ func Idle(c syscall.Conn) (time.Duration, error) {
 // ErrNoListener.
 func Listener(ns *netns.Handle, addr netip.AddrPort) (s Socket, err error) {
 	addr = netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port())
-	// Use addr as the source too, or sk_lookup would return the node's own listener.
+	// The source port 0 keeps sk_lookup from returning the node's own listener.
 	r := request{family: family(addr.Addr()), id: idOf(addr, netip.AddrPortFrom(addr.Addr(), 0))}
 	err = ns.Do(func() error {
 		replies, err := r.send(nl.SOCK_DIAG_BY_FAMILY, 0)
@@ -93,37 +102,69 @@ func Listener(ns *netns.Handle, addr netip.AddrPort) (s Socket, err error) {
 	return s, nil
 }
 
-// Connections returns the open connections to port, except pod-local ones.
-func Connections(ns *netns.Handle, port uint16) (out []Socket, err error) {
-	err = ns.Do(func() error {
-		for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-			r := request{family: family, info: true, states: established | closeWait}
-			r.id = idOf(netip.AddrPortFrom(netip.IPv6Unspecified(), port), netip.AddrPortFrom(netip.IPv6Unspecified(), 0))
-			replies, err := r.send(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
-			if err != nil {
-				return err
-			}
-			for _, a := range replies {
-				s, err := parseSocket(a)
-				if err != nil {
-					return err
-				}
-				if s.Local.Port() == port && !isPodLocal(s) {
-					out = append(out, s)
-				}
-			}
-		}
-		return nil
-	})
-	if err != nil {
+// Connections returns the connections to port whose peer may still expect a response.
+func Connections(ns *netns.Handle, port uint16) ([]Socket, error) {
+	inbound, inErr := dump(ns, established|closeWait, port, 0)
+	outbound, outErr := dump(ns, established|finWait, 0, port)
+	if err := cmp.Or(inErr, outErr); err != nil {
 		return nil, fmt.Errorf("list connections on port %d: %w", port, err)
+	}
+	peers := map[netip.AddrPort]uint32{}
+	for _, s := range outbound {
+		peers[s.Local] = s.Inode
+	}
+	for i, s := range inbound {
+		inbound[i].PeerInode = peers[s.Remote]
+	}
+	return inbound, nil
+}
+
+// Listeners returns all listening sockets.
+func Listeners(ns *netns.Handle) ([]Socket, error) {
+	out, err := dump(ns, listening, 0, 0)
+	if err != nil {
+		return nil, fmt.Errorf("list listeners: %w", err)
 	}
 	return out, nil
 }
 
-// isPodLocal reports whether both ends of s are in the pod.
-func isPodLocal(s Socket) bool {
-	return s.Local.Addr() == s.Remote.Addr() || s.Local.Addr().IsLoopback() && s.Remote.Addr().IsLoopback()
+// dump returns the sockets with the given states and ports. Port 0 matches any.
+func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, err error) {
+	id := idOf(netip.AddrPortFrom(netip.IPv6Unspecified(), local), netip.AddrPortFrom(netip.IPv6Unspecified(), remote))
+	err = ns.Do(func() error {
+		for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
+			replies, err := request{family: family, info: true, states: states, id: id}.send(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
+			if err != nil {
+				return err
+			}
+			for _, reply := range replies {
+				s, err := parseSocket(reply)
+				if err != nil {
+					return err
+				}
+				out = append(out, s)
+			}
+		}
+		return nil
+	})
+	return out, err
+}
+
+// Inodes returns the inodes of the sockets that a process has open.
+func Inodes(pid int) (map[uint32]bool, error) {
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := proc.FileDescriptorTargets()
+	inodes := map[uint32]bool{}
+	for _, target := range targets {
+		var inode uint32
+		if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
+			inodes[inode] = true
+		}
+	}
+	return inodes, err
 }
 
 // Destroy resets a connection at both ends. It returns nil if the connection is

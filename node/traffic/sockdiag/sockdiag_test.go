@@ -53,7 +53,8 @@ func TestConnectionsAndDestroy(t *testing.T) {
 	conns := make(map[netip.AddrPort]net.Conn)
 	for _, to := range []netip.Addr{p.end.V4, p.end.V6} {
 		downstream, app := p.connect(t, p.downstream, to)
-		p.connect(t, p.ns, to) // pod-local
+		local, _ := p.connect(t, p.ns, to)
+		conns[local.LocalAddr().(*net.TCPAddr).AddrPort()] = local
 		// Complete one request and response.
 		buf := make([]byte, 1)
 		for _, pair := range [][2]net.Conn{{downstream, app}, {app, downstream}} {
@@ -67,12 +68,12 @@ func TestConnectionsAndDestroy(t *testing.T) {
 		conns[downstream.LocalAddr().(*net.TCPAddr).AddrPort()] = downstream
 	}
 	open, err := Connections(p.ns, 8080)
-	if err != nil || len(open) != 2 {
-		t.Fatalf("Connections() = %v, %v; want the two inbound ones", open, err)
+	if err != nil || len(open) != 4 {
+		t.Fatalf("Connections() = %v, %v; want the four inbound ones", open, err)
 	}
 	for _, s := range open { // in any order
 		downstream := conns[s.Remote]
-		if downstream == nil || s.Inode == 0 {
+		if downstream == nil || s.Inode == 0 || (s.PeerInode != 0) != (s.Local.Addr() == s.Remote.Addr()) {
 			t.Fatalf("%+v, want one of %v", s, conns)
 		}
 		if err := Destroy(p.ns, s); err != nil {

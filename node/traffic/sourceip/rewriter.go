@@ -55,8 +55,7 @@ func newError(reason string, err error) *Error { return &Error{Reason: reason, E
 
 // A Rewriter preserves source addresses in one pod. It is safe for concurrent use.
 type Rewriter struct {
-	ns    *netns.Handle
-	ports portRange
+	ns *netns.Handle
 
 	mu      sync.Mutex
 	objects *objects               // guarded by mu; nil when closed
@@ -71,11 +70,7 @@ func New(ns *netns.Handle) (*Rewriter, error) {
 	if err != nil {
 		return nil, newError(ReasonUnsupported, err)
 	}
-	n := &Rewriter{ns: ns, objects: k, links: map[uint64]cgroupLinks{}}
-	if err := n.ports.read(ns); err != nil {
-		return nil, errors.Join(err, n.Close())
-	}
-	return n, nil
+	return &Rewriter{ns: ns, objects: k, links: map[uint64]cgroupLinks{}}, nil
 }
 
 // Close detaches the programs. Open connections then show the pod's address.
@@ -129,25 +124,25 @@ func (r *Rewriter) Prepare(app netip.AddrPort) error {
 	return evicted.close()
 }
 
-// addMapping makes c appear to come from original. It returns errPortInUse if c is
-// already mapped.
-func (r *Rewriter) addMapping(c connection, original netip.AddrPort) error {
-	err := r.withMap(func(m *ebpf.Map) error { return m.Update(c, newSourceEntry(original), ebpf.UpdateNoExist) })
-	if errors.Is(err, ebpf.ErrKeyExist) {
-		return errPortInUse
+// Map makes the connection from local to app appear to come from original, until
+// undo is called. It returns EADDRINUSE if that connection is already mapped, and an
+// *Error if rewriting is impossible.
+func (r *Rewriter) Map(local, app, original netip.AddrPort) (undo func(), err error) {
+	if app.Addr().Is4() != original.Addr().Is4() {
+		return nil, newError(ReasonUnsupported, fmt.Errorf("%v and %v have different address families", original, app))
 	}
-	if errors.Is(err, unix.E2BIG) {
-		return newError(ReasonLimit, errors.New("too many connections"))
+	c := connectionOf(local, app)
+	switch err := r.withMap(func(m *ebpf.Map) error { return m.Update(c, newSourceEntry(original), ebpf.UpdateNoExist) }); {
+	case errors.Is(err, ebpf.ErrKeyExist):
+		return nil, unix.EADDRINUSE
+	case errors.Is(err, unix.E2BIG):
+		return nil, newError(ReasonLimit, errors.New("too many connections"))
+	case err != nil:
+		return nil, fmt.Errorf("add source address mapping: %w", err)
 	}
-	if err != nil {
-		return fmt.Errorf("add source address mapping: %w", err)
-	}
-	return nil
-}
-
-// removeMapping undoes addMapping. It can fail only after Close.
-func (r *Rewriter) removeMapping(c connection) {
-	_ = r.withMap(func(m *ebpf.Map) error { return m.Delete(c) })
+	return func() {
+		_ = r.withMap(func(m *ebpf.Map) error { return m.Delete(c) }) // fails only after Close
+	}, nil
 }
 
 func (r *Rewriter) withMap(fn func(*ebpf.Map) error) error {

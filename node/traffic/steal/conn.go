@@ -19,6 +19,8 @@ type App struct {
 // An ExistingConn is an inbound connection of the application that was not stolen.
 type ExistingConn struct {
 	From netip.AddrPort
+	// Cookie is the SO_COOKIE of the application's socket, or 0 if it is unknown.
+	Cookie uint64
 	// Idle is the time since the last response, or 0 if a request is outstanding.
 	Idle time.Duration
 	// Queued is set if the connection is still in an accept queue, which may be that

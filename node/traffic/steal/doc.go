@@ -8,8 +8,9 @@
 //
 // A new connection or datagram is stolen if its destination matches an armed [Key]
 // and the traffic process's heartbeat is fresh. Otherwise it reaches the
-// application, so a crash or a hang fails open. Pod-local traffic and established
-// connections are not stolen.
+// application, so a crash or a hang fails open. Connections from inside the pod are
+// stolen too, except the node's own. Established connections and pod-local datagrams
+// are not.
 //
 // The two kernel backends are split between processes. The supervisor owns an
 // Attachment and passes its descriptors to the traffic process, which adopts them

@@ -5,8 +5,9 @@ package steal
 type Stats struct {
 	// Stolen counts traffic delivered to the backend.
 	Stolen uint64
-	// Self counts pod-local traffic to an armed key.
-	Self uint64
+	// Exempt counts traffic to an armed key that is never stolen: the node's own,
+	// health probes and pod-local datagrams.
+	Exempt uint64
 	// Stale counts traffic left to the application because the heartbeat was stale.
 	Stale uint64
 	// NoListener counts traffic left to the application because the backend's socket

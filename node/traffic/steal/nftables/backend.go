@@ -9,6 +9,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"trivet/node/traffic/steal"
@@ -55,7 +56,7 @@ func Adopt(files []*os.File, table string) (*Backend, error) {
 }
 
 func (b *Backend) adopt(ns, listener *os.File, table string) (err error) {
-	if b.Pod, err = podns.Adopt(ns); err != nil {
+	if b.Pod, err = podns.Adopt(ns, markSocket); err != nil {
 		return err
 	}
 	ln, err := podns.AdoptListener(listener)
@@ -70,6 +71,15 @@ func (b *Backend) adopt(ns, listener *os.File, table string) (err error) {
 		b.armed[k] = true
 	}
 	return err
+}
+
+// markSocket implements podns.ExemptFunc.
+func markSocket(c syscall.RawConn, _, _ netip.AddrPort) (undo func(), err error) {
+	var markErr error
+	err = c.Control(func(fd uintptr) {
+		markErr = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_MARK, ownMark)
+	})
+	return func() {}, errors.Join(err, os.NewSyscallError("set SO_MARK", markErr))
 }
 
 // Name implements steal.Backend.

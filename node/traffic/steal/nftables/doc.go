@@ -6,7 +6,7 @@
 // element that the kernel expires unless a heartbeat renews it. After a crash or
 // hang the rules match nothing, and [Sweep] removes them on the next start.
 //
-// Only SYN packets are matched, in the prerouting hook, so established and
-// pod-local connections are unaffected. Redirected connections outlive their rule
-// but not the table.
+// Only SYN packets are matched, so established connections are unaffected. The
+// output hook covers connections from inside the pod, and a socket mark exempts the
+// node's own. Redirected connections outlive their rule but not the table.
 package nftables

@@ -108,7 +108,7 @@ func (l dstRecorder) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// New connections are stolen; established and pod-local ones reach the application.
+// New connections are stolen; established ones reach the application.
 func TestRedirectedConnections(t *testing.T) {
 	r, att := newRedirect(t)
 	r.StartApp(t, "tcp", ":8080", "app")
@@ -138,8 +138,8 @@ func TestRedirectedConnections(t *testing.T) {
 		if got := <-accepted; got != dst {
 			t.Errorf("OriginalDst() = %v, want %v", got, dst)
 		}
-		if got := stealtest.ReadName(t, stealtest.DialIn(t, r.Pod.NS, dst)); got != "app" {
-			t.Errorf("%v from the pod: responder = %s, want app", dst, got)
+		if got := stealtest.ReadName(t, stealtest.DialIn(t, r.Pod.NS, dst)); got != "steal" || <-accepted != dst {
+			t.Errorf("%v from the pod: responder = %s, want steal and that destination", dst, got)
 		}
 		app, err := w.DialApp(t.Context(), dst, stealtest.Source)
 		if err != nil {
@@ -253,4 +253,9 @@ func TestSharedNamespace(t *testing.T) {
 	}
 	defer second.Close()
 	stealtest.CheckSharedNamespace(t, r, adoptRedirect(t, att), adoptRedirect(t, second), att.Close)
+}
+
+func TestPodLocalConnections(t *testing.T) {
+	r, att := newRedirect(t)
+	stealtest.CheckPodLocal(t, r, adoptRedirect(t, att))
 }

@@ -1,6 +1,7 @@
 package nftables
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -21,6 +22,14 @@ import (
 const (
 	chainName    = "steal"
 	leaseSetName = "lease"
+)
+
+const (
+	// ownMark is the SO_MARK of the node's connections to the application. It avoids
+	// the low 16 bits, which kube-proxy and service meshes use.
+	ownMark = 0x74720000
+	// loopbackIndex is LOOPBACK_IFINDEX. Packets to any local address leave through it.
+	loopbackIndex = 1
 )
 
 // leaseKey is the only element of the lease set. Rules look up the packet's
@@ -57,10 +66,13 @@ func (t natTable) create() error {
 	return t.transact("create", func(c *nftables.Conn) error {
 		for _, family := range families {
 			table := c.AddTable(t.forFamily(family))
-			chain := c.AddChain(&nftables.Chain{
-				Name: chainName, Table: table, Type: nftables.ChainTypeNAT,
-				Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityNATDest,
-			})
+			chain := c.AddChain(&nftables.Chain{Name: chainName, Table: table})
+			addHook(c, table, "prerouting", nftables.ChainHookPrerouting)
+			addHook(c, table, "output", nftables.ChainHookOutput,
+				&expr.Meta{Key: expr.MetaKeyOIF, Register: 1},
+				&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, loopbackIndex)},
+				&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+				&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, ownMark)})
 			if err := c.AddSet(leaseSet(table), nil); err != nil {
 				return err
 			}
@@ -71,6 +83,15 @@ func (t natTable) create() error {
 		}
 		return nil
 	})
+}
+
+// addHook passes the packets at hook that satisfy match to the redirect rules.
+func addHook(c *nftables.Conn, table *nftables.Table, name string, hook *nftables.ChainHook, match ...expr.Any) {
+	chain := c.AddChain(&nftables.Chain{
+		Name: name, Table: table, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: nftables.ChainPriorityNATDest,
+	})
+	jump := &expr.Verdict{Kind: expr.VerdictJump, Chain: chainName}
+	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(match, jump)})
 }
 
 // clear deletes all rules. Redirected connections stay open.

@@ -26,6 +26,7 @@ type Attachment struct {
 	datagrams *os.File
 	ports     keyTable
 	stats     *bpfMap
+	exempt    *bpfMap
 	beat      *Beat
 
 	mu   sync.Mutex
@@ -76,7 +77,7 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 	if err != nil {
 		return err
 	}
-	a.ports.m, a.stats = &bpfMap{m: k.Ports}, &bpfMap{m: k.Stats}
+	a.ports.m, a.stats, a.exempt = &bpfMap{m: k.Ports}, &bpfMap{m: k.Stats}, &bpfMap{m: k.Exempt}
 	// The link keeps the program alive, and the program its maps.
 	defer k.Program.Close()
 	defer k.Sockets.Close()
@@ -152,7 +153,7 @@ func (a *Attachment) detach() error {
 
 // closeRest closes everything but the link and the listener.
 func (a *Attachment) closeRest() error {
-	errs := []error{a.ports.m.close(), a.stats.close()}
+	errs := []error{a.ports.m.close(), a.stats.close(), a.exempt.close()}
 	if a.datagrams != nil {
 		errs = append(errs, a.datagrams.Close())
 	}

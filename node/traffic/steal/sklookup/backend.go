@@ -25,6 +25,7 @@ type Backend struct {
 	ports     keyTable
 	beat      *Beat
 	stats     *bpfMap
+	exempt    *bpfMap
 	// v4only is set if the listener does not support IPv6.
 	v4only bool
 }
@@ -44,7 +45,7 @@ func Adopt(f Files) (*Backend, error) {
 }
 
 func (b *Backend) adopt(f Files) (err error) {
-	if b.Pod, err = podns.Adopt(f.Namespace); err != nil {
+	if b.Pod, err = podns.Adopt(f.Namespace, b.exemptConn); err != nil {
 		return err
 	}
 	ln, err := podns.AdoptListener(f.Listener)
@@ -66,6 +67,9 @@ func (b *Backend) adopt(f Files) (err error) {
 	b.listener.armed = b.ports.has
 	if b.beat, err = AdoptBeat(f.Beat); err != nil {
 		return err
+	}
+	if b.exempt, err = adoptExempt(f.Exempt); err != nil {
+		return fmt.Errorf("exemptions: %w", err)
 	}
 	if b.stats, err = adoptStats(f.Stats); err != nil {
 		return fmt.Errorf("statistics: %w", err)
@@ -169,7 +173,7 @@ func (b *Backend) Close() error {
 	if b.datagrams != nil {
 		errs = append(errs, b.datagrams.Close())
 	}
-	errs = append(errs, b.ports.m.close(), b.stats.close())
+	errs = append(errs, b.ports.m.close(), b.stats.close(), b.exempt.close())
 	if b.beat != nil {
 		errs = append(errs, b.beat.Close())
 	}

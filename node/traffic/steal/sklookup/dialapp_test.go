@@ -13,28 +13,11 @@ import (
 	"trivet/node/traffic/steal/internal/stealtest"
 )
 
-// Stealing a sidecar's connections, or those of DialApp, would create a loop.
-func TestPodsOwnTrafficReachesTheApp(t *testing.T) {
+func TestPodLocalConnections(t *testing.T) {
 	r := newFixture(t)
-	r.StartApp(t, "tcp", ":8080", "app")
-	stealtest.Serve(t, r.backend.Listener(), "steal")
-	r.arm(t, 8080)
-	before := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Self })
-	dsts := []netip.AddrPort{
-		r.V4(8080), r.V6(8080),
-		netip.MustParseAddrPort("127.0.0.1:8080"), netip.MustParseAddrPort("127.0.0.2:8080"),
-		netip.MustParseAddrPort("[::1]:8080"),
-	}
-	for _, dst := range dsts {
-		if got := stealtest.ReadName(t, stealtest.DialIn(t, r.Pod.NS, dst)); got != "app" {
-			t.Errorf("%v from the pod: responder = %s, want app", dst, got)
-		}
-	}
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Self }) - before; n < uint64(len(dsts)) {
-		t.Errorf("Stats.Self = %d, want at least %d", n, len(dsts))
-	}
-	if got := r.Responder(t, r.V4(8080)); got != "steal" {
-		t.Errorf("from outside: responder = %s, want steal", got)
+	stealtest.CheckPodLocal(t, r.Network, r.backend)
+	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Exempt }); n < 5 {
+		t.Errorf("Stats.Exempt = %d, want at least 5", n)
 	}
 }
 

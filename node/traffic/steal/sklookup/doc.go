@@ -14,9 +14,9 @@
 // The program steers a lookup only if all of the following hold:
 //
 //   - The destination matches an armed key.
-//   - It is not pod-local: source and destination addresses differ and are not both
-//     loopback. A local IPv4 connection to a secondary address counts as pod-local
-//     only if it binds that address, as DialApp does.
+//   - It is not exempt. TCP connections are exempt if they are listed in
+//     [Backend.Exemptions], as those of DialApp are. Datagrams are exempt if source
+//     and destination addresses are equal or both loopback.
 //   - The [Beat] is fresh. It is compared with the kernel's clock, so its writer must
 //     be in the initial time namespace.
 //

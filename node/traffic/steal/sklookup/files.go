@@ -8,18 +8,18 @@ import (
 )
 
 // FileCount is the number of descriptors in Files.
-const FileCount = 6
+const FileCount = 7
 
 // Files holds the descriptors from which another process builds a Backend. They are
 // close-on-exec. The sockets must stay nonblocking, because that flag is shared
 // between processes.
 type Files struct {
-	Namespace, Listener, Datagrams, Ports, Beat, Stats *os.File
+	Namespace, Listener, Datagrams, Ports, Beat, Stats, Exempt *os.File
 }
 
 // List returns the descriptors in their fixed order.
 func (f Files) List() []*os.File {
-	return []*os.File{f.Namespace, f.Listener, f.Datagrams, f.Ports, f.Beat, f.Stats}
+	return []*os.File{f.Namespace, f.Listener, f.Datagrams, f.Ports, f.Beat, f.Stats, f.Exempt}
 }
 
 // FilesFrom is the inverse of Files.List.
@@ -29,6 +29,7 @@ func FilesFrom(list []*os.File) (Files, error) {
 	}
 	return Files{
 		Namespace: list[0], Listener: list[1], Datagrams: list[2], Ports: list[3], Beat: list[4], Stats: list[5],
+		Exempt: list[6],
 	}, nil
 }
 

@@ -34,6 +34,9 @@ func (a *Attachment) Files() (f Files, err error) {
 	if f.Beat, err = a.beat.File(); err != nil {
 		return f, err
 	}
+	if f.Exempt, err = a.exempt.file(); err != nil {
+		return f, err
+	}
 	f.Stats, err = a.stats.file()
 	return f, err
 }
@@ -103,6 +106,9 @@ func (a *Attachment) resume(h Handover) (err error) {
 		return err
 	}
 	if a.stats, err = adoptStats(h.Stats); err != nil {
+		return err
+	}
+	if a.exempt, err = adoptExempt(h.Exempt); err != nil {
 		return err
 	}
 	fd, err := podns.ReleaseFD(h.Link)

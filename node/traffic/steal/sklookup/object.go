@@ -32,6 +32,7 @@ type objects struct {
 	Ports   *ebpf.Map     `ebpf:"trivet_ports"`
 	Sockets *ebpf.Map     `ebpf:"trivet_sockets"`
 	Stats   *ebpf.Map     `ebpf:"trivet_stats"`
+	Exempt  *ebpf.Map     `ebpf:"trivet_exempt"`
 }
 
 // loadObjects loads the program with beat as its heartbeat map.

@@ -83,7 +83,7 @@ func TestLayoutsMatchC(t *testing.T) {
 	stats, size := members(t, spec.Maps["trivet_stats"].Value)
 	want = []member{
 		{"stolen", 0, 8},
-		{"self", 8, 8},
+		{"exempt", 8, 8},
 		{"stale", 16, 8},
 		{"no_listener", 24, 8},
 		{"assign_error", 32, 8},

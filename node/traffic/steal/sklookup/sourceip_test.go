@@ -20,7 +20,6 @@ import (
 	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/steal/internal/stealtest"
 )
 
@@ -152,6 +151,7 @@ func TestSourceAddressIsPreserved(t *testing.T) {
 			if got := stealtest.ReadName(t, ownPort); !strings.Contains(got, dst.String()) {
 				t.Errorf("%s: source of pod-local connection = %s, want the pod's address", tc.name, got)
 			}
+			<-apps
 		}
 	}
 }
@@ -218,7 +218,7 @@ func BenchmarkDialApp(b *testing.B) {
 	})
 	b.Run("plain", func(b *testing.B) {
 		for b.Loop() {
-			conn, err := podns.DialSelf(b.Context(), r.Pod.NS, "tcp", r.V4(8080))
+			conn, err := netns.Dial(b.Context(), r.Pod.NS, "tcp", r.V4(8080).String(), nil)
 			if err != nil {
 				b.Fatal(err)
 			}

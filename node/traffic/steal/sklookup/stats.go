@@ -10,7 +10,7 @@ import (
 
 // kernelStats is struct stats of the BPF program.
 type kernelStats struct {
-	Stolen, Self, Stale, NoListener, AssignError, NotArmed uint64
+	Stolen, Exempt, Stale, NoListener, AssignError, NotArmed uint64
 }
 
 // kernelStatsSize is the size of struct stats in bytes.
@@ -23,7 +23,7 @@ func readStats(m *bpfMap) (steal.Stats, error) {
 		return steal.Stats{}, fmt.Errorf("read steal statistics: %w", err)
 	}
 	return steal.Stats{
-		Stolen: k.Stolen, Self: k.Self, Stale: k.Stale,
+		Stolen: k.Stolen, Exempt: k.Exempt, Stale: k.Stale,
 		NoListener: k.NoListener, AssignError: k.AssignError, NotArmed: k.NotArmed,
 	}, nil
 }

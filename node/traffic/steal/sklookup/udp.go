@@ -34,5 +34,5 @@ func (d *stolenDatagrams) prepare(port uint16) error {
 // DialApp implements steal.Datagrams. A missing listener is reported by a later
 // read or write.
 func (d *stolenDatagrams) DialApp(ctx context.Context, dst netip.AddrPort) (net.Conn, error) {
-	return podns.DialSelf(ctx, d.Namespace(), "udp", dst)
+	return podns.DialUDP(ctx, d.Namespace(), dst)
 }

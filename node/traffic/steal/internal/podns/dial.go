@@ -2,29 +2,133 @@ package podns
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/netns"
+	"trivet/node/traffic/sourceip"
+	"trivet/node/traffic/steal"
 )
 
-// DialSelf connects to addr in ns, using the same IP address as the source.
-func DialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.AddrPort) (net.Conn, error) {
-	source := netip.AddrPortFrom(addr.Addr(), 0)
-	if source.Addr().Zone() != "" {
-		// Binding would need the interface index, and IPv6 picks a local destination as
-		// the source anyway.
-		source = netip.AddrPort{}
+// maxPortAttempts limits the preferred source ports tried per connection. Ports are
+// used round-robin, so more attempts would rarely help.
+const maxPortAttempts = 16
+
+// An ExemptFunc keeps the connection that socket c is about to make from being stolen.
+// undo is called when the socket is closed.
+type ExemptFunc func(c syscall.RawConn, src, dst netip.AddrPort) (undo func(), err error)
+
+// DialApp implements steal.Backend.
+func (p *Pod) DialApp(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
+	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
+	switch {
+	case !dst.IsValid() || dst.Port() == 0 || dst.Addr().IsUnspecified():
+		return steal.App{}, fmt.Errorf("dial application at %v: invalid address", dst)
+	case dst.Addr().IsLoopback() && !from.Addr().IsLoopback():
+		// A NAT rule can redirect such a packet before routing would have dropped it.
+		return steal.App{}, fmt.Errorf("dial application at %v: not reachable from %v", dst, from)
 	}
-	conn, err := netns.Dial(ctx, ns, network, addr.String(), func(_, _ string, c syscall.RawConn) error {
-		if !source.IsValid() {
+	app, err := p.dialAs(ctx, dst, from)
+	if other, ok := otherLocalhost[dst.Addr()]; ok && errors.Is(err, unix.ECONNREFUSED) {
+		// Had the node not accepted, a caller of "localhost" would have tried both.
+		app, err = p.dialAs(ctx, netip.AddrPortFrom(other, dst.Port()), netip.AddrPortFrom(other, from.Port()))
+	}
+	if err != nil {
+		return steal.App{}, fmt.Errorf("dial application at %v: %w", dst, err)
+	}
+	return app, nil
+}
+
+var (
+	localhost4     = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	otherLocalhost = map[netip.Addr]netip.Addr{localhost4: netip.IPv6Loopback(), netip.IPv6Loopback(): localhost4}
+)
+
+// dialAs connects to dst with from as the apparent source or, failing that, with the
+// pod's address. It chooses the source port itself, because the exemption and the
+// address mapping must exist before the handshake.
+//
+// The lower half of the ephemeral ports is the last resort. The application needs it,
+// because connect skips explicitly bound ports, even in TIME_WAIT.
+func (p *Pod) dialAs(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
+	srcErr := p.prepareRewrite(dst)
+	for range maxPortAttempts {
+		if app, err := p.dialFromPort(ctx, p.upperPorts.next(), dst, from, srcErr); !isPortInUse(err) {
+			return app, err
+		}
+	}
+	errNoPort := errors.New("no free source port")
+	srcErr = &sourceip.Error{Reason: sourceip.ReasonLimit, Err: errNoPort}
+	for range p.lowerPorts.count {
+		if app, err := p.dialFromPort(ctx, p.lowerPorts.next(), dst, from, srcErr); !isPortInUse(err) {
+			return app, err
+		}
+	}
+	return steal.App{}, errNoPort
+}
+
+func isPortInUse(err error) bool { return errors.Is(err, unix.EADDRINUSE) }
+
+// dialFromPort makes one attempt. It preserves the source address unless srcErr is set.
+func (p *Pod) dialFromPort(ctx context.Context, port uint16, dst, from netip.AddrPort, srcErr *sourceip.Error) (steal.App, error) {
+	src := netip.AddrPortFrom(dst.Addr(), port)
+	var undo []func()
+	release := sync.OnceFunc(func() {
+		for _, f := range undo {
+			f()
+		}
+	})
+	conn, err := netns.Dial(ctx, p.NS, "tcp", dst.String(), func(_, _ string, c syscall.RawConn) error {
+		if len(undo) > 0 {
+			return unix.EADDRINUSE // Dial retries if connect finds the addresses taken
+		}
+		if err := bind(c, src); err != nil {
+			return err
+		}
+		unexempt, err := p.exempt(c, src, dst)
+		if err != nil {
+			return err
+		}
+		if undo = append(undo, unexempt); srcErr != nil {
 			return nil
 		}
-		return bindSource(c, source)
+		unmap, err := p.rewriter.Map(src, dst, from)
+		if err == nil {
+			undo = append(undo, unmap)
+		} else if !errors.As(err, &srcErr) {
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		release()
+		return steal.App{}, err
+	}
+	return steal.App{Conn: &appConn{conn.(*net.TCPConn), release}, SourceErr: srcErr}, nil
+}
+
+// An appConn releases its kernel state when it is closed.
+type appConn struct {
+	*net.TCPConn
+	release func()
+}
+
+// Close closes the connection.
+func (c *appConn) Close() error {
+	defer c.release()
+	return c.TCPConn.Close()
+}
+
+// DialUDP connects to addr in ns, using the same IP address as the source.
+func DialUDP(ctx context.Context, ns *netns.Handle, addr netip.AddrPort) (net.Conn, error) {
+	conn, err := netns.Dial(ctx, ns, "udp", addr.String(), func(_, _ string, c syscall.RawConn) error {
+		return bind(c, netip.AddrPortFrom(addr.Addr(), 0))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("dial application at %v: %w", addr, err)
@@ -32,25 +136,29 @@ func DialSelf(ctx context.Context, ns *netns.Handle, network string, addr netip.
 	return conn, nil
 }
 
-// bindSource sets the source IP, since IPv4 would otherwise use the interface's
-// primary address.
-func bindSource(c syscall.RawConn, source netip.AddrPort) error {
-	sa, err := netns.Sockaddr(source)
+// bind sets the source address. A nonzero port is shared with connections to other
+// destinations.
+func bind(c syscall.RawConn, src netip.AddrPort) error {
+	if src.Addr().Zone() != "" {
+		// Binding would need the interface index, and IPv6 picks a local destination as
+		// the source anyway.
+		src = netip.AddrPortFrom(netip.IPv6Unspecified(), src.Port())
+	}
+	sa, err := netns.Sockaddr(src)
 	if err != nil {
 		return err
 	}
 	var bindErr error
 	err = c.Control(func(fd uintptr) {
-		// Leave the port to connect. Reserving it in bind would exhaust the port range.
-		if bindErr = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1); bindErr == nil {
+		if src.Port() != 0 {
+			bindErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
+		}
+		if bindErr == nil {
 			bindErr = unix.Bind(int(fd), sa)
 		}
 	})
-	if err != nil {
-		return err
-	}
 	if bindErr != nil {
-		return fmt.Errorf("bind source %v: %w", source.Addr(), bindErr)
+		return fmt.Errorf("bind source %v: %w", src, bindErr)
 	}
-	return nil
+	return err
 }

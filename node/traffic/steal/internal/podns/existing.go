@@ -2,6 +2,7 @@ package podns
 
 import (
 	"fmt"
+	"maps"
 	"os"
 
 	"github.com/prometheus/procfs"
@@ -11,7 +12,8 @@ import (
 )
 
 // ExistingConns implements steal.Backend. Stolen connections have the same
-// addresses as the application's, so they are excluded by socket inode.
+// addresses as the application's, so they are excluded by socket inode, as are the
+// connections of DialApp.
 func (p *Pod) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	open, err := sockdiag.Connections(p.NS, port)
 	if err != nil || len(open) == 0 {
@@ -23,9 +25,9 @@ func (p *Pod) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	}
 	var out []steal.ExistingConn
 	for _, s := range open {
-		if !ours[s.Inode] {
+		if !ours[s.Inode] && !ours[s.PeerInode] {
 			out = append(out, steal.ExistingConn{
-				From: s.Remote, Idle: s.Idle(), Queued: s.Inode == 0,
+				From: s.Remote, Cookie: s.Cookie, Idle: s.Idle(), Queued: s.Inode == 0,
 				Reset: func() error { return sockdiag.Destroy(p.NS, s) },
 			})
 		}
@@ -47,16 +49,11 @@ func ownSockets() (map[uint32]bool, error) {
 		if stat, err := proc.Stat(); !self && (err != nil || stat.PPID != parent) {
 			continue
 		}
-		targets, err := proc.FileDescriptorTargets()
+		open, err := sockdiag.Inodes(proc.PID)
 		if err != nil && self { // a sibling may have exited
 			return nil, err
 		}
-		for _, target := range targets {
-			var inode uint32
-			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
-				inodes[inode] = true
-			}
-		}
+		maps.Copy(inodes, open)
 	}
 	return inodes, nil
 }

@@ -3,21 +3,20 @@
 package podns
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 
 	"trivet/internal/netns"
 	"trivet/node/traffic/sourceip"
-	"trivet/node/traffic/steal"
 )
 
 // Pod implements the steal.Backend methods that only need the pod's network
 // namespace.
 type Pod struct {
-	NS *netns.Handle
+	NS                     *netns.Handle
+	exempt                 ExemptFunc
+	lowerPorts, upperPorts *portRange
 	// rewriter is nil if source addresses cannot be preserved; rewriterErr then gives
 	// the reason.
 	rewriter    *sourceip.Rewriter
@@ -25,7 +24,7 @@ type Pod struct {
 }
 
 // Adopt returns a Pod that owns the namespace descriptor f.
-func Adopt(f *os.File) (Pod, error) {
+func Adopt(f *os.File, exempt ExemptFunc) (Pod, error) {
 	if f == nil {
 		return Pod{}, errors.New("namespace descriptor is missing")
 	}
@@ -33,7 +32,10 @@ func Adopt(f *os.File) (Pod, error) {
 	if err != nil {
 		return Pod{}, err
 	}
-	p := Pod{NS: ns}
+	p := Pod{NS: ns, exempt: exempt}
+	if p.lowerPorts, p.upperPorts, err = readEphemeralPorts(ns); err != nil {
+		return p, err
+	}
 	if p.rewriter, err = sourceip.New(ns); errors.As(err, &p.rewriterErr) {
 		err = nil
 	}
@@ -52,33 +54,6 @@ func (p *Pod) CloseNamespace() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// DialApp implements steal.Backend.
-func (p *Pod) DialApp(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
-	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
-	switch {
-	case !dst.IsValid() || dst.Port() == 0 || dst.Addr().IsUnspecified():
-		return steal.App{}, fmt.Errorf("dial application at %v: invalid address", dst)
-	case dst.Addr().IsLoopback() && !from.Addr().IsLoopback():
-		// A NAT rule can redirect such a packet before routing would have dropped it.
-		return steal.App{}, fmt.Errorf("dial application at %v: not reachable from %v", dst, from)
-	}
-	return p.dialAs(ctx, dst, from)
-}
-
-// dialAs connects to addr with from as the apparent source or, failing that, with
-// the pod's address.
-func (p *Pod) dialAs(ctx context.Context, addr, from netip.AddrPort) (steal.App, error) {
-	srcErr := p.prepareRewrite(addr)
-	if srcErr == nil {
-		conn, err := p.rewriter.Dial(ctx, addr, from)
-		if !errors.As(err, &srcErr) {
-			return steal.App{Conn: conn}, err
-		}
-	}
-	conn, err := DialSelf(ctx, p.NS, "tcp", addr)
-	return steal.App{Conn: conn, SourceErr: srcErr}, err
 }
 
 // CheckSourceIP implements steal.Backend.

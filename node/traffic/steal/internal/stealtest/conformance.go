@@ -79,3 +79,54 @@ func CheckSharedNamespace(t *testing.T, n *Network, a, b steal.Backend, closeA f
 		t.Errorf("after closing the first: responders = %s, want only the second stolen", strings.Join(got, " and "))
 	}
 }
+
+// CheckPodLocal checks that b steals the connections that the pod makes to itself,
+// except those of DialApp, and leaves its outbound connections alone.
+func CheckPodLocal(t *testing.T, n *Network, b steal.Backend) {
+	t.Helper()
+	n.StartApp(t, "tcp", ":8080", "app")
+	(&Network{Pod: n.Downstream}).StartApp(t, "tcp", ":8080", "remote")
+	pooled := DialIn(t, n.Pod.NS, n.V4(8080))
+	ReadName(t, pooled)
+	Serve(t, b.Listener(), "steal")
+	for _, k := range steal.AnyAddress(8080) {
+		if err := b.Arm(k); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, dst := range []netip.AddrPort{
+		n.V4(8080), n.V6(8080), netip.MustParseAddrPort("127.0.0.1:8080"), netip.MustParseAddrPort("127.0.0.2:8080"),
+		netip.MustParseAddrPort("[::1]:8080"),
+	} {
+		if err := b.Beat(); err != nil {
+			t.Fatal(err)
+		}
+		if got := ReadName(t, DialIn(t, n.Pod.NS, dst)); got != "steal" {
+			t.Errorf("%v from the pod: responder = %s, want steal", dst, got)
+		}
+		if got := readAppName(t, b, dst); got != "app" {
+			t.Errorf("DialApp(%v): responder = %s, want app", dst, got)
+		}
+	}
+	if got := ReadName(t, DialIn(t, n.Pod.NS, netip.AddrPortFrom(n.DownstreamV4, 8080))); got != "remote" {
+		t.Errorf("outbound connection: responder = %s, want remote", got)
+	}
+	if got := ReadName(t, pooled); got != "app" {
+		t.Errorf("established connection: responder = %s, want app", got)
+	}
+	n.StartApp(t, "tcp4", ":9090", "IPv4 app")
+	if got := readAppName(t, b, netip.MustParseAddrPort("[::1]:9090")); got != "IPv4 app" {
+		t.Errorf("DialApp(localhost): responder = %s, want IPv4 app", got)
+	}
+}
+
+// readAppName calls DialApp for a pod-local caller and returns the responder's name.
+func readAppName(t *testing.T, b steal.Backend, dst netip.AddrPort) string {
+	t.Helper()
+	app, err := b.DialApp(t.Context(), dst, netip.AddrPortFrom(dst.Addr(), Source.Port()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer app.Conn.Close()
+	return ReadName(t, app.Conn)
+}

@@ -21,8 +21,10 @@ typedef long long __s64;
 
 #if __BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__
 #define bpf_htonl(x) __builtin_bswap32(x)
+#define bpf_htons(x) __builtin_bswap16(x)
 #else
 #define bpf_htonl(x) (x)
+#define bpf_htons(x) (x)
 #endif
 
 #define AF_INET 2
@@ -32,6 +34,7 @@ typedef long long __s64;
 
 #define BPF_MAP_TYPE_HASH 1
 #define BPF_MAP_TYPE_ARRAY 2
+#define BPF_MAP_TYPE_LRU_HASH 9
 #define BPF_MAP_TYPE_SOCKMAP 15
 
 #define SK_PASS 1

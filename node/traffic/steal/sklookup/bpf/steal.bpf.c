@@ -9,12 +9,12 @@
  * and a socket, the normal lookup proceeds.
  */
 #include "abi.h"
+#include "exempt.h"
 
 #define MAX_KEYS 256
 #define BYPASS_SLOT 0xffffffff
 #define LOOPBACK4 bpf_htonl(0x7f000000)
 #define LOOPBACK4_MASK bpf_htonl(0xff000000)
-#define MAPPED_PREFIX bpf_htonl(0x0000ffff)
 
 /* A destination to steal. Must match encodeKey in keys.go; no padding. */
 struct key {
@@ -27,13 +27,13 @@ struct key {
 /* The state of a key. Must match keyState in keys.go. */
 struct key_state {
 	__u32 slot;	/* index in trivet_sockets (0: TCP, 1: UDP), or BYPASS_SLOT */
-	__u32 passed;	/* lookups from outside the pod that were not stolen */
+	__u32 passed;	/* lookups that were neither exempt nor stolen */
 };
 
 /* Lookup counters. Must match kernelStats in stats.go. */
 struct stats {
 	__u64 stolen;		/* steered to the node's socket */
-	__u64 self;		/* armed, but from the pod itself */
+	__u64 exempt;		/* armed, but exempt */
 	__u64 stale;		/* armed, but the heartbeat is stale */
 	__u64 no_listener;	/* armed, but the slot is empty */
 	__u64 assign_error;	/* armed, but the kernel refused the socket */
@@ -121,7 +121,7 @@ static __always_inline void read_tuple(const struct bpf_sk_lookup *ctx, struct t
 	}
 }
 
-static __always_inline int is_self(const struct tuple *t)
+static __always_inline int is_pod_local(const struct tuple *t)
 {
 	const __u32 *r = t->remote, *l = t->local.addr;
 
@@ -130,6 +130,27 @@ static __always_inline int is_self(const struct tuple *t)
 	return t->local.family == AF_INET &&
 	       (r[0] & LOOPBACK4_MASK) == LOOPBACK4 &&
 	       (l[0] & LOOPBACK4_MASK) == LOOPBACK4;
+}
+
+static __always_inline int is_exempt(const struct bpf_sk_lookup *ctx, const struct tuple *t)
+{
+	struct connection c = {};
+	__u64 *expires;
+
+	if (t->local.protocol == IPPROTO_UDP)
+		return is_pod_local(t);
+	c.src_port = bpf_htons(*(volatile __u32 *)&ctx->remote_port);
+	c.dst_port = t->local.port;
+	if (c.src_port == 0)
+		return 1; /* a sock_diag query for the application's listener */
+	__builtin_memcpy(c.src, t->remote, sizeof(c.src));
+	__builtin_memcpy(c.dst, t->local.addr, sizeof(c.dst));
+	if (t->local.family == AF_INET) {
+		to_mapped(c.src, c.src[0]);
+		to_mapped(c.dst, c.dst[0]);
+	}
+	expires = bpf_map_lookup_elem(&trivet_exempt, &c);
+	return expires && bpf_ktime_get_ns() < *expires;
 }
 
 /* Exact address first, then any address. */
@@ -212,8 +233,8 @@ int trivet_steal(struct bpf_sk_lookup *ctx)
 			__sync_fetch_and_add(&st->not_armed, 1);
 		return SK_PASS;
 	}
-	if (is_self(&t)) {
-		__sync_fetch_and_add(&st->self, 1);
+	if (is_exempt(ctx, &t)) {
+		__sync_fetch_and_add(&st->exempt, 1);
 		return SK_PASS;
 	}
 	if (!steer(ctx, state->slot, st))
