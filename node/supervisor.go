@@ -42,6 +42,10 @@ func Run(ctx context.Context, cfg *Config) error {
 			return err
 		}
 	}
+	if cfg.Instance != "" {
+		// Enrollment can take as long as the servers are down.
+		supervisor.RunIfUnowned(cfg.StateDir, func() { resumeContainers(cfg, logger) })
+	}
 	if cfg.ServiceAccount != nil {
 		if err := cfg.enrollServiceAccount(ctx, logger); err != nil {
 			return err

@@ -39,6 +39,14 @@ func lockState(dir string) (*os.File, error) {
 	return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
 }
 
+// RunIfUnowned calls f with the state directory locked, unless a node is using it.
+func RunIfUnowned(dir string, f func()) {
+	if lock, err := lockState(dir); err == nil {
+		defer lock.Close()
+		f()
+	}
+}
+
 const (
 	// instancesFile, in the state directory, maps instance IDs to generations.
 	instancesFile = "instances.json"

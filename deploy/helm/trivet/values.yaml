@@ -47,6 +47,10 @@ node:
   stateDir: /var/lib/trivet
   # auto, sk_lookup or nftables.
   steal: auto
+  # How long a replaced pod keeps its open connections. It exits after the last one.
+  drainSeconds: 3600
+  # The number or percentage of nodes that are upgraded at a time.
+  maxSurge: 10%
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 2Gi}

@@ -29,6 +29,7 @@ serviceAccount:
   tokenFile: /etc/trivet-identity/token
   caFile: /etc/trivet-identity/ca.crt
 admin: 0.0.0.0:7411
+drainTimeout: {{ int .Values.node.drainSeconds }}s
 steal: {{ .Values.node.steal }}
 containerd:
   address: /run/containerd/{{ base .Values.node.containerdSocket }}

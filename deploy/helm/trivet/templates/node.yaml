@@ -31,11 +31,17 @@ spec:
   selector:
     matchLabels:
       {{- include "trivet.selector" "node" | nindent 6 }}
+  # The new pod takes over from the old one before it reports ready.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: {{ toJson .Values.node.maxSurge }}, maxUnavailable: 0}
   template:
     metadata:
       {{- include "trivet.podMetadata" (list . "node" "7411") | nindent 6 }}
     spec:
       serviceAccountName: trivet-node
+      # Handing over and cleaning up take time too.
+      terminationGracePeriodSeconds: {{ add .Values.node.drainSeconds 60 }}
       enableServiceLinks: false
       # The node reaches the namespaces of other pods through /proc.
       hostPID: true
@@ -51,6 +57,8 @@ spec:
           env:
             - name: TRIVET_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: TRIVET_NODE_INSTANCE
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
           ports:
             - {name: direct, containerPort: 7410}
             - {name: admin, containerPort: 7411}
