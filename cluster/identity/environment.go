@@ -17,7 +17,7 @@ import (
 const (
 	// maxEnvironment limits the environments in one command, in bytes. It leaves room
 	// for the other fields within the 512 KiB command limit.
-	maxEnvironment = 128 << 10
+	maxEnvironment = 192 << 10
 	// NoteKey is the intercept metadata key that reports a dropped environment.
 	NoteKey = "trivet-environment"
 )

@@ -11,8 +11,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// A Container is one program in a pod. Its environment is read on demand by
-// [Container.Environment], so that secrets are not kept in memory.
+// A Container is one program in a pod.
 type Container struct {
 	Name  string
 	Ports []Port
@@ -47,7 +46,10 @@ func (c Container) equal(o Container) bool {
 // A Process tracks a container's main process across restarts. Successive sets from
 // one source share it, so restarting a container does not change its pod's
 // identity. A nil Process is not running.
-type Process struct{ state atomic.Pointer[processState] }
+type Process struct {
+	state atomic.Pointer[processState]
+	env   atomic.Pointer[[]string]
+}
 
 // processState is immutable.
 type processState struct {
@@ -88,6 +90,17 @@ func (p *Process) get() (pid int, id string) {
 		return now.pid, now.id
 	}
 	return 0, ""
+}
+
+// SetEnv records the NAME=VALUE entries of the container's runtime spec, or nil if they
+// are unknown. The caller must not modify env afterwards.
+func (p *Process) SetEnv(env []string) { p.env.Store(&env) }
+
+func (p *Process) specEnv() []string {
+	if p == nil || p.env.Load() == nil {
+		return nil
+	}
+	return *p.env.Load()
 }
 
 // Set records the current process, or (0, "") for none, and reports whether it

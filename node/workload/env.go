@@ -2,31 +2,39 @@ package workload
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 )
 
-// maxEnviron limits a process environment, in bytes. The kernel allows more, but
-// the environment must fit in a session.
-const maxEnviron = 1 << 20
+// maxEnviron is the most that the kernel passes to a program, in bytes.
+const maxEnviron = 6 << 20
 
-// Environment returns the environment of the container's process, overridden by the
-// variables that the source declares. The caller owns the map. If the process
-// cannot be read, Environment returns the declared variables and an error.
+var errOverwritten = errors.New("the process has overwritten its environment, and no container spec is available")
+
+// Environment returns the variables of the container's runtime spec or, without one, of
+// its process, overridden by those that the source declares. The caller owns the map,
+// which is valid but incomplete if there is an error.
 func (c Container) Environment() (map[string]string, error) {
 	out := map[string]string{}
 	var err error
-	if pid := c.PID(); pid > 0 {
+	if spec := c.process.specEnv(); spec != nil {
+		for _, entry := range spec { // the last definition wins, as in runc
+			if name, value, ok := strings.Cut(entry, "="); ok && name != "" {
+				out[name] = value
+			}
+		}
+	} else if pid := c.PID(); pid > 0 {
 		out, err = readEnviron(filepath.Join("/proc", strconv.Itoa(pid), "environ"))
+	} else if c.Spec != nil && c.env == nil {
+		err = errors.New("the container has not been created yet")
 	}
 	maps.Copy(out, c.env)
-	if err != nil {
-		err = fmt.Errorf("read the environment of container %s: %w", c.Name, err)
-	}
 	return out, err
 }
 
@@ -44,12 +52,18 @@ func readEnviron(path string) (map[string]string, error) {
 	if len(data) > maxEnviron {
 		return out, fmt.Errorf("%s has more than %d bytes", path, maxEnviron)
 	}
-	for entry := range bytes.SplitSeq(data, []byte{0}) {
+	if len(data) == 0 {
+		return out, nil
+	}
+	for entry := range bytes.SplitSeq(bytes.TrimSuffix(data, []byte{0}), []byte{0}) {
 		// The first definition wins, as in getenv.
 		name, value, ok := bytes.Cut(entry, []byte("="))
+		if !ok { // nginx, Redis and others store their process title here
+			err = errOverwritten
+		}
 		if _, dup := out[string(name)]; ok && len(name) > 0 && !dup {
 			out[string(name)] = string(value)
 		}
 	}
-	return out, nil
+	return out, err
 }

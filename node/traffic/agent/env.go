@@ -1,16 +1,85 @@
 package agent
 
-import "trivet/node/workload"
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
 
-// containerVariable names the container that an environment came from.
-const containerVariable = "TELEPRESENCE_CONTAINER"
+	"trivet/node/workload"
+)
+
+const (
+	// containerVariable names the container that an environment came from.
+	containerVariable = "TELEPRESENCE_CONTAINER"
+	// maxEnvironment bounds the environments in one message, in bytes. The servers store
+	// up to 192 KiB, including container names.
+	maxEnvironment = 188 << 10
+	// maxVariable is the kernel's MAX_ARG_STRLEN. No program can start with more.
+	maxVariable = 128 << 10
+	// variableOverhead covers the encoded lengths of a name and a value.
+	variableOverhead = 6
+	// maxListedNames limits the variables that an error names.
+	maxListedNames = 5
+)
 
 // appEnvironment returns c's environment for the intercepting client, without the
-// variables that would break a process on another machine.
-func appEnvironment(c workload.Container) (map[string]string, error) {
+// variables that would break a process on another machine. It keeps the smallest
+// variables that fit in *budget bytes and subtracts their size. The result is usable
+// even with an error, which describes the omissions in one line.
+func appEnvironment(c workload.Container, budget *int) (map[string]string, error) {
 	env, err := c.Environment()
 	delete(env, "HOME")
 	delete(env, "PATH")
+	size := func(name string) int { return len(name) + len(env[name]) + variableOverhead }
+	bySize := func(a, b string) int { return cmp.Or(size(a)-size(b), strings.Compare(a, b)) }
+	var binary, large []string
+	for _, name := range slices.SortedFunc(maps.Keys(env), bySize) {
+		switch {
+		case !isText(name) || !isText(env[name]):
+			binary = append(binary, name)
+		case size(name) > min(*budget, maxVariable):
+			large = append(large, name)
+		default:
+			*budget -= size(name)
+			continue
+		}
+		delete(env, name)
+	}
 	env[containerVariable] = c.Name
-	return env, err
+
+	var problems []string
+	if err != nil {
+		problems = append(problems, err.Error())
+	}
+	if len(large) > 0 {
+		problems = append(problems, "omitted for size: "+formatNames(large))
+	}
+	if len(binary) > 0 {
+		problems = append(problems, "omitted as invalid UTF-8: "+formatNames(binary))
+	}
+	if len(problems) == 0 {
+		return env, nil
+	}
+	return env, fmt.Errorf("the environment of container %s is incomplete: %s", c.Name, strings.Join(problems, "; "))
+}
+
+// isText reports whether s can be sent and used unchanged. It also rejects U+FFFD, to
+// which container runtimes convert invalid bytes.
+func isText(s string) bool {
+	return !strings.ContainsRune(s, utf8.RuneError) && !strings.ContainsRune(s, 0)
+}
+
+func formatNames(names []string) string {
+	var quoted []string
+	for _, name := range names[:min(len(names), maxListedNames)] {
+		quoted = append(quoted, fmt.Sprintf("%.40q", name))
+	}
+	text := strings.Join(quoted, ", ")
+	if more := len(names) - len(quoted); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
 }

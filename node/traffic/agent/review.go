@@ -51,9 +51,9 @@ func (a *agentActor) approvalReview(port forward.Port, s served) *manager.Review
 		if c.Name != s.Container {
 			continue
 		}
-		env, err := appEnvironment(c)
+		env, err := appEnvironment(c, new(maxEnvironment))
 		if err != nil {
-			a.cfg.Logger.Warn("environment is incomplete", "container", c.Name, "err", err)
+			a.pod.Warn(s.Target, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
 		}
 		req.Environment = env
 	}

@@ -159,8 +159,9 @@ func (k *sessionLoop) agentInfo() *manager.AgentInfo {
 		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: mechanism, Product: product, Version: k.version}},
 		Containers: map[string]*manager.AgentInfo_ContainerInfo{},
 	}
+	budget := maxEnvironment
 	for _, c := range p.Containers {
-		env, err := appEnvironment(c)
+		env, err := appEnvironment(c, &budget)
 		if err != nil {
 			k.logger.Warn("environment is incomplete", "container", c.Name, "err", err)
 		}

@@ -1,8 +1,13 @@
 package containerd
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
+
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/netns"
 	"trivet/node/workload"
@@ -69,4 +74,27 @@ func currentNetns() (netns.ID, error) {
 	}
 	defer h.Close()
 	return h.ID(), nil
+}
+
+// daemonNetns returns the network namespace of the process that listens on a socket.
+func daemonNetns(ctx context.Context, socket string) (netns.ID, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err != nil {
+		return netns.ID{}, err
+	}
+	defer conn.Close()
+	raw, err := conn.(*net.UnixConn).SyscallConn()
+	if err != nil {
+		return netns.ID{}, err
+	}
+	var peer *unix.Ucred
+	var peerErr error
+	err = raw.Control(func(fd uintptr) { peer, peerErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
+	if err := errors.Join(err, peerErr); err != nil {
+		return netns.ID{}, err
+	}
+	if peer.Pid == 0 {
+		return netns.ID{}, errors.New("its process is not visible; run the node in the host's PID namespace")
+	}
+	return netns.Identify(fmt.Sprintf("/proc/%d/ns/net", peer.Pid))
 }

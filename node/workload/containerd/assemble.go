@@ -16,6 +16,9 @@ import (
 const hostNetworkRefusal = "it uses the host network, where an intercept would affect the whole node; " +
 	"set containerd.hostNetwork in the node configuration to allow this"
 
+// foreignHostRefusal replaces it if the node itself is not on the host network.
+const foreignHostRefusal = "it uses the host network, where an intercept would affect the whole node"
+
 // state classifies a container for the trivet_node_containers metric.
 type state string
 
@@ -37,7 +40,7 @@ var states = []state{stateServed, stateRefused, stateUnusable, stateUnnamed, sta
 // assembler groups containers into pods. It does no I/O of its own.
 type assembler struct {
 	node string
-	// hostNet is the host's network namespace. Its pods can be intercepted only if
+	// hostNet is the node's network namespace. Its pods can be intercepted only if
 	// allowHost is set.
 	hostNet   netns.ID
 	allowHost bool
@@ -102,7 +105,7 @@ func (a *assembler) groupByPod(records []*record) [][]*record {
 			// Include stopped containers, so that a restart does not change the pod.
 			byPod["pod "+uid] = append(pod, r)
 		case uid != "" || r.PID == 0:
-		case r.Net == a.hostNet:
+		case r.Net == a.hostNet || r.HostNetwork:
 			byPod["container "+r.String()] = []*record{r}
 		default:
 			id := "net " + r.Net.String()
@@ -166,6 +169,8 @@ func (a *assembler) addPod(group []*record) state {
 		if !a.allowHost {
 			pod.Refusal, result = hostNetworkRefusal, stateRefused
 		}
+	} else if owner.HostNetwork {
+		pod.Net, pod.Refusal, result = workload.Net{Host: true}, foreignHostRefusal, stateRefused
 	}
 	if pod.IP = a.address(owner); !pod.IP.IsValid() {
 		return stateNoAddress
@@ -230,6 +235,7 @@ func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string
 			return taken[port]
 		})
 		process := a.process(pod.UID, name, pod.Net.ID)
+		process.SetEnv(r.Env)
 		a.restarted = process.Set(r.PID, r.runtimeID()) || a.restarted
 		c := workload.NewContainer(name, ports, nil, process)
 		c.Mounts = r.Mounts

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -43,6 +42,11 @@ type record struct {
 	Ports []workload.Port `json:"ports,omitempty"`
 	// Mounts lists the container paths of volumes.
 	Mounts []string `json:"mounts,omitempty"`
+	// Env is the environment in the spec. It may hold secrets, so it is not cached.
+	Env []string `json:"-"`
+	// HostNetwork is set if Net is containerd's own namespace. A node that runs in a pod
+	// is in a different one.
+	HostNetwork bool `json:"hostNetwork,omitempty"`
 }
 
 // runtimeID returns the container ID in Kubernetes format, or "" if the container
@@ -75,12 +79,10 @@ func (r *record) setProcess(pid int) {
 // listContainers lists the containers in all configured namespaces.
 func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 	// Fail fast: the containerd client blocks while the daemon is down.
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "unix", s.cfg.Address)
+	hostNet, err := daemonNetns(ctx, s.cfg.Address)
 	if err != nil {
 		return nil, err
 	}
-	conn.Close()
 	var out []*record
 	for _, ns := range s.cfg.Namespaces {
 		ctx := namespaces.WithNamespace(ctx, ns)
@@ -104,6 +106,7 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 			switch t := processes[c.ID]; t.GetStatus() {
 			case task.Status_RUNNING, task.Status_PAUSED, task.Status_PAUSING:
 				r.setProcess(int(t.GetPid()))
+				r.HostNetwork = r.Net == hostNet
 			}
 			if ns == dockerNamespace && r.PID != 0 {
 				s.docker.addMetadata(ctx, r)
@@ -124,15 +127,15 @@ const annotationPorts = "io.kubernetes.container.ports"
 // which may be nil.
 func newRecord(namespace string, c containers.Container, prev *record) *record {
 	r := &record{key: key{namespace, c.ID}, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt}
-	if prev != nil && prev.Updated.Equal(c.UpdatedAt) {
-		r.Ports, r.Mounts = prev.Ports, prev.Mounts
+	if prev != nil && prev.Env != nil && prev.Updated.Equal(c.UpdatedAt) {
+		r.Ports, r.Mounts, r.Env = prev.Ports, prev.Mounts, prev.Env
 		return r
 	}
 	if ext := c.Extensions[extensionCRI]; ext != nil {
 		r.Ports = parseCRIPorts(ext.GetValue())
 	}
 	if c.Spec != nil {
-		r.Mounts = parseMounts(c.Spec.GetValue())
+		r.Mounts, r.Env = parseSpec(c.Spec.GetValue())
 	}
 	return r
 }
@@ -140,21 +143,22 @@ func newRecord(namespace string, c containers.Container, prev *record) *record {
 // runtimeMounts are added to every container by the runtime.
 var runtimeMounts = []string{"/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/shm", "/dev/termination-log"}
 
-// parseMounts returns the volume paths in an OCI runtime spec.
-func parseMounts(specification []byte) []string {
+// parseSpec returns the volume paths and the environment in an OCI runtime spec. env is
+// nil only if the spec is invalid.
+func parseSpec(specification []byte) (mounts, env []string) {
 	var spec struct {
-		Mounts []struct{ Destination, Type string }
+		Mounts  []struct{ Destination, Type string }
+		Process struct{ Env []string }
 	}
 	if json.Unmarshal(specification, &spec) != nil {
-		return nil
+		return nil, nil
 	}
-	var out []string
 	for _, m := range spec.Mounts {
 		if m.Type == "bind" && !slices.Contains(runtimeMounts, m.Destination) {
-			out = append(out, m.Destination)
+			mounts = append(mounts, m.Destination)
 		}
 	}
-	return out
+	return mounts, append([]string{}, spec.Process.Env...)
 }
 
 // parseCRIPorts returns the declared ports, or nil if the extension has an unknown
