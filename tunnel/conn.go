@@ -1,6 +1,8 @@
 package tunnel
 
 import (
+	"bytes"
+	"io"
 	"net"
 )
 
@@ -39,3 +41,32 @@ func innermost(c net.Conn) net.Conn {
 		c = w.NetConn()
 	}
 }
+
+// CloseWrite half-closes c, if c supports that.
+func CloseWrite(c net.Conn) error {
+	if w, ok := c.(interface{ CloseWrite() error }); ok {
+		return w.CloseWrite()
+	}
+	return nil
+}
+
+// WithReader returns a connection that reads from r and is otherwise c, including for
+// [CloseWrite], [Drain] and [Reset].
+func WithReader(c net.Conn, r io.Reader) net.Conn { return &readerConn{c, r} }
+
+// WithPrefix is like [WithReader] for a connection from which prefix was already read.
+func WithPrefix(c net.Conn, prefix []byte) net.Conn {
+	if len(prefix) == 0 {
+		return c
+	}
+	return WithReader(c, io.MultiReader(bytes.NewReader(prefix), c))
+}
+
+type readerConn struct {
+	net.Conn
+	r io.Reader
+}
+
+func (c *readerConn) Read(p []byte) (int, error) { return c.r.Read(p) }
+func (c *readerConn) NetConn() net.Conn          { return c.Conn }
+func (c *readerConn) CloseWrite() error          { return CloseWrite(c.Conn) }

@@ -1,0 +1,162 @@
+package httproute
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+const (
+	// earlyDialDelay is how long a caller has to identify its protocol before the default
+	// destination is consulted. It is the delay added to protocols where the server speaks first.
+	earlyDialDelay = 10 * time.Millisecond
+	// refusalGrace is how long a caller may still send a request after the default
+	// destination has refused its connection. The request may be for another one.
+	refusalGrace = 5 * time.Second
+)
+
+type protocol int
+
+const (
+	protocolNone protocol = iota // unknown so far, or the connection broke
+	protocolHTTP1
+	protocolHTTP2
+	protocolOther
+)
+
+func classify(b []byte) protocol {
+	if n := min(len(b), len(http2Preface)); string(b[:n]) == http2Preface[:n] {
+		if n < len(http2Preface) {
+			return protocolNone
+		}
+		return protocolHTTP2
+	}
+	switch isRequest, certain := http1.Detect(b); {
+	case isRequest:
+		return protocolHTTP1
+	case certain:
+		return protocolOther
+	}
+	return protocolNone
+}
+
+// An earlyConn is a connection to the default destination made before the protocol is known.
+type earlyConn struct {
+	to   Destination
+	conn net.Conn // nil if the dial failed
+	// sent counts the caller's bytes that were forwarded.
+	sent     int
+	received []byte
+	err      error // ended reading
+}
+
+func (e *earlyConn) close() {
+	if e != nil && e.conn != nil {
+		_ = e.conn.Close()
+	}
+}
+
+// detect returns the caller's protocol and the early connection, if it made one.
+//
+// No timeout decides the protocol. While the input may still become a request line, it is
+// also sent to the default destination, and a reply shows that it was another protocol.
+func (s *session) detect(ctx context.Context) (protocol, *earlyConn) {
+	defer context.AfterFunc(ctx, func() { closeCleanly(s.caller) })()
+	defer func() { _ = s.caller.SetReadDeadline(time.Time{}) }()
+	_ = s.caller.SetReadDeadline(time.Now().Add(earlyDialDelay))
+	if p, timedOut := s.readUntilKnown(nil); !timedOut {
+		return p, nil
+	}
+
+	e := s.dialEarly(ctx)
+	if e.conn == nil {
+		_ = s.caller.SetReadDeadline(time.Now().Add(refusalGrace))
+		p, _ := s.readUntilKnown(nil)
+		return p, nil
+	}
+	_ = s.caller.SetReadDeadline(time.Time{})
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = s.caller.SetReadDeadline(time.Now().Add(e.awaitReply()))
+	}()
+	p, interrupted := s.readUntilKnown(e)
+	_ = e.conn.SetReadDeadline(time.Now())
+	<-done
+	_ = e.conn.SetReadDeadline(time.Time{})
+	if interrupted {
+		return protocolOther, e
+	}
+	return p, e
+}
+
+func (s *session) dialEarly(ctx context.Context) *earlyConn {
+	e := &earlyConn{to: s.router.Default()}
+	e.conn, e.err = s.router.Dial(ctx, e.to)
+	return e
+}
+
+// readUntilKnown buffers the caller's input, and forwards it to e unless that is nil.
+func (s *session) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
+	for {
+		b := s.in.Buffered()
+		if p := classify(b); p != protocolNone {
+			return p, false
+		}
+		if e != nil && len(b) > e.sent {
+			_, _ = e.conn.Write(b[e.sent:]) // awaitReply detects a broken connection
+			e.sent = len(b)
+		}
+		if err := s.in.Fill(); isEOF(err) {
+			return protocolOther, false
+		} else if err != nil {
+			return protocolNone, errors.Is(err, os.ErrDeadlineExceeded)
+		}
+	}
+}
+
+// awaitReply reads until the destination speaks or closes, and returns how much longer
+// to wait for the caller. It ignores the frames that an HTTP/2 server may send first.
+func (e *earlyConn) awaitReply() time.Duration {
+	e.received = make([]byte, 0, 512)
+	for len(e.received) == 0 || isSettingsFrame(e.received) && len(e.received) < cap(e.received) {
+		n, err := e.conn.Read(e.received[len(e.received):cap(e.received)])
+		e.received = e.received[:len(e.received)+n]
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+		if e.err = err; isEOF(err) {
+			break
+		} else if err != nil {
+			return refusalGrace
+		}
+	}
+	return 0
+}
+
+// passThrough splices the caller to the default destination, using e unless it is nil.
+func (s *session) passThrough(ctx context.Context, e *earlyConn) {
+	if e == nil {
+		e = s.dialEarly(ctx)
+	}
+	input := s.in.Buffered()
+	const tlsHandshakeRecord = "\x16\x03"
+	switch {
+	case bytes.HasPrefix(input, []byte(tlsHandshakeRecord)):
+		s.router.Observe(PassedTLS)
+	case len(input) > 0, len(e.received) > 0 && !isSettingsFrame(e.received) && !bytes.HasPrefix(e.received, []byte("HTTP/")):
+		s.router.Observe(PassedOther)
+	}
+	if e.err != nil && !isEOF(e.err) || e.conn == nil {
+		e.close()
+		tunnel.Reset(s.caller)
+		return
+	}
+	tunnel.Splice(ctx, tunnel.WithPrefix(s.caller, input[e.sent:]), tunnel.WithPrefix(e.conn, e.received))
+}

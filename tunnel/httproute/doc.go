@@ -1,0 +1,16 @@
+// Package httproute sends each HTTP request on a connection to its own destination.
+//
+// [Serve] detects the protocol. HTTP/1.x is forwarded byte for byte, and HTTP/2 without
+// TLS goes through package net/http. Any other protocol is spliced to the default
+// destination. Upstream connections are dialed on demand and never shared between callers.
+//
+// The default destination is transparent: when it closes or resets its connection, the
+// caller sees the same. A request for any other destination is called diverted. A
+// failure there yields status 502 and leaves the caller's other requests alone.
+//
+// There are no response timeouts, because a destination may be stopped in a debugger.
+// Over HTTP/2, such a destination can use up neither the connection's flow-control
+// window nor its streams.
+//
+// A [Tap] receives copies of requests or connections, and drops them rather than wait.
+package httproute

@@ -1,0 +1,182 @@
+package httproute
+
+import (
+	"bufio"
+	"bytes"
+	"net"
+	"runtime"
+	"sync"
+)
+
+// Wire constants from RFC 9113.
+const (
+	http2Preface    = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+	frameHeaderSize = 9
+
+	frameHeaders      = 0x1
+	frameSettings     = 0x4
+	frameGoAway       = 0x7
+	frameContinuation = 0x9
+
+	flagEndStream  = 0x1
+	flagEndHeaders = 0x4
+
+	// shutdownNotice is a GOAWAY frame with the highest stream ID. Unlike the frame that
+	// net/http sends, it refuses no request that is already on its way (section 6.8).
+	shutdownNotice = "\x00\x00\x08\x07\x00\x00\x00\x00\x00" + "\x7f\xff\xff\xff\x00\x00\x00\x00"
+)
+
+func frameLength(header []byte) int { return int(header[0])<<16 | int(header[1])<<8 | int(header[2]) }
+
+// isSettingsFrame reports whether b starts like the first frame of an HTTP/2 peer.
+func isSettingsFrame(b []byte) bool {
+	const settingSize, maxSettings = 6, 100
+	return len(b) >= frameHeaderSize && frameLength(b)%settingSize == 0 && frameLength(b) <= maxSettings*settingSize &&
+		b[3] == frameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
+}
+
+// A frameTracker follows the frame boundaries in the output of a server.
+type frameTracker struct {
+	header          [frameHeaderSize]byte
+	have, remaining int
+	// mayFollow is set if a GOAWAY frame may follow the last frame.
+	mayFollow, sawGoAway bool
+}
+
+func (t *frameTracker) advance(p []byte) {
+	for len(p) > 0 {
+		skip := min(t.remaining, len(p))
+		n := copy(t.header[t.have:], p[skip:])
+		t.remaining, t.have, p = t.remaining-skip, t.have+n, p[skip+n:]
+		if t.have == frameHeaderSize {
+			kind, flags := t.header[3], t.header[4]
+			t.have, t.remaining = 0, frameLength(t.header[:])
+			t.mayFollow = kind != frameHeaders && kind != frameContinuation || flags&flagEndHeaders != 0
+			t.sawGoAway = t.sawGoAway || kind == frameGoAway
+		}
+	}
+}
+
+func (t *frameTracker) canInsertGoAway() bool {
+	return t.mayFollow && !t.sawGoAway && t.have+t.remaining == 0
+}
+
+// maxBatch is the number of unsent bytes at which writes to a batchConn block.
+const maxBatch = 64 << 10
+
+var batches = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
+// A batchConn combines writes. Package net/http makes a system call for almost every
+// HTTP/2 frame, which would be most of the cost of a gRPC call.
+type batchConn struct {
+	net.Conn
+
+	mu      sync.Mutex
+	changed sync.Cond
+	batch   *bytes.Buffer // guarded by mu; nil if empty
+	err     error         // guarded by mu
+}
+
+// newBatchConn wraps conn. The caller must run flushLoop.
+func newBatchConn(conn net.Conn) *batchConn {
+	c := &batchConn{Conn: conn}
+	c.changed.L = &c.mu
+	return c
+}
+
+func (c *batchConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.err == nil && c.batch != nil && c.batch.Len() >= maxBatch {
+		c.changed.Wait()
+	}
+	if c.err != nil {
+		return 0, c.err
+	}
+	if c.batch == nil {
+		c.batch = batches.Get().(*bytes.Buffer)
+		c.changed.Broadcast()
+	}
+	return c.batch.Write(p)
+}
+
+// flushLoop returns when writes are stopped and the remaining data is sent.
+func (c *batchConn) flushLoop() {
+	for batch := c.nextBatch(); batch != nil; batch = c.nextBatch() {
+		if _, err := batch.WriteTo(c.Conn); err != nil {
+			c.stopWrites(err)
+			return
+		}
+		batches.Put(batch)
+	}
+}
+
+func (c *batchConn) nextBatch() *bytes.Buffer {
+	c.mu.Lock()
+	for c.batch == nil && c.err == nil {
+		c.changed.Wait()
+	}
+	c.mu.Unlock()
+	runtime.Gosched() // let the writers that are ready join this batch
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	batch := c.batch
+	c.batch = nil
+	c.changed.Broadcast()
+	return batch
+}
+
+func (c *batchConn) stopWrites(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.err = err
+	c.changed.Broadcast()
+}
+
+func (c *batchConn) Close() error {
+	c.stopWrites(net.ErrClosed)
+	return c.Conn.Close()
+}
+
+// A serverConn is the caller's connection as the HTTP/2 server sees it.
+type serverConn struct {
+	*batchConn
+	in *bufio.Reader
+	// onClose takes the place of Close, so that unsent frames are not lost.
+	onClose func()
+
+	writeMu    sync.Mutex
+	frames     frameTracker // guarded by writeMu
+	wantNotice bool         // guarded by writeMu
+}
+
+func (c *serverConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+
+func (c *serverConn) Write(p []byte) (int, error) {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	defer c.insertNoticeLocked()
+	c.frames.advance(p)
+	return c.batchConn.Write(p)
+}
+
+// sendShutdownNotice sends the notice at the next frame boundary.
+func (c *serverConn) sendShutdownNotice() {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	c.wantNotice = true
+	c.insertNoticeLocked()
+}
+
+func (c *serverConn) insertNoticeLocked() {
+	if c.wantNotice && c.frames.canInsertGoAway() {
+		c.frames.sawGoAway = true
+		_, _ = c.batchConn.Write([]byte(shutdownNotice)) // the next write repeats an error
+	}
+}
+
+func (c *serverConn) Close() error {
+	c.stopWrites(net.ErrClosed)
+	c.onClose()
+	return nil
+}

@@ -1,0 +1,334 @@
+package httproute
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+const (
+	// maxPipelined limits the requests of a caller that await a response. Further
+	// requests stay unread.
+	maxPipelined = 128
+	// maxUpstreamIdle is the idle time after which an upstream connection is replaced,
+	// unless the caller tracks that time itself. It is below the idle timeout of common
+	// servers (Gunicorn's is 2 s), so that a request never crosses the server's close.
+	maxUpstreamIdle = time.Second
+)
+
+// An exchange is a request that awaits its response.
+type exchange struct {
+	head, connect, upgrade, close bool
+}
+
+// An ending says how an HTTP/1 connection ends.
+type ending int
+
+const (
+	endNotYet ending = iota
+	endClose
+	endReset
+	endSwitch // to another protocol, with the current upstream
+	endHTTP2  // by "Upgrade: h2c"
+)
+
+// An http1Conn routes HTTP/1 requests. One goroutine forwards the requests, and one per
+// upstream the responses. All pending requests are on the same upstream, which keeps
+// responses in order without passing them between goroutines.
+type http1Conn struct {
+	*session
+	req http1.Request
+
+	mu      sync.Mutex
+	changed sync.Cond
+	// mu guards the remaining fields.
+	upstreams map[Destination]*upstream
+	current   *upstream
+	pending   []exchange
+	// admitting is set while a request waits for its turn or a dial, uploading while it
+	// is copied, and backlog if another one had already arrived behind it.
+	admitting, uploading, backlog bool
+	// responding is set while a response is written. closing is set if that is the last.
+	responding, closing bool
+	ending              ending
+}
+
+func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
+	c := &http1Conn{session: s, upstreams: map[Destination]*upstream{}, admitting: true}
+	c.changed.L = &c.mu
+	stop := context.AfterFunc(ctx, c.abort)
+	defer stop()
+	if s.opts.CloseIdle != nil {
+		defer context.AfterFunc(s.opts.CloseIdle, func() { c.closeIfIdle() })()
+	}
+	c.awaitEnd(c.forwardRequests(ctx, early))
+
+	c.closeUpstreams()
+	switch u := c.current; c.ending {
+	case endClose:
+		s.closeCaller(ctx)
+	case endReset:
+		tunnel.Drain(ctx, s.caller)
+		tunnel.Reset(s.caller)
+	default:
+		stop()
+		_ = s.caller.SetReadDeadline(time.Time{})
+		caller, server := tunnel.WithPrefix(s.caller, s.in.Buffered()), tunnel.WithPrefix(u.conn, u.in.Buffered())
+		if c.ending == endHTTP2 {
+			s.serveUpgraded(ctx, caller, server, c.pending[0].head)
+		} else {
+			tunnel.Splice(ctx, caller, server)
+		}
+	}
+}
+
+// forwardRequests returns the error that ended reading, or nil if the connection is ending.
+func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error {
+	for ; ; early = nil {
+		if err := c.in.ReadRequest(&c.req); err != nil {
+			early.close()
+			return err
+		}
+		d := c.router.Route(&c.req)
+		u := c.admit(ctx, d, early)
+		if u == nil {
+			return nil
+		}
+		if err := c.copyRequest(ctx, u, d); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		c.uploading = false
+		ended := c.ending != endNotYet
+		c.mu.Unlock()
+		if ended {
+			return nil
+		}
+	}
+}
+
+// admit waits until the request may be sent, adds it to the pending ones and returns
+// its upstream. It returns nil if the connection is ending.
+func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *upstream {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.admitting = true
+	for c.ending == endNotYet && !c.canSendLocked(d.To) {
+		c.changed.Wait()
+	}
+	if c.ending != endNotYet {
+		early.close()
+		return nil
+	}
+	if len(c.pending) == 0 && (c.current == nil || c.current.to != d.To || d.Diverted || !c.current.isUsable()) {
+		c.switchUpstreamLocked(ctx, d, early)
+	}
+	req := &c.req
+	c.pending = append(c.pending, exchange{
+		head: string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
+		upgrade: req.Upgrade != nil, close: req.Close,
+	})
+	c.current.diverted = d.Diverted
+	c.admitting, c.uploading = false, true
+	c.backlog = req.BodyLength >= 0 && int64(len(c.in.Buffered())-len(req.Raw)) > req.BodyLength
+	if c.ending != endNotYet {
+		return nil
+	}
+	return c.current
+}
+
+func (c *http1Conn) canSendLocked(to Destination) bool {
+	return !c.closing && (len(c.pending) == 0 ||
+		len(c.pending) < maxPipelined && c.current.to == to && c.current.isUsable() && !c.maySwitchLocked())
+}
+
+// maySwitchLocked reports whether a pending request asks for another protocol.
+func (c *http1Conn) maySwitchLocked() bool {
+	n := len(c.pending)
+	return n > 0 && (c.pending[n-1].upgrade || c.pending[n-1].connect)
+}
+
+// switchUpstreamLocked sets c.current. It releases the mutex to dial.
+func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early *earlyConn) {
+	for to, u := range c.upstreams {
+		if !u.isUsable() || time.Since(u.idleSince) > maxUpstreamIdle {
+			u.dropped = true
+			_ = u.conn.Close()
+			delete(c.upstreams, to)
+		}
+	}
+	if c.current = c.upstreams[d.To]; c.current != nil {
+		return
+	}
+	c.mu.Unlock()
+	u := &upstream{to: d.To, conn: c.dial(ctx, d.To, early)}
+	u.in = http1.NewReader(u)
+	c.mu.Lock()
+	c.current, c.upstreams[d.To] = u, u
+	c.workers.Go(func() { c.forwardResponses(u) })
+}
+
+// dial represents a failure as a connection that was reset, which needs the same handling.
+func (c *http1Conn) dial(ctx context.Context, to Destination, early *earlyConn) net.Conn {
+	if early != nil && early.to == to && early.sent+len(early.received) == 0 && early.err == nil && !isStale(early.conn) {
+		return early.conn
+	}
+	early.close()
+	conn, err := c.router.Dial(ctx, to)
+	if err != nil {
+		near, far := tunnel.Pipe()
+		tunnel.Reset(far)
+		return near
+	}
+	return conn
+}
+
+func (c *http1Conn) copyRequest(ctx context.Context, u *upstream, d Decision) error {
+	var w io.Writer = u
+	var taps copies
+	if len(d.Taps) > 0 {
+		taps = startCopies(ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
+		w = io.MultiWriter(taps, u)
+	}
+	if d.Diverted && mentionsH2C(c.req.Upgrade) {
+		// The connection must not move to a protocol that the default destination may not speak.
+		_, _ = w.Write(c.req.Replace("upgrade", ""))
+		c.in.SkipHead()
+	}
+	err := c.in.CopyMessage(w, c.req.BodyLength)
+	taps.finish(err)
+	return err
+}
+
+func mentionsH2C(upgrade []byte) bool {
+	return len(upgrade) > 0 && bytes.Contains(bytes.ToLower(upgrade), []byte("h2c"))
+}
+
+// awaitEnd handles the error that ended the requests. It returns once c.ending is set.
+func (c *http1Conn) awaitEnd(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	malformed, isMalformed := errors.AsType[*http1.Error](err)
+	switch {
+	case c.ending != endNotYet:
+	case isMalformed:
+		c.refuseLocked(malformed)
+	case isEOF(err):
+		// After a request to switch protocols, buffered input must precede the half close.
+		if len(c.pending) > 0 && (!c.maySwitchLocked() || len(c.in.Buffered()) == 0) {
+			_ = tunnel.CloseWrite(c.current.conn)
+		}
+		c.awaitResponsesLocked(0)
+		c.endLocked(endClose)
+	default:
+		c.endLocked(endReset)
+	}
+}
+
+func (c *http1Conn) awaitResponsesLocked(remaining int) {
+	for len(c.pending) > remaining && c.ending == endNotYet {
+		c.changed.Wait()
+	}
+}
+
+// refuseLocked answers a malformed request after the requests before it.
+func (c *http1Conn) refuseLocked(cause *http1.Error) {
+	own := 0
+	if c.uploading {
+		own = 1 // the fault is in the body of a pending request
+	}
+	if c.awaitResponsesLocked(own); c.ending != endNotYet {
+		return
+	}
+	c.router.Observe(BadRequest)
+	if c.uploading {
+		tunnel.Reset(c.current.conn)
+	}
+	if c.responding {
+		c.endLocked(endReset)
+		return
+	}
+	if c.endLocked(endClose); len(c.pending) == own {
+		_ = c.caller.SetWriteDeadline(time.Now().Add(lingerTimeout))
+		c.writeError(cause.Status, cause.Text, exchange{close: true})
+	}
+}
+
+func (c *http1Conn) writeError(status int, text string, ex exchange) {
+	body, connection := "trivet: "+text+"\n", "keep-alive"
+	length := len(body)
+	if ex.head {
+		body = ""
+	}
+	if ex.close {
+		connection = "close"
+	}
+	// The next read detects a broken connection.
+	_, _ = fmt.Fprintf(c.caller, "HTTP/1.1 %d %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: %s\r\n\r\n%s",
+		status, http.StatusText(status), length, connection, body)
+}
+
+// endLocked sets the ending, unless there is one, and makes forwardRequests return.
+func (c *http1Conn) endLocked(e ending) {
+	if c.ending != endNotYet {
+		return
+	}
+	c.ending = e
+	c.changed.Broadcast()
+	deadline := time.Now()
+	switch {
+	case !c.uploading:
+	case e == endClose:
+		// A server may respond first and read the request afterwards.
+		deadline = deadline.Add(tunnel.DrainTimeout)
+		_ = c.current.conn.SetWriteDeadline(deadline)
+	case e == endReset:
+		tunnel.Reset(c.current.conn)
+	default:
+		return // the new protocol starts after the request
+	}
+	_ = c.caller.SetReadDeadline(deadline)
+}
+
+// closeIfIdle reports whether the connection is being closed with no exchange in progress.
+func (c *http1Conn) closeIfIdle() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.pending) == 0 && !c.admitting {
+		c.endLocked(endClose)
+	}
+	return c.ending == endClose
+}
+
+func (c *http1Conn) abort() {
+	tunnel.ResetOnClose(c.caller, !c.closeIfIdle())
+	_ = c.caller.Close()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.endLocked(endReset); c.uploading {
+		tunnel.Reset(c.current.conn)
+	}
+}
+
+// closeUpstreams closes all upstreams except one that has switched protocols.
+func (c *http1Conn) closeUpstreams() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, u := range c.upstreams {
+		switch {
+		case u != c.current || c.ending == endClose:
+			_ = u.conn.Close()
+		case c.ending == endReset:
+			tunnel.Reset(u.conn)
+		}
+	}
+}

@@ -1,0 +1,161 @@
+package httproute
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+// noResponse is the text of a 502 response.
+const noResponse = "the process that serves this request did not respond"
+
+var errUnrequestedSwitch = &http1.Error{Text: "protocol switch that was not requested"}
+
+// An upstream is an HTTP/1 connection to a destination.
+type upstream struct {
+	to    Destination
+	conn  net.Conn
+	guard tunnel.ResetGuard
+	in    *http1.Reader
+	resp  http1.Response
+
+	// The http1Conn's mutex guards the remaining fields.
+	diverted, dropped bool
+	idleSince         time.Time
+}
+
+func (u *upstream) isUsable() bool { return !u.dropped && !isStale(u.conn) }
+
+func (u *upstream) Read(p []byte) (int, error) {
+	n, err := u.conn.Read(p)
+	return n, u.guard.ReadError(u.conn, err)
+}
+
+// Write discards data after a failure. The connection may still hold a response, which
+// the caller may not read until it has sent its request.
+func (u *upstream) Write(p []byte) (int, error) {
+	_, _ = u.guard.Write(func() (int, error) { return u.conn.Write(p) })
+	return len(p), nil
+}
+
+// forwardResponses copies the responses of u until it is dropped or the connection ends.
+func (c *http1Conn) forwardResponses(u *upstream) {
+	for more := true; more; {
+		err := u.in.ReadResponse(&u.resp)
+		c.mu.Lock()
+		expected := u == c.current && len(c.pending) > 0
+		if err == nil && expected && u.resp.Status == http.StatusSwitchingProtocols && !c.pending[0].upgrade {
+			err = errUnrequestedSwitch
+		}
+		switch {
+		case u.dropped || c.ending != endNotYet:
+		case err == nil && expected:
+			c.copyResponseLocked(u)
+		case u == c.current && !u.diverted && (expected || !c.admitting):
+			c.mirrorEndLocked(u, err)
+		default:
+			c.dropLocked(u)
+		}
+		more = !u.dropped && c.ending == endNotYet
+		c.mu.Unlock()
+	}
+}
+
+// respondLocked calls write without the mutex.
+func (c *http1Conn) respondLocked(write func()) {
+	c.responding = true
+	c.mu.Unlock()
+	write()
+	c.mu.Lock()
+	c.responding = false
+}
+
+func (c *http1Conn) copyResponseLocked(u *upstream) {
+	ex, resp := c.pending[0], &u.resp
+	length, end, announce := resp.BodyLength(ex.head), endNotYet, false
+	switch {
+	case resp.IsInterim():
+	case resp.Status == http.StatusSwitchingProtocols && mentionsH2C(resp.Upgrade):
+		end = endHTTP2
+	case resp.Status == http.StatusSwitchingProtocols, ex.connect && resp.Status/100 == 2:
+		length, end = 0, endSwitch
+	case resp.Close, length == http1.UntilClose, ex.close && u.diverted:
+		end = endClose
+	case len(c.pending) == 1 && !c.admitting && !c.backlog && isClosed(c.opts.Drain):
+		end, announce = endClose, true
+	}
+	c.closing = end != endNotYet
+	var err error
+	c.respondLocked(func() {
+		if announce {
+			u.in.SkipHead()
+			if _, err = c.caller.Write(resp.Replace("connection", "Connection: close\r\n")); err != nil {
+				return
+			}
+		}
+		err = u.in.CopyMessage(c.caller, length)
+	})
+	switch {
+	case err != nil:
+		c.endLocked(endReset)
+	case end == endClose:
+		c.closeAfterResponseLocked()
+	case end != endNotYet:
+		c.endLocked(end)
+	case !resp.IsInterim():
+		u.idleSince = time.Now()
+		c.completeLocked()
+	}
+}
+
+func (c *http1Conn) completeLocked() {
+	c.pending = slices.Delete(c.pending, 0, 1)
+	c.changed.Broadcast()
+}
+
+// closeAfterResponseLocked half-closes at once, because an upload may delay the close.
+func (c *http1Conn) closeAfterResponseLocked() {
+	if c.ending == endNotYet {
+		_ = tunnel.CloseWrite(c.caller)
+		c.endLocked(endClose)
+	}
+}
+
+// mirrorEndLocked passes on anything but an expected response from the default
+// destination. err is nil for an unsolicited response, such as status 408.
+func (c *http1Conn) mirrorEndLocked(u *upstream, err error) {
+	_, malformed := errors.AsType[*http1.Error](err)
+	if malformed && len(c.pending) > 0 {
+		c.router.Observe(PassedOther)
+		c.endLocked(endSwitch)
+		return
+	}
+	c.closing = true
+	if rest := u.in.Buffered(); len(rest) > 0 {
+		c.respondLocked(func() { _, _ = c.caller.Write(rest) })
+	}
+	if err == nil || malformed || isEOF(err) {
+		c.closeAfterResponseLocked()
+	} else {
+		c.endLocked(endReset)
+	}
+}
+
+// dropLocked closes u and answers its pending requests.
+func (c *http1Conn) dropLocked(u *upstream) {
+	u.dropped = true
+	_ = u.conn.Close()
+	for u == c.current && len(c.pending) > 0 && c.ending == endNotYet {
+		ex := c.pending[0]
+		c.router.Observe(BadGateway)
+		c.respondLocked(func() { c.writeError(http.StatusBadGateway, noResponse, ex) })
+		if c.completeLocked(); ex.close {
+			c.closeAfterResponseLocked()
+		}
+	}
+}

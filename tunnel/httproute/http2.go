@@ -1,0 +1,237 @@
+package httproute
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+// Limits of a caller's HTTP/2 connection. Diverted requests beyond them get status 503.
+const (
+	maxStreams               = 2048
+	maxDivertedStreams       = maxStreams / 2
+	maxStreamsPerDestination = maxStreams / 8
+
+	// uploadWindow is the flow-control window of a request, in bytes. The connection's
+	// window is the sum for all streams, so stalled uploads cannot exhaust it.
+	uploadWindow = 64 << 10
+	// maxFrameSize is the protocol's default, which keeps read buffers small.
+	maxFrameSize = 16 << 10
+)
+
+var discardLog = log.New(io.Discard, "", 0)
+
+func onlyH2C() *http.Protocols {
+	p := new(http.Protocols)
+	p.SetUnencryptedHTTP2(true)
+	return p
+}
+
+// An http2Conn routes the streams of an HTTP/2 connection.
+type http2Conn struct {
+	*session
+	// ctx is the context of Serve, which outlasts the connection.
+	ctx context.Context
+	// upgraded holds the response to the request that upgraded the connection, if any.
+	upgraded atomic.Pointer[upgradedConn]
+	// requestReconnect asks the caller to use a new connection.
+	requestReconnect func()
+	// busy is set while streams are open. wasBusy is set whenever that changes.
+	busy, wasBusy atomic.Bool
+
+	mu       sync.Mutex
+	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
+	diverted int                   // guarded by mu; streams in progress
+}
+
+// serveHTTP2 serves conn, which is the caller's connection from its preface on.
+func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgradedConn) {
+	defer context.AfterFunc(ctx, func() { tunnel.Reset(s.caller) })()
+	closed, reconnect, flushed := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	c := &http2Conn{session: s, ctx: ctx, pools: map[Destination]*pool{}, requestReconnect: sync.OnceFunc(func() { close(reconnect) })}
+	c.upgraded.Store(upgraded)
+	sc := &serverConn{batchConn: newBatchConn(conn), in: bufio.NewReader(conn), onClose: sync.OnceFunc(func() { close(closed) })}
+	s.workers.Go(func() {
+		defer close(flushed)
+		sc.flushLoop()
+	})
+	server := &http.Server{
+		Handler: c, Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState, DisableGeneralOptionsHandler: true,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
+			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
+		},
+	}
+	_ = server.Serve(&singleListener{sc}) // returns at once and leaves the connection running
+
+	select {
+	case <-closed:
+	case <-reconnect:
+		c.drain(sc, closed)
+	case <-s.opts.Drain:
+		c.drain(sc, closed)
+	}
+	_ = sc.Close()
+	c.closePools()
+	_ = s.caller.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
+	<-flushed
+	s.closeCaller(ctx)
+}
+
+func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
+	c.wasBusy.Store(true)
+	c.busy.Store(state != http.StateIdle)
+}
+
+// drain tells the caller to open no more streams, and waits until it has closed the
+// connection or left it idle.
+func (c *http2Conn) drain(sc *serverConn, closed <-chan struct{}) {
+	sc.sendShutdownNotice()
+	for {
+		select {
+		case <-closed:
+			return
+		case <-time.After(lingerTimeout):
+		}
+		if !c.busy.Load() && !c.wasBusy.Swap(false) {
+			return
+		}
+	}
+}
+
+// ServeHTTP routes one stream.
+func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
+		u.respond(w, r)
+		return
+	}
+	d := c.route(r)
+	p := c.acquirePool(d)
+	if p == nil {
+		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
+		return
+	}
+	defer c.releasePool(p, d)
+
+	var taps copies
+	if len(d.Taps) > 0 {
+		taps = startCopies(c.ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP2(r))
+	}
+	body := startUpload(r, taps)
+	defer body.stop()
+	err := p.forward(w, r, body)
+	if err != nil && r.Context().Err() == nil {
+		c.router.Observe(BadGateway)
+		writeHTTP2Error(w, http.StatusBadGateway, noResponse)
+	}
+}
+
+// writeHTTP2Error responds in the router's own name. gRPC maps 502 and 503 to Unavailable.
+func writeHTTP2Error(w http.ResponseWriter, status int, text string) {
+	http.Error(w, "trivet: "+text, status)
+}
+
+// A requestView presents an HTTP/2 request to a Router.
+type requestView struct {
+	http1.Request
+	text []byte
+}
+
+var requestViews = sync.Pool{New: func() any { return new(requestView) }}
+
+func (v *requestView) store(s string) []byte {
+	v.text = append(v.text, s...)
+	return v.text[len(v.text)-len(s):]
+}
+
+func (c *http2Conn) route(r *http.Request) Decision {
+	v := requestViews.Get().(*requestView)
+	defer requestViews.Put(v)
+	v.Reset()
+	v.text = v.text[:0]
+	v.Method, v.Target = v.store(r.Method), v.store(r.RequestURI)
+	v.Fields = append(v.Fields, http1.Field{Name: v.store("host"), Value: v.store(r.Host)})
+	for name, values := range r.Header {
+		for _, value := range values {
+			v.Fields = append(v.Fields, http1.Field{Name: v.store(name), Value: v.store(value)})
+		}
+	}
+	return c.router.Route(&v.Request)
+}
+
+// acquirePool registers a stream. It returns nil at a limit or after the connection has ended.
+func (c *http2Conn) acquirePool(d Decision) *pool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pools == nil {
+		return nil
+	}
+	p := c.pools[d.To]
+	if p == nil {
+		c.prunePoolsLocked()
+		p = newPool(c, d)
+		c.pools[d.To] = p
+	}
+	if d.Diverted {
+		if p.streams >= maxStreamsPerDestination || c.diverted >= maxDivertedStreams {
+			c.router.Observe(Overloaded)
+			return nil
+		}
+		c.diverted++
+	}
+	p.streams++
+	c.workers.Add(1)
+	return p
+}
+
+func (c *http2Conn) releasePool(p *pool, d Decision) {
+	defer c.workers.Done()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p.streams--; d.Diverted {
+		c.diverted--
+	}
+	p.lastUsed = time.Now()
+}
+
+// prunePoolsLocked keeps a long-lived connection from collecting former destinations.
+func (c *http2Conn) prunePoolsLocked() {
+	for to, p := range c.pools {
+		if p.diverted && p.streams == 0 && time.Since(p.lastUsed) > time.Minute {
+			p.close()
+			delete(c.pools, to)
+		}
+	}
+}
+
+func (c *http2Conn) closePools() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, p := range c.pools {
+		p.close()
+	}
+	c.pools = nil
+}
+
+// A singleListener returns one connection and is then closed.
+type singleListener struct{ conn net.Conn }
+
+func (l *singleListener) Accept() (net.Conn, error) {
+	conn := l.conn
+	if l.conn = nil; conn == nil {
+		return nil, net.ErrClosed
+	}
+	return conn, nil
+}
+
+func (*singleListener) Close() error   { return nil }
+func (*singleListener) Addr() net.Addr { return &net.TCPAddr{} }

@@ -1,0 +1,130 @@
+package httproute
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+// A Destination identifies a server to a [Router]. It must be comparable.
+type Destination any
+
+// A Decision says where a request goes.
+type Decision struct {
+	To Destination
+	// Diverted is set unless To is the default destination.
+	Diverted bool
+	// Taps receive a copy of the request.
+	Taps []*Tap
+}
+
+// A Router directs the traffic of one caller. Its answers may change at any time, and
+// it must be safe for concurrent use.
+type Router interface {
+	// Route decides about a request. It must not block or retain req.
+	Route(req *http1.Request) Decision
+	// Default returns the destination for traffic that is not HTTP.
+	Default() Destination
+	// Dial connects to a destination. The connection must support deadlines. If it has
+	// a method Stale() bool, it gets no further requests once that returns true.
+	Dial(ctx context.Context, to Destination) (net.Conn, error)
+	// Observe reports an event. It must not block.
+	Observe(Event)
+}
+
+// An Event is an exception to routing. Its value suits a metric label.
+type Event string
+
+// Events for [Router.Observe].
+const (
+	// PassedTLS and PassedOther report a connection that is spliced to the default destination.
+	PassedTLS   Event = "passed_tls"
+	PassedOther Event = "passed_other"
+	// BadRequest reports a request refused for its framing or size.
+	BadRequest Event = "bad_request"
+	// BadGateway reports a request that its destination did not answer.
+	BadGateway Event = "bad_gateway"
+	// Overloaded reports a diverted HTTP/2 request refused to keep streams free for others.
+	Overloaded Event = "overloaded"
+)
+
+// Options tell [Serve] when to end a connection gracefully. The zero value means never.
+type Options struct {
+	// Drain is closed to ask the caller to reconnect: with "Connection: close" on the next
+	// HTTP/1 response, or with an HTTP/2 GOAWAY frame. No request fails because of it.
+	Drain <-chan struct{}
+	// CloseIdle is done when an HTTP/1 connection must also be closed if it is idle.
+	// As with any server's idle timeout, that can cross a request on the wire.
+	CloseIdle context.Context
+}
+
+// lingerTimeout is how long a caller may take to close its side of an ended connection.
+const lingerTimeout = time.Second
+
+// A session is the state of a Serve call.
+type session struct {
+	caller net.Conn
+	in     *http1.Reader
+	router Router
+	opts   Options
+	// workers tracks all goroutines.
+	workers sync.WaitGroup
+}
+
+// Serve takes ownership of caller and routes its traffic until it ends and all copies
+// for taps are finished. When ctx is done, exchanges in progress are reset.
+func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
+	s := &session{caller: caller, in: http1.NewReader(caller), router: router, opts: opts}
+	tunnel.ResetOnClose(caller, true)
+	switch protocol, early := s.detect(ctx); protocol {
+	case protocolHTTP1:
+		s.serveHTTP1(ctx, early)
+	case protocolHTTP2:
+		early.close()
+		s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
+	case protocolOther:
+		s.passThrough(ctx, early)
+	case protocolNone:
+		early.close()
+		tunnel.Reset(caller)
+	}
+	s.workers.Wait()
+}
+
+// closeCaller ends the connection after the data written so far. It reads the
+// caller's remaining input, which would otherwise turn the close into a reset.
+func (s *session) closeCaller(ctx context.Context) {
+	_ = tunnel.CloseWrite(s.caller)
+	_ = s.caller.SetReadDeadline(time.Now().Add(lingerTimeout))
+	if _, err := io.Copy(io.Discard, s.caller); err != nil {
+		tunnel.Drain(ctx, s.caller)
+	}
+	closeCleanly(s.caller)
+}
+
+func closeCleanly(c net.Conn) {
+	tunnel.ResetOnClose(c, false)
+	_ = c.Close()
+}
+
+func isStale(c net.Conn) bool {
+	s, ok := c.(interface{ Stale() bool })
+	return ok && s.Stale()
+}
+
+func isEOF(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) }
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,262 @@
+package httproute
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/http1"
+	"trivet/tunnel"
+)
+
+// Limits of a Tap. A copy that would exceed them is dropped.
+const (
+	// MaxTapCopies limits the copies in progress.
+	MaxTapCopies = 512
+	// MaxTapBytes limits the bytes that wait to be sent.
+	MaxTapBytes = 16 << 20
+	// tapLinger is how long a copy may last after its original has ended.
+	tapLinger = 30 * time.Second
+)
+
+var errTapFull = errors.New("tap is full")
+
+// A Tap is a destination for copies. Each copy has its own connection, and responses are
+// discarded. A copy is complete or ends in a reset; it never has a gap. A Tap may be
+// shared by any number of callers.
+type Tap struct {
+	To Destination
+	// OnDrop is called for each copy that was not sent completely. It must not block.
+	OnDrop func()
+
+	copies, bytes atomic.Int64
+}
+
+// A DialFunc connects to a destination.
+type DialFunc func(context.Context, Destination) (net.Conn, error)
+
+// TapConn returns a connection that copies everything read from conn to taps. The caller
+// must call finish when it has stopped reading, which waits for the copies.
+func TapConn(ctx context.Context, conn net.Conn, taps []*Tap, dial DialFunc) (tapped net.Conn, finish func()) {
+	var workers sync.WaitGroup
+	c := startCopies(ctx, &workers, taps, dial, sendConn)
+	return tunnel.WithReader(conn, tapReader{conn, c}), func() {
+		c.finish(nil)
+		workers.Wait()
+	}
+}
+
+type tapReader struct {
+	io.Reader
+	copies copies
+}
+
+func (r tapReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	_, _ = r.copies.Write(p[:n])
+	if errors.Is(err, io.EOF) {
+		r.copies.finish(nil)
+	}
+	return n, err
+}
+
+// A sendFunc sends a copy on conn and waits for the response.
+type sendFunc func(ctx context.Context, conn net.Conn, data io.ReadCloser) error
+
+// sendWhile copies data to conn while it runs receive.
+func sendWhile(conn net.Conn, data io.Reader, halfClose bool, receive func()) error {
+	var receiver sync.WaitGroup
+	defer receiver.Wait()
+	receiver.Go(receive)
+	buf := copyBuffers.Get().(*[maxFrameSize]byte)
+	defer copyBuffers.Put(buf)
+	_, err := io.CopyBuffer(conn, data, buf[:])
+	if err != nil {
+		tunnel.Reset(conn)
+	} else if halfClose {
+		_ = tunnel.CloseWrite(conn) // all data is sent
+	}
+	return err
+}
+
+func sendConn(_ context.Context, conn net.Conn, data io.ReadCloser) error {
+	return sendWhile(conn, data, true, func() { _, _ = io.Copy(io.Discard, conn) })
+}
+
+// sendHTTP1 does not half-close, because many servers would cancel the request.
+func sendHTTP1(isHEAD bool) sendFunc {
+	return func(_ context.Context, conn net.Conn, data io.ReadCloser) error {
+		return sendWhile(conn, data, false, func() {
+			in := http1.NewReader(conn)
+			for resp := new(http1.Response); in.ReadResponse(resp) == nil; {
+				if in.CopyMessage(io.Discard, resp.BodyLength(isHEAD)) != nil || !resp.IsInterim() {
+					return
+				}
+			}
+		})
+	}
+}
+
+func sendHTTP2(r *http.Request) sendFunc {
+	template := newOutgoing(context.Background(), r)
+	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
+		cc, err := newClientConn(ctx, conn)
+		if err != nil {
+			return err
+		}
+		out := template.WithContext(ctx)
+		if out.ContentLength != 0 {
+			out.Body = data
+		}
+		resp, err := cc.RoundTrip(out)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		_, err = io.Copy(io.Discard, resp.Body)
+		return err
+	}
+}
+
+// copies are the queues for the taps of one request or connection.
+type copies []*queue
+
+func startCopies(ctx context.Context, workers *sync.WaitGroup, taps []*Tap, dial DialFunc, send sendFunc) copies {
+	var c copies
+	for _, tap := range taps {
+		if tap.copies.Add(1) > MaxTapCopies {
+			tap.copies.Add(-1)
+			tap.OnDrop()
+			continue
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		q := &queue{tap: tap, cancel: cancel}
+		q.changed.L = &q.mu
+		c = append(c, q)
+		workers.Go(func() {
+			defer tap.copies.Add(-1)
+			if q.deliver(ctx, dial, send) != nil {
+				tap.OnDrop()
+			}
+		})
+	}
+	return c
+}
+
+// Write never blocks or fails.
+func (c copies) Write(p []byte) (int, error) {
+	for _, q := range c {
+		q.push(p)
+	}
+	return len(p), nil
+}
+
+// finish ends the data, which is incomplete if err is not nil.
+func (c copies) finish(err error) {
+	for _, q := range c {
+		q.finish(err)
+	}
+}
+
+// A queue holds the unsent bytes of a copy.
+type queue struct {
+	tap    *Tap
+	cancel context.CancelFunc // aborts the delivery
+
+	mu      sync.Mutex
+	changed sync.Cond
+	data    bytes.Buffer // guarded by mu
+	err     error        // guarded by mu; follows the data
+	linger  *time.Timer  // guarded by mu
+}
+
+func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error {
+	defer q.release()
+	conn, err := dial(ctx, q.tap.To)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() {
+		tunnel.Reset(conn)
+		_ = q.Close()
+	})()
+	return send(ctx, conn, q)
+}
+
+func (q *queue) push(p []byte) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.err != nil {
+		return
+	}
+	q.data.Write(p)
+	q.changed.Broadcast()
+	if q.tap.bytes.Add(int64(len(p))) > MaxTapBytes {
+		q.discardLocked(errTapFull)
+		q.cancel()
+	}
+}
+
+func (q *queue) finish(err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.err == nil {
+		q.err = err
+		if err == nil {
+			q.err = io.EOF
+		}
+		q.changed.Broadcast()
+	}
+	if q.linger == nil && q.cancel != nil {
+		q.linger = time.AfterFunc(tapLinger, q.cancel)
+	}
+}
+
+func (q *queue) Read(p []byte) (int, error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for q.data.Len() == 0 && q.err == nil {
+		q.changed.Wait()
+	}
+	if q.data.Len() == 0 {
+		return 0, q.err
+	}
+	n, _ := q.data.Read(p)
+	q.tap.bytes.Add(int64(-n))
+	if q.data.Len() == 0 && q.data.Cap() > maxBatch {
+		q.data = bytes.Buffer{}
+	}
+	return n, nil
+}
+
+// Close discards the remaining and all future data.
+func (q *queue) Close() error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.discardLocked(net.ErrClosed)
+	return nil
+}
+
+// release frees the queue after the delivery.
+func (q *queue) release() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.discardLocked(net.ErrClosed)
+	q.cancel()
+	if q.cancel = nil; q.linger != nil {
+		q.linger.Stop()
+	}
+}
+
+func (q *queue) discardLocked(err error) {
+	q.tap.bytes.Add(int64(-q.data.Len()))
+	q.data, q.err = bytes.Buffer{}, err
+	q.changed.Broadcast()
+}
