@@ -32,7 +32,7 @@ var errTapFull = errors.New("tap is full")
 // shared by any number of callers.
 type Tap struct {
 	To Destination
-	// OnDrop is called for each copy that was not sent completely. It must not block.
+	// OnDrop is called for each copy that was cut short or not answered. It must not block.
 	OnDrop func()
 
 	copies, bytes atomic.Int64
@@ -70,10 +70,9 @@ func (r tapReader) Read(p []byte) (int, error) {
 type sendFunc func(ctx context.Context, conn net.Conn, data io.ReadCloser) error
 
 // sendWhile copies data to conn while it runs receive.
-func sendWhile(conn net.Conn, data io.Reader, halfClose bool, receive func()) error {
-	var receiver sync.WaitGroup
-	defer receiver.Wait()
-	receiver.Go(receive)
+func sendWhile(conn net.Conn, data io.Reader, halfClose bool, receive func() error) error {
+	received := make(chan error, 1)
+	go func() { received <- receive() }()
 	buf := copyBuffers.Get().(*[maxFrameSize]byte)
 	defer copyBuffers.Put(buf)
 	_, err := io.CopyBuffer(conn, data, buf[:])
@@ -82,24 +81,31 @@ func sendWhile(conn net.Conn, data io.Reader, halfClose bool, receive func()) er
 	} else if halfClose {
 		_ = tunnel.CloseWrite(conn) // all data is sent
 	}
-	return err
+	return errors.Join(err, <-received)
 }
 
 func sendConn(_ context.Context, conn net.Conn, data io.ReadCloser) error {
-	return sendWhile(conn, data, true, func() { _, _ = io.Copy(io.Discard, conn) })
+	return sendWhile(conn, data, true, func() error {
+		_, err := io.Copy(io.Discard, conn)
+		return err
+	})
 }
 
 // sendHTTP1 does not half-close, because many servers would cancel the request.
 func sendHTTP1(isHEAD bool) sendFunc {
 	return func(_ context.Context, conn net.Conn, data io.ReadCloser) error {
-		return sendWhile(conn, data, false, func() {
-			in := http1.NewReader(conn)
-			for resp := new(http1.Response); in.ReadResponse(resp) == nil; {
-				if in.CopyMessage(io.Discard, resp.BodyLength(isHEAD)) != nil || !resp.IsInterim() {
-					return
-				}
-			}
-		})
+		return sendWhile(conn, data, false, func() error { return discardResponse(http1.NewReader(conn), isHEAD) })
+	}
+}
+
+func discardResponse(in *http1.Reader, toHEAD bool) error {
+	for resp := new(http1.Response); ; {
+		if err := in.ReadResponse(resp); err != nil {
+			return err
+		}
+		if err := in.CopyMessage(io.Discard, resp.BodyLength(toHEAD)); err != nil || !resp.IsInterim() {
+			return err
+		}
 	}
 }
 

@@ -1,8 +1,10 @@
 package forward
 
 import (
+	"bytes"
 	"context"
 	"net"
+	"net/netip"
 
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -13,46 +15,50 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 	if c.protocol == steal.UDP {
 		return c.forwardFlowToApp(ctx, cause)
 	}
-	dialCtx, cancel := context.WithTimeout(ctx, appDialTimeout)
-	dialed, err := c.pod.Backend.DialApp(dialCtx, c.dst, steal.SourceAddr(c.conn))
-	cancel()
-	app := dialed.Conn
+	if c.leg == nil {
+		c.pod.spliced.Store(c, nil)
+		defer c.pod.spliced.Delete(c)
+	}
+	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
 		// A direct connection would have been refused too.
-		c.forwarder.cfg.Logger.Debug("failed to dial application", "pod", c.pod.name, "address", c.dst, "err", err)
 		tunnel.Reset(c.conn)
 		if ctx.Err() != nil {
 			return outcomeReset, reasonStopping
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	if dialed.SourceErr != nil {
-		c.forwarder.metrics.sourceLost.WithLabelValues(dialed.SourceErr.Reason).Inc()
-	}
-	tunnel.Splice(ctx, &replayConn{Conn: c.conn, replay: c.replay}, app)
+	tunnel.Splice(ctx, tunnel.WithPrefix(c.conn, bytes.Join(c.replay, nil)), app)
 	return outcomeApp, cause
 }
 
-// A replayConn first returns the data that was already read for the client.
-type replayConn struct {
-	net.Conn
-	replay net.Buffers
+// dialApp connects to the application on behalf of source. The caller must hold a reference.
+func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
+	defer cancel()
+	app, err := p.Backend.DialApp(ctx, dst, source)
+	if err != nil {
+		p.logger.Debug("failed to dial application", "pod", p.name, "address", dst, "err", err)
+		return nil, err
+	}
+	if app.SourceErr != nil {
+		p.metrics.sourceLost.WithLabelValues(app.SourceErr.Reason).Inc()
+	}
+	return app.Conn, nil
 }
 
-func (c *replayConn) Read(p []byte) (int, error) {
-	if n, _ := c.replay.Read(p); n > 0 {
-		return n, nil
+// SplicedConns lists the connections on port that the forwarder passes to the application
+// without looking at them, for example under a wiretap. Their idle time is unknown.
+func (p *Pod) SplicedConns(port Port) []steal.ExistingConn {
+	var conns []steal.ExistingConn
+	for key := range p.spliced.Range {
+		if c := key.(*connection); c.port() == port {
+			conns = append(conns, steal.ExistingConn{From: c.source(), Reset: func() error {
+				tunnel.Reset(c.conn)
+				return nil
+			}})
+		}
 	}
-	return c.Conn.Read(p)
-}
-
-// NetConn lets package tunnel drain and reset the socket.
-func (c *replayConn) NetConn() net.Conn { return c.Conn }
-
-func (c *replayConn) CloseWrite() error {
-	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return w.CloseWrite()
-	}
-	return nil
+	return conns
 }

@@ -22,6 +22,8 @@ type connection struct {
 	// to is the most recent route, or nil for the application.
 	to       *Route
 	released bool
+	// leg is set if conn is the far end of a leg.
+	leg *leg
 	// replay holds the bytes or datagrams that were read for a client that never got them.
 	replay [][]byte
 }
@@ -37,6 +39,30 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)
 
+	c.awaitRoutes(ctx)
+	rules := c.pod.Routes.rulesOf(c.port())
+	if len(rules.connTaps) > 0 {
+		defer c.startTaps(ctx, rules.connTaps)()
+	}
+	if rules.routesRequests(c.source().Addr()) {
+		return c.routeRequests(ctx, rules)
+	}
+	return c.deliver(ctx)
+}
+
+// awaitRoutes waits for the pod's first routes, until the hold deadline at most.
+func (c *connection) awaitRoutes(ctx context.Context) {
+	for out := outcomeRetry; out == outcomeRetry && ctx.Err() == nil; {
+		_, known, changed := c.pod.Routes.Lookup(c.port())
+		if known {
+			return
+		}
+		out, _ = c.hold(ctx, changed, nil, reasonRoutesUnknown)
+	}
+}
+
+// deliver carries the whole connection to its client or the application.
+func (c *connection) deliver(ctx context.Context) (outcome, reason) {
 	out, cause := c.tryClient(ctx)
 	for out == outcomeRetry {
 		out, cause = c.tryClient(ctx)
@@ -54,12 +80,17 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 // outcomeTunnel, the caller must apply it.
 func (c *connection) tryClient(ctx context.Context) (outcome, reason) {
 	to, known, changed := c.pod.Routes.Lookup(c.port())
+	if c.leg != nil {
+		if to = c.leg.route; to.ctx.Err() != nil {
+			to = nil
+		}
+	}
 	c.to = to
 	switch {
 	case ctx.Err() != nil:
 		return outcomeReset, reasonStopping
 	case !known:
-		return c.hold(ctx, changed, nil, reasonRoutesUnknown)
+		return outcomeApp, reasonRoutesUnknown
 	case to == nil:
 		return outcomeApp, reasonNoIntercept
 	case to.away.Load():
@@ -100,10 +131,16 @@ func (c *connection) holdDeadline() time.Time {
 
 // fallBack passes the connection to the application, unless that has been replaced.
 func (c *connection) fallBack(ctx context.Context, cause reason) (outcome, reason) {
+	if c.leg != nil {
+		if c.leg.fellBack.Store(true); c.leg.isCopy {
+			tunnel.Reset(c.conn)
+			return outcomeReset, reasonCopyDropped
+		}
+	}
 	if c.released {
 		c.released = !c.pod.Acquire()
 	}
-	replaced := c.to != nil && c.to.Replace
+	replaced := c.to != nil && c.to.isReplacing()
 	if c.to != nil {
 		c.pod.missed.add(c.to.Target, cause, replaced, 1)
 	}
@@ -143,6 +180,9 @@ func (c *connection) classifyEnd(err error) (outcome, reason) {
 }
 
 func (c *connection) source() netip.AddrPort {
+	if c.leg != nil {
+		return c.leg.caller
+	}
 	if addr, ok := c.conn.RemoteAddr().(*net.UDPAddr); ok {
 		return netip.AddrPortFrom(addr.AddrPort().Addr().Unmap(), addr.AddrPort().Port())
 	}

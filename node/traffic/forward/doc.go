@@ -19,6 +19,13 @@
 // stream limit or the process's connection limit, new connections wait. Every outcome
 // is counted with its reason.
 //
+// # HTTP
+//
+// If a port has a filter or a [ProbeRule], package httproute serves its connections. Each
+// request goes to the first of: a probe rule, a filter, the intercept of the whole port,
+// the application. All other connections are never parsed. When the last rule is gone or
+// the agent stops or yields, callers are asked to reconnect between requests.
+//
 // # UDP
 //
 // The datagrams from one source to one port form a flow (see package udp), which is

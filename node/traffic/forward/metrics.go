@@ -7,6 +7,7 @@ import (
 	"trivet/node/traffic/udp"
 	"trivet/tunnel"
 	"trivet/tunnel/compat"
+	"trivet/tunnel/httproute"
 )
 
 // outcome is the metric label for where a stolen connection ended up.
@@ -16,6 +17,8 @@ const (
 	outcomeTunnel outcome = "tunnel"
 	outcomeApp    outcome = "app"
 	outcomeReset  outcome = "reset"
+	// outcomeRouted is a connection that was routed per request. Its legs are counted too.
+	outcomeRouted outcome = "routed"
 )
 
 // reason is the metric label that explains an outcome.
@@ -35,6 +38,7 @@ const (
 	reasonOpenLimit      reason = "open_limit"
 	reasonStopping       reason = "stopping"
 	reasonInternal       reason = "internal_error"
+	reasonCopyDropped    reason = "copy_dropped"
 )
 
 // reasonsByOutcome lists the valid label pairs, so that every series is exported
@@ -42,7 +46,8 @@ const (
 var reasonsByOutcome = map[outcome][]reason{
 	outcomeTunnel: {reasonClean, reasonInterrupted},
 	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit},
-	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal},
+	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal, reasonCopyDropped},
+	outcomeRouted: {reasonClean},
 }
 
 // metrics counts connections, datagrams and bytes.
@@ -56,6 +61,10 @@ type metrics struct {
 	reg             prometheus.Registerer
 	bytes           *tunnel.Counters
 	datagrams       *udp.Counters
+
+	probeRequests, matchedRequests, unmatchedRequests, copiesDropped prometheus.Counter
+
+	httpEvents *prometheus.CounterVec
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -70,7 +79,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		connections: vec("trivet_node_connections_total",
-			"Stolen connections by outcome (tunnel, app, reset) and reason.", "outcome", "reason"),
+			"Stolen connections by outcome (tunnel, app, routed, reset) and reason.", "outcome", "reason"),
 		open:    gauge("trivet_node_connections_open", "Stolen connections currently open."),
 		held:    gauge("trivet_node_connections_held", "Stolen connections waiting for a tunnel."),
 		retries: counter("trivet_node_tunnel_retries_total", "Retried attempts to open a tunnel."),
@@ -115,7 +124,28 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			m.connections.WithLabelValues(string(out), string(cause))
 		}
 	}
+	m.registerHTTP()
 	return m
+}
+
+// registerHTTP exports the metrics of routing per request and of wiretaps.
+func (m *metrics) registerHTTP() {
+	requests := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "trivet_node_http_requests_total", Help: "Requests on routed connections, by the rule that matched (probe, filter, none).",
+	}, []string{"rule"})
+	m.probeRequests = requests.WithLabelValues("probe")
+	m.matchedRequests = requests.WithLabelValues("filter")
+	m.unmatchedRequests = requests.WithLabelValues("none")
+	m.httpEvents = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "trivet_node_http_exceptions_total", Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
+	}, []string{"kind"})
+	for _, e := range []httproute.Event{httproute.PassedTLS, httproute.PassedOther, httproute.BadRequest, httproute.BadGateway, httproute.Overloaded} {
+		m.httpEvents.WithLabelValues(string(e))
+	}
+	m.copiesDropped = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "trivet_node_wiretap_dropped_total", Help: "Copies of connections or requests that a wiretap's client did not take.",
+	})
+	m.reg.MustRegister(requests, m.httpEvents, m.copiesDropped)
 }
 
 // registerDialer exports the statistics of outbound connections.

@@ -29,12 +29,19 @@ func (c *connection) serveNative(ctx context.Context, id tunnel.ConnID, routesCh
 		return c.hold(ctx, routesChanged, changed, reasonOwnerAway)
 	}
 	inbound := &carrierv1.Inbound{ConnId: id.Bytes(), DialTimeout: int64(to.DialTimeout)}
+	openCtx := to.ctx
+	if c.leg != nil { // a leg stops waiting when it is closed
+		var cancel context.CancelFunc
+		openCtx, cancel = context.WithCancel(to.ctx)
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+	}
 	f.metrics.held.Inc()
-	st, err := f.cfg.Carriers.Open(to.ctx, to.Client, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
+	st, err := f.cfg.Carriers.Open(openCtx, to.Client, &carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
 	f.metrics.held.Dec()
 	switch {
 	case err == nil:
-	case to.ctx.Err() != nil:
+	case openCtx.Err() != nil:
 		return outcomeRetry, ""
 	default:
 		return outcomeApp, reasonOwnerAway

@@ -45,6 +45,8 @@ type Pod struct {
 	missed          missedCounts
 	warnings        warningLog
 	metrics         *metrics
+	// spliced has a *connection key for each TCP connection that goes to the application whole.
+	spliced sync.Map
 	// yielded is set once the next process owns the armed ports.
 	yielded atomic.Bool
 	// loops tracks the accept and receive loops.
@@ -69,6 +71,7 @@ func (f *Forwarder) Yield(pod *Pod) error {
 	pod.yielded.Store(true)
 	err := pod.Backend.Yield()
 	pod.loops.Wait() // a loop may still be dispatching a connection
+	pod.Routes.retire()
 	f.drainBackend(pod)
 	return err
 }

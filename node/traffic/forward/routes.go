@@ -62,6 +62,10 @@ type Route struct {
 // Done returns a channel that is closed when the route is removed or replaced.
 func (r *Route) Done() <-chan struct{} { return r.ctx.Done() }
 
+// isReplacing reports whether the application is paused for this route. The agent resumes
+// it while a native client is away.
+func (r *Route) isReplacing() bool { return r.Replace && (!r.Native || !r.away.Load()) }
+
 // A lifetime lasts as long as the manager knows an intercept.
 type lifetime struct {
 	ctx    context.Context
@@ -77,10 +81,21 @@ type Routes struct {
 	closed    bool                // guarded by mu
 	lifetimes map[string]lifetime // guarded by mu; by intercept
 	changed   chan struct{}       // guarded by mu; closed and replaced on every change
+
+	rules   map[string]*ruleRoute  // guarded by mu; by intercept
+	probes  map[Port][]ProbeRule   // guarded by mu
+	drains  map[Port]chan struct{} // guarded by mu; those still open
+	retired bool                   // guarded by mu
+	// fresh ends idleGrace after the table is retired.
+	fresh     lifetime
+	published atomic.Pointer[map[Port]*portRules]
 }
 
 func newRoutes() *Routes {
-	return &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}, changed: make(chan struct{})}
+	r := &Routes{byPort: map[Port]*Route{}, lifetimes: map[string]lifetime{}, changed: make(chan struct{})}
+	r.fresh.ctx, r.fresh.cancel = context.WithCancel(context.Background())
+	r.publishLocked()
+	return r
 }
 
 // Lookup returns the route for port, or nil if its traffic belongs to the
@@ -92,7 +107,8 @@ func (r *Routes) Lookup(port Port) (to *Route, known bool, changed <-chan struct
 	return r.byPort[port], r.known || r.closed, r.changed
 }
 
-// Set replaces all routes, keeping those whose target is unchanged.
+// Set replaces the routes of the intercepts that take a whole port, keeping those whose
+// target is unchanged.
 func (r *Routes) Set(targets map[Port]Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,16 +122,20 @@ func (r *Routes) Set(targets map[Port]Target) {
 			delete(r.byPort, port)
 			continue
 		}
-		ctx, cancel := context.WithCancel(context.Background())
-		l, ok := r.lifetimes[t.Intercept]
-		if !ok {
-			l.ctx, l.cancel = context.WithCancel(context.Background())
-			r.lifetimes[t.Intercept] = l
-		}
-		next[port] = &Route{Target: t, ctx: ctx, cancel: cancel, interceptCtx: l.ctx}
+		next[port] = r.newRouteLocked(t)
 	}
 	r.replaceLocked(next)
 	r.known = true
+}
+
+func (r *Routes) newRouteLocked(t Target) *Route {
+	l, ok := r.lifetimes[t.Intercept]
+	if !ok {
+		l.ctx, l.cancel = context.WithCancel(context.Background())
+		r.lifetimes[t.Intercept] = l
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Route{Target: t, ctx: ctx, cancel: cancel, interceptCtx: l.ctx}
 }
 
 // SetAway sets whether the connections of a route fall back without waiting for the
@@ -147,7 +167,7 @@ func (r *Routes) EndIntercept(intercept string) {
 			return
 		}
 	}
-	if l, ok := r.lifetimes[intercept]; ok {
+	if l, ok := r.lifetimes[intercept]; ok && r.rules[intercept] == nil {
 		l.cancel()
 		delete(r.lifetimes, intercept)
 	}
@@ -162,6 +182,10 @@ func (r *Routes) RemoveIntercept(intercept string) {
 			delete(r.byPort, port)
 		}
 	}
+	if rr := r.rules[intercept]; rr != nil {
+		rr.route.cancel()
+		delete(r.rules, intercept)
+	}
 	r.notifyLocked()
 	r.mu.Unlock()
 	r.EndIntercept(intercept)
@@ -169,10 +193,12 @@ func (r *Routes) RemoveIntercept(intercept string) {
 
 // Close permanently routes all new connections to the application.
 func (r *Routes) Close() {
+	r.retire()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.closed {
-		r.closed = true
+		r.closed, r.probes = true, nil
+		r.replaceRulesLocked(nil)
 		r.replaceLocked(map[Port]*Route{})
 	}
 }
@@ -187,6 +213,7 @@ func (r *Routes) replaceLocked(next map[Port]*Route) {
 }
 
 func (r *Routes) notifyLocked() {
+	r.publishLocked()
 	close(r.changed)
 	r.changed = make(chan struct{})
 }

@@ -1,0 +1,191 @@
+package forward
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"trivet/internal/httpfilter"
+	"trivet/tunnel/httproute"
+)
+
+// idleGrace is how long the routed connections of a retired table may wait for a response
+// that can announce the close. Idle ones are then closed, because their rules are stale.
+const idleGrace = 3 * time.Second
+
+// A Rule is an intercept that shares its TCP port: it has a filter, is a wiretap, or both.
+type Rule struct {
+	Target
+	Port Port
+	// Filter is nil for a wiretap of whole connections.
+	Filter  *httpfilter.Filter
+	Wiretap bool
+}
+
+// Equal reports whether r and o select the same traffic for the same target.
+func (r Rule) Equal(o Rule) bool {
+	return r.Target == o.Target && r.Port == o.Port && r.Wiretap == o.Wiretap && r.Filter.Equal(o.Filter)
+}
+
+// A ProbeRule keeps the requests that match Filter away from all intercepts.
+type ProbeRule struct {
+	Filter *httpfilter.Filter
+	// Callers selects the source addresses to which the rule applies. Their connections
+	// are routed per request. Nil selects all.
+	Callers func(netip.Addr) bool
+	// Dial connects to the server for these requests. Nil means the application.
+	Dial func(context.Context) (net.Conn, error)
+}
+
+func (p *ProbeRule) appliesTo(caller netip.Addr) bool { return p.Callers == nil || p.Callers(caller) }
+
+// A ruleRoute is a Rule in effect.
+type ruleRoute struct {
+	Rule
+	route *Route
+	tap   *httproute.Tap // nil unless Wiretap is set
+}
+
+// portRules is an immutable view of all that applies to a port.
+type portRules struct {
+	probes []ProbeRule
+	// filters are in the order in which they are tried.
+	filters, requestTaps []*ruleRoute
+	connTaps             []*httproute.Tap
+	// plain takes the remaining traffic. If it is nil, the application does.
+	plain *Route
+	// drain is closed when the port no longer needs routing per request.
+	drain chan struct{}
+}
+
+var noRules = new(portRules)
+
+// routesRequests reports whether a new connection from caller is routed per request.
+func (p *portRules) routesRequests(caller netip.Addr) bool {
+	return len(p.filters)+len(p.requestTaps) > 0 || slices.ContainsFunc(p.probes, func(r ProbeRule) bool { return r.appliesTo(caller) })
+}
+
+// rulesOf takes no lock, because it is called for every request.
+func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
+
+// SetRules replaces all rules, keeping the routes of unchanged ones. It applies to the
+// next request of every routed connection.
+func (p *Pod) SetRules(rules []Rule) {
+	r := p.Routes
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return
+	}
+	next := make(map[string]*ruleRoute, len(rules))
+	for _, rule := range rules {
+		if old := r.rules[rule.Intercept]; old != nil && old.Equal(rule) {
+			next[rule.Intercept] = old
+			delete(r.rules, rule.Intercept)
+			continue
+		}
+		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
+		if rule.Wiretap {
+			rr.tap = &httproute.Tap{To: rr, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
+		}
+		next[rule.Intercept] = rr
+	}
+	r.replaceRulesLocked(next)
+	r.notifyLocked()
+}
+
+func (p *Pod) recordDroppedCopy(t Target) {
+	p.metrics.copiesDropped.Inc()
+	p.missed.add(t, reasonCopyDropped, true, 1)
+}
+
+// replaceRulesLocked cancels the routes left in r.rules and installs next.
+func (r *Routes) replaceRulesLocked(next map[string]*ruleRoute) {
+	for _, old := range r.rules {
+		old.route.cancel()
+	}
+	r.rules = next
+}
+
+// SetProbes replaces the probe rules of all ports and takes ownership of probes. A port
+// needs no intercept to have them.
+func (r *Routes) SetProbes(probes map[Port][]ProbeRule) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.closed {
+		r.probes = probes
+		r.notifyLocked()
+	}
+}
+
+// LookupRule returns the route of an intercept that has a [Rule], or nil.
+func (r *Routes) LookupRule(intercept string) *Route {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if rr := r.rules[intercept]; rr != nil {
+		return rr.route
+	}
+	return nil
+}
+
+// retire asks the callers of routed connections to reconnect, because the table gets no
+// more updates.
+func (r *Routes) retire() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.retired {
+		r.retired = true
+		time.AfterFunc(idleGrace, r.fresh.cancel)
+		r.notifyLocked()
+	}
+}
+
+// publishLocked rebuilds the views that rulesOf returns.
+func (r *Routes) publishLocked() {
+	next := map[Port]*portRules{}
+	of := func(port Port) *portRules {
+		next[port] = cmp.Or(next[port], new(portRules))
+		return next[port]
+	}
+	for port, to := range r.byPort {
+		of(port).plain = to
+	}
+	for port, probes := range r.probes {
+		of(port).probes = probes
+	}
+	for _, rr := range r.rules {
+		of(rr.Port).add(rr)
+	}
+	drains := map[Port]chan struct{}{}
+	for port, p := range next {
+		slices.SortFunc(p.filters, func(a, b *ruleRoute) int {
+			return cmp.Or(a.Filter.Compare(b.Filter.Shape), cmp.Compare(a.Intercept, b.Intercept))
+		})
+		if p.drain = make(chan struct{}); r.retired || len(p.probes)+len(p.filters)+len(p.requestTaps) == 0 {
+			close(p.drain)
+			continue
+		}
+		p.drain = cmp.Or(r.drains[port], p.drain)
+		drains[port] = p.drain
+		delete(r.drains, port)
+	}
+	r.published.Store(&next)
+	for _, drain := range r.drains {
+		close(drain)
+	}
+	r.drains = drains
+}
+
+func (p *portRules) add(rr *ruleRoute) {
+	switch {
+	case !rr.Wiretap:
+		p.filters = append(p.filters, rr)
+	case rr.Filter != nil:
+		p.requestTaps = append(p.requestTaps, rr)
+	default:
+		p.connTaps = append(p.connTaps, rr.tap)
+	}
+}
