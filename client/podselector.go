@@ -66,7 +66,7 @@ func (s *podSelector) run() {
 		}
 		r := s.selectPod()
 		// Errors in the request are final only at the start. Later, a rollout may fix them.
-		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Reason(r.err) == ReasonPortNotForwardable) {
+		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Code(r.err) == codes.InvalidArgument || errs.Reason(r.err) == ReasonPortNotForwardable) {
 			f.stop(r.err)
 		}
 		if f.Err() != nil {
@@ -84,15 +84,14 @@ func (s *podSelector) run() {
 // selectPod returns the first candidate that listens on any of the ports, or else the
 // first that is reachable.
 func (s *podSelector) selectPod() probeResult {
-	var best probeResult
-	best.err = errs.New(codes.NotFound, ReasonWorkloadNotFound, "workload %s/%s has no pods", s.forward.opts.Namespace, s.forward.opts.Workload).
-		WithHint("run `trivet workload list` to see the workloads")
-	for _, pod := range s.listCandidates() {
+	candidates, err := s.listCandidates()
+	best := probeResult{podRoute: podRoute{err: err}}
+	for i, pod := range candidates {
 		r := s.probePod(pod)
 		if r.listening() {
 			return r
 		}
-		if best.err != nil {
+		if i == 0 || best.err != nil {
 			best = r
 		}
 	}
@@ -100,9 +99,12 @@ func (s *podSelector) selectPod() probeResult {
 }
 
 // listCandidates returns the selected pod, if it still exists, and some alternatives.
-func (s *podSelector) listCandidates() []*carrierv1.GrantedPod {
+func (s *podSelector) listCandidates() ([]*carrierv1.GrantedPod, error) {
 	s.forward.mu.Lock()
 	defer s.forward.mu.Unlock()
+	if p := s.forward.problem; len(s.forward.pods) == 0 {
+		return nil, errs.New(codes.Code(p.GetCode()), p.GetReason(), "%s", p.GetMessage()).WithHint("%s", p.GetHint())
+	}
 	var list, others []*carrierv1.GrantedPod
 	for _, pod := range s.forward.pods {
 		if pod.GetUid() == s.selected {
@@ -115,7 +117,7 @@ func (s *podSelector) listCandidates() []*carrierv1.GrantedPod {
 		list = append(list, others[s.next%len(others)])
 		s.next++
 	}
-	return list
+	return list, nil
 }
 
 // probePod asks the pod's node about every port. The application sees no connection.

@@ -26,7 +26,8 @@ const podWaitTimeout = 15 * time.Second
 type PortForwardOptions struct {
 	// Workload is required. Namespace defaults to that of the pool's context.
 	Namespace, Workload string
-	// Ports lists the TCP ports that may be dialed, as numbers or container port names.
+	// Ports lists the TCP ports that may be dialed, as numbers or names. For a
+	// Service, they are the ports of the Service.
 	Ports []string
 	// Path selects how nodes are reached. The default is PathAuto.
 	Path Path
@@ -57,9 +58,10 @@ type PortForward struct {
 	// podsChanged wakes the podSelector.
 	podsChanged chan struct{}
 
-	mu    sync.Mutex
-	pods  []*carrierv1.GrantedPod // guarded by mu
-	route *podRoute               // guarded by mu
+	mu      sync.Mutex
+	pods    []*carrierv1.GrantedPod // guarded by mu
+	problem *carrierv1.Problem      // guarded by mu; why there are no pods
+	route   *podRoute               // guarded by mu
 }
 
 // A podRoute is the immutable destination of new connections.
@@ -155,7 +157,7 @@ func (f *PortForward) openStream(ctx context.Context, port string) (*carrier.Str
 }
 
 func podPortRequest(pod *carrierv1.GrantedPod, port string, dryRun bool) *carrierv1.Open {
-	return &carrierv1.Open{Target: &carrierv1.Open_PodPort{PodPort: &carrierv1.PodPort{Grant: pod.GetGrant(), Port: port, DryRun: dryRun}}}
+	return &carrierv1.Open{Target: &carrierv1.Open_PodPort{PodPort: &carrierv1.PodPort{Grant: pod.GetGrant(), Port: cmp.Or(pod.GetPorts()[port], port), DryRun: dryRun}}}
 }
 
 // waitForRoute returns a route that leads to a pod.
@@ -202,7 +204,7 @@ func (f *PortForward) watchPods(ctx context.Context, conn grpc.ClientConnInterfa
 			return err
 		}
 		f.mu.Lock()
-		f.pods = resp.GetPods()
+		f.pods, f.problem = resp.GetPods(), resp.GetProblem()
 		f.mu.Unlock()
 		select {
 		case f.podsChanged <- struct{}{}:

@@ -19,9 +19,11 @@ type InterceptSpec struct {
 	// Name must be unique within the session and may contain letters, digits, '.',
 	// '-' and '_'.
 	Name string
-	// Workload and Namespace identify the workload. Namespace defaults to the
-	// session's.
-	Workload, Namespace string
+	// Workload is a name, or KIND/NAME as in kubectl: "deploy/web", "sts/db". "svc/web"
+	// means the one workload that the Service selects.
+	Workload string
+	// Namespace defaults to the session's namespace.
+	Namespace string
 	// LocalHost is the IP address of the local process. The default is 127.0.0.1.
 	LocalHost string
 	// LocalPort is the port of the local process.

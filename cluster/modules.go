@@ -51,7 +51,7 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 		deployer: deployerapi.New(deployerapi.Config{
 			Core: s.engine, Registry: s.registry, View: s.view, TricorderModule: bundles.TricorderModule, Stopping: s.stopping, Logger: s.log,
 		}),
-		processes: processapi.New(processapi.Config{Core: s.engine, Others: s.processClients, Stopping: s.stopping}),
+		processes: processapi.New(processapi.Config{Core: s.engine, Catalog: s.catalog, Others: s.processClients, Stopping: s.stopping}),
 	}
 	return bundles, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"trivet/cluster/backup"
 	"trivet/cluster/blobs"
+	"trivet/cluster/catalog"
 	"trivet/cluster/deathwatch"
 	"trivet/cluster/engine"
 	"trivet/cluster/health"
@@ -61,6 +62,7 @@ type Server struct {
 	health     *health.Checker
 
 	// Set by wireServices.
+	catalog      catalog.Catalog
 	relay        *relay.Relay
 	bundles      *blobs.Store
 	moduleAgents moduleAgents

@@ -73,6 +73,9 @@ func (s *Server) wireServices() (err error) {
 	if cfg.Kubernetes != nil {
 		s.wireLogin(svc)
 	}
+	if err := s.wireCatalog(svc); err != nil {
+		return err
+	}
 	if svc.modules, err = s.newModuleServices(); err != nil {
 		return err
 	}
@@ -81,6 +84,7 @@ func (s *Server) wireServices() (err error) {
 		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
 	})
 	svc.manager = managerapi.New(managerapi.Config{
+		Catalog: s.catalog, NodeConnected: s.isNodeConnected,
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
@@ -114,7 +118,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
 		Health: s.health, Authority: svc.authority, Creator: svc.manager, View: s.view, Stopping: s.stopping, Logger: s.log,
-		Actors: inspector.Actors,
+		Actors: inspector.Actors, Catalog: s.catalog,
 		SupportFiles: []support.File{
 			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
 			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
@@ -126,9 +130,13 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Voter: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
 	})
-	nodes := nodeapi.New(nodeapi.Config{Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log})
+	nodes := nodeapi.New(nodeapi.Config{
+		Core: s.engine, Registry: s.registry, Admit: svc.manager.AdmitClient, Stopping: s.stopping, Logger: s.log,
+		IgnoreWorkloads: s.cfg.Kubernetes != nil,
+	})
 	carriers := carrierapi.New(carrierapi.Config{
-		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
+		Catalog: s.catalog,
+		Core:    s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
 		Stopping: s.stopping,
 	})
 	registerUpstream := func(g *grpc.Server) {

@@ -28,6 +28,11 @@ func (r *Root) WorkloadOfKind(namespace, name, kind string) (*commandv1.Workload
 	return r.Workload(namespace, QualifiedName(name, kind))
 }
 
+// AgentOfPod returns the session of the agent for the pod with the given UID.
+func (r *Root) AgentOfPod(uid string) (*commandv1.SessionRow, bool) {
+	return r.Session(agentPrefix + uid)
+}
+
 // InUse reports whether a workload has an intercept or a live holder.
 func (r *Root) InUse(row *commandv1.WorkloadRow) bool {
 	for range r.InterceptsFor(row.GetNamespace(), row.GetName()) {

@@ -53,6 +53,33 @@ func exposedPorts(workload *commandv1.WorkloadRow, service string) []exposedPort
 	return out
 }
 
+// A ListedPort is a container port and a Service port that leads to it.
+type ListedPort struct {
+	// Container is empty if no container declares the port.
+	Container string
+	Port      *commandv1.ContainerPort
+	// Service and ServicePort are nil if no Service exposes the port.
+	Service     *commandv1.Service
+	ServicePort *commandv1.ServicePort
+}
+
+// ListPorts returns the ports that a workload's Services expose, and then the other
+// declared ports.
+func ListPorts(workload *commandv1.WorkloadRow) (out []ListedPort) {
+	exposed := exposedPorts(workload, "")
+	for _, p := range exposed {
+		if p.target.port != nil {
+			out = append(out, ListedPort{p.target.container, p.target.port, p.service, p.public})
+		}
+	}
+	for _, p := range declaredPorts(workload, "") {
+		if !slices.ContainsFunc(exposed, func(e exposedPort) bool { return e.leadsTo(p.port) }) {
+			out = append(out, ListedPort{Container: p.container, Port: p.port})
+		}
+	}
+	return out
+}
+
 // resolveWithServices is resolveSpec for a Kubernetes workload.
 func resolveWithServices(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec, identifier string) (*manager.InterceptSpec, error) {
 	p, err := resolveExposedPort(workload, spec, identifier)

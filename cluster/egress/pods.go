@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/cluster/catalog"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -21,7 +22,8 @@ type State interface {
 
 // Pods indexes pods by address. It is safe for concurrent use.
 type Pods struct {
-	state State
+	state     State
+	authority catalog.Authority
 
 	mu     sync.Mutex
 	byIP   map[netip.Addr][]pod // guarded by mu; nil while unused
@@ -29,14 +31,33 @@ type Pods struct {
 	expiry *time.Timer          // guarded by mu
 }
 
-// NewPods returns an index of state that is built on first use.
-func NewPods(state State) *Pods { return &Pods{state: state} }
+// NewPods returns an index of state that is built on first use. If authority is not
+// nil, it replaces the index.
+func NewPods(state State, authority catalog.Authority) *Pods {
+	return &Pods{state: state, authority: authority}
+}
 
 // A pod was reported by an agent if session is set, and otherwise by a node.
 type pod struct {
 	namespace, session string
 	// compat marks a report by an agent without a certificate.
 	compat bool
+}
+
+// findOwners returns the pods or the Service at an address. With an authority, the
+// addresses that nodes and agents claim do not count.
+func (p *Pods) findOwners(to netip.AddrPort) (found []pod) {
+	if p.authority == nil {
+		return p.lookup(to.Addr())
+	}
+	for _, owner := range p.authority.OwnersOf(to) {
+		x := pod{namespace: owner.Namespace}
+		if a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid()); ok && !a.GetCompat() {
+			x.session = a.GetId()
+		}
+		found = append(found, x)
+	}
+	return found
 }
 
 // lookup returns the pods at ip. Agents without a certificate are included only if

@@ -44,7 +44,7 @@ func (p *Pods) Choose(req Request) Route {
 	}
 	unconfined := req.Manages("")
 	allowed := unconfined && routed(req.Network, ip)
-	for _, pod := range p.lookup(ip) {
+	for _, pod := range p.findOwners(req.To) {
 		if !req.Manages(pod.namespace) {
 			continue
 		}

@@ -28,7 +28,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	fx := &fixture{Machine: fsm.New(fsm.Options{}), t: t, dials: make(map[string]bool)}
-	fx.pods = NewPods(fx)
+	fx.pods = NewPods(fx, nil)
 	return fx
 }
 
@@ -207,7 +207,7 @@ func TestIndexFollowsTheState(t *testing.T) {
 		if i%11 == 0 {
 			fx.pods.drop()
 		}
-		fresh := NewPods(fx)
+		fresh := NewPods(fx, nil)
 		for n := range 12 {
 			ip := netip.AddrFrom4([4]byte{10, 2, 0, byte(n)})
 			count := map[pod]int{}

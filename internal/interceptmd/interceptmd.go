@@ -13,6 +13,7 @@ import (
 const (
 	nativeKey   = "trivet-native"
 	leaseEndKey = "trivet-lease-end"
+	portNameKey = "trivet-port-name"
 )
 
 // SetNative marks spec as belonging to trivet's own client, which accepts connections
@@ -34,6 +35,16 @@ func LeaseEnd(info *manager.InterceptInfo) (end time.Time, ok bool) {
 	end, err := time.Parse(time.RFC3339Nano, info.GetMetadata()[leaseEndKey])
 	return end, err == nil
 }
+
+// SetPortName tells agents to prefer their pod's port of this name to the spec's number.
+func SetPortName(info *manager.InterceptInfo, name string) {
+	if name != PortName(info) {
+		info.Metadata = withEntry(info.GetMetadata(), portNameKey, name)
+	}
+}
+
+// PortName returns the name recorded by [SetPortName], or "".
+func PortName(info *manager.InterceptInfo) string { return info.GetMetadata()[portNameKey] }
 
 // withEntry copies m, which may be shared, and sets one entry.
 func withEntry(m map[string]string, key, value string) map[string]string {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -43,7 +44,8 @@ type Relay struct {
 
 // Config configures a [Service].
 type Config struct {
-	Core Core
+	Core    Core
+	Catalog catalog.Catalog
 	// Keys returns the ticket keys in effect at now.
 	Keys func(now time.Time) ticket.Keys
 	// Relays returns all servers, starting with this one.

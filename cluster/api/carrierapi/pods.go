@@ -2,6 +2,7 @@ package carrierapi
 
 import (
 	"context"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -9,8 +10,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -41,20 +44,29 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	cursor := s.cfg.Core.WatchFrom(root)
 	renew := time.NewTicker(ticket.TTL / 6)
 	defer renew.Stop()
-	var sent *commandv1.WorkloadRow
+	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: w.GetNamespace()})
+	defer changes.Close()
+	var sent *carrierv1.WatchPodGrantsResponse
+	d := s.findDestination(w, req.GetPorts())
 	for due := true; ; {
-		if row, _ := root.Workload(w.GetNamespace(), w.GetName()); due || row != sent {
-			resp, err := s.mintPodGrants(caller, row, req.GetPorts())
+		if err := checkPolicy(root, caller, d.workload); err != nil {
+			return err
+		}
+		if next := d.toResponse(); due || !proto.Equal(next, sent) {
+			resp, err := s.mintPodGrants(caller, d)
 			if err != nil {
 				return err
 			}
 			if err := stream.Send(resp); err != nil {
 				return err
 			}
-			sent, due = row, false
+			sent, due = next, false
 		}
 		select {
 		case <-cursor.Wait():
+		case <-changes.Changed():
+			changes.Take()
+			d = s.findDestination(w, req.GetPorts())
 		case <-renew.C:
 			due = true
 		case <-ctx.Done():
@@ -62,13 +74,7 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 		case <-s.cfg.Stopping:
 			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 		}
-		batch := cursor.Next()
-		root = batch.Root
-		if batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return e.Table == fsm.TablePolicies }) {
-			if err := checkPolicy(root, caller, w); err != nil {
-				return err
-			}
-		}
+		root = cursor.Next().Root
 	}
 }
 
@@ -94,7 +100,13 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	record := &commandv1.RecordAudit{
 		Class: commandv1.AuditClass_AUDIT_CLASS_ACTION, Action: "workload.port-forward", Subject: subject, Detail: "ports " + strings.Join(ports, " "),
 	}
-	denial := checkPolicy(root, caller, w)
+	// The last known pods keep a port-forward going without the API server.
+	if s.findDestination(w, nil).err != nil {
+		if err := s.cfg.Catalog.Ready(ctx); err != nil {
+			return nil, err
+		}
+	}
+	denial := checkPolicy(root, caller, s.findDestination(w, nil).workload)
 	if denial != nil {
 		record.Action = "workload.port-forward.denied"
 	}
@@ -104,23 +116,23 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	return root, denial
 }
 
-// mintPodGrants returns grants for the pods of w, which may be nil.
-func (s *Service) mintPodGrants(caller string, w *commandv1.WorkloadRow, ports []string) (*carrierv1.WatchPodGrantsResponse, error) {
+// mintPodGrants returns grants for the pods of d.
+func (s *Service) mintPodGrants(caller string, d destination) (*carrierv1.WatchPodGrantsResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
-	now, pods := time.Now(), w.GetPods()
+	now, w := time.Now(), d.workload
 	keys := s.cfg.Keys(now)
-	resp := new(carrierv1.WatchPodGrantsResponse)
-	for _, pod := range pods[:min(len(pods), maxGrantedPods)] {
+	resp := d.toResponse()
+	for _, pod := range resp.GetPods() {
 		grant := ticket.MintPodGrant(keys.GrantKeys(pod.GetNode())[0], ticket.PodGrant{
 			Node: pod.GetNode(), Client: caller, Namespace: w.GetNamespace(), Workload: w.GetName(), PodUID: pod.GetUid(),
-			Ports: ports, Expires: now.Add(ticket.TTL + ticket.ClockSkew),
+			Ports: slices.Sorted(maps.Values(pod.GetPorts())), Expires: now.Add(ticket.TTL + ticket.ClockSkew),
 		})
 		if grant == nil {
 			return nil, errs.New(codes.InvalidArgument, "TOO_LARGE", "grant for pod %s is too large", pod.GetName()).WithHint("forward fewer ports")
 		}
-		resp.Pods = append(resp.Pods, &carrierv1.GrantedPod{Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Grant: grant})
+		pod.Grant = grant
 	}
 	return resp, nil
 }
@@ -146,11 +158,11 @@ func (s *Service) workloadTickets(m minter, req *carrierv1.GetRelayTicketsReques
 	if len(nodes) != 1 {
 		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "tickets requested for %d nodes; must be 1", len(nodes))
 	}
-	if err := checkPolicy(root, m.caller.String(), w); err != nil {
+	d := s.findDestination(w, nil)
+	if err := checkPolicy(root, m.caller.String(), d.workload); err != nil {
 		return nil, err
 	}
-	row, _ := root.Workload(w.GetNamespace(), w.GetName())
-	if !slices.ContainsFunc(row.GetPods(), func(p *commandv1.Pod) bool { return p.GetNode() == nodes[0] }) {
+	if !slices.ContainsFunc(d.pods, func(p *carrierv1.GrantedPod) bool { return p.GetNode() == nodes[0] }) {
 		return nil, errs.New(codes.NotFound, "POD_NOT_FOUND", "workload %s/%s has no pod on node %s", w.GetNamespace(), w.GetName(), nodes[0])
 	}
 	return m.mintTunnelTickets(root, nodes, nil), nil

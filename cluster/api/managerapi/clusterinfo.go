@@ -1,18 +1,17 @@
 package managerapi
 
 import (
-	"maps"
+	"cmp"
 	"net/netip"
-	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/encoded"
 	"trivet/fsm"
 	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // WatchClusterInfo streams the cluster's network configuration. The session is
@@ -24,9 +23,12 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 		}
 	}
 	const only = ""
+	changes := s.cfg.Catalog.Watch(catalog.Topic{Network: true})
+	defer changes.Close()
 	it := watchSource[*manager.ClusterInfo]{
+		changes: changes,
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
-			if e.Table == fsm.TableWorkloads || e.Table == fsm.TableConfig && e.Key == settings.KeyClusterInfo {
+			if e.Table == fsm.TableConfig && e.Key == settings.KeyClusterInfo {
 				key(only)
 			}
 		},
@@ -47,6 +49,11 @@ func (s *Service) network(root *fsm.Root) settings.Network {
 	if err != nil {
 		s.cfg.Logger.Warn("ignoring invalid network configuration", "key", settings.KeyClusterInfo, "err", err)
 	}
+	// Discovered subnets are left out, because a configured one also permits connections.
+	if s.authority != nil {
+		found := s.authority.Network()
+		n.ClusterDomain, n.DNSAddress = cmp.Or(n.ClusterDomain, found.Domain), cmp.Or(n.DNSAddress, found.DNSAddress)
+	}
 	return n
 }
 
@@ -55,7 +62,10 @@ func (s *Service) network(root *fsm.Root) settings.Network {
 func (s *Service) clusterInfo(root *fsm.Root) *manager.ClusterInfo {
 	n := s.network(root)
 	if len(n.PodSubnets) == 0 {
-		n.PodSubnets = podSubnets(root)
+		n.PodSubnets = s.cfg.Catalog.Network().PodSubnets
+	}
+	if len(n.ServiceSubnets) == 0 {
+		n.ServiceSubnets = s.cfg.Catalog.Network().ServiceSubnets
 	}
 	out := &manager.ClusterInfo{
 		PodSubnets:    ipNets(n.PodSubnets),
@@ -88,32 +98,4 @@ func ipNets(list []netip.Prefix) []*manager.IPNet {
 		out[i] = ipNet(p)
 	}
 	return out
-}
-
-// Prefix lengths assumed when pod subnets are inferred from pod addresses.
-const (
-	podBits4 = 24
-	podBits6 = 64
-)
-
-// podSubnets returns subnets that cover all known pods.
-func podSubnets(root *fsm.Root) []netip.Prefix {
-	found := make(map[netip.Prefix]struct{})
-	add := func(pod *commandv1.Pod) {
-		ip, err := netip.ParseAddr(pod.GetIp())
-		if err != nil || ip.IsLoopback() {
-			return
-		}
-		ip, bits := ip.Unmap().WithZone(""), podBits6
-		if ip.Is4() {
-			bits = podBits4
-		}
-		found[netip.PrefixFrom(ip, bits).Masked()] = struct{}{}
-	}
-	for w := range root.Workloads {
-		for _, pod := range w.GetPods() {
-			add(pod)
-		}
-	}
-	return slices.SortedFunc(maps.Keys(found), netip.Prefix.Compare)
 }

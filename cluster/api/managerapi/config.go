@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"sigs.k8s.io/yaml"
 
+	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
@@ -106,6 +107,8 @@ type sidecarContainer struct {
 type sidecarIntercept struct {
 	ContainerPortName string `json:"containerPortName,omitempty"`
 	ServiceName       string `json:"serviceName,omitempty"`
+	ServiceUID        string `json:"serviceUID,omitempty"`
+	TargetPortNumeric bool   `json:"targetPortNumeric,omitempty"`
 	ServicePortName   string `json:"servicePortName,omitempty"`
 	ServicePort       int32  `json:"servicePort,omitempty"`
 	Protocol          string `json:"protocol"`
@@ -125,15 +128,18 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 	if err != nil {
 		return nil, err
 	}
-	root, err := s.read(ctx)
-	if err != nil {
+	if _, err := s.read(ctx); err != nil {
 		return nil, err
 	}
 	ns := cmp.Or(req.GetNamespace(), sess.GetClient().GetNamespace())
 	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
-	row, ok := root.Workload(ns, req.GetName())
+	target, err := s.resolveWorkload(ctx, ns, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	row, ok := s.cfg.Catalog.Get(ns, target.Workload.GetName())
 	if !ok {
 		return nil, workloadNotFound(ns, req.GetName())
 	}
@@ -152,19 +158,28 @@ func workloadNotFound(ns, name string) error {
 func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 	out := sidecar{AgentName: row.GetName(), Namespace: row.GetNamespace(), WorkloadName: row.GetName(), WorkloadKind: row.GetKind()}
 	out.ManagerHost, out.ManagerPort = s.cfg.Endpoint.Host, s.cfg.Endpoint.Port
-	if len(row.GetPods()) == 0 {
-		return out
+	containers := row.GetKubernetes().GetContainers()
+	if len(containers) == 0 && len(row.GetPods()) > 0 {
+		containers = row.GetPods()[0].GetContainers() // all pods have the same
 	}
-	// All pods of a workload have the same containers.
-	agentPort := firstAgentPort
-	for i, c := range row.GetPods()[0].GetContainers() {
+	agentPorts := make(map[string]int)
+	for i, c := range containers {
 		sc := sidecarContainer{Name: c.GetName(), EnvPrefix: envPrefix(i), MountPoint: agentMountPoint + "/" + c.GetName()}
-		for _, p := range c.GetPorts() {
-			sc.Intercepts = append(sc.Intercepts, sidecarIntercept{
-				ContainerPortName: p.GetName(), ServiceName: row.GetName(), ServicePortName: p.GetName(), ServicePort: p.GetPort(),
-				Protocol: p.GetProtocol(), ContainerPort: p.GetPort(), AgentPort: agentPort,
-			})
-			agentPort++
+		for _, p := range fsm.ListPorts(row) {
+			if cmp.Or(p.Container, containers[0].GetName()) != c.GetName() {
+				continue
+			}
+			key := fmt.Sprint(p.Port.GetPort(), p.Port.GetProtocol())
+			agentPorts[key] = cmp.Or(agentPorts[key], firstAgentPort+len(agentPorts))
+			in := sidecarIntercept{
+				ContainerPortName: p.Port.GetName(), ContainerPort: p.Port.GetPort(), Protocol: p.Port.GetProtocol(), AgentPort: agentPorts[key],
+				ServiceName: p.Service.GetName(), ServiceUID: p.Service.GetUid(), ServicePortName: p.ServicePort.GetName(), ServicePort: p.ServicePort.GetPort(),
+				TargetPortNumeric: p.Service != nil && p.ServicePort.GetTarget() != p.Port.GetName(),
+			}
+			if row.GetKubernetes() == nil {
+				in.ServiceName, in.ServicePortName, in.ServicePort = row.GetName(), in.ContainerPortName, in.ContainerPort
+			}
+			sc.Intercepts = append(sc.Intercepts, in)
 		}
 		out.Containers = append(out.Containers, sc)
 	}

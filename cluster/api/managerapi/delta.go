@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/encoded"
 	"trivet/cluster/engine"
 	"trivet/fsm"
@@ -29,6 +30,9 @@ type watchSource[V proto.Message] struct {
 	item func(root *fsm.Root, key string) (V, bool)
 	// all lists every item.
 	all func(root *fsm.Root, yield func(key string, v V))
+	// changes is set if the items also depend on the catalog. Its keys map to item keys
+	// by workloadKey.
+	changes *catalog.Subscription
 }
 
 // A delta is a set of changes to a watch's items.
@@ -90,6 +94,7 @@ type watch struct {
 	stream  grpc.ServerStream
 	session string
 	cur     *fsm.Cursor
+	changes *catalog.Subscription // may be nil
 	// pause is how long changes are coalesced.
 	pause time.Duration
 }
@@ -133,8 +138,13 @@ func (s *Service) openWatch(session string) (closeWatch func(endedByPeer bool)) 
 // error then means that the session ended.
 func (w *watch) next() (b fsm.Batch, more bool, err error) {
 	ctx := w.stream.Context()
-	if err := w.wait(ctx, w.cur.Wait()); err != nil {
-		return b, false, err
+	select {
+	case <-w.cur.Wait():
+	case <-w.changes.Changed():
+	case <-ctx.Done():
+		return b, false, ctx.Err()
+	case <-w.s.cfg.Stopping:
+		return b, false, errStopping()
 	}
 	if w.pause > 0 {
 		timer := time.NewTimer(w.pause)
@@ -150,10 +160,6 @@ func (w *watch) next() (b fsm.Batch, more bool, err error) {
 		}
 	}
 	return b, true, nil
-}
-
-func (w *watch) wait(ctx context.Context, c <-chan struct{}) error {
-	return wait(ctx, w.s.cfg.Stopping, c)
 }
 
 func wait[T any](ctx context.Context, stopping <-chan struct{}, c <-chan T) error {
@@ -183,6 +189,7 @@ func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 	if err != nil {
 		return err
 	}
+	w.changes = it.changes
 	known := make(sentItems[V])
 	if err := send(known.replace(it.collect(root)), known, stateOf(root)); err != nil {
 		return err
@@ -194,10 +201,13 @@ func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 		}
 		var d delta[V]
 		at := stateOf(b.Root)
-		if b.Resync {
+		if changed, all := it.changes.Take(); b.Resync || all {
 			d = known.replace(it.collect(b.Root))
 		} else {
 			keys := make(map[string]struct{})
+			for _, key := range changed {
+				keys[workloadKey(key.Namespace, key.Name)] = struct{}{}
+			}
 			for _, e := range b.Events {
 				it.touched(b.Root, e, func(key string) {
 					keys[key] = struct{}{}

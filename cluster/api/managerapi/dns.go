@@ -196,9 +196,9 @@ func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.Ses
 			if checkManaged(ctx, namespace) != nil {
 				return nil
 			}
-			row, _ := root.Workload(namespace, name)
+			row, _ := s.cfg.Catalog.Get(namespace, name)
 			for _, pod := range row.GetPods() {
-				if ip, err := netip.ParseAddr(pod.GetIp()); err == nil {
+				if ip, err := netip.ParseAddr(pod.GetIp()); err == nil && fsm.ExpectsAgent(pod) {
 					ips = append(ips, ip.Unmap())
 				}
 			}

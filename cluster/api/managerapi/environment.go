@@ -5,6 +5,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/interceptmd"
 	"trivet/internal/settings"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -20,6 +21,7 @@ func (s *Service) interceptInfo(row *commandv1.InterceptRow, audience fsm.Audien
 	info.Message = s.redact(info.GetMessage())
 	if audience == fsm.AudienceAgent {
 		s.addLease(row, info)
+		interceptmd.SetPortName(info, row.GetPortName())
 	}
 	if audience != fsm.AudienceOwner {
 		return info

@@ -2,6 +2,7 @@ package managerapi
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -42,8 +43,15 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
-	workload, ok := workloadOf(root, ns, spec.GetAgent())
-	if !ok {
+	workload, err := s.resolveAgent(ctx, ns, spec)
+	if err != nil {
+		return refuse("%s; %s", errs.From(err).Message, errs.From(err).Hint)
+	}
+	known := workload.GetKubernetes() != nil
+	if !known {
+		workload, known = workloadOf(root, ns, spec.GetAgent())
+	}
+	if !known {
 		return refuse("workload %q not found in namespace %q; run `trivet workload list` to list workloads", spec.GetAgent(), ns)
 	}
 	resolved, err := fsm.ResolveSpec(workload, spec)
@@ -60,12 +68,22 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 		}
 		return refuse("%s", c.Message())
 	}
-	return &manager.PreparedIntercept{
-		Namespace: ns, WorkloadKind: workload.GetKind(),
-		ServiceName: workload.GetName(), ServicePortName: resolved.GetServicePortName(), ServicePort: resolved.GetContainerPort(),
-		Protocol: resolved.GetProtocol(), ContainerName: resolved.GetContainerName(), ContainerPort: resolved.GetContainerPort(),
-		PodPorts: resolved.GetPodPorts(),
-	}, nil
+	return toPrepared(workload, resolved), nil
+}
+
+func toPrepared(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) *manager.PreparedIntercept {
+	p := &manager.PreparedIntercept{
+		Namespace: workload.GetNamespace(), WorkloadKind: workload.GetKind(),
+		ServiceName: spec.GetServiceName(), ServiceUid: spec.GetServiceUid(), ServiceIps: spec.GetServiceIps(),
+		ServicePortName: spec.GetServicePortName(), ServicePort: spec.GetServicePort(),
+		Protocol: spec.GetProtocol(), ContainerName: spec.GetContainerName(), ContainerPort: spec.GetContainerPort(),
+		PodPorts: spec.GetPodPorts(),
+	}
+	if workload.GetKubernetes() == nil {
+		// The workload stands in for its Service.
+		p.ServiceName, p.ServicePort = workload.GetName(), spec.GetContainerPort()
+	}
+	return p
 }
 
 // workloadOf returns the workload that nodes report or else one inferred from its
@@ -116,7 +134,11 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 			"a client without a certificate may not close existing connections").
 			WithHint("remove that option from the intercept's metadata")
 	}
-	if err := s.startAgents(ctx, sess, spec.GetNamespace(), spec.GetAgent()); err != nil {
+	workload, err := s.resolveAgent(ctx, spec.GetNamespace(), spec)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.startAgents(ctx, sess, workload); err != nil {
 		return nil, err
 	}
 	res, err := s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
@@ -131,13 +153,13 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 // startAgents requests agents and waits for the first. Neither an unknown workload
 // nor a timeout is an error: the state machine rejects the former, and the latter
 // leaves the intercept in NO_AGENT.
-func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) error {
-	if wanted, err := s.requestAgents(ctx, sess, ns, name); !wanted || err != nil {
+func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, w *commandv1.WorkloadRow) error {
+	if wanted, err := s.requestAgents(ctx, sess, w); !wanted || err != nil {
 		return err
 	}
 	wctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
-	if _, err := s.waitAgents(wctx, ns, name, func(have, _ int) bool { return have > 0 }); err != nil && ctx.Err() != nil {
+	if _, err := s.waitAgents(wctx, w, 1); err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return nil
@@ -145,8 +167,11 @@ func (s *Service) startAgents(ctx context.Context, sess *commandv1.SessionRow, n
 
 // requestAgents requests agents for a known workload that has none, and reports
 // whether it did.
-func (s *Service) requestAgents(ctx context.Context, sess *commandv1.SessionRow, ns, name string) (wanted bool, err error) {
-	root := s.cfg.Core.Root()
+func (s *Service) requestAgents(ctx context.Context, sess *commandv1.SessionRow, w *commandv1.WorkloadRow) (wanted bool, err error) {
+	if err := s.holdWorkload(ctx, sess, w); err != nil {
+		return false, err
+	}
+	root, ns, name := s.cfg.Core.Root(), w.GetNamespace(), w.GetName()
 	if _, ok := root.Workload(ns, name); !ok || countAgents(root, ns, name) > 0 {
 		return false, nil
 	}
@@ -164,13 +189,14 @@ func countAgents(root *fsm.Root, ns, name string) int {
 	return n
 }
 
-// waitAgents waits until the workload's agent and pod counts satisfy enough.
-func (s *Service) waitAgents(ctx context.Context, ns, name string, enough func(have, pods int) bool) (*fsm.Root, error) {
+// waitAgents waits until a workload has all of its expected agents, or enough of them.
+func (s *Service) waitAgents(ctx context.Context, w *commandv1.WorkloadRow, enough int) (*fsm.Root, error) {
+	ns, name := w.GetNamespace(), w.GetName()
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
 	for {
 		root := s.cfg.Core.Root()
-		w, _ := root.Workload(ns, name)
-		if enough(countAgents(root, ns, name), len(w.GetPods())) {
+		row, _ := root.Workload(ns, name)
+		if countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row)) {
 			return root, nil
 		}
 		select {
@@ -195,18 +221,30 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
+	target, err := s.resolveWorkload(ctx, ns, req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	w := target.Workload
+	if err := s.holdWorkload(ctx, sess, w); err != nil {
+		return nil, err
+	}
 	if _, err := s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_EnsureAgent{
-		EnsureAgent: &commandv1.EnsureAgent{SessionId: sess.GetId(), Namespace: ns, Name: req.GetName()},
+		EnsureAgent: &commandv1.EnsureAgent{SessionId: sess.GetId(), Namespace: ns, Name: w.GetName()},
 	}}); err != nil {
 		return nil, err
 	}
 	wctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
-	root, err := s.waitAgents(wctx, ns, req.GetName(), func(have, pods int) bool { return have > 0 && have >= pods })
+	root, err := s.waitAgents(wctx, w, math.MaxInt)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	out := agentsOf(root, ns, req.GetName())
+	out := agentsOf(root, ns, w.GetName())
+	// trivet's client waits for a workload without pods. Stock clients need an agent now.
+	if err == nil && len(out.GetAgents()) == 0 && sess.GetClient().GetProduct() != nativeProduct {
+		return nil, errs.New(codes.FailedPrecondition, "AGENT_NOT_READY", "failed to ensure agent for workload %s: %s", w.GetName(), fsm.ExplainNoAgent(w))
+	}
 	if err != nil && len(out.GetAgents()) == 0 {
 		return nil, errs.New(codes.Internal, "AGENT_NOT_READY", "failed to ensure agent for workload %s: no agents became active", req.GetName()).
 			WithHint("check that the workload's node is connected with `trivet node list`")

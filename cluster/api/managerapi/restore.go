@@ -91,11 +91,15 @@ func (s *Service) restoreIntercept(ctx context.Context, sess *commandv1.SessionR
 	if err := checkManaged(ctx, spec.GetNamespace()); err != nil {
 		return err
 	}
-	if _, err := s.requestAgents(ctx, sess, spec.GetNamespace(), spec.GetAgent()); err != nil {
+	workload, err := s.resolveAgent(ctx, spec.GetNamespace(), spec)
+	if err != nil {
+		return err
+	}
+	if _, err := s.requestAgents(ctx, sess, workload); err != nil {
 		return err
 	}
 	// The caller's request number was used to restore the session.
-	_, err := s.cfg.Core.Propose(ctx, actingIdentity(ctx, sess), nil, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
+	_, err = s.cfg.Core.Propose(ctx, actingIdentity(ctx, sess), nil, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
 		CreateIntercept: &commandv1.CreateIntercept{SessionId: sess.GetId(), Spec: spec},
 	}})
 	return err

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
 	"trivet/cluster/dns"
 	"trivet/cluster/egress"
 	"trivet/cluster/encoded"
@@ -40,9 +41,12 @@ type Core interface {
 
 // Config configures a Service.
 type Config struct {
-	Core     Core
-	Registry *presence.Registry
-	Exchange *rendezvous.Exchange
+	Core    Core
+	Catalog catalog.Catalog
+	// NodeConnected reports whether a node has a control stream.
+	NodeConnected func(node string) bool
+	Registry      *presence.Registry
+	Exchange      *rendezvous.Exchange
 	// View locates agents that accept dial requests. Outbound dials when no agent
 	// can.
 	View     *presence.View
@@ -70,6 +74,8 @@ type Config struct {
 type Service struct {
 	managersvc.UnimplementedManagerServer
 	cfg Config
+	// authority is cfg.Catalog on Kubernetes, and otherwise nil.
+	authority catalog.Authority
 
 	reportedIn, reportedOut atomic.Uint64
 	// lookups is a semaphore for DNS queries.
@@ -82,7 +88,11 @@ type Service struct {
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, lookups: make(chan struct{}, maxLookups), pods: egress.NewPods(cfg.Core), snapshots: encoded.NewCache(snapshotCacheBytes)}
+	authority, _ := cfg.Catalog.(catalog.Authority)
+	return &Service{
+		cfg: cfg, authority: authority, lookups: make(chan struct{}, maxLookups),
+		pods: egress.NewPods(cfg.Core, authority), snapshots: encoded.NewCache(snapshotCacheBytes),
+	}
 }
 
 // arrivalTimeout is how long a call waits for an agent to come up.

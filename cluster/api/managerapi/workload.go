@@ -1,6 +1,7 @@
 package managerapi
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/encoded"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -35,9 +37,16 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	if err != nil {
 		return err
 	}
+	if err := s.cfg.Catalog.Ready(stream.Context()); err != nil {
+		return err
+	}
+	ns := cmp.Or(req.GetNamespace(), row.GetClient().GetNamespace())
+	items := s.workloadItems(ns, in)
+	items.changes = s.cfg.Catalog.Watch(catalog.Topic{Namespace: ns})
+	defer items.changes.Close()
 	since := req.GetSince()
 	sent := make(map[string]*manager.WorkloadInfo)
-	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, workloadItems(in), func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
+	return streamItems(s, stream, row.GetId(), workloadCoalesceDelay, items, func(d delta[*manager.WorkloadInfo], _ sentItems[*manager.WorkloadInfo], _ encoded.State) error {
 		out := &manager.WorkloadEventsDelta{Since: since}
 		for _, key := range d.removals {
 			out.Events = append(out.Events, &manager.WorkloadEvent{Type: manager.WorkloadEvent_DELETED, Workload: sent[key]})
@@ -59,7 +68,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 // workloadKey returns a key that sorts by namespace and then name.
 func workloadKey(ns, name string) string { return ns + "\x00" + name }
 
-func workloadItems(in namespaces) watchSource[*manager.WorkloadInfo] {
+func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*manager.WorkloadInfo] {
 	return watchSource[*manager.WorkloadInfo]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			add := func(ns, name string) bool {
@@ -69,8 +78,6 @@ func workloadItems(in namespaces) watchSource[*manager.WorkloadInfo] {
 				return false // visit both rows
 			}
 			switch e.Table {
-			case fsm.TableWorkloads:
-				eitherRow(e, func(w *commandv1.WorkloadRow) bool { return add(w.GetNamespace(), w.GetName()) })
 			case fsm.TableIntercepts:
 				eitherRow(e, func(i *commandv1.InterceptRow) bool { return add(i.GetSpec().GetNamespace(), i.GetSpec().GetAgent()) })
 			case fsm.TableSessions:
@@ -81,15 +88,15 @@ func workloadItems(in namespaces) watchSource[*manager.WorkloadInfo] {
 		},
 		item: func(root *fsm.Root, key string) (*manager.WorkloadInfo, bool) {
 			ns, name, _ := strings.Cut(key, "\x00")
-			row, ok := root.Workload(ns, name)
-			if !ok {
+			row, ok := s.cfg.Catalog.Get(ns, name)
+			if !ok || !in.has(ns) {
 				return nil, false
 			}
 			return workloadInfo(root, row), true
 		},
 		all: func(root *fsm.Root, yield func(string, *manager.WorkloadInfo)) {
-			for row := range root.Workloads {
-				if in.has(row.GetNamespace()) {
+			for _, key := range s.cfg.Catalog.List(namespace) {
+				if row, ok := s.cfg.Catalog.Get(key.Namespace, key.Name); ok && in.has(key.Namespace) {
 					yield(workloadKey(row.GetNamespace(), row.GetName()), workloadInfo(root, row))
 				}
 			}
@@ -104,13 +111,26 @@ var workloadKinds = map[string]manager.WorkloadInfo_Kind{
 	"Rollout":     manager.WorkloadInfo_ROLLOUT,
 }
 
+func toAssociations(services []*commandv1.Service) (out []*manager.ServiceAssociation) {
+	for _, s := range services {
+		a := &manager.ServiceAssociation{Name: s.GetName(), Routes: s.GetRoutes()}
+		for _, p := range s.GetPorts() {
+			a.Ports = append(a.Ports, &manager.ServicePort{Name: p.GetName(), Port: p.GetPort(), TargetPort: p.GetTarget()})
+		}
+		out = append(out, a)
+	}
+	return out
+}
+
 func workloadInfo(root *fsm.Root, row *commandv1.WorkloadRow) *manager.WorkloadInfo {
-	pods := int32(len(row.GetPods()))
+	ready, desired := catalog.Replicas(row)
 	w := &manager.WorkloadInfo{
 		Kind: workloadKinds[row.GetKind()], Name: row.GetName(), Namespace: row.GetNamespace(),
-		DesiredReplicas: pods, ReadyReplicas: pods, State: manager.WorkloadInfo_AVAILABLE,
+		DesiredReplicas: desired, ReadyReplicas: ready, State: manager.WorkloadInfo_AVAILABLE,
 	}
-	if pods == 0 {
+	if k := row.GetKubernetes(); k != nil {
+		w.Uid, w.State, w.Services = k.GetUid(), k.GetState(), toAssociations(k.GetServices())
+	} else if ready == 0 {
 		w.State = manager.WorkloadInfo_PROGRESSING
 	}
 	for i := range root.InterceptsFor(row.GetNamespace(), row.GetName()) {

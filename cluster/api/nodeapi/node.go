@@ -48,6 +48,8 @@ type Core interface {
 type Config struct {
 	Core     Core
 	Registry *presence.Registry
+	// IgnoreWorkloads discards the workloads that nodes report. It is set on Kubernetes.
+	IgnoreWorkloads bool
 	// Admit returns an error unless the client may use the pod's agent.
 	Admit func(context.Context, *nodev1.AdmitClientRequest) error
 	// Stopping is closed when the server begins to shut down.
@@ -153,7 +155,7 @@ func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[
 }
 
 func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) error {
-	if r.GetWorkloads() == nil {
+	if r.GetWorkloads() == nil || s.cfg.IgnoreWorkloads {
 		return nil
 	}
 	caller := authz.Caller(ctx)
@@ -206,14 +208,14 @@ func (s *Service) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[
 			}
 			batch := cursor.Next()
 			root = batch.Root
-			changed = batch.Resync || slices.ContainsFunc(batch.Events, affectsNodes)
+			changed = batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return affectsNode(e, node) })
 		}
 	}
 }
 
-// affectsNodes reports whether e can change a node's desired state.
-func affectsNodes(e fsm.Event) bool {
-	return e.Table == fsm.TableWorkloads || e.Table == fsm.TableConfig && settings.IsLogLevel(e.Key)
+// affectsNode reports whether e can change a node's desired state.
+func affectsNode(e fsm.Event, node string) bool {
+	return affectsAssignments(e, node) || e.Table == fsm.TableConfig && settings.IsLogLevel(e.Key)
 }
 
 // equalIgnoringFence reports whether two desired states have the same content.
@@ -237,15 +239,6 @@ func (s *Service) desiredState(root *fsm.Root, node string) *nodev1.DesiredState
 			out.LogLevel.Until = l.Until.UnixNano()
 		}
 	}
-	for w := range root.Workloads {
-		if !w.GetAgentWanted() {
-			continue
-		}
-		for _, p := range w.GetPods() {
-			if p.GetNode() == node {
-				out.Agents = append(out.Agents, &nodev1.AgentAssignment{Namespace: w.GetNamespace(), Workload: w.GetName(), PodUid: p.GetUid()})
-			}
-		}
-	}
+	out.Agents = listAssignments(root, node)
 	return out
 }

@@ -15,6 +15,7 @@ import (
 
 	"trivet/cluster/archive"
 	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/cluster/health"
 	"trivet/cluster/logstore"
@@ -81,6 +82,7 @@ type Config struct {
 	Name, Version string
 
 	Core      Core
+	Catalog   catalog.Catalog
 	Raft      Raft
 	Members   Members
 	Snapshots Snapshots
@@ -151,9 +153,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	for range root.Nodes {
 		out.Nodes++
 	}
-	for range root.Workloads {
-		out.Workloads++
-	}
+	out.Workloads = uint32(len(s.cfg.Catalog.List("")))
 	return out, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -61,6 +62,9 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 	}
 	if err := stream.SendHeader(metadata.Pairs(engine.MetaRevision, strconv.FormatUint(root.Revision(), 10))); err != nil {
 		return err
+	}
+	if _, ok := s.cfg.Catalog.(catalog.Authority); ok && len(tables) == 1 && tables[fsm.TableWorkloads] {
+		return s.watchCatalog(stream)
 	}
 	w := watcher{stream: stream, tables: tables}
 	cur := s.cfg.Core.Watch(req.GetAfterRevision())
@@ -144,8 +148,6 @@ func setRow(c *operatorv1.Change, row proto.Message) {
 			Id: row.GetId(), Name: row.GetName(), Address: row.GetAddress(), Version: row.GetVersion(),
 		}}
 	case *commandv1.WorkloadRow:
-		c.Row = &operatorv1.Change_Workload{Workload: &operatorv1.Workload{
-			Namespace: row.GetNamespace(), Name: row.GetName(), Kind: row.GetKind(), Pods: uint32(len(row.GetPods())),
-		}}
+		c.Row = &operatorv1.Change_Workload{Workload: describeWorkload(row)}
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"slices"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/nodeapi"
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/cluster/relay"
 	"trivet/fsm"
@@ -23,24 +25,18 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	if err != nil {
 		return nil, err
 	}
-	pods, workloads := make(map[string]uint32), make(map[string]uint32)
-	for w := range root.Workloads {
-		seen := make(map[string]bool)
-		for _, p := range w.GetPods() {
-			pods[p.GetNode()]++
-			if !seen[p.GetNode()] {
-				seen[p.GetNode()] = true
-				workloads[p.GetNode()]++
-			}
-		}
-	}
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
 	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
 			n.Connected = len(s.cfg.View.Servers(nodeapi.AttachmentID(row.GetName()))) > 0
 			n.Modules = s.hasModules(root, row.GetName())
-			n.Pods, n.Workloads = pods[row.GetName()], workloads[row.GetName()]
+			workloads := make(map[catalog.Key]bool)
+			for _, p := range s.cfg.Catalog.PodsOn(row.GetName()) {
+				n.Pods++
+				workloads[p.Key] = true
+			}
+			n.Workloads = uint32(len(workloads))
 			return n, true
 		})
 	return out, err
@@ -72,17 +68,20 @@ func (s *Service) RemoveNode(ctx context.Context, req *operatorv1.RemoveNodeRequ
 	return new(operatorv1.RemoveNodeResponse), err
 }
 
-// ListWorkloads lists the workloads reported by nodes.
+// ListWorkloads lists the workloads of the catalog.
 func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloadsRequest) (*operatorv1.ListWorkloadsResponse, error) {
 	root, err := s.read(ctx)
 	if err != nil {
 		return nil, err
 	}
+	if err := s.cfg.Catalog.Ready(ctx); err != nil {
+		return nil, err
+	}
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
-	out.Workloads, out.NextPageToken, err = paginate(root.Workloads, req.GetPage(),
-		func(w *commandv1.WorkloadRow) string { return w.GetNamespace() + "/" + w.GetName() },
-		func(w *commandv1.WorkloadRow) (*operatorv1.Workload, bool) {
-			if ns := req.GetNamespace(); ns != "" && ns != w.GetNamespace() {
+	out.Workloads, out.NextPageToken, err = paginate(slices.Values(s.cfg.Catalog.List(req.GetNamespace())), req.GetPage(), catalog.Key.String,
+		func(key catalog.Key) (*operatorv1.Workload, bool) {
+			w, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
+			if !ok {
 				return nil, false
 			}
 			return toWorkload(root, w), true
@@ -90,25 +89,37 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 	return out, err
 }
 
+// describeWorkload converts a workload, without its agents and intercepts.
+func describeWorkload(w *commandv1.WorkloadRow) *operatorv1.Workload {
+	ready, desired := catalog.Replicas(w)
+	x := &operatorv1.Workload{
+		Namespace: w.GetNamespace(), Name: fsm.ObjectName(w), Kind: w.GetKind(),
+		Pods: uint32(len(w.GetPods())), Ready: uint32(ready), Desired: uint32(desired),
+	}
+	for _, p := range w.GetPods() {
+		x.Nodes = append(x.Nodes, p.GetNode())
+	}
+	x.Nodes = slices.Compact(x.Nodes) // the pods are sorted by node
+	for _, p := range fsm.ListPorts(w) {
+		port := &operatorv1.Port{Name: p.Port.GetName(), Port: p.Port.GetPort(), Protocol: p.Port.GetProtocol(), Container: p.Container}
+		if !slices.ContainsFunc(x.Ports, func(have *operatorv1.Port) bool { return proto.Equal(have, port) }) {
+			x.Ports = append(x.Ports, port)
+		}
+	}
+	for _, s := range w.GetKubernetes().GetServices() {
+		for _, p := range s.GetPorts() {
+			x.ServicePorts = append(x.ServicePorts, &operatorv1.ServicePort{
+				Service: s.GetName(), Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol(), Target: p.GetTarget(),
+			})
+		}
+	}
+	return x
+}
+
 func toWorkload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
-	x := &operatorv1.Workload{Namespace: w.GetNamespace(), Name: w.GetName(), Kind: w.GetKind(), Pods: uint32(len(w.GetPods()))}
+	x := describeWorkload(w)
 	for range root.AgentsOf(w.GetNamespace(), w.GetName()) {
 		x.Agents++
-	}
-	seen := make(map[string]bool)
-	for _, p := range w.GetPods() {
-		if !slices.Contains(x.Nodes, p.GetNode()) {
-			x.Nodes = append(x.Nodes, p.GetNode())
-		}
-		for _, c := range p.GetContainers() {
-			for _, port := range c.GetPorts() {
-				key := c.GetName() + "/" + port.GetName() + "/" + port.GetProtocol()
-				if !seen[key] {
-					seen[key] = true
-					x.Ports = append(x.Ports, &operatorv1.Port{Name: port.GetName(), Port: port.GetPort(), Protocol: port.GetProtocol(), Container: c.GetName()})
-				}
-			}
-		}
 	}
 	for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 		if row.GetDisposition() == manager.InterceptDispositionType_ACTIVE && row.GetParent() == "" && !slices.Contains(x.InterceptedBy, row.GetSpec().GetClient()) {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"trivet/fsm"
+	"trivet/cluster/catalog"
 	"trivet/proto/tricorder/deployer"
 )
 
@@ -43,34 +43,29 @@ func newNode(name string, manages func(string) bool) *node {
 	}
 }
 
-// pendingQueries syncs the containers with root and returns those not yet queried
+// pendingQueries syncs the containers with pods and returns those not yet queried
 // in this round.
-func (n *node) pendingQueries(root *fsm.Root) (out []*deployer.ContainerInfo) {
+func (n *node) pendingQueries(pods []catalog.Placement) (out []*deployer.ContainerInfo) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	before := n.containers
 	n.containers = make(map[string]*container, len(before))
-	for w := range root.WorkloadsOn(n.name) {
-		if !n.manages(w.GetNamespace()) {
+	for _, p := range pods {
+		if !n.manages(p.Namespace) {
 			continue
 		}
-		for _, p := range w.GetPods() {
-			if p.GetNode() != n.name {
+		for _, c := range p.Pod.GetContainers() {
+			if c.GetId() == "" {
 				continue
 			}
-			for _, c := range p.GetContainers() {
-				if c.GetId() == "" {
-					continue
-				}
-				entry := before[c.GetId()]
-				if entry == nil {
-					entry = &container{info: &deployer.ContainerInfo{Id: c.GetId(), Name: c.GetName(), PodUid: p.GetUid(), PodName: p.GetName()}}
-				}
-				n.containers[c.GetId()] = entry
-				if entry.queried < n.round {
-					entry.queried = n.round
-					out = append(out, entry.info)
-				}
+			entry := before[c.GetId()]
+			if entry == nil {
+				entry = &container{info: &deployer.ContainerInfo{Id: c.GetId(), Name: c.GetName(), PodUid: p.Pod.GetUid(), PodName: p.Pod.GetName()}}
+			}
+			n.containers[c.GetId()] = entry
+			if entry.queried < n.round {
+				entry.queried = n.round
+				out = append(out, entry.info)
 			}
 		}
 	}

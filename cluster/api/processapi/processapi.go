@@ -11,13 +11,13 @@ import (
 	"context"
 	"errors"
 	"io"
-	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -30,12 +30,12 @@ import (
 type Core interface {
 	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
 	Root() *fsm.Root
-	WatchFrom(root *fsm.Root) *fsm.Cursor
 }
 
 // Config configures a Service.
 type Config struct {
-	Core Core
+	Core    Core
+	Catalog catalog.Catalog
 	// Others returns the other servers.
 	Others func() ([]processsvc.ProcessesClient, error)
 	// Stopping is closed when the server begins to shut down.
@@ -97,29 +97,23 @@ func (s *Service) register(name string, n *node) (unregister func()) {
 // sendQueries sends new containers to the agent, and all containers on refresh,
 // until the stream ends.
 func (s *Service) sendQueries(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error) error {
-	root := s.cfg.Core.Root()
-	cur := s.cfg.Core.WatchFrom(root)
+	changes := s.cfg.Catalog.Watch(catalog.Topic{Node: n.name})
+	defer changes.Close()
 	for {
-		for _, c := range n.pendingQueries(root) {
+		for _, c := range n.pendingQueries(s.cfg.Catalog.PodsOn(n.name)) {
 			if err := stream.Send(c); err != nil {
 				return err
 			}
 		}
-		for dirty := false; !dirty; {
-			select {
-			case err := <-recvErr:
-				return err
-			case <-n.refresh:
-				dirty = true
-			case <-cur.Wait():
-				batch := cur.Next()
-				root = batch.Root
-				dirty = batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return e.Table == fsm.TableWorkloads })
-			case <-stream.Context().Done():
-				return stream.Context().Err()
-			case <-s.cfg.Stopping:
-				return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
-			}
+		select {
+		case err := <-recvErr:
+			return err
+		case <-n.refresh:
+		case <-changes.Changed():
+		case <-stream.Context().Done():
+			return stream.Context().Err()
+		case <-s.cfg.Stopping:
+			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 		}
 	}
 }

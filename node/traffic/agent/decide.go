@@ -138,7 +138,7 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 		// replies.
 		return forward.Target{}, forward.Port{}, rejectf("cannot intercept UDP in host-network pod %s", pod.Name)
 	}
-	container, port, err := findPort(pod, spec, protocol)
+	container, port, err := findPort(pod, info, protocol)
 	if err != nil {
 		return forward.Target{}, forward.Port{}, err
 	}
@@ -162,28 +162,32 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	}, port, nil
 }
 
-// findPort returns the container name and port that spec selects.
-func findPort(pod *workload.Pod, spec *manager.InterceptSpec, protocol steal.Protocol) (string, forward.Port, error) {
-	number, name := spec.GetContainerPort(), spec.GetContainerName()
-	known := false
+// findPort returns the container name and port that an intercept selects. The port need
+// not be declared. The container defaults to the one that declares it, or else the first.
+func findPort(pod *workload.Pod, info *manager.InterceptInfo, protocol steal.Protocol) (string, forward.Port, error) {
+	spec, portName := info.GetSpec(), interceptmd.PortName(info)
+	number, container := spec.GetContainerPort(), spec.GetContainerName()
+	var names []string
+	var byName, byNumber string
 	for _, c := range pod.Containers {
-		if name != "" && c.Name != name {
-			continue
-		}
-		known = true
+		names = append(names, c.Name)
 		for _, p := range c.Ports {
-			if int32(p.Number) == number && protocols[p.Protocol] == protocol {
-				return c.Name, forward.Port{Number: p.Number, Protocol: protocol}, nil
+			switch {
+			case protocols[p.Protocol] != protocol || byName != "":
+			case portName != "" && p.Name == portName:
+				byName, number = c.Name, int32(p.Number)
+			case int32(p.Number) == number:
+				byNumber = cmp.Or(byNumber, c.Name)
 			}
 		}
 	}
 	switch {
-	case !known:
-		return "", forward.Port{}, rejectf(noContainer, name)
-	case name == "":
-		return "", forward.Port{}, rejectf("no container of pod %s has port %d/%s", pod.Name, number, strings.ToUpper(protocol.String()))
+	case len(names) == 0 || container != "" && !slices.Contains(names, container):
+		return "", forward.Port{}, rejectf(noContainer, container)
+	case number < 1 || number > 65535:
+		return "", forward.Port{}, rejectf("container port %d is not between 1 and 65535", number)
 	}
-	return "", forward.Port{}, rejectf("container %q of pod %s has no port %d/%s", name, pod.Name, number, strings.ToUpper(protocol.String()))
+	return cmp.Or(container, byName, byNumber, names[0]), forward.Port{Number: uint16(number), Protocol: protocol}, nil
 }
 
 // targetAddr returns the address that the client should dial.

@@ -11,11 +11,12 @@
 package carrierv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -1054,7 +1055,7 @@ type Workload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The workload's namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The workload's name.
+	// The workload's name, or KIND/NAME as in kubectl.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1163,7 +1164,9 @@ func (x *WatchPodGrantsRequest) GetPorts() []string {
 type WatchPodGrantsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 64 of the workload's pods. Empty while it has none.
-	Pods          []*GrantedPod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	Pods []*GrantedPod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	// Why there are no pods.
+	Problem       *Problem `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1205,6 +1208,86 @@ func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
 	return nil
 }
 
+func (x *WatchPodGrantsResponse) GetProblem() *Problem {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+// Problem is an error that does not end its stream.
+type Problem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The gRPC status code.
+	Code uint32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
+	// A reason from docs/reasons.md.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// A description for users.
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// A suggested remedy.
+	Hint          string `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Problem) GetCode() uint32 {
+	if x != nil {
+		return x.Code
+	}
+	return 0
+}
+
+func (x *Problem) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Problem) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Problem) GetHint() string {
+	if x != nil {
+		return x.Hint
+	}
+	return ""
+}
+
 // GrantedPod is a pod that the caller may connect to.
 type GrantedPod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1216,17 +1299,15 @@ type GrantedPod struct {
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The pod grant to send in PodPort.
 	Grant []byte `protobuf:"bytes,4,opt,name=grant,proto3" json:"grant,omitempty"`
-	// Maps each requested port to the pod's port to send in PodPort, if they differ.
-	Ports map[string]string `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The pod is starting, unready or terminating, so others are preferable.
-	Unready       bool `protobuf:"varint,6,opt,name=unready,proto3" json:"unready,omitempty"`
+	// Maps each requested port to the pod's port to send in PodPort.
+	Ports         map[string]string `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1319,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1332,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -1289,13 +1370,6 @@ func (x *GrantedPod) GetPorts() map[string]string {
 	return nil
 }
 
-func (x *GrantedPod) GetUnready() bool {
-	if x != nil {
-		return x.Unready
-	}
-	return false
-}
-
 // CheckPodAccessRequest is the request of CheckPodAccess.
 type CheckPodAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1307,7 +1381,7 @@ type CheckPodAccessRequest struct {
 
 func (x *CheckPodAccessRequest) Reset() {
 	*x = CheckPodAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1319,7 +1393,7 @@ func (x *CheckPodAccessRequest) String() string {
 func (*CheckPodAccessRequest) ProtoMessage() {}
 
 func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1332,7 +1406,7 @@ func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckPodAccessRequest) GetAccesses() []*PodAccess {
@@ -1355,7 +1429,7 @@ type PodAccess struct {
 
 func (x *PodAccess) Reset() {
 	*x = PodAccess{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1367,7 +1441,7 @@ func (x *PodAccess) String() string {
 func (*PodAccess) ProtoMessage() {}
 
 func (x *PodAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1380,7 +1454,7 @@ func (x *PodAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodAccess.ProtoReflect.Descriptor instead.
 func (*PodAccess) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PodAccess) GetClient() string {
@@ -1408,7 +1482,7 @@ type CheckPodAccessResponse struct {
 
 func (x *CheckPodAccessResponse) Reset() {
 	*x = CheckPodAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1494,7 @@ func (x *CheckPodAccessResponse) String() string {
 func (*CheckPodAccessResponse) ProtoMessage() {}
 
 func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1507,7 @@ func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckPodAccessResponse) GetAllowed() []bool {
@@ -1521,17 +1595,22 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"f\n" +
 	"\x15WatchPodGrantsRequest\x127\n" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
-	"\x05ports\x18\x02 \x03(\tR\x05ports\"K\n" +
+	"\x05ports\x18\x02 \x03(\tR\x05ports\"\x81\x01\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
-	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\"\xf0\x01\n" +
+	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\x124\n" +
+	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\"c\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12\x12\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\"\xd6\x01\n" +
 	"\n" +
 	"GrantedPod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x14\n" +
 	"\x05grant\x18\x04 \x01(\fR\x05grant\x12>\n" +
-	"\x05ports\x18\x05 \x03(\v2(.trivet.carrier.v1.GrantedPod.PortsEntryR\x05ports\x12\x18\n" +
-	"\aunready\x18\x06 \x01(\bR\aunready\x1a8\n" +
+	"\x05ports\x18\x05 \x03(\v2(.trivet.carrier.v1.GrantedPod.PortsEntryR\x05ports\x1a8\n" +
 	"\n" +
 	"PortsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1562,32 +1641,36 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 	return file_trivet_carrier_v1_carrier_proto_rawDescData
 }
 
-var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
-var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
-	(Service)(0),                    // 0: trivet.carrier.v1.Service
-	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
-	(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
-	(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
-	(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
-	(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
-	(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
-	(*Open)(nil),                    // 7: trivet.carrier.v1.Open
-	(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
-	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
-	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
-	(*GrantedPod)(nil),              // 17: trivet.carrier.v1.GrantedPod
-	(*CheckPodAccessRequest)(nil),   // 18: trivet.carrier.v1.CheckPodAccessRequest
-	(*PodAccess)(nil),               // 19: trivet.carrier.v1.PodAccess
-	(*CheckPodAccessResponse)(nil),  // 20: trivet.carrier.v1.CheckPodAccessResponse
-	nil,                             // 21: trivet.carrier.v1.GrantedPod.PortsEntry
-}
+var (
+	file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+	file_trivet_carrier_v1_carrier_proto_msgTypes  = make([]protoimpl.MessageInfo, 22)
+	file_trivet_carrier_v1_carrier_proto_goTypes   = []any{
+		Service(0),                      // 0: trivet.carrier.v1.Service
+		(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
+		(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
+		(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
+		(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
+		(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
+		(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
+		(*Open)(nil),                    // 7: trivet.carrier.v1.Open
+		(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
+		(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
+		(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
+		(*Error)(nil),                   // 11: trivet.carrier.v1.Error
+		(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
+		(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
+		(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
+		(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
+		(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
+		(*Problem)(nil),                 // 17: trivet.carrier.v1.Problem
+		(*GrantedPod)(nil),              // 18: trivet.carrier.v1.GrantedPod
+		(*CheckPodAccessRequest)(nil),   // 19: trivet.carrier.v1.CheckPodAccessRequest
+		(*PodAccess)(nil),               // 20: trivet.carrier.v1.PodAccess
+		(*CheckPodAccessResponse)(nil),  // 21: trivet.carrier.v1.CheckPodAccessResponse
+		nil,                             // 22: trivet.carrier.v1.GrantedPod.PortsEntry
+	}
+)
+
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
 	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
@@ -1600,15 +1683,16 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	12, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
 	8,  // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
 	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	17, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	21, // 12: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	19, // 13: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	14, // 14: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	18, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	17, // 12: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	22, // 13: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	20, // 14: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	14, // 15: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1629,7 +1713,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

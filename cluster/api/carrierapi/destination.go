@@ -1,0 +1,69 @@
+package carrierapi
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/catalog"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// A destination is the current meaning of a port-forward request.
+type destination struct {
+	// workload is the subject of authorization. It has the requested name if nothing matches.
+	workload *carrierv1.Workload
+	// pods has no grants yet. If it is empty, err is the cause.
+	pods []*carrierv1.GrantedPod
+	err  error
+}
+
+// findDestination resolves a reference to its best pods: the ready ones, if there are any.
+func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destination {
+	target, err := s.cfg.Catalog.Find(w.GetNamespace(), w.GetName())
+	row := target.Workload
+	ref, _ := catalog.ParseRef(w.GetName()) // Find reports the error
+	d := destination{workload: &carrierv1.Workload{Namespace: w.GetNamespace(), Name: cmp.Or(fsm.ObjectName(row), ref.Name)}, err: err}
+	if err != nil {
+		return d
+	}
+	mapped := make(map[string]string)
+	for _, port := range ports {
+		if mapped[port], err = fsm.ForwardedPort(row, target.Service, port); err != nil {
+			d.err = errs.New(codes.InvalidArgument, fsm.ReasonPortUnresolved, "%w", err).WithHint("run `trivet workload list` to see the ports")
+			return d
+		}
+	}
+	best := commandv1.PodPhase_POD_PHASE_TERMINATING
+	for _, pod := range row.GetPods() {
+		if pod.GetPhase() > best || target.Service != "" && !slices.Contains(pod.GetServices(), target.Service) {
+			continue
+		}
+		if pod.GetPhase() < best {
+			best, d.pods = pod.GetPhase(), nil
+		}
+		if len(d.pods) < maxGrantedPods {
+			d.pods = append(d.pods, &carrierv1.GrantedPod{Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ports: mapped})
+		}
+	}
+	if len(d.pods) == 0 {
+		d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no pods that are running", row.GetNamespace(), row.GetName()).
+			WithHint("run `trivet workload list` to see the workloads")
+	}
+	return d
+}
+
+// toResponse returns d without grants. A missing destination does not end the stream,
+// because a rollout may bring it back.
+func (d destination) toResponse() *carrierv1.WatchPodGrantsResponse {
+	if d.err != nil {
+		e := errs.From(d.err)
+		return &carrierv1.WatchPodGrantsResponse{Problem: &carrierv1.Problem{Code: uint32(e.Code), Reason: e.Reason, Message: e.Message, Hint: e.Hint}}
+	}
+	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods})
+}

@@ -1,0 +1,57 @@
+package operatorapi
+
+import (
+	"maps"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/catalog"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// watchCatalog streams the workloads of a catalog that has no history, so every stream
+// starts with the full state.
+func (s *Service) watchCatalog(stream grpc.ServerStreamingServer[operatorv1.WatchResponse]) error {
+	ctx := stream.Context()
+	if err := s.cfg.Catalog.Ready(ctx); err != nil {
+		return err
+	}
+	changes := s.cfg.Catalog.Watch(catalog.Topic{})
+	defer changes.Close()
+	w := watcher{stream: stream, tables: map[fsm.Table]bool{fsm.TableWorkloads: true}}
+	sent := make(map[catalog.Key]*operatorv1.Workload)
+	for first := true; ; first = false {
+		keys, all := changes.Take()
+		if all || first {
+			keys = slices.AppendSeq(s.cfg.Catalog.List(""), maps.Keys(sent))
+		}
+		batch := fsm.Batch{Root: s.cfg.Core.Root(), Full: first}
+		for _, key := range keys {
+			e := fsm.Event{Revision: batch.Root.Revision(), Table: fsm.TableWorkloads, Key: key.String(), Op: fsm.Delete}
+			switch row, ok := s.cfg.Catalog.Get(key.Namespace, key.Name); {
+			case ok && !proto.Equal(sent[key], describeWorkload(row)):
+				sent[key], e.Op, e.New = describeWorkload(row), fsm.Put, row
+			case !ok && sent[key] != nil:
+				delete(sent, key)
+			default:
+				continue
+			}
+			batch.Events = append(batch.Events, e)
+		}
+		if err := w.send(batch); err != nil {
+			return err
+		}
+		select {
+		case <-changes.Changed():
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-s.cfg.Stopping:
+			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
+		}
+	}
+}

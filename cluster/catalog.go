@@ -1,0 +1,39 @@
+package cluster
+
+import (
+	"os"
+
+	"trivet/cluster/api/nodeapi"
+	"trivet/cluster/catalog"
+	"trivet/cluster/kubernetes/inventory"
+	"trivet/cluster/metrics"
+)
+
+// wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
+func (s *Server) wireCatalog(svc *services) error {
+	if s.cfg.Kubernetes == nil {
+		reported := catalog.NewReported(s.engine)
+		s.catalog, s.tasks = reported, append(s.tasks, reported.Run)
+		svc.metrics.MustRegister(metrics.Catalog(&reported.Hub))
+		return nil
+	}
+	resolvConf, err := os.ReadFile("/etc/resolv.conf")
+	if err != nil {
+		s.log.Warn("cannot discover the cluster domain", "err", err)
+	}
+	inv, err := inventory.New(inventory.Config{
+		Client: s.cfg.Kubernetes.Client, Core: s.engine, ResolvConf: string(resolvConf), Logger: s.log.With("component", "inventory"),
+	})
+	if err != nil {
+		return err
+	}
+	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
+	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)
+	s.health.Add(inv.Check)
+	svc.metrics.MustRegister(metrics.Catalog(&inv.Hub), metrics.Inventory(inv.Counts))
+	return nil
+}
+
+func (s *Server) isNodeConnected(node string) bool {
+	return len(s.view.Servers(nodeapi.AttachmentID(node))) > 0
+}

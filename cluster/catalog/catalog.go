@@ -1,0 +1,91 @@
+package catalog
+
+import (
+	"context"
+	"net/netip"
+
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// A Catalog describes the cluster's workloads. It is safe for concurrent use. Results
+// are shared and must not be modified. Methods without a context never block, and
+// answer from the last known state.
+type Catalog interface {
+	// Ready returns an error if the catalog may be incomplete or out of date.
+	Ready(ctx context.Context) error
+	// Find returns the target of a reference in the syntax of [ParseRef].
+	Find(namespace, ref string) (Target, error)
+	// Resolve is Find for a new request. It fails unless the catalog is ready, and
+	// waits briefly for an object that was just created.
+	Resolve(ctx context.Context, namespace, ref string) (Target, error)
+	// List returns the keys of a namespace, or of all if it is empty, sorted as strings.
+	List(namespace string) []Key
+	// Get returns the workload with the given key.
+	Get(namespace, name string) (*commandv1.WorkloadRow, bool)
+	// PodsOn returns the pods of a node.
+	PodsOn(node string) []Placement
+	// Network returns the discovered network configuration.
+	Network() Network
+	// Watch subscribes to changes. The caller must close the result.
+	Watch(topic Topic) *Subscription
+}
+
+// An Authority is a Catalog that does not rely on nodes. The replicated state has only
+// those of its workloads that are in use.
+type Authority interface {
+	Catalog
+	// Hold keeps a workload in the replicated state while a client session lasts.
+	Hold(ctx context.Context, session string, workload *commandv1.WorkloadRow) error
+	// OwnersOf returns the destinations of a connection to a pod or Service address.
+	// For a Service, Pod is nil.
+	OwnersOf(addr netip.AddrPort) []Placement
+}
+
+// A Key identifies a workload. Name may be an [fsm.QualifiedName].
+type Key struct{ Namespace, Name string }
+
+// String returns "NAMESPACE/NAME".
+func (k Key) String() string { return k.Namespace + "/" + k.Name }
+
+// A Target is a resolved reference.
+type Target struct {
+	Workload *commandv1.WorkloadRow
+	// Service is set if the reference named a Service.
+	Service string
+}
+
+// A Placement is a pod and its workload, whose Name is empty if it is unknown.
+type Placement struct {
+	Key
+	Pod *commandv1.Pod
+}
+
+// Network describes the cluster's addresses. Unknown fields are zero.
+type Network struct {
+	PodSubnets, ServiceSubnets []netip.Prefix
+	// Domain is the cluster's DNS domain, and DNSAddress its server.
+	Domain     string
+	DNSAddress netip.Addr
+}
+
+// SubnetOf returns the subnet that is assumed for an address when none is declared. The
+// lengths are the defaults of kube-controller-manager for a node's pod range.
+func SubnetOf(ip netip.Addr) netip.Prefix {
+	if ip = ip.Unmap(); ip.Is4() {
+		return netip.PrefixFrom(ip, 24).Masked()
+	}
+	return netip.PrefixFrom(ip, 64).Masked()
+}
+
+// Replicas returns the number of ready pods that a workload has and should have.
+func Replicas(w *commandv1.WorkloadRow) (ready, desired int32) {
+	for _, pod := range w.GetPods() {
+		if pod.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED {
+			ready++
+		}
+	}
+	if k := w.GetKubernetes(); k != nil {
+		return ready, k.GetDesiredReplicas()
+	}
+	return ready, ready
+}

@@ -1,0 +1,121 @@
+package catalog
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"trivet/fsm"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// State provides the replicated state.
+type State interface {
+	Root() *fsm.Root
+	WatchFrom(root *fsm.Root) *fsm.Cursor
+}
+
+// Reported is the [Catalog] of the workloads that nodes report.
+type Reported struct {
+	Hub
+	state State
+}
+
+// NewReported returns a catalog of state. Its subscriptions need [Reported.Run].
+func NewReported(state State) *Reported { return &Reported{state: state} }
+
+// Run publishes changes until ctx is done.
+func (r *Reported) Run(ctx context.Context) {
+	cursor := r.state.WatchFrom(r.state.Root())
+	r.InvalidateAll()
+	for {
+		select {
+		case <-cursor.Wait():
+		case <-ctx.Done():
+			return
+		}
+		batch := cursor.Next()
+		if batch.Resync {
+			r.InvalidateAll()
+			continue
+		}
+		for _, e := range batch.Events {
+			r.publishRow(e.Old)
+			r.publishRow(e.New)
+		}
+	}
+}
+
+func (r *Reported) publishRow(m proto.Message) {
+	if row, _ := m.(*commandv1.WorkloadRow); row != nil {
+		r.Publish(Key{row.GetNamespace(), row.GetName()})
+		r.Invalidate(Topic{Network: true})
+		for _, pod := range row.GetPods() {
+			r.Invalidate(Topic{Node: pod.GetNode()})
+		}
+	}
+}
+
+// Ready returns nil. Callers choose the consistency of the replicated state themselves.
+func (r *Reported) Ready(context.Context) error { return nil }
+
+// Resolve implements [Catalog].
+func (r *Reported) Resolve(_ context.Context, namespace, ref string) (Target, error) {
+	return r.Find(namespace, ref)
+}
+
+// Find implements [Catalog].
+func (r *Reported) Find(namespace, text string) (Target, error) {
+	ref, err := ParseRef(text)
+	if err != nil {
+		return Target{}, err
+	}
+	switch row, ok := r.Get(namespace, ref.Name); {
+	case ok && ref.Matches(row.GetKind()):
+		return Target{Workload: row}, nil
+	case ref.Kind == Service:
+		return Target{}, NotFound(namespace, ref).WithHint("Services exist only on Kubernetes; name a workload from `trivet workload list`")
+	}
+	return Target{}, NotFound(namespace, ref)
+}
+
+// List implements [Catalog].
+func (r *Reported) List(namespace string) (keys []Key) {
+	for row := range r.state.Root().Workloads {
+		if namespace == "" || namespace == row.GetNamespace() {
+			keys = append(keys, Key{row.GetNamespace(), row.GetName()})
+		}
+	}
+	return keys
+}
+
+// Get implements [Catalog].
+func (r *Reported) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
+	return r.state.Root().Workload(namespace, name)
+}
+
+// PodsOn implements [Catalog].
+func (r *Reported) PodsOn(node string) (out []Placement) {
+	for row := range r.state.Root().WorkloadsOn(node) {
+		for _, pod := range fsm.PodsOn(row, node) {
+			out = append(out, Placement{Key{row.GetNamespace(), row.GetName()}, pod})
+		}
+	}
+	return out
+}
+
+// Network infers the pod subnets from the pods' addresses.
+func (r *Reported) Network() Network {
+	found := make(map[netip.Prefix]bool)
+	for row := range r.state.Root().Workloads {
+		for _, pod := range row.GetPods() {
+			if ip, err := netip.ParseAddr(pod.GetIp()); err == nil && !ip.IsLoopback() {
+				found[SubnetOf(ip)] = true
+			}
+		}
+	}
+	return Network{PodSubnets: slices.SortedFunc(maps.Keys(found), netip.Prefix.Compare)}
+}

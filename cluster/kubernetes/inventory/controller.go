@@ -1,0 +1,91 @@
+package inventory
+
+import (
+	"encoding/json"
+	"slices"
+
+	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"trivet/proto/telepresence/manager"
+)
+
+// A rollout has the fields of an Argo Rollout that trivet reads.
+type rollout struct {
+	Spec struct {
+		Replicas    *int32
+		Template    corev1.PodTemplateSpec
+		WorkloadRef *struct{ Kind, Name string }
+	}
+	Status struct{ Phase string }
+}
+
+func (o *object) setController(from runtime.Object) {
+	var template *corev1.PodTemplateSpec
+	var settled, failed bool
+	switch c := from.(type) {
+	case *appsv1.Deployment:
+		template, o.desired = &c.Spec.Template, replicas(c.Spec.Replicas)
+		settled = c.Status.ObservedGeneration >= c.Generation && c.Status.UpdatedReplicas == c.Status.Replicas && c.Status.AvailableReplicas >= o.desired
+		failed = slices.ContainsFunc(c.Status.Conditions, func(c appsv1.DeploymentCondition) bool {
+			return c.Type == appsv1.DeploymentReplicaFailure && c.Status == corev1.ConditionTrue ||
+				c.Type == appsv1.DeploymentProgressing && c.Status == corev1.ConditionFalse
+		})
+	case *appsv1.ReplicaSet:
+		template, o.desired = &c.Spec.Template, replicas(c.Spec.Replicas)
+		settled = c.Status.AvailableReplicas >= o.desired
+		failed = slices.ContainsFunc(c.Status.Conditions, func(c appsv1.ReplicaSetCondition) bool {
+			return c.Type == appsv1.ReplicaSetReplicaFailure && c.Status == corev1.ConditionTrue
+		})
+	case *appsv1.StatefulSet:
+		template, o.desired = &c.Spec.Template, replicas(c.Spec.Replicas)
+		settled = c.Status.ObservedGeneration >= c.Generation && c.Status.AvailableReplicas >= o.desired
+	case *appsv1.DaemonSet:
+		template, o.desired = &c.Spec.Template, c.Status.DesiredNumberScheduled
+		settled = c.Status.ObservedGeneration >= c.Generation && c.Status.NumberAvailable >= o.desired
+	case *batchv1.Job:
+		template, o.desired, settled = &c.Spec.Template, c.Status.Active, true
+		failed = slices.ContainsFunc(c.Status.Conditions, func(c batchv1.JobCondition) bool {
+			return c.Type == batchv1.JobFailed && c.Status == corev1.ConditionTrue
+		})
+	case *batchv1.CronJob:
+		job := &c.Spec.JobTemplate.Spec
+		template, o.desired, settled = &job.Template, int32(len(c.Status.Active))*replicas(job.Parallelism), true
+	default:
+		r, err := decodeRollout(c)
+		template, o.desired = &r.Spec.Template, replicas(r.Spec.Replicas)
+		settled, failed = r.Status.Phase == "Healthy", r.Status.Phase == "Degraded" || err != nil
+		if ref := r.Spec.WorkloadRef; ref != nil {
+			o.templateFrom = &id{ref.Kind, o.namespace, ref.Name}
+		}
+	}
+	o.labels, o.containers, o.state = flatten(template.Labels), toContainers(&template.Spec), stateOf(settled, failed)
+}
+
+// decodeRollout returns as much of a Rollout as is valid.
+func decodeRollout(from runtime.Object) (r rollout, err error) {
+	raw, err := json.Marshal(from)
+	if err == nil {
+		err = json.Unmarshal(raw, &r)
+	}
+	return r, err
+}
+
+func replicas(n *int32) int32 {
+	if n == nil {
+		return 1
+	}
+	return *n
+}
+
+func stateOf(settled, failed bool) manager.WorkloadInfo_State {
+	switch {
+	case failed:
+		return manager.WorkloadInfo_FAILURE
+	case settled:
+		return manager.WorkloadInfo_AVAILABLE
+	}
+	return manager.WorkloadInfo_PROGRESSING
+}

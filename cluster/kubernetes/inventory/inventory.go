@@ -1,0 +1,246 @@
+package inventory
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/dynamic"
+
+	"trivet/cluster/catalog"
+	"trivet/cluster/engine"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// appearTimeout is how long a request waits for a watch to deliver a new object.
+const appearTimeout = time.Second
+
+// Core is the subset of [engine.Engine] that the package uses.
+type Core interface {
+	catalog.State
+	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
+}
+
+// Config configures an [Inventory].
+type Config struct {
+	Client *kube.Client
+	Core   Core
+	// ResolvConf is the content of /etc/resolv.conf in the server's pod.
+	ResolvConf string
+	Logger     *slog.Logger
+}
+
+// An Inventory is the [catalog.Authority] for a Kubernetes cluster.
+type Inventory struct {
+	catalog.Hub
+	cfg     Config
+	dynamic *dynamic.DynamicClient
+
+	mu      sync.RWMutex
+	graph   *graph                 // guarded by mu
+	network func() catalog.Network // guarded by mu, also while it runs
+	loaded sets.Set[string] // guarded by mu; the kinds that have been listed
+	// problems has the reason why each kind is out of date, or nil. Guarded by mu.
+	problems map[string]error
+}
+
+// New returns an Inventory that is empty until [Inventory.Run] fills it.
+func New(cfg Config) (*Inventory, error) {
+	client, err := dynamic.NewForConfigAndClient(cfg.Client.Config(), cfg.Client.HTTP())
+	if err != nil {
+		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
+	}
+	v := &Inventory{cfg: cfg, dynamic: client, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error)}
+	for _, s := range sources {
+		v.problems[s.kind] = errLoading
+	}
+	v.resetNetworkLocked()
+	return v, nil
+}
+
+// update stores o, or deletes the object if o is nil, and publishes the effects.
+func (v *Inventory) update(key id, o *object) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	old, affected := v.graph.objects[key], sets.New[id]()
+	if v.graph.set(key, o) {
+		v.resetNetworkLocked()
+	}
+	for _, version := range []*object{old, o} {
+		v.graph.addDependents(affected, version)
+		if version != nil && version.pod.GetNode() != "" {
+			v.Invalidate(catalog.Topic{Node: version.pod.GetNode()})
+		}
+	}
+	for w := range affected {
+		v.publishLocked(w)
+	}
+}
+
+// replace sets all objects of a kind.
+func (v *Inventory) replace(kind string, objects []*object) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.loaded.Insert(kind)
+	if len(objects) == 0 && len(v.graph.byKind[kind]) == 0 {
+		return
+	}
+	for o := range v.graph.byKind[kind] {
+		v.graph.set(o.id, nil)
+	}
+	for _, o := range objects {
+		v.graph.set(o.id, o)
+	}
+	v.resetNetworkLocked()
+	v.InvalidateAll()
+}
+
+// publishLocked announces every key that w or its namesakes have or may have had.
+func (v *Inventory) publishLocked(w id) {
+	v.Publish(catalog.Key{Namespace: w.namespace, Name: w.name})
+	for _, other := range append(v.graph.named(w.namespace, w.name), w) {
+		v.Publish(catalog.Key{Namespace: w.namespace, Name: fsm.QualifiedName(w.name, other.kind)})
+	}
+}
+
+// nameLocked returns the name in a workload's key. It is qualified if the plain name is
+// shared, except that a workload in use keeps its name.
+func (v *Inventory) nameLocked(w id) string {
+	root := v.cfg.Core.Root()
+	if row, ok := root.WorkloadOfKind(w.namespace, w.name, w.kind); ok {
+		return row.GetName()
+	}
+	if _, taken := root.Workload(w.namespace, w.name); taken || len(v.graph.named(w.namespace, w.name)) > 1 {
+		return fsm.QualifiedName(w.name, w.kind)
+	}
+	return w.name
+}
+
+// Get implements [catalog.Catalog].
+func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	plain, _, _ := strings.Cut(name, ":")
+	for _, w := range v.graph.named(namespace, plain) {
+		if v.nameLocked(w) == name {
+			return v.graph.assemble(w, name), true
+		}
+	}
+	return nil, false
+}
+
+// List implements [catalog.Catalog].
+func (v *Inventory) List(namespace string) (keys []catalog.Key) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	for ns, objects := range v.graph.byNamespace {
+		if namespace == "" || namespace == ns {
+			for _, w := range defined(objects) {
+				keys = append(keys, catalog.Key{Namespace: ns, Name: v.nameLocked(w)})
+			}
+		}
+	}
+	slices.SortFunc(keys, func(a, b catalog.Key) int { return cmp.Compare(a.String(), b.String()) })
+	return keys
+}
+
+// PodsOn implements [catalog.Catalog].
+func (v *Inventory) PodsOn(node string) (out []catalog.Placement) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	for o := range v.graph.byNode[node] {
+		out = append(out, v.placeLocked(o))
+	}
+	return out
+}
+
+func (v *Inventory) placeLocked(pod *object) catalog.Placement {
+	w, _ := v.graph.workloadOf(pod)
+	return catalog.Placement{Key: catalog.Key{Namespace: pod.namespace, Name: w.name}, Pod: pod.pod}
+}
+
+// Find implements [catalog.Catalog]. It also accepts an [fsm.QualifiedName].
+func (v *Inventory) Find(namespace, text string) (catalog.Target, error) {
+	if name, kind, ok := strings.Cut(text, ":"); ok && !strings.Contains(text, "/") {
+		text = kind + "/" + name
+	}
+	ref, err := catalog.ParseRef(text)
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if slices.ContainsFunc(sources, func(s source) bool { return !s.optional && !v.loaded.Has(s.kind) }) {
+		return catalog.Target{}, cmp.Or[error](v.errLocked(), errLoading)
+	}
+	w, err := v.graph.find(namespace, ref)
+	if problem := v.problems[catalog.Rollout]; problem != nil && errs.Code(err) == codes.NotFound {
+		return catalog.Target{}, errs.From(err).WithHint("Argo Rollouts were not searched: %v", problem)
+	}
+	if err != nil {
+		return catalog.Target{}, err
+	}
+	target := catalog.Target{Workload: v.graph.assemble(w, v.nameLocked(w))}
+	if ref.Kind == catalog.Service {
+		target.Service = ref.Name
+	}
+	return target, nil
+}
+
+// Resolve implements [catalog.Catalog].
+func (v *Inventory) Resolve(ctx context.Context, namespace, ref string) (catalog.Target, error) {
+	if err := v.Ready(ctx); err != nil {
+		return catalog.Target{}, err
+	}
+	changes := v.Watch(catalog.Topic{Namespace: namespace})
+	defer changes.Close()
+	ctx, cancel := context.WithTimeout(ctx, appearTimeout)
+	defer cancel()
+	for {
+		target, err := v.Find(namespace, ref)
+		if errs.Code(err) != codes.NotFound {
+			return target, err
+		}
+		select {
+		case <-changes.Changed():
+		case <-ctx.Done():
+			return target, err
+		}
+	}
+}
+
+// Hold implements [catalog.Authority].
+func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.WorkloadRow) error {
+	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
+		return nil
+	}
+	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
+		return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "the %d pods of workload %s take %d bytes, more than %d",
+			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
+	}
+	op := &commandv1.HoldWorkload{SessionId: session, Workload: diff(nil, w).GetWorkload()}
+	_, err := v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
+	return err
+}
+
+// Counts returns the number of cached objects of each kind.
+func (v *Inventory) Counts() map[string]int {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	counts := make(map[string]int)
+	for _, s := range sources {
+		counts[s.kind] = len(v.graph.byKind[s.kind])
+	}
+	return counts
+}

@@ -1,0 +1,211 @@
+package inventory
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/util/workqueue"
+
+	"trivet/cluster/catalog"
+	"trivet/fsm"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+const (
+	// sweepInterval is the delay between retries, and between checks for unused workloads
+	// and deleted nodes.
+	sweepInterval = time.Second
+	// linger keeps the agents of an unused workload for a client that is about to return.
+	linger = 5 * time.Minute
+	// maxDiffBytes keeps a command well below the size limit of a log entry.
+	maxDiffBytes = 256 << 10
+	// maxProposals is the number of concurrent commands, which Raft commits together.
+	maxProposals   = 16
+	proposeTimeout = 10 * time.Second
+)
+
+// A Mirror keeps the replicated state in line with an Inventory while its server leads.
+type Mirror struct {
+	inventory *Inventory
+	core      Core
+	isLeader  func() bool
+	connected func(node string) bool
+
+	// Both maps have only keys of stored workloads.
+	dirty     sets.Set[catalog.Key]
+	idleSince map[catalog.Key]time.Time
+	leading   bool
+}
+
+// NewMirror returns a Mirror. connected reports whether a node has a control stream.
+func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) bool) *Mirror {
+	return &Mirror{inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key]()}
+}
+
+// Run mirrors changes until ctx is done. It must run on every server.
+func (m *Mirror) Run(ctx context.Context) {
+	changes := m.inventory.Watch(catalog.Topic{})
+	defer changes.Close()
+	cursor := m.core.WatchFrom(m.core.Root())
+	tick := time.NewTicker(sweepInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-cursor.Wait():
+			m.publishRows(cursor.Next())
+		case <-changes.Changed():
+			m.syncRows(ctx, m.listStored(changes.Take()))
+		case now := <-tick.C:
+			m.sweep(ctx, now)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// publishRows announces the stored workloads that changed. A new row may be incomplete or
+// stale, and a deleted one frees its name.
+func (m *Mirror) publishRows(batch fsm.Batch) {
+	v := m.inventory
+	if batch.Resync {
+		v.InvalidateAll()
+		return
+	}
+	for _, e := range batch.Events {
+		changed := e.New
+		if e.Op == fsm.Delete {
+			changed = e.Old
+		}
+		if row, ok := changed.(*commandv1.WorkloadRow); ok {
+			v.mu.RLock()
+			v.publishLocked(id{row.GetKind(), row.GetNamespace(), fsm.ObjectName(row)})
+			v.mu.RUnlock()
+		}
+	}
+}
+
+func keyOf(row *commandv1.WorkloadRow) catalog.Key {
+	return catalog.Key{Namespace: row.GetNamespace(), Name: row.GetName()}
+}
+
+// listStored returns the stored workloads among keys, or all of them.
+func (m *Mirror) listStored(keys []catalog.Key, all bool) (rows []*commandv1.WorkloadRow) {
+	root := m.core.Root()
+	if all {
+		return slices.Collect(root.Workloads)
+	}
+	for _, key := range keys {
+		if row, ok := root.Workload(key.Namespace, key.Name); ok {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+// syncRows updates rows. The next sweep checks those that may not have succeeded.
+func (m *Mirror) syncRows(ctx context.Context, rows []*commandv1.WorkloadRow) {
+	if !m.isLeader() {
+		m.leading = false
+		return
+	}
+	var cmds []*commandv1.Command
+	for _, row := range rows {
+		if m.inventory.checkCurrent(row.GetKind()) != nil {
+			m.dirty.Insert(keyOf(row))
+			continue
+		}
+		want, ok := m.inventory.Get(row.GetNamespace(), row.GetName())
+		if !ok {
+			want = &commandv1.WorkloadRow{
+				Namespace: row.GetNamespace(), Name: row.GetName(), Kind: row.GetKind(),
+				Kubernetes: &commandv1.KubernetesWorkload{Deleted: true},
+			}
+		}
+		if op := diff(row, want); op != nil {
+			m.dirty.Insert(keyOf(row))
+			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}})
+		}
+	}
+	m.propose(ctx, cmds)
+}
+
+// diff returns a step of bounded size from have toward want, or nil if they agree.
+func diff(have, want *commandv1.WorkloadRow) *commandv1.SyncWorkload {
+	step := &commandv1.WorkloadRow{Namespace: want.GetNamespace(), Name: want.GetName(), Kind: want.GetKind(), Kubernetes: want.GetKubernetes()}
+	old := make(map[string]*commandv1.Pod)
+	for _, pod := range have.GetPods() {
+		old[pod.GetUid()] = pod
+	}
+	size, seen := 0, sets.New[string]()
+	for _, pod := range want.GetPods() {
+		// Pods that pose as static pods can share a UID.
+		if size < maxDiffBytes && !seen.Has(pod.GetUid()) && !proto.Equal(pod, old[pod.GetUid()]) {
+			step.Pods = append(step.Pods, pod)
+			size += proto.Size(pod)
+		}
+		seen.Insert(pod.GetUid())
+		delete(old, pod.GetUid())
+	}
+	if size == 0 && len(old) == 0 && proto.Equal(have.GetKubernetes(), want.GetKubernetes()) {
+		return nil
+	}
+	return &commandv1.SyncWorkload{Workload: step, RemovedPods: slices.Sorted(maps.Keys(old))}
+}
+
+func (m *Mirror) sweep(ctx context.Context, now time.Time) {
+	pending, elected := m.dirty.UnsortedList(), !m.leading
+	m.dirty.Clear()
+	if m.leading = m.isLeader(); !m.leading {
+		m.idleSince = nil
+		return
+	}
+	m.syncRows(ctx, m.listStored(pending, elected))
+	if m.inventory.checkCurrent(kindNode) == nil {
+		m.propose(ctx, append(m.planDrops(now), m.planNodeRemovals()...))
+	}
+}
+
+func (m *Mirror) planDrops(now time.Time) (cmds []*commandv1.Command) {
+	root, idle := m.core.Root(), make(map[catalog.Key]time.Time)
+	for row := range root.Workloads {
+		if root.InUse(row) {
+			continue
+		}
+		key := keyOf(row)
+		if idle[key] = cmp.Or(m.idleSince[key], now); now.Sub(idle[key]) >= linger || len(row.GetPods()) == 0 {
+			op := &commandv1.DropWorkload{Namespace: key.Namespace, Name: key.Name}
+			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_DropWorkload{DropWorkload: op}})
+		}
+	}
+	m.idleSince = idle
+	return cmds
+}
+
+// planNodeRemovals removes the nodes that Kubernetes does not have. A connected node
+// stays, because it may be newer than the inventory.
+func (m *Mirror) planNodeRemovals() (cmds []*commandv1.Command) {
+	m.inventory.mu.RLock()
+	defer m.inventory.mu.RUnlock()
+	for row := range m.core.Root().Nodes {
+		if name := row.GetName(); m.inventory.graph.objects[id{kind: kindNode, name: name}] == nil && !m.connected(name) {
+			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_RemoveNode{RemoveNode: &commandv1.RemoveNode{Name: name}}})
+		}
+	}
+	return cmds
+}
+
+func (m *Mirror) propose(ctx context.Context, cmds []*commandv1.Command) {
+	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
+	defer cancel()
+	workqueue.ParallelizeUntil(ctx, maxProposals, len(cmds), func(i int) {
+		if _, err := m.core.Propose(ctx, "", nil, cmds[i]); err != nil && !errors.Is(err, context.Canceled) {
+			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
+		}
+	})
+}

@@ -1,0 +1,93 @@
+package inventory
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"trivet/cluster/catalog"
+	"trivet/fsm"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// Network implements [catalog.Catalog].
+func (v *Inventory) Network() catalog.Network {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	return v.network()
+}
+
+// resetNetworkLocked discards the cached result of Network.
+func (v *Inventory) resetNetworkLocked() {
+	v.network = sync.OnceValue(func() catalog.Network {
+		n := parseResolvConf(v.cfg.ResolvConf)
+		n.PodSubnets, n.ServiceSubnets = v.graph.subnets(kindNode, catalog.Pod), v.graph.subnets(kindServiceCIDR, catalog.Service)
+		return n
+	})
+	v.Invalidate(catalog.Topic{Network: true})
+}
+
+// subnets returns the ranges that objects of one kind declare, and inferred ranges for
+// the users outside them. Some network plug-ins ignore the nodes' ranges, so the declared
+// ones are left out if all users are elsewhere.
+func (g *graph) subnets(declarer, user string) []netip.Prefix {
+	var declared, out []netip.Prefix
+	for o := range g.byKind[declarer] {
+		declared = append(declared, o.subnets...)
+	}
+	honored := false
+	for s := range g.bySubnet {
+		switch {
+		case s.kind != user:
+		case slices.ContainsFunc(declared, s.prefix.Overlaps):
+			honored = true
+		default:
+			out = append(out, s.prefix)
+		}
+	}
+	if honored || len(out) == 0 {
+		out = append(out, declared...)
+	}
+	slices.SortFunc(out, netip.Prefix.Compare)
+	return slices.Compact(out)
+}
+
+// parseResolvConf reads the cluster's domain and DNS server from the file that the
+// kubelet writes for a pod. No API object has them.
+func parseResolvConf(text string) (n catalog.Network) {
+	for line := range strings.Lines(text) {
+		switch f := strings.Fields(line); {
+		case len(f) > 1 && f[0] == "nameserver" && !n.DNSAddress.IsValid():
+			n.DNSAddress, _ = netip.ParseAddr(f[1]) // stays zero if invalid
+		case len(f) > 3 && f[0] == "search" && f[2] == "svc."+f[3]:
+			n.Domain = f[3]
+		}
+	}
+	return n
+}
+
+// OwnersOf implements [catalog.Authority]. A Service without a selector has no owner,
+// because its endpoints can be anywhere. Nor do the ports that a Service does not declare:
+// with IPVS they are the machine's.
+func (v *Inventory) OwnersOf(addr netip.AddrPort) (out []catalog.Placement) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	for o := range v.graph.byIP[addr.Addr().Unmap()] {
+		switch {
+		case o.pod != nil:
+			out = append(out, v.placeLocked(o))
+		case len(o.selector) > 0 && slices.ContainsFunc(o.ports, func(p *commandv1.ServicePort) bool { return p.GetPort() == int32(addr.Port()) }):
+			key := catalog.Key{Namespace: o.namespace}
+			if backends := v.graph.backendsOf(o); len(backends) == 1 {
+				key.Name = backends[0].name
+			}
+			out = append(out, catalog.Placement{Key: key})
+		}
+	}
+	if len(out) > 1 {
+		// A stopped pod still shows an address that was given to another.
+		out = slices.DeleteFunc(out, func(p catalog.Placement) bool { return !fsm.ExpectsAgent(p.Pod) })
+	}
+	return out
+}

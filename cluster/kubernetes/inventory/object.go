@@ -1,0 +1,204 @@
+package inventory
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/validation"
+
+	"trivet/cluster/catalog"
+	"trivet/proto/telepresence/manager"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// sidecarName is the container name of a stock Telepresence agent.
+const sidecarName = "traffic-agent"
+
+// The kinds that the inventory watches in addition to those of package catalog.
+const (
+	kindIngress     = "Ingress"
+	kindNode        = "Node"
+	kindServiceCIDR = "ServiceCIDR"
+)
+
+// An id identifies an API object.
+type id struct{ kind, namespace, name string }
+
+func (i id) ref() catalog.Ref { return catalog.Ref{Kind: i.kind, Name: i.name} }
+
+// An object is the immutable, trimmed form of an API object of any kind.
+type object struct {
+	id
+	uid string
+	// ips belong to a pod with its own network, or to a Service.
+	ips []netip.Addr
+
+	// Pods and controllers. The labels of a controller are those of its pod template.
+	owner      *owner
+	labels     []string // sorted "KEY=VALUE"
+	containers []*commandv1.Container
+	pod        *commandv1.Pod
+	desired    int32
+	state      manager.WorkloadInfo_State
+	// templateFrom is a Rollout's workloadRef.
+	templateFrom *id
+
+	// Services.
+	selector []string // like labels
+	ports    []*commandv1.ServicePort
+
+	// Ingresses.
+	routes map[string][]*manager.RouteAssociation // by Service
+
+	// Nodes and ServiceCIDRs.
+	subnets []netip.Prefix
+}
+
+// An owner is the controller that makes an object part of a workload.
+type owner struct {
+	id
+	uid string
+	// foreign marks a kind that is not watched. Its pods alone define the workload.
+	foreign bool
+}
+
+// trim converts an API object. It returns nil for an object that trivet ignores.
+func trim(kind string, from runtime.Object) *object {
+	m := from.(metav1.Object)
+	o := &object{id: id{kind, m.GetNamespace(), m.GetName()}, uid: string(m.GetUID()), owner: ownerOf(kind, m)}
+	switch from := from.(type) {
+	case *corev1.Pod:
+		if from.Status.Phase == corev1.PodSucceeded || from.Status.Phase == corev1.PodFailed {
+			return nil // its address may already belong to another pod
+		}
+		o.setPod(from)
+	case *corev1.Service:
+		o.setService(from)
+	case *networkingv1.Ingress:
+		o.setRoutes(from)
+	case *corev1.Node:
+		o.subnets = parseAll(from.Spec.PodCIDRs, netip.ParsePrefix)
+	case *networkingv1.ServiceCIDR:
+		o.subnets = parseAll(from.Spec.CIDRs, netip.ParsePrefix)
+	default:
+		if o.owner == nil {
+			o.setController(from)
+		}
+	}
+	return o
+}
+
+// ownerOf returns the controller of an object, or nil if the object is a workload itself.
+func ownerOf(kind string, m metav1.Object) *owner {
+	ref := metav1.GetControllerOfNoCopy(m)
+	if ref == nil {
+		return nil
+	}
+	group, _, _ := strings.Cut(ref.APIVersion, "/")
+	known, _ := catalog.LookupKind(ref.Kind + "." + group)
+	o := &owner{id: id{ref.Kind, m.GetNamespace(), ref.Name}, uid: string(ref.UID)}
+	switch {
+	case kind == catalog.ReplicaSet && (known == catalog.Deployment || known == catalog.Rollout),
+		kind == catalog.Job && known == catalog.CronJob,
+		kind == catalog.Pod && known != "" && known != catalog.Pod && known != catalog.Service:
+		return o
+	case kind != catalog.Pod || ref.Kind == kindNode:
+		return nil
+	}
+	if _, taken := catalog.LookupKind(ref.Kind); taken || ref.Kind == kindIngress {
+		o.kind += "." + group // such as StatefulSet.apps.kruise.io
+	}
+	// The API server accepts any text in an owner reference.
+	if len(validation.IsDNS1123Subdomain(o.name+"."+strings.ToLower(o.kind))) > 0 {
+		return nil
+	}
+	o.foreign = true
+	return o
+}
+
+func (o *object) setService(s *corev1.Service) {
+	if s.Spec.Type == corev1.ServiceTypeExternalName {
+		return // Kubernetes ignores its selector
+	}
+	o.selector, o.ips = flatten(s.Spec.Selector), parseAll(s.Spec.ClusterIPs, netip.ParseAddr)
+	for _, p := range s.Spec.Ports {
+		o.ports = append(o.ports, &commandv1.ServicePort{Name: p.Name, Port: p.Port, Protocol: string(p.Protocol), Target: p.TargetPort.String()})
+	}
+}
+
+// setRoutes records a route for each host and Service port of an Ingress.
+func (o *object) setRoutes(in *networkingv1.Ingress) {
+	o.routes = make(map[string][]*manager.RouteAssociation)
+	add := func(backend *networkingv1.IngressServiceBackend, host, path string) {
+		if backend == nil {
+			return
+		}
+		routes := o.routes[backend.Name]
+		i := slices.IndexFunc(routes, func(r *manager.RouteAssociation) bool {
+			return r.GetPort() == backend.Port.Number && r.GetPortName() == backend.Port.Name && strings.Join(r.GetHosts(), "") == host
+		})
+		if i < 0 {
+			i, routes = len(routes), append(routes, newRoute(in, host, backend.Port))
+		}
+		routes[i].Paths = append(routes[i].Paths, cmp.Or(path, "/"))
+		o.routes[backend.Name] = routes
+	}
+	for _, rule := range in.Spec.Rules {
+		if rule.HTTP != nil {
+			for _, p := range rule.HTTP.Paths {
+				add(p.Backend.Service, rule.Host, p.Path)
+			}
+		}
+	}
+	if in.Spec.DefaultBackend != nil {
+		add(in.Spec.DefaultBackend.Service, "", "")
+	}
+}
+
+func newRoute(in *networkingv1.Ingress, host string, port networkingv1.ServiceBackendPort) *manager.RouteAssociation {
+	r := &manager.RouteAssociation{Type: kindIngress, Name: in.Name, PortName: port.Name, Port: port.Number}
+	if host != "" {
+		r.Hosts = []string{host}
+	}
+	_, domain, _ := strings.Cut(host, ".")
+	r.Tls = slices.ContainsFunc(in.Spec.TLS, func(t networkingv1.IngressTLS) bool {
+		return len(t.Hosts) == 0 || slices.Contains(t.Hosts, host) || slices.Contains(t.Hosts, "*."+domain)
+	})
+	for _, lb := range in.Status.LoadBalancer.Ingress {
+		r.Addresses = append(r.Addresses, cmp.Or(lb.Hostname, lb.IP))
+	}
+	return r
+}
+
+// selects reports whether the Service o selects a pod or template.
+func (o *object) selects(member *object) bool {
+	return len(o.selector) > 0 && !slices.ContainsFunc(o.selector, func(label string) bool {
+		_, found := slices.BinarySearch(member.labels, label)
+		return !found
+	})
+}
+
+func flatten(labels map[string]string) []string {
+	out := make([]string, 0, len(labels))
+	for key, value := range labels {
+		out = append(out, key+"="+value)
+	}
+	slices.Sort(out)
+	return out
+}
+
+// parseAll parses texts and skips the invalid ones, such as the cluster IP "None".
+func parseAll[T any](texts []string, parse func(string) (T, error)) (out []T) {
+	for _, text := range texts {
+		if v, err := parse(text); err == nil {
+			out = append(out, v)
+		}
+	}
+	return out
+}

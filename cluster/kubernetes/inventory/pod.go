@@ -1,0 +1,155 @@
+package inventory
+
+import (
+	"cmp"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
+)
+
+// staticPodUID matches the hash that the kubelet uses as the UID of a static pod. It
+// cannot equal a UID from the API server, which has dashes.
+var staticPodUID = regexp.MustCompile(`^[0-9a-f]{32}$`)
+
+func (o *object) setPod(p *corev1.Pod) {
+	o.labels, o.containers, o.desired = flatten(p.Labels), toContainers(&p.Spec), 1
+	o.pod = &commandv1.Pod{
+		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName,
+		Phase: phaseOf(p), Containers: o.containers, Spec: encodeSpec(&p.Spec),
+	}
+	o.state = stateOf(isReady(o), false)
+	if hash := p.Annotations[corev1.MirrorPodAnnotationKey]; staticPodUID.MatchString(hash) {
+		o.pod.Uid = hash
+	}
+	for _, ip := range p.Status.PodIPs {
+		o.pod.Ips = append(o.pod.Ips, ip.IP)
+	}
+	// The address of a host-network pod is the machine's, which no namespace owns.
+	if !p.Spec.HostNetwork {
+		o.ips = parseAll(o.pod.GetIps(), netip.ParseAddr)
+	}
+	statuses := slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses)
+	for _, c := range o.containers {
+		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == sidecarName
+		for _, s := range statuses {
+			if s.Name == c.GetName() && s.State.Running != nil {
+				c.Id = s.ContainerID
+			}
+		}
+	}
+}
+
+func isReady(o *object) bool { return o.pod.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED }
+
+func phaseOf(p *corev1.Pod) commandv1.PodPhase {
+	switch {
+	case !slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.State.Running != nil }):
+		return commandv1.PodPhase_POD_PHASE_PENDING
+	case p.DeletionTimestamp != nil:
+		return commandv1.PodPhase_POD_PHASE_TERMINATING
+	case slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
+		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+	}):
+		return commandv1.PodPhase_POD_PHASE_UNSPECIFIED
+	}
+	return commandv1.PodPhase_POD_PHASE_UNREADY
+}
+
+// servingContainers returns the regular containers and then the native sidecars.
+func servingContainers(spec *corev1.PodSpec) []corev1.Container {
+	out := slices.Clip(spec.Containers)
+	for _, c := range spec.InitContainers {
+		if c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
+			out = append(out, c)
+		}
+	}
+	return out
+}
+
+func toContainers(spec *corev1.PodSpec) (out []*commandv1.Container) {
+	for _, c := range servingContainers(spec) {
+		container := &commandv1.Container{Name: c.Name}
+		for _, p := range c.Ports {
+			if p.Protocol != corev1.ProtocolSCTP {
+				container.Ports = append(container.Ports, &commandv1.ContainerPort{
+					Name: p.Name, Port: p.ContainerPort, Protocol: string(cmp.Or(p.Protocol, corev1.ProtocolTCP)),
+				})
+			}
+		}
+		out = append(out, container)
+	}
+	return out
+}
+
+// encodeSpec returns a nodev1.PodSpec without its kind. Equal specs have equal encodings.
+func encodeSpec(spec *corev1.PodSpec) []byte {
+	out := new(nodev1.PodSpec)
+	for _, c := range servingContainers(spec) {
+		container := &nodev1.ContainerSpec{Name: c.Name}
+		container.Probes = slices.DeleteFunc([]*nodev1.Probe{
+			toProbe("startup", c.StartupProbe, c.Ports), toProbe("liveness", c.LivenessProbe, c.Ports), toProbe("readiness", c.ReadinessProbe, c.Ports),
+		}, func(p *nodev1.Probe) bool { return p == nil })
+		for _, m := range c.VolumeMounts {
+			container.Volumes = append(container.Volumes, &nodev1.VolumeMount{
+				Path:     path.Join("/", m.MountPath),
+				HostPath: slices.ContainsFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name && v.HostPath != nil }),
+			})
+		}
+		out.Containers = append(out.Containers, container)
+	}
+	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(out)
+	if err != nil {
+		return nil // invalid UTF-8; a pod without a spec gets no agent
+	}
+	return raw
+}
+
+// toProbe converts a probe. It returns nil if there is none or its port does not exist.
+func toProbe(purpose string, p *corev1.Probe, ports []corev1.ContainerPort) *nodev1.Probe {
+	out := &nodev1.Probe{Purpose: purpose}
+	switch {
+	case p == nil:
+		return nil
+	case p.Exec != nil:
+		out.Kind, out.Command = nodev1.Probe_KIND_EXEC, p.Exec.Command
+		return out
+	case p.TCPSocket != nil:
+		out.Kind, out.Port = nodev1.Probe_KIND_TCP, portNumber(p.TCPSocket.Port, ports)
+	case p.GRPC != nil:
+		out.Kind, out.Port = nodev1.Probe_KIND_GRPC, p.GRPC.Port
+		if p.GRPC.Service != nil {
+			out.Path = *p.GRPC.Service
+		}
+	case p.HTTPGet != nil:
+		out.Kind, out.Port = nodev1.Probe_KIND_HTTP, portNumber(p.HTTPGet.Port, ports)
+		out.Path, out.Headers = "/"+strings.TrimPrefix(p.HTTPGet.Path, "/"), make(map[string]string)
+		if p.HTTPGet.Scheme == corev1.URISchemeHTTPS {
+			out.Kind = nodev1.Probe_KIND_HTTPS
+		}
+		for _, h := range slices.Backward(p.HTTPGet.HTTPHeaders) { // the first value wins
+			out.Headers[h.Name] = h.Value
+		}
+	}
+	if out.GetPort() == 0 {
+		return nil
+	}
+	return out
+}
+
+func portNumber(port intstr.IntOrString, ports []corev1.ContainerPort) int32 {
+	for _, p := range ports {
+		if port.Type == intstr.String && p.Name == port.StrVal {
+			return p.ContainerPort
+		}
+	}
+	return port.IntVal
+}
