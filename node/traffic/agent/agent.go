@@ -155,10 +155,11 @@ type agentActor struct {
 	polling       map[string]bool         // intercepts whose existence is being checked
 	replaced      replacement
 	native        map[forward.Port]*nativePort
-	leases        map[string]time.Time // end by intercept ID
-	graceEnd      time.Time            // no client counts as away before this
-	starting      bool                 // the pod has been without an agent until now
-	ticking       bool                 // a tick is scheduled
+	shared        map[string]*sharedState // by intercept ID
+	leases        map[string]time.Time    // end by intercept ID
+	graceEnd      time.Time               // no client counts as away before this
+	starting      bool                    // the pod has been without an agent until now
+	ticking       bool                    // a tick is scheduled
 }
 
 // Start implements actor.Behavior.
@@ -255,7 +256,7 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 
 // scheduleTick keeps ticks coming while there is anything to check.
 func (a *agentActor) scheduleTick(ctx *actor.Ctx[Msg]) {
-	if !a.ticking && len(a.leases)+len(a.native) > 0 {
+	if !a.ticking && len(a.leases)+len(a.native)+len(a.shared) > 0 {
 		a.ticking = true
 		ctx.After(tickInterval, tick{})
 	}
@@ -344,6 +345,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 	}
 	p := decide(a.cfg.Pod, a.serving, a.intercepts)
 	a.markAway(p)
+	a.markSharedAway(p)
 	a.pollMissingIntercepts(ctx)
 	failed := map[forward.Port]error{}
 	if a.pod != nil {
@@ -369,11 +371,11 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 		case err == nil:
 			a.serving[port] = s.Intercept
 			if before[port] != s.Intercept {
-				a.existingNotes[port] = a.handleExisting(ctx, port, s.Existing)
+				a.existingNotes[port] = a.handleExisting(ctx, forward.Rule{Target: s.Target, Port: port})
 			}
 			// Approve a replacement only once the container is paused.
 			if s.Waiting && !(s.Replace && a.replaced.pending) {
-				a.submitReview(ctx, s.Intercept, a.approvalReview(port, s))
+				a.submitReview(ctx, s.Intercept, a.approvalReview(port, s.Target, a.existingNotes[port]))
 			}
 		case s.Waiting:
 			a.submitReview(ctx, s.Intercept, rejectionReview(fmt.Sprintf("cannot intercept port %v: %v", port, err)))
@@ -381,6 +383,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 			a.retryArming(ctx)
 		}
 	}
+	a.reviewShared(ctx, p, failed)
 	for _, r := range p.Rejections {
 		a.submitReview(ctx, r.Intercept, rejectionReview(r.Message))
 	}
@@ -409,6 +412,7 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 		targets[port] = s.Target
 	}
 	// Routes must exist before the first connection is stolen.
+	a.setRules(p)
 	a.pod.Routes.Set(targets)
 	if a.inherited {
 		a.inherited = false
@@ -417,8 +421,9 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 	a.trackNativePorts(p)
 	a.bypassAwayPorts(p)
 	failed := map[forward.Port]error{}
-	for port, s := range p.Ports {
-		if a.armed[port] || s.Away {
+	wanted := p.armedPorts()
+	for port := range wanted {
+		if a.armed[port] {
 			continue
 		}
 		if err := arm(a.cfg.Pod, a.pod.Backend, port); err != nil {
@@ -432,10 +437,10 @@ func (a *agentActor) armPorts(p plan) map[forward.Port]error {
 		}
 		a.armed[port] = true
 		a.cfg.Metrics.armed.Inc()
-		a.cfg.Logger.Info("port armed", "port", port, "intercept", s.Intercept)
+		a.cfg.Logger.Info("port armed", "port", port)
 	}
 	for port := range a.armed {
-		if _, wanted := p.Ports[port]; wanted {
+		if wanted[port] {
 			continue
 		}
 		if err := disarm(a.cfg.Pod, a.pod.Backend, port); err != nil {

@@ -78,7 +78,7 @@ func (a *agentActor) markDisarmed(port forward.Port) {
 // p.
 func (a *agentActor) disarmInherited(p plan) {
 	wanted := map[steal.Key]bool{}
-	for port := range p.Ports {
+	for port := range p.armedPorts() {
 		for _, k := range keysOf(a.cfg.Pod, a.pod.Backend.Name(), port) {
 			wanted[k] = true
 		}

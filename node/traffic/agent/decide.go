@@ -46,10 +46,26 @@ type rejection struct {
 
 // A plan is the desired state derived from an intercept snapshot.
 type plan struct {
-	// Ports is the exact set of ports to arm.
+	// Ports holds the intercepts that take a whole port.
 	Ports map[forward.Port]served
+	// Shared holds the filtered intercepts and wiretaps by ID.
+	Shared map[string]shared
 	// Rejections are sorted by intercept ID.
 	Rejections []rejection
+}
+
+// armedPorts returns the ports whose traffic must be stolen.
+func (p *plan) armedPorts() map[forward.Port]bool {
+	ports := map[forward.Port]bool{}
+	for port, s := range p.Ports {
+		if !s.Away {
+			ports[port] = true
+		}
+	}
+	for _, s := range p.Shared {
+		ports[s.Port] = true
+	}
+	return ports
 }
 
 // rejectionError is a rejection message meant for the user.
@@ -65,7 +81,7 @@ func rejectf(format string, args ...any) rejectionError {
 // as intercept ID by port, which is kept where possible. Intercepts that are
 // neither waiting nor active are ignored.
 func decide(pod *workload.Pod, before map[forward.Port]string, snapshot []*manager.InterceptInfo) plan {
-	p := plan{Ports: map[forward.Port]served{}}
+	p := plan{Ports: map[forward.Port]served{}, Shared: map[string]shared{}}
 	byPort := map[forward.Port][]served{}
 	for _, info := range sortedByID(snapshot) {
 		waiting := info.GetDisposition() == manager.InterceptDispositionType_WAITING
@@ -73,10 +89,14 @@ func decide(pod *workload.Pod, before map[forward.Port]string, snapshot []*manag
 			continue
 		}
 		t, port, err := resolveTarget(pod, info)
-		switch {
-		case err == nil:
-			byPort[port] = append(byPort[port], served{Target: t, Waiting: waiting})
-		case waiting:
+		switch s := (served{Target: t, Waiting: waiting}); {
+		case err != nil:
+		case sharesPort(info.GetSpec()):
+			err = p.addShared(info.GetSpec(), port, s)
+		default:
+			byPort[port] = append(byPort[port], s)
+		}
+		if err != nil && waiting {
 			p.Rejections = append(p.Rejections, rejection{info.GetId(), err.Error()})
 		}
 	}
@@ -127,10 +147,6 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	switch {
 	case pod.Refusal != "":
 		return forward.Target{}, forward.Port{}, rejectf("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal)
-	case spec.GetWiretap():
-		return forward.Target{}, forward.Port{}, rejectf("wiretaps are not supported")
-	case len(spec.GetHeaderFilters()) > 0 || len(spec.GetPathFilters()) > 0:
-		return forward.Target{}, forward.Port{}, rejectf("header and path filters are not supported")
 	case !known:
 		return forward.Target{}, forward.Port{}, rejectf("unsupported protocol %s: must be TCP or UDP", spec.GetProtocol())
 	case protocol == steal.UDP && pod.Net.Host:

@@ -164,16 +164,16 @@ func TestDecideRejectsUnsupportedSpecs(t *testing.T) {
 		"neither TCP nor UDP": {
 			func(s *manager.InterceptSpec) { s.Protocol = "SCTP" }, "unsupported protocol SCTP: must be TCP or UDP",
 		},
-		"wiretap": {
-			func(s *manager.InterceptSpec) { s.Wiretap = true }, "wiretaps are not supported",
+		"wiretap of UDP": {
+			func(s *manager.InterceptSpec) { s.Wiretap, s.Protocol, s.ContainerPort = true, "UDP", 53 }, "filters and wiretaps need a TCP port, not 53/UDP",
 		},
-		"headers": {
-			func(s *manager.InterceptSpec) { s.HeaderFilters = map[string]string{"a": "b"} },
-			"header and path filters are not supported",
+		"filter with replace": {
+			func(s *manager.InterceptSpec) { s.HeaderFilters, s.Replace = map[string]string{"a": "b"}, true },
+			"filters and wiretaps need the application, so they cannot replace its container",
 		},
-		"paths": {
-			func(s *manager.InterceptSpec) { s.PathFilters = []string{"/a"} },
-			"header and path filters are not supported",
+		"invalid filter": {
+			func(s *manager.InterceptSpec) { s.PathFilters = []string{"a"} },
+			"invalid filter: path 1: missing / at position 1 of `a`",
 		},
 		"target is a name": {
 			func(s *manager.InterceptSpec) { s.TargetHost = "laptop.local" }, `target host "laptop.local" is not an IP address`,
@@ -189,7 +189,7 @@ func TestDecideRejectsUnsupportedSpecs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := decide(testPod(), nil, []*manager.InterceptInfo{intercept("a", waiting, tt.change)})
-			if len(p.Ports) > 0 {
+			if len(p.armedPorts()) > 0 {
 				t.Errorf("served ports = %v, want none", serving(p))
 			}
 			if d := cmp.Diff([]rejection{{"a", tt.message}}, p.Rejections); d != "" {

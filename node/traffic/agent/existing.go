@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -24,13 +25,23 @@ const (
 	handshakeGrace = time.Second
 )
 
-// handleExisting applies mode to the application's established connections on port
-// and returns a note for the review.
-func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port forward.Port, mode existing.Mode) string {
+// listExisting returns the established connections that r does not see.
+func listExisting(pod *forward.Pod, r forward.Rule) ([]steal.ExistingConn, error) {
+	conns, err := pod.Backend.ExistingConns(r.Port.Number)
+	if r.Filter != nil {
+		conns = append(conns, pod.SplicedConns(r.Port)...)
+	}
+	return conns, err
+}
+
+// handleExisting applies an intercept's policy to the application's established
+// connections and returns a note for the review.
+func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], r forward.Rule) string {
+	port, mode := r.Port, r.Existing
 	if port.Protocol != steal.TCP {
 		return ""
 	}
-	conns, err := a.pod.Backend.ExistingConns(port.Number)
+	conns, err := listExisting(a.pod, r)
 	if err != nil {
 		a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
 		return "existing connections stay with the application"
@@ -38,10 +49,11 @@ func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port forward.Port, mode
 	if mode != existing.Keep && a.pod.Acquire() {
 		pod := a.pod
 		to, _, _ := pod.Routes.Lookup(port)
+		to = cmp.Or(pod.Routes.LookupRule(r.Intercept), to)
 		ctx.Go("existing", func(ctx context.Context) Msg {
 			defer pod.Release()
 			if to != nil {
-				a.closeExisting(ctx, pod, to, port.Number, mode)
+				a.closeExisting(ctx, pod, to, r)
 			}
 			return workerDone{}
 		})
@@ -60,9 +72,10 @@ func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], port forward.Port, mode
 	return count + ": " + action
 }
 
-// closeExisting closes the application's connections on port until none remain or
+// closeExisting closes the application's connections until none remain or
 // the route changes.
-func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *forward.Route, port uint16, mode existing.Mode) {
+func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *forward.Route, r forward.Rule) {
+	port, mode := r.Port, r.Existing
 	start := time.Now()
 	deadline := start
 	if mode == existing.Drain {
@@ -76,7 +89,7 @@ func (a *agentActor) closeExisting(ctx context.Context, pod *forward.Pod, to *fo
 	}()
 	var queued map[netip.AddrPort]bool
 	for {
-		conns, err := pod.Backend.ExistingConns(port)
+		conns, err := listExisting(pod, r)
 		if err != nil {
 			a.cfg.Logger.Warn("failed to list existing connections", "port", port, "err", err)
 			return

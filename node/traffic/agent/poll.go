@@ -23,12 +23,8 @@ func (a *agentActor) pollMissingIntercepts(ctx *actor.Ctx[Msg]) {
 	if a.pod == nil || !a.snapshotCurrent {
 		return
 	}
-	listed := make(map[string]bool, len(a.intercepts))
-	for _, i := range a.intercepts {
-		listed[i.GetId()] = true
-	}
 	for _, id := range a.pod.Routes.Intercepts() {
-		if listed[id] || a.polling[id] {
+		if a.isListed(id) || a.polling[id] {
 			continue
 		}
 		a.polling[id] = true
@@ -45,6 +41,9 @@ func (a *agentActor) pollMissingIntercepts(ctx *actor.Ctx[Msg]) {
 func (a *agentActor) onPollResult(ctx *actor.Ctx[Msg], m pollResult) {
 	if m.gone {
 		delete(a.polling, m.intercept)
+		if a.shared[m.intercept] != nil && !a.isListed(m.intercept) {
+			a.pod.Routes.RemoveIntercept(m.intercept) // see markSharedAway
+		}
 		a.pod.Routes.EndIntercept(m.intercept)
 		return
 	}

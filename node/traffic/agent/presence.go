@@ -91,7 +91,7 @@ func (a *agentActor) bypassAwayPorts(p plan) {
 		if to, _, _ := a.pod.Routes.Lookup(port); to != nil {
 			a.pod.Routes.SetAway(to, s.Away)
 		}
-		if away := s.Away || !listed; !away || n.bypassed {
+		if away := (s.Away || !listed) && !p.isShared(port); !away || n.bypassed {
 			n.bypassed = away
 			continue
 		}
@@ -108,6 +108,7 @@ func (a *agentActor) bypassAwayPorts(p plan) {
 // recordPassed schedules reports of the connections that the backend has left to the
 // application.
 func (a *agentActor) recordPassed() {
+	a.recordSharedPassed()
 	for port, n := range a.native {
 		cause := forward.BypassNodeStalled
 		if n.wasBypassed {

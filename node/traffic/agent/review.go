@@ -31,15 +31,15 @@ type reviewState struct {
 }
 
 // approvalReview returns the review that activates s.
-func (a *agentActor) approvalReview(port forward.Port, s served) *manager.ReviewInterceptRequest {
+func (a *agentActor) approvalReview(port forward.Port, s forward.Target, existingNote string) *manager.ReviewInterceptRequest {
 	message := "served on node " + a.cfg.Node + " by " + a.pod.Backend.Name()
 	if port.Protocol == steal.TCP {
 		if err := a.pod.Backend.CheckSourceIP(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
 			message += "; " + err.Error()
 		}
 	}
-	if text := a.existingNotes[port]; text != "" {
-		message += "; " + text
+	if existingNote != "" {
+		message += "; " + existingNote
 	}
 	req := &manager.ReviewInterceptRequest{
 		Disposition:       manager.InterceptDispositionType_ACTIVE,
@@ -53,7 +53,7 @@ func (a *agentActor) approvalReview(port forward.Port, s served) *manager.Review
 		}
 		env, err := appEnvironment(c, new(maxEnvironment))
 		if err != nil {
-			a.pod.Warn(s.Target, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
+			a.pod.Warn(s, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
 		}
 		req.Environment = env
 	}

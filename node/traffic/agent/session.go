@@ -32,8 +32,9 @@ const (
 	// departTimeout bounds the Depart RPC.
 	departTimeout = time.Second
 
-	product   = "trivet"
-	mechanism = "tcp"
+	product       = "trivet"
+	mechanismTCP  = "tcp"
+	mechanismHTTP = "http"
 )
 
 // errStreamEnded replaces io.EOF: a server closes a watch cleanly only when the
@@ -156,7 +157,10 @@ func (k *sessionLoop) agentInfo() *manager.AgentInfo {
 		Name: p.Workload, Namespace: p.Namespace, Kind: p.Kind,
 		PodName: p.Name, PodIp: p.IP.String(), PodUid: p.UID, ApiPort: int32(k.apiPort),
 		Product: product, Version: k.version,
-		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: mechanism, Product: product, Version: k.version}},
+		Mechanisms: []*manager.AgentInfo_Mechanism{
+			{Name: mechanismTCP, Product: product, Version: k.version},
+			{Name: mechanismHTTP, Product: product, Version: k.version},
+		},
 		Containers: map[string]*manager.AgentInfo_ContainerInfo{},
 	}
 	budget := maxEnvironment

@@ -49,7 +49,7 @@ func TestAgentInfo(t *testing.T) {
 	want := &manager.AgentInfo{
 		Name: "echo", Namespace: "default", Kind: "Deployment", PodName: "echo-0", PodIp: "10.1.2.3", PodUid: "uid-0",
 		Product: "trivet", Version: "1.0.0",
-		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "trivet", Version: "1.0.0"}},
+		Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "trivet", Version: "1.0.0"}, {Name: "http", Product: "trivet", Version: "1.0.0"}},
 		Containers: map[string]*manager.AgentInfo_ContainerInfo{
 			"app":     {Environment: map[string]string{"TELEPRESENCE_CONTAINER": "app"}},
 			"sidecar": {Environment: map[string]string{"TELEPRESENCE_CONTAINER": "sidecar"}},

@@ -77,6 +77,7 @@ func (a *agentActor) yield(ctx *actor.Ctx[Msg], m yield) {
 	a.cancelActive()
 	a.recordPassed()
 	clear(a.native)
+	clear(a.shared)
 	a.replaced = replacement{} // the containers stay paused for the next process
 	pod := a.pod
 	if pod == nil {
