@@ -90,11 +90,17 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	cfg := s.cfg
 	s.registry, s.view = presence.NewRegistry(), presence.NewView()
 	s.dir = membership.NewDirectory(s.replica, s.machine.Root, s.pool)
-	s.discovery = membership.NewDiscovery(membership.DiscoveryConfig{
+	discovery := membership.DiscoveryConfig{
 		Local: s.local, Peers: cfg.Peers, Join: cfg.Join, DataDir: cfg.DataDir,
 		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
-		SealKeys: func() []string { return s.sealer.Ring().IDs() },
-	})
+		SealKeys:    func() []string { return s.sealer.Ring().IDs() },
+		Ready:       func() error { return s.health.Ready() },
+		ReplaceLost: cfg.ReplaceLost,
+	}
+	if in := cfg.installation(); in != nil {
+		discovery.AllowBootstrap = in.AllowBootstrap
+	}
+	s.discovery = membership.NewDiscovery(discovery)
 	voters := integrity.Client{Directory: s.dir, Replica: s.replica}
 	s.monitor = integrity.New(integrity.Config{
 		Self: s.ID(), History: s.machine, Peers: voters, Repair: voters.ReplaceState, Interval: cfg.DigestInterval, Logger: s.log,
@@ -105,7 +111,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
-	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar), s.log)
+	listBundles := func() ([]string, error) { return s.bundles.List() }
+	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = leader.New(leader.Config{
 		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
@@ -121,11 +128,11 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		Machine: s.machine, Raft: s.replica, Reader: s.engine, Router: s.dir, OnRestore: s.leader.Restart, Logger: s.log,
 	}
 	s.health = health.NewChecker(s.stopping,
+		s.discovery.Check,
 		func() health.Check { return health.CheckLeader(s.replica) },
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		func() health.Check { return health.CheckDisk(s.replica) },
 		func() health.Check { return health.CheckCertificate(cfg.Source.Credentials().NotAfter) },
-		s.discovery.Check,
 		func() health.Check { return health.CheckClock(s.dir) },
 		func() health.Check {
 			return health.CheckLatency(s.dir.RTTs(), s.replica.Lease(), max(cfg.Multiplier, 1))

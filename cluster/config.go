@@ -49,6 +49,9 @@ type Config struct {
 	// Join lists addresses of members of an existing cluster. It is mutually
 	// exclusive with Peers.
 	Join []string
+	// ReplaceLost lets a server in Peers that has lost its data take the place of the
+	// member at its address, without an operator.
+	ReplaceLost bool
 	// Source provides the server's credentials.
 	Source *pki.Source
 	// Keyring optionally adds seal keys to those in DataDir and in the credentials

@@ -47,6 +47,9 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	}
 	bundles := moduleapi.New(moduleapi.Config{Core: s.engine, Blobs: store, Trust: s.cfg.Trust, Peers: s.moduleClients})
 	s.bundles = store
+	repairer := &blobs.Repairer{Store: store, Root: s.machine.Root, Peers: s.dir, Logger: s.log}
+	s.health.Add(repairer.Check)
+	s.tasks = append(s.tasks, repairer.Run)
 	s.moduleAgents = moduleAgents{
 		deployer: deployerapi.New(deployerapi.Config{
 			Core: s.engine, Registry: s.registry, View: s.view, TricorderModule: bundles.TricorderModule, Stopping: s.stopping, Logger: s.log,
@@ -84,7 +87,7 @@ func peerClients[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C
 	return out, nil
 }
 
-// bundleSweepInterval periodically deletes unreferenced bundles until ctx is done.
+// sweepBundles periodically deletes unreferenced bundles until ctx is done.
 func (s *Server) sweepBundles(ctx context.Context) {
 	tick := time.NewTicker(bundleSweepInterval)
 	defer tick.Stop()
@@ -93,6 +96,9 @@ func (s *Server) sweepBundles(ctx context.Context) {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
+		}
+		if !s.engine.CaughtUp() {
+			continue // the state may lack bundles that are still in the log
 		}
 		root := s.machine.Root()
 		removed, err := s.bundles.Sweep(func(d modbundle.Digest) bool {

@@ -126,7 +126,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	})
 	peer := peerapi.New(peerapi.Config{
 		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange, Actors: inspector.LocalActors,
-		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin,
+		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin, Bundles: s.bundles.List,
 		Voter: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
 	})

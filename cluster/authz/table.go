@@ -155,6 +155,7 @@ var table = map[string][]pki.Role{
 	peerSvc + "Join":             roles(pki.RoleServer),
 	peerSvc + "Remove":           roles(pki.RoleServer),
 	peerSvc + "Digests":          roles(pki.RoleServer),
+	peerSvc + "ListBundles":      roles(pki.RoleServer),
 	peerSvc + "GetActors":        roles(pki.RoleServer),
 	peerSvc + "FetchState":       roles(pki.RoleServer),
 	peerSvc + "Restore":          roles(pki.RoleServer),

@@ -1,8 +1,7 @@
-// Package blobs stores module bundles on a server's disk, addressed by digest.
-// Their metadata is in the replicated state.
 package blobs
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -65,21 +64,55 @@ func (s *Store) Get(d modbundle.Digest) ([]byte, error) {
 	return raw, nil
 }
 
+// digests returns the digests of the stored bundles in ascending order.
+func (s *Store) digests() ([]modbundle.Digest, error) {
+	entries, err := os.ReadDir(s.dir)
+	if err != nil {
+		return nil, fmt.Errorf("list bundles: %w", err)
+	}
+	var digests []modbundle.Digest
+	for _, e := range entries {
+		if raw, err := hex.DecodeString(e.Name()); err == nil && len(raw) == sha256.Size {
+			digests = append(digests, modbundle.Digest(raw))
+		}
+	}
+	return digests, nil
+}
+
+// List returns the sorted digests of the stored bundles in the form sha256:HEX.
+func (s *Store) List() ([]string, error) {
+	digests, err := s.digests()
+	list := make([]string, len(digests))
+	for i, d := range digests {
+		list[i] = d.String()
+	}
+	return list, err
+}
+
+// Scrub deletes corrupt bundles and reports them in its error. It stops early if ctx
+// is done.
+func (s *Store) Scrub(ctx context.Context) error {
+	digests, err := s.digests()
+	for _, d := range digests {
+		if ctx.Err() != nil {
+			break
+		}
+		_, getErr := s.Get(d)
+		err = errors.Join(err, getErr)
+	}
+	return err
+}
+
 // Sweep deletes the bundles that are not in use and are older than grace, which
 // covers the time between storing and registering a bundle.
 func (s *Store) Sweep(inUse func(modbundle.Digest) bool, grace time.Duration) (removed int, err error) {
-	entries, err := os.ReadDir(s.dir)
-	if err != nil {
-		return 0, fmt.Errorf("sweep bundles: %w", err)
-	}
-	for _, e := range entries {
-		raw, entryErr := hex.DecodeString(e.Name())
-		info, statErr := e.Info()
-		if entryErr != nil || statErr != nil || len(raw) != sha256.Size || inUse(modbundle.Digest(raw)) || time.Since(info.ModTime()) < grace {
+	digests, err := s.digests()
+	for _, d := range digests {
+		if info, statErr := os.Stat(s.path(d)); statErr != nil || inUse(d) || time.Since(info.ModTime()) < grace {
 			continue
 		}
-		if entryErr := os.Remove(filepath.Join(s.dir, e.Name())); entryErr != nil {
-			err = errors.Join(err, entryErr)
+		if removeErr := os.Remove(s.path(d)); removeErr != nil {
+			err = errors.Join(err, removeErr)
 			continue
 		}
 		removed++

@@ -24,6 +24,8 @@ type Check struct {
 	Level   string
 	Message string
 	Hint    string // suggested remedy; empty if Level is OK
+	// StaysReady exempts the check from readiness.
+	StaysReady bool
 }
 
 // A Checker runs a fixed list of checks. It is safe for concurrent use.
@@ -57,7 +59,7 @@ func (c *Checker) Ready() error {
 	default:
 	}
 	for _, check := range c.Checks() {
-		if check.Level == Critical {
+		if check.Level == Critical && !check.StaysReady {
 			return fmt.Errorf("%s: %s", check.Name, check.Message)
 		}
 	}

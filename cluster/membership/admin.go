@@ -39,7 +39,7 @@ func NewAdmin(d *Discovery, m *Manager) *Admin { return &Admin{dir: d.dir, disco
 // Name returns a server's name, or id if the name is unknown.
 func (a *Admin) Name(id string) string { return a.dir.Name(id) }
 
-// Servers lists the members and probes whether each is reachable.
+// Servers lists the members and probes whether each is reachable and ready.
 func (a *Admin) Servers(ctx context.Context) ([]*operatorv1.Server, error) {
 	members, _, err := a.dir.raft.Members()
 	if err != nil {
@@ -54,12 +54,17 @@ func (a *Admin) Servers(ctx context.Context) ([]*operatorv1.Server, error) {
 		s := &operatorv1.Server{Id: m.ID, Name: a.Name(m.ID), Address: m.Address, Leader: m.ID == leader, Voter: m.Voter, Version: row.GetVersion()}
 		servers[i] = s
 		if m.ID == a.dir.raft.ID() {
-			s.Reachable, s.Revision = true, root.Revision()
+			s.Reachable, s.Revision, s.Problem = true, root.Revision(), a.discovery.describeProblem()
 			continue
 		}
 		wg.Go(func() {
-			_, err := a.discovery.sendHello(ctx, m.Address, reachableTimeout)
-			s.Reachable = err == nil
+			switch hello, err := a.discovery.sendHello(ctx, m.Address, reachableTimeout); {
+			case err != nil:
+			case hello.GetServer().GetId() != m.ID:
+				s.Problem = "lost its data: the server at its address has a new ID and is not a member"
+			default:
+				s.Reachable, s.Problem = true, hello.GetProblem()
+			}
 		})
 	}
 	wg.Wait()

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/cluster/replica"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -68,34 +70,51 @@ type DiscoveryConfig struct {
 	Directory *Directory
 	// SealKeys returns the IDs of the local seal keys.
 	SealKeys func() []string
-	Logger   *slog.Logger
+	// Ready returns an error if this server is not ready.
+	Ready func() error
+	// ReplaceLost makes an initial server that finds a cluster without itself replace
+	// the member at its address.
+	ReplaceLost bool
+	// AllowBootstrap, if not nil, must succeed before a cluster is formed. Servers that
+	// all lost their data cannot tell by themselves that one existed.
+	AllowBootstrap func(context.Context) error
+	Logger         *slog.Logger
 }
 
 // Discovery exchanges Hello RPCs with the other servers. It uses the responses to
 // bootstrap or join a cluster and to track whether this server is a member.
 type Discovery struct {
-	cfg      DiscoveryConfig
-	dir      *Directory
-	log      *slog.Logger
-	fatal    chan error
-	hasState atomic.Bool
-	pending  atomic.Bool // a cluster exists but has not added this server
-	removed  atomic.Bool // stays set until the process restarts
+	cfg     DiscoveryConfig
+	dir     *Directory
+	log     *slog.Logger
+	fatal   chan error
+	pending atomic.Bool // a cluster exists but has not added this server
+	removed atomic.Bool // stays set until the process restarts
+	// obstacle is the latest failure to form or join a cluster.
+	obstacle atomic.Pointer[errs.Error]
 
 	mu         sync.Mutex
 	wasMember  bool            // at any time since the process started
 	excludedBy map[string]bool // IDs of servers whose configuration omits this one
+	// predecessor is the ID of the member that peers list at this server's address.
+	predecessor string
 }
 
 // NewDiscovery returns a Discovery. It opens cfg.Gate immediately if the replica
 // cannot have lost state.
 func NewDiscovery(cfg DiscoveryConfig) *Discovery {
 	d := &Discovery{cfg: cfg, dir: cfg.Directory, log: cfg.Logger, fatal: make(chan error, 1), excludedBy: make(map[string]bool)}
-	d.hasState.Store(cfg.Raft.HasState())
 	if cfg.Raft.HasState() || cfg.Raft.Fresh() {
 		cfg.Gate.open.Store(true)
 	}
 	return d
+}
+
+// hasConfiguration reports whether Raft knows any members. A crash during bootstrap can
+// leave state without them, which must not keep the others from bootstrapping.
+func (d *Discovery) hasConfiguration() bool {
+	members, _, err := d.dir.raft.Members()
+	return err != nil || len(members) > 0
 }
 
 // Info returns the current description of this server.
@@ -103,7 +122,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 	l := d.cfg.Local
 	return &peerv1.ServerInfo{
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
-		ClusterId: l.Identity.Cluster, HasState: d.hasState.Load(), Time: fault.Now().UnixNano(),
+		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: fault.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		SealKeys: d.cfg.SealKeys(),
 	}
@@ -114,7 +133,7 @@ func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse
 	d.dir.put(caller)
 	members := d.dir.configuration()
 	return &peerv1.HelloResponse{
-		Server: d.Info(), Configuration: members,
+		Server: d.Info(), Configuration: members, Problem: d.describeProblem(),
 		Member: slices.ContainsFunc(members, func(m *peerv1.ServerInfo) bool { return m.GetId() == caller.GetId() }),
 	}
 }
@@ -124,20 +143,50 @@ func (d *Discovery) Run(ctx context.Context) {
 	d.dir.put(d.Info())
 	for {
 		d.probeAll(ctx)
-		interval := bootstrapInterval
-		switch {
-		case d.hasState.Load():
-			interval = helloInterval
-		case len(d.cfg.Join) > 0:
-			interval = joinInterval
-			d.join(ctx)
-		default:
-			d.bootstrap()
+		interval, err := d.advance(ctx)
+		if ctx.Err() != nil {
+			return
 		}
+		d.recordObstacle(err)
 		if retry.Sleep(ctx, interval) != nil {
 			return
 		}
 	}
+}
+
+// advance takes the next step toward membership and returns the delay until the next.
+func (d *Discovery) advance(ctx context.Context) (time.Duration, error) {
+	switch configured, pending := d.hasConfiguration(), d.pending.Load(); {
+	case configured && pending && !d.removed.Load():
+		return joinInterval, nil
+	case configured:
+		return helloInterval, nil
+	case len(d.cfg.Join) > 0:
+		return joinInterval, d.join(ctx, "")
+	case pending && d.cfg.ReplaceLost:
+		return joinInterval, d.replacePredecessor(ctx)
+	case pending:
+		return joinInterval, errs.New(codes.FailedPrecondition, "NOT_A_MEMBER", "the cluster already exists").
+			WithHint("if this server lost its data, run `trivet operator raft add-peer %s --replaces %s`", d.cfg.Local.Address, d.cfg.Local.Identity.Name)
+	}
+	if err := d.bootstrap(ctx); err != nil {
+		return joinInterval, err
+	}
+	return bootstrapInterval, nil
+}
+
+// replacePredecessor joins in place of the member that lost its data. The leader checks
+// that the member is gone and that the change keeps a quorum.
+func (d *Discovery) replacePredecessor(ctx context.Context) error {
+	d.mu.Lock()
+	predecessor := d.predecessor
+	d.mu.Unlock()
+	err := d.join(ctx, predecessor)
+	if errs.Code(err) == codes.Unavailable {
+		return errs.New(codes.Unavailable, "NO_LEADER", "its data is lost, and the other servers have no quorum to replace it").
+			WithHint(`start the other servers; if another one lost its data too, see "Lost volumes" in docs/kubernetes/install.md`)
+	}
+	return err
 }
 
 // probeAll probes the initial servers, members and join addresses in parallel.
@@ -161,6 +210,9 @@ func (d *Discovery) probeAll(ctx context.Context) {
 		wg.Go(func() { d.probe(ctx, address, name) })
 	}
 	wg.Wait()
+	if !slices.ContainsFunc(d.dir.discovered(), (*peerv1.ServerInfo).GetHasState) {
+		d.pending.Store(false) // the last member lost its data as well
+	}
 }
 
 // probe sends one Hello and records the response.
@@ -178,7 +230,7 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	}
 	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-fault.Now().UnixNano())+rtt/2)
 	d.dir.put(info)
-	if len(d.cfg.Join) > 0 && !d.hasState.Load() {
+	if len(d.cfg.Join) > 0 && !d.hasConfiguration() {
 		// The leader may not be among the join addresses.
 		for _, member := range resp.GetConfiguration() {
 			if member.GetName() != "" {
@@ -199,8 +251,10 @@ func (d *Discovery) sendHello(ctx context.Context, address string, timeout time.
 	return client.Hello(ctx, &peerv1.HelloRequest{Server: d.Info()})
 }
 
-// join sends a Join RPC to each known server until one succeeds.
-func (d *Discovery) join(ctx context.Context) {
+// join sends a Join RPC to each known server until one succeeds. replaces is the ID of
+// a member to remove, or "". The leader's error takes precedence over the others.
+func (d *Discovery) join(ctx context.Context, replaces string) error {
+	failure := errNoLeader()
 	addresses := slices.Clone(d.cfg.Join)
 	for _, info := range d.dir.discovered() {
 		if info.GetId() != d.cfg.Raft.ID() && !slices.Contains(addresses, info.GetAddress()) {
@@ -210,57 +264,55 @@ func (d *Discovery) join(ctx context.Context) {
 	for _, address := range addresses {
 		client, err := d.dir.pool.Client(address)
 		if err != nil {
-			return
+			return err
 		}
 		joinCtx, cancel := context.WithTimeout(ctx, joinTimeout)
-		_, err = client.Join(joinCtx, &peerv1.JoinRequest{Server: d.Info()})
+		_, err = client.Join(joinCtx, &peerv1.JoinRequest{Server: d.Info(), Replaces: replaces})
 		cancel()
 		switch {
 		case err == nil:
-			d.hasState.Store(true)
-			d.log.Info("joined the cluster", "via", address)
-			return
-		case ctx.Err() != nil:
-			return
-		case errs.Reason(err) != "NOT_LEADER":
-			d.log.Warn("failed to join the cluster; retrying", "via", address, "err", err)
+			d.pending.Store(false)
+			d.log.Info("joined the cluster", "via", address, "replaces", replaces)
+			return nil
+		case errs.Reason(err) != "NOT_LEADER" && errs.Code(failure) == codes.Unavailable:
+			failure = err
 		}
 	}
+	return failure
 }
 
 // bootstrap writes the initial configuration once all initial servers have
 // responded and none has state. If one has state, the cluster already exists and
 // its leader will contact this server.
-func (d *Discovery) bootstrap() {
+func (d *Discovery) bootstrap(ctx context.Context) error {
 	initial := slices.DeleteFunc(d.dir.discovered(), func(info *peerv1.ServerInfo) bool {
 		return !slices.ContainsFunc(d.cfg.Peers, func(p Peer) bool { return p.Name == info.GetName() })
 	})
 	if len(initial) != len(d.cfg.Peers) {
-		return
+		return nil
 	}
 	if names, _ := d.SealKeyMismatches(); len(names) > 0 {
-		d.log.Error("cannot bootstrap: the initial servers have no seal key in common", "servers", names,
-			"hint", "copy the "+seal.FileName+" file created by `trivet ca init` to every server")
-		return
+		return errs.New(codes.FailedPrecondition, seal.ReasonBadKeyring, "cannot bootstrap: no seal key in common with %s", strings.Join(names, ", ")).
+			WithHint("copy the %s file created by `trivet ca init` to every server", seal.FileName)
 	}
 	self := d.cfg.Raft.ID()
 	var members []replica.Member
 	for _, info := range initial {
 		if info.GetHasState() && info.GetId() != self {
-			d.hasState.Store(true)
-			d.log.Warn("cluster already exists; waiting for its leader", "id", self, "peer", info.GetName(),
-				"hint", "if this server lost its data, run `trivet operator raft add-peer` with --replaces")
-			return
+			return nil
 		}
 		members = append(members, replica.Member{ID: info.GetId(), Address: info.GetAddress(), Voter: true})
 	}
 	slices.SortFunc(members, func(a, b replica.Member) int { return strings.Compare(a.ID, b.ID) })
-	if err := d.cfg.Raft.Bootstrap(members); err != nil {
-		d.log.Error("bootstrap failed", "err", err)
-		return
+	if allow := d.cfg.AllowBootstrap; allow != nil {
+		if err := allow(ctx); err != nil {
+			return err
+		}
+	}
+	if err := d.cfg.Raft.Bootstrap(members); err != nil || !d.hasConfiguration() {
+		return err
 	}
 	d.cfg.Gate.open.Store(true)
-	d.hasState.Store(true)
 	d.log.Info("bootstrapped", "servers", len(members))
 	if members[0].ID == self {
 		// A new cluster has no leader, so skip the election timeout.
@@ -268,6 +320,7 @@ func (d *Discovery) bootstrap() {
 			d.log.Warn("failed to start the first election; waiting for the timeout", "err", err)
 		}
 	}
+	return nil
 }
 
 // SealKeyMismatches returns the sorted names of the peers that share no seal key

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,6 +30,8 @@ const (
 	// promoteInterval is how often the leader looks for non-voters left by an
 	// interrupted join.
 	promoteInterval = 2 * time.Second
+	// promoteTimeout bounds one such promotion. It leaves time to probe hung members.
+	promoteTimeout = 5 * aliveTimeout
 )
 
 // Raft is the part of the replica that changes the configuration.
@@ -51,6 +54,8 @@ type Servers interface {
 	Ping(ctx context.Context, id, address string) error
 	// Reached reports whether a server has applied revision.
 	Reached(ctx context.Context, id, address string, revision uint64) (bool, error)
+	// Bundles returns the digests of the registered module bundles that a server stores.
+	Bundles(ctx context.Context, id, address string) ([]string, error)
 	// Revision returns the local revision.
 	Revision() uint64
 	// CommandVersion returns the highest command version applied to the state.
@@ -241,7 +246,7 @@ func (m *Manager) catchUp(ctx context.Context, id, address string) error {
 	}
 }
 
-// promote makes a member a voter, if it is not one already.
+// promote makes a member a voter once it stores all module bundles.
 func (m *Manager) promote(ctx context.Context, id string) error {
 	members, index, err := m.leaderMembers()
 	if err != nil {
@@ -253,6 +258,9 @@ func (m *Manager) promote(ctx context.Context, id string) error {
 		return errs.New(codes.Aborted, "SERVER_REMOVED", "server %s was removed while joining", id)
 	case s.Voter:
 		return nil
+	}
+	if err := m.awaitBundles(ctx, members, []replica.Member{*s}); err != nil {
+		return err
 	}
 	s.Voter = true
 	if err := m.checkQuorum(ctx, members, ""); err != nil {
@@ -267,7 +275,9 @@ func (m *Manager) promote(ctx context.Context, id string) error {
 }
 
 // Remove removes a server. Unless force is set, a majority of the remaining voters
-// must be reachable. The leader does not remove itself: it transfers leadership and
+// must be reachable, and Remove waits until it stores all module bundles.
+//
+// The leader does not remove itself: it transfers leadership and
 // returns replica.ErrNotLeader, so that the caller retries on the new leader.
 func (m *Manager) Remove(ctx context.Context, id string, force bool) error {
 	if err := m.lock(ctx); err != nil {
@@ -293,6 +303,10 @@ func (m *Manager) remove(ctx context.Context, id string, force bool) error {
 	}
 	if !force && s.Voter {
 		if err := m.checkQuorum(ctx, members, id); err != nil {
+			return err
+		}
+		remaining := slices.DeleteFunc(slices.Clone(members), func(r replica.Member) bool { return !r.Voter || r.ID == id })
+		if err := m.awaitBundles(ctx, members, remaining); err != nil {
 			return err
 		}
 	}
@@ -390,7 +404,7 @@ func (m *Manager) promoteAll(ctx context.Context) {
 		if member.Voter {
 			continue
 		}
-		probeCtx, cancel := context.WithTimeout(ctx, promoteInterval)
+		probeCtx, cancel := context.WithTimeout(ctx, promoteTimeout)
 		ok, err := m.servers.Reached(probeCtx, member.ID, member.Address, m.servers.Revision())
 		if err == nil && ok {
 			err = m.promote(probeCtx, member.ID)

@@ -23,6 +23,7 @@ type fakeCluster struct {
 	names    map[string]string
 	dead     map[string]bool
 	behind   map[string]bool
+	bundles  map[string][]string
 	isLeader bool
 	history  []string
 	failNext error
@@ -86,6 +87,10 @@ func (c *fakeCluster) Ping(_ context.Context, id, _ string) error {
 		return errors.New("unreachable")
 	}
 	return nil
+}
+
+func (c *fakeCluster) Bundles(ctx context.Context, id, address string) ([]string, error) {
+	return c.bundles[id], c.Ping(ctx, id, address)
 }
 
 func (c *fakeCluster) Reached(_ context.Context, id, _ string, _ uint64) (bool, error) {
@@ -196,6 +201,24 @@ func TestLaggingServerIsNotPromoted(t *testing.T) {
 		}
 		if !slices.Equal(c.history, []string{"add n"}) {
 			t.Errorf("unexpected changes: %v", c.history)
+		}
+	})
+}
+
+func TestChangesWaitForBundles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster("a", "b", "c")
+		c.bundles = map[string][]string{"a": {"x", "y"}, "b": {"x"}, "c": {"x", "y"}}
+		if err := c.Remove(t.Context(), "c", false); errs.Reason(err) != "NOT_CAUGHT_UP" {
+			t.Errorf("Remove() leaving one copy = %v, want NOT_CAUGHT_UP", err)
+		}
+		d := Server{ID: "d", Name: "name-d", Address: "addr-d", CommandVersion: 2}
+		if err := c.Join(t.Context(), d, ""); errs.Reason(err) != "NOT_CAUGHT_UP" || countVoters(c.members) != 3 {
+			t.Errorf("Join() without bundles = %v with members %v, want NOT_CAUGHT_UP and 3 voters", err, c.members)
+		}
+		c.bundles["d"] = c.bundles["a"]
+		if err := errors.Join(c.Join(t.Context(), d, ""), c.Remove(t.Context(), "c", false)); err != nil {
+			t.Errorf("after copying the bundles: %v", err)
 		}
 	})
 }

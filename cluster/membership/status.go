@@ -59,6 +59,11 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 	self, peer := d.cfg.Raft.ID(), resp.GetServer()
 	d.excludedBy[peer.GetId()] = !resp.GetMember()
 	d.pending.Store(!resp.GetMember() && !d.cfg.Raft.IsMember())
+	for _, m := range resp.GetConfiguration() {
+		if m.GetAddress() == d.cfg.Local.Address && m.GetId() != self {
+			d.predecessor = m.GetId()
+		}
+	}
 	if d.cfg.Gate.open.Load() {
 		return
 	}
@@ -126,19 +131,46 @@ func (d *Discovery) Err() error {
 	return nil
 }
 
-// Check returns a health check that is critical unless this server is a member.
+// recordObstacle saves err, which may be nil, for Check and logs it unless it is a repeat.
+func (d *Discovery) recordObstacle(err error) {
+	if err == nil {
+		d.obstacle.Store(nil)
+		return
+	}
+	e := errs.From(err)
+	if old := d.obstacle.Swap(e); old == nil || old.Message != e.Message {
+		d.log.Warn("server is not a cluster member; retrying", "id", d.cfg.Raft.ID(), "err", err, "hint", e.Hint)
+	}
+}
+
+// describeProblem returns the reason why this server is not ready, or "".
+func (d *Discovery) describeProblem() string {
+	if err := d.cfg.Ready(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// Check returns a health check that is critical unless this server is a voter. A rolling
+// restart would lose the quorum if it counted on a server that is still joining.
 func (d *Discovery) Check() health.Check {
 	c := health.Check{Name: "membership", Level: health.Critical}
-	switch {
+	switch obstacle := d.obstacle.Load(); {
 	case d.removed.Load():
 		c.Message = "this server was removed from the cluster"
 		c.Hint = "stop it; to add it again, empty its data directory and start it with `join` in its configuration"
+	case obstacle != nil && !d.cfg.Raft.IsMember():
+		c.Message, c.Hint = fmt.Sprintf("this server (ID %s) is not a cluster member: %s", d.cfg.Raft.ID(), obstacle.Message), obstacle.Hint
+	case d.pending.Load() && d.cfg.ReplaceLost:
+		c.Message, c.Hint = "this server lost its data and is rejoining the cluster", "wait before stopping another server"
 	case d.pending.Load():
 		c.Message = fmt.Sprintf("this server (ID %s) is not a cluster member yet", d.cfg.Raft.ID())
 		c.Hint = fmt.Sprintf("run `trivet operator raft add-peer %s`; if the server lost its data, add --replaces with its previous ID", d.cfg.Local.Address)
 	case !d.cfg.Raft.IsMember():
 		c.Message = "waiting for the other initial servers"
 		c.Hint = "start all servers listed in `peers`"
+	case !slices.Contains(d.dir.Voters(), d.cfg.Raft.ID()):
+		c.Message, c.Hint = "not a voter until it has copied the state and the module bundles", "wait before stopping another server"
 	default:
 		c.Level, c.Message = health.OK, "member of the cluster"
 	}

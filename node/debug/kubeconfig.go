@@ -20,8 +20,10 @@ func (s *Service) GetDebugKubeconfig(ctx context.Context, req *debugapi.GetDebug
 		method: "GetDebugKubeconfig", roles: serviceRoles, details: details, requireAudit: true,
 		handle: func(context.Context, string) error {
 			if s.cfg.Kubeconfig == nil {
-				return errs.New(codes.Unavailable, kubeconfig.ReasonUnavailable, "no Kubernetes client CA is configured on this node").
-					WithHint("set debug.kubeconfig in the node's configuration")
+				return errs.New(codes.Unavailable, kubeconfig.ReasonUnavailable,
+					"cannot sign a kubeconfig: this node does not have the key of the Kubernetes client CA").
+					WithHint("managed clusters do not release that key; use `kubectl create token` there. If you have the key, " +
+						"set the chart value debug.kubeconfig.caSecret, or debug.kubeconfig in the node's configuration")
 			}
 			issued, err := s.cfg.Kubeconfig.Issue(req.GetId(), req.GetGroups())
 			if err != nil {

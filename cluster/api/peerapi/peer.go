@@ -49,6 +49,8 @@ type Config struct {
 	Actors func() (*operatorv1.GetActorsResponse, error)
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
+	// Bundles returns the digests of the stored module bundles.
+	Bundles func() ([]string, error)
 }
 
 // Service implements peersvc.PeerServer.

@@ -100,6 +100,10 @@ func DialAllServers(ctx context.Context, c client.Context) (*Servers, error) {
 			s.List = append(s.List, found[i])
 			continue
 		}
+		if problem := m.GetProblem(); problem != "" {
+			s.List = append(s.List, Server{Name: m.GetName(), Address: m.GetAddress(), Err: errs.New(codes.Unavailable, "NOT_READY", "%s", problem)})
+			continue
+		}
 		s.List = append(s.List, Server{
 			Name: m.GetName(), Address: m.GetAddress(), Hidden: m.GetReachable(),
 			Err: errs.New(codes.Unavailable, client.ReasonNoServer, "not reachable at %s or through the context's addresses", m.GetAddress()),
@@ -129,6 +133,17 @@ func (s *Servers) ForEach(ctx context.Context, timeout time.Duration, fn func(ct
 		wg.Go(func() { fn(ctx, i, server) })
 	}
 	wg.Wait()
+}
+
+// Problem returns the reason why the named member is not ready, according to the server
+// with the newest state, or "" if none is known.
+func (s *Servers) Problem(name string) string {
+	for _, m := range s.members() {
+		if m.GetName() == name {
+			return m.GetProblem()
+		}
+	}
+	return ""
 }
 
 func (s *Servers) has(name string) bool {

@@ -131,6 +131,8 @@ func (f *serverFile) config(ctx context.Context, path string, logger *slog.Logge
 		}
 	}
 	cfg.Join = f.Join
+	// A StatefulSet runs at most one pod of each name.
+	cfg.ReplaceLost = cfg.Kubernetes != nil
 	for _, p := range f.Peers {
 		cfg.Peers = append(cfg.Peers, cluster.Peer{Name: p.Name, Address: p.Address})
 	}

@@ -1,7 +1,8 @@
 {{/* The configuration files. Settings that differ between pods come from the environment. */}}
 
 {{- define "trivet.serverConfig" -}}
-dataDir: /data
+# "trivet operator recover" puts its backup next to the directory.
+dataDir: /data/server
 admin: ":7401"
 peers:
   {{- range until 3 }}

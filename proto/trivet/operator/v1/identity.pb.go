@@ -474,7 +474,8 @@ func (x *RevokeTokenResponse) GetRevision() uint64 {
 // EnrollRequest is the request of Enroll.
 type EnrollRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The secret returned by CreateToken.
+	// The secret returned by CreateToken or, for a node on Kubernetes, a
+	// ServiceAccount token.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// Requested role. Defaults to the token's.
 	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`

@@ -291,7 +291,10 @@ type Server struct {
 	// Build version.
 	Version string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	// State revision. Set only for the responding server.
-	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Why the process at the server's address is not ready. Empty if it is ready or
+	// does not respond.
+	Problem       string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -380,6 +383,13 @@ func (x *Server) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *Server) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
 }
 
 // ListSessionsRequest is the request of ListSessions.
@@ -1946,7 +1956,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"intercepts\x12\x14\n" +
 	"\x05nodes\x18\v \x01(\rR\x05nodes\x12\x1c\n" +
 	"\tworkloads\x18\f \x01(\rR\tworkloads\x12\x14\n" +
-	"\x05ready\x18\r \x01(\bR\x05ready\"\xc8\x01\n" +
+	"\x05ready\x18\r \x01(\bR\x05ready\"\xe2\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1955,7 +1965,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x05voter\x18\x05 \x01(\bR\x05voter\x12\x1c\n" +
 	"\treachable\x18\x06 \x01(\bR\treachable\x12\x18\n" +
 	"\aversion\x18\a \x01(\tR\aversion\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\"C\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12\x18\n" +
+	"\aproblem\x18\t \x01(\tR\aproblem\"C\n" +
 	"\x13ListSessionsRequest\x12,\n" +
 	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x93\x01\n" +
 	"\x14ListSessionsResponse\x127\n" +

@@ -216,6 +216,8 @@ type HelloResponse struct {
 	Member bool `protobuf:"varint,2,opt,name=member,proto3" json:"member,omitempty"`
 	// The receiver's Raft configuration. Empty if it has no state.
 	Configuration []*ServerInfo `protobuf:"bytes,3,rep,name=configuration,proto3" json:"configuration,omitempty"`
+	// Why the receiver is not ready. Empty if it is.
+	Problem       string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +273,105 @@ func (x *HelloResponse) GetConfiguration() []*ServerInfo {
 	return nil
 }
 
+func (x *HelloResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+// ListBundlesRequest is the request of ListBundles.
+type ListBundlesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBundlesRequest) Reset() {
+	*x = ListBundlesRequest{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBundlesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBundlesRequest) ProtoMessage() {}
+
+func (x *ListBundlesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBundlesRequest.ProtoReflect.Descriptor instead.
+func (*ListBundlesRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{3}
+}
+
+// ListBundlesResponse is the response of ListBundles.
+type ListBundlesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The receiver's Raft server ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Sorted digests in the form sha256:HEX.
+	Digests       []string `protobuf:"bytes,2,rep,name=digests,proto3" json:"digests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBundlesResponse) Reset() {
+	*x = ListBundlesResponse{}
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBundlesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBundlesResponse) ProtoMessage() {}
+
+func (x *ListBundlesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBundlesResponse.ProtoReflect.Descriptor instead.
+func (*ListBundlesResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ListBundlesResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ListBundlesResponse) GetDigests() []string {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
 // ProposeRequest is the request of Propose.
 type ProposeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -282,7 +383,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -294,7 +395,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -307,7 +408,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ProposeRequest) GetCommands() []*v1.Command {
@@ -328,7 +429,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[4]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -340,7 +441,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[4]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -353,7 +454,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ProposeResponse) GetResults() []*v1.Result {
@@ -372,7 +473,7 @@ type ReadRevisionRequest struct {
 
 func (x *ReadRevisionRequest) Reset() {
 	*x = ReadRevisionRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[5]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -384,7 +485,7 @@ func (x *ReadRevisionRequest) String() string {
 func (*ReadRevisionRequest) ProtoMessage() {}
 
 func (x *ReadRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[5]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -397,7 +498,7 @@ func (x *ReadRevisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRevisionRequest.ProtoReflect.Descriptor instead.
 func (*ReadRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 // ReadRevisionResponse is the response of ReadRevision.
@@ -411,7 +512,7 @@ type ReadRevisionResponse struct {
 
 func (x *ReadRevisionResponse) Reset() {
 	*x = ReadRevisionResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[6]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +524,7 @@ func (x *ReadRevisionResponse) String() string {
 func (*ReadRevisionResponse) ProtoMessage() {}
 
 func (x *ReadRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[6]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +537,7 @@ func (x *ReadRevisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRevisionResponse.ProtoReflect.Descriptor instead.
 func (*ReadRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadRevisionResponse) GetRevision() uint64 {
@@ -457,7 +558,7 @@ type TouchRequest struct {
 
 func (x *TouchRequest) Reset() {
 	*x = TouchRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +570,7 @@ func (x *TouchRequest) String() string {
 func (*TouchRequest) ProtoMessage() {}
 
 func (x *TouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +583,7 @@ func (x *TouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchRequest.ProtoReflect.Descriptor instead.
 func (*TouchRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TouchRequest) GetTouches() []*Touch {
@@ -505,7 +606,7 @@ type Touch struct {
 
 func (x *Touch) Reset() {
 	*x = Touch{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -517,7 +618,7 @@ func (x *Touch) String() string {
 func (*Touch) ProtoMessage() {}
 
 func (x *Touch) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -530,7 +631,7 @@ func (x *Touch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Touch.ProtoReflect.Descriptor instead.
 func (*Touch) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Touch) GetSessionId() string {
@@ -558,7 +659,7 @@ type TouchResponse struct {
 
 func (x *TouchResponse) Reset() {
 	*x = TouchResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +671,7 @@ func (x *TouchResponse) String() string {
 func (*TouchResponse) ProtoMessage() {}
 
 func (x *TouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +684,7 @@ func (x *TouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchResponse.ProtoReflect.Descriptor instead.
 func (*TouchResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TouchResponse) GetUnknown() []string {
@@ -602,7 +703,7 @@ type WatchAttachmentsRequest struct {
 
 func (x *WatchAttachmentsRequest) Reset() {
 	*x = WatchAttachmentsRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +715,7 @@ func (x *WatchAttachmentsRequest) String() string {
 func (*WatchAttachmentsRequest) ProtoMessage() {}
 
 func (x *WatchAttachmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +728,7 @@ func (x *WatchAttachmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchAttachmentsRequest.ProtoReflect.Descriptor instead.
 func (*WatchAttachmentsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 // AttachmentUpdate reports changes to the session streams that a server holds.
@@ -647,7 +748,7 @@ type AttachmentUpdate struct {
 
 func (x *AttachmentUpdate) Reset() {
 	*x = AttachmentUpdate{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +760,7 @@ func (x *AttachmentUpdate) String() string {
 func (*AttachmentUpdate) ProtoMessage() {}
 
 func (x *AttachmentUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +773,7 @@ func (x *AttachmentUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachmentUpdate.ProtoReflect.Descriptor instead.
 func (*AttachmentUpdate) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AttachmentUpdate) GetServerId() string {
@@ -721,7 +822,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +834,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +847,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Attachment) GetSessionId() string {
@@ -792,7 +893,7 @@ type DialOffer struct {
 
 func (x *DialOffer) Reset() {
 	*x = DialOffer{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +905,7 @@ func (x *DialOffer) String() string {
 func (*DialOffer) ProtoMessage() {}
 
 func (x *DialOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +918,7 @@ func (x *DialOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DialOffer.ProtoReflect.Descriptor instead.
 func (*DialOffer) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DialOffer) GetSessionId() string {
@@ -852,7 +953,7 @@ type DialOfferResponse struct {
 
 func (x *DialOfferResponse) Reset() {
 	*x = DialOfferResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +965,7 @@ func (x *DialOfferResponse) String() string {
 func (*DialOfferResponse) ProtoMessage() {}
 
 func (x *DialOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +978,7 @@ func (x *DialOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DialOfferResponse.ProtoReflect.Descriptor instead.
 func (*DialOfferResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DialOfferResponse) GetDelivered() bool {
@@ -900,7 +1001,7 @@ type QueryAgentRequest struct {
 
 func (x *QueryAgentRequest) Reset() {
 	*x = QueryAgentRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +1013,7 @@ func (x *QueryAgentRequest) String() string {
 func (*QueryAgentRequest) ProtoMessage() {}
 
 func (x *QueryAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +1026,7 @@ func (x *QueryAgentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryAgentRequest.ProtoReflect.Descriptor instead.
 func (*QueryAgentRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *QueryAgentRequest) GetAgentSessionId() string {
@@ -955,7 +1056,7 @@ type QueryAgentResponse struct {
 
 func (x *QueryAgentResponse) Reset() {
 	*x = QueryAgentResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +1068,7 @@ func (x *QueryAgentResponse) String() string {
 func (*QueryAgentResponse) ProtoMessage() {}
 
 func (x *QueryAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +1081,7 @@ func (x *QueryAgentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryAgentResponse.ProtoReflect.Descriptor instead.
 func (*QueryAgentResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *QueryAgentResponse) GetAnswered() bool {
@@ -1008,7 +1109,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1020,7 +1121,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1033,7 +1134,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TransferRequest) GetTo() string {
@@ -1052,7 +1153,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1064,7 +1165,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1077,7 +1178,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 // ConfirmTermRequest is the request of ConfirmTerm.
@@ -1089,7 +1190,7 @@ type ConfirmTermRequest struct {
 
 func (x *ConfirmTermRequest) Reset() {
 	*x = ConfirmTermRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1202,7 @@ func (x *ConfirmTermRequest) String() string {
 func (*ConfirmTermRequest) ProtoMessage() {}
 
 func (x *ConfirmTermRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1215,7 @@ func (x *ConfirmTermRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmTermRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmTermRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 // ConfirmTermResponse is the response of ConfirmTerm.
@@ -1130,7 +1231,7 @@ type ConfirmTermResponse struct {
 
 func (x *ConfirmTermResponse) Reset() {
 	*x = ConfirmTermResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1142,7 +1243,7 @@ func (x *ConfirmTermResponse) String() string {
 func (*ConfirmTermResponse) ProtoMessage() {}
 
 func (x *ConfirmTermResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1155,7 +1256,7 @@ func (x *ConfirmTermResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmTermResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmTermResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ConfirmTermResponse) GetTerm() uint64 {
@@ -1191,7 +1292,7 @@ type EvidenceRequest struct {
 
 func (x *EvidenceRequest) Reset() {
 	*x = EvidenceRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1304,7 @@ func (x *EvidenceRequest) String() string {
 func (*EvidenceRequest) ProtoMessage() {}
 
 func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1317,7 @@ func (x *EvidenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceRequest.ProtoReflect.Descriptor instead.
 func (*EvidenceRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EvidenceRequest) GetId() string {
@@ -1273,7 +1374,7 @@ type EvidenceResponse struct {
 
 func (x *EvidenceResponse) Reset() {
 	*x = EvidenceResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1386,7 @@ func (x *EvidenceResponse) String() string {
 func (*EvidenceResponse) ProtoMessage() {}
 
 func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1399,7 @@ func (x *EvidenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceResponse.ProtoReflect.Descriptor instead.
 func (*EvidenceResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EvidenceResponse) GetId() string {
@@ -1350,7 +1451,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1463,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1476,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *JoinRequest) GetServer() *ServerInfo {
@@ -1403,7 +1504,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1516,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1529,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *JoinResponse) GetConfiguration() []*ServerInfo {
@@ -1451,7 +1552,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1564,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1577,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -1502,7 +1603,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1514,7 +1615,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1527,7 +1628,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 // DigestsRequest is the request of Digests.
@@ -1541,7 +1642,7 @@ type DigestsRequest struct {
 
 func (x *DigestsRequest) Reset() {
 	*x = DigestsRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1654,7 @@ func (x *DigestsRequest) String() string {
 func (*DigestsRequest) ProtoMessage() {}
 
 func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1667,7 @@ func (x *DigestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsRequest.ProtoReflect.Descriptor instead.
 func (*DigestsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DigestsRequest) GetFromRevision() uint64 {
@@ -1591,7 +1692,7 @@ type DigestsResponse struct {
 
 func (x *DigestsResponse) Reset() {
 	*x = DigestsResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1704,7 @@ func (x *DigestsResponse) String() string {
 func (*DigestsResponse) ProtoMessage() {}
 
 func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1717,7 @@ func (x *DigestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestsResponse.ProtoReflect.Descriptor instead.
 func (*DigestsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DigestsResponse) GetId() string {
@@ -1653,7 +1754,7 @@ type DigestAt struct {
 
 func (x *DigestAt) Reset() {
 	*x = DigestAt{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1766,7 @@ func (x *DigestAt) String() string {
 func (*DigestAt) ProtoMessage() {}
 
 func (x *DigestAt) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1779,7 @@ func (x *DigestAt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestAt.ProtoReflect.Descriptor instead.
 func (*DigestAt) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DigestAt) GetRevision() uint64 {
@@ -1706,7 +1807,7 @@ type FetchStateRequest struct {
 
 func (x *FetchStateRequest) Reset() {
 	*x = FetchStateRequest{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1819,7 @@ func (x *FetchStateRequest) String() string {
 func (*FetchStateRequest) ProtoMessage() {}
 
 func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1832,7 @@ func (x *FetchStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStateRequest.ProtoReflect.Descriptor instead.
 func (*FetchStateRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FetchStateRequest) GetMinRevision() uint64 {
@@ -1752,7 +1853,7 @@ type StateChunk struct {
 
 func (x *StateChunk) Reset() {
 	*x = StateChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1865,7 @@ func (x *StateChunk) String() string {
 func (*StateChunk) ProtoMessage() {}
 
 func (x *StateChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1878,7 @@ func (x *StateChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateChunk.ProtoReflect.Descriptor instead.
 func (*StateChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StateChunk) GetData() []byte {
@@ -1800,7 +1901,7 @@ type RestoreChunk struct {
 
 func (x *RestoreChunk) Reset() {
 	*x = RestoreChunk{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1913,7 @@ func (x *RestoreChunk) String() string {
 func (*RestoreChunk) ProtoMessage() {}
 
 func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1926,7 @@ func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreChunk.ProtoReflect.Descriptor instead.
 func (*RestoreChunk) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{32}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RestoreChunk) GetIdentity() string {
@@ -1855,7 +1956,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +1968,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_trivet_peer_v1_peer_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +1981,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{33}
+	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RestoreResponse) GetRevision() uint64 {
@@ -1918,11 +2019,16 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06schema\x12\x1b\n" +
 	"\tseal_keys\x18\v \x03(\tR\bsealKeys\"B\n" +
 	"\fHelloRequest\x122\n" +
-	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\x9d\x01\n" +
+	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xb7\x01\n" +
 	"\rHelloResponse\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\bR\x06member\x12@\n" +
-	"\rconfiguration\x18\x03 \x03(\v2\x1a.trivet.peer.v1.ServerInfoR\rconfiguration\"H\n" +
+	"\rconfiguration\x18\x03 \x03(\v2\x1a.trivet.peer.v1.ServerInfoR\rconfiguration\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\"\x14\n" +
+	"\x12ListBundlesRequest\"?\n" +
+	"\x13ListBundlesResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\adigests\x18\x02 \x03(\tR\adigests\"H\n" +
 	"\x0eProposeRequest\x126\n" +
 	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"F\n" +
 	"\x0fProposeResponse\x123\n" +
@@ -2027,62 +2133,64 @@ func file_trivet_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_trivet_peer_v1_peer_proto_rawDescData
 }
 
-var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_trivet_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_trivet_peer_v1_peer_proto_goTypes = []any{
 	(*ServerInfo)(nil),              // 0: trivet.peer.v1.ServerInfo
 	(*HelloRequest)(nil),            // 1: trivet.peer.v1.HelloRequest
 	(*HelloResponse)(nil),           // 2: trivet.peer.v1.HelloResponse
-	(*ProposeRequest)(nil),          // 3: trivet.peer.v1.ProposeRequest
-	(*ProposeResponse)(nil),         // 4: trivet.peer.v1.ProposeResponse
-	(*ReadRevisionRequest)(nil),     // 5: trivet.peer.v1.ReadRevisionRequest
-	(*ReadRevisionResponse)(nil),    // 6: trivet.peer.v1.ReadRevisionResponse
-	(*TouchRequest)(nil),            // 7: trivet.peer.v1.TouchRequest
-	(*Touch)(nil),                   // 8: trivet.peer.v1.Touch
-	(*TouchResponse)(nil),           // 9: trivet.peer.v1.TouchResponse
-	(*WatchAttachmentsRequest)(nil), // 10: trivet.peer.v1.WatchAttachmentsRequest
-	(*AttachmentUpdate)(nil),        // 11: trivet.peer.v1.AttachmentUpdate
-	(*Attachment)(nil),              // 12: trivet.peer.v1.Attachment
-	(*DialOffer)(nil),               // 13: trivet.peer.v1.DialOffer
-	(*DialOfferResponse)(nil),       // 14: trivet.peer.v1.DialOfferResponse
-	(*QueryAgentRequest)(nil),       // 15: trivet.peer.v1.QueryAgentRequest
-	(*QueryAgentResponse)(nil),      // 16: trivet.peer.v1.QueryAgentResponse
-	(*TransferRequest)(nil),         // 17: trivet.peer.v1.TransferRequest
-	(*TransferResponse)(nil),        // 18: trivet.peer.v1.TransferResponse
-	(*ConfirmTermRequest)(nil),      // 19: trivet.peer.v1.ConfirmTermRequest
-	(*ConfirmTermResponse)(nil),     // 20: trivet.peer.v1.ConfirmTermResponse
-	(*EvidenceRequest)(nil),         // 21: trivet.peer.v1.EvidenceRequest
-	(*EvidenceResponse)(nil),        // 22: trivet.peer.v1.EvidenceResponse
-	(*JoinRequest)(nil),             // 23: trivet.peer.v1.JoinRequest
-	(*JoinResponse)(nil),            // 24: trivet.peer.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 25: trivet.peer.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 26: trivet.peer.v1.RemoveResponse
-	(*DigestsRequest)(nil),          // 27: trivet.peer.v1.DigestsRequest
-	(*DigestsResponse)(nil),         // 28: trivet.peer.v1.DigestsResponse
-	(*DigestAt)(nil),                // 29: trivet.peer.v1.DigestAt
-	(*FetchStateRequest)(nil),       // 30: trivet.peer.v1.FetchStateRequest
-	(*StateChunk)(nil),              // 31: trivet.peer.v1.StateChunk
-	(*RestoreChunk)(nil),            // 32: trivet.peer.v1.RestoreChunk
-	(*RestoreResponse)(nil),         // 33: trivet.peer.v1.RestoreResponse
-	(*v1.Command)(nil),              // 34: trivet.command.v1.Command
-	(*v1.Result)(nil),               // 35: trivet.command.v1.Result
-	(*manager.DialRequest)(nil),     // 36: telepresence.manager.DialRequest
-	(*manager.DNSRequest)(nil),      // 37: telepresence.manager.DNSRequest
-	(*manager.DNSResponse)(nil),     // 38: telepresence.manager.DNSResponse
+	(*ListBundlesRequest)(nil),      // 3: trivet.peer.v1.ListBundlesRequest
+	(*ListBundlesResponse)(nil),     // 4: trivet.peer.v1.ListBundlesResponse
+	(*ProposeRequest)(nil),          // 5: trivet.peer.v1.ProposeRequest
+	(*ProposeResponse)(nil),         // 6: trivet.peer.v1.ProposeResponse
+	(*ReadRevisionRequest)(nil),     // 7: trivet.peer.v1.ReadRevisionRequest
+	(*ReadRevisionResponse)(nil),    // 8: trivet.peer.v1.ReadRevisionResponse
+	(*TouchRequest)(nil),            // 9: trivet.peer.v1.TouchRequest
+	(*Touch)(nil),                   // 10: trivet.peer.v1.Touch
+	(*TouchResponse)(nil),           // 11: trivet.peer.v1.TouchResponse
+	(*WatchAttachmentsRequest)(nil), // 12: trivet.peer.v1.WatchAttachmentsRequest
+	(*AttachmentUpdate)(nil),        // 13: trivet.peer.v1.AttachmentUpdate
+	(*Attachment)(nil),              // 14: trivet.peer.v1.Attachment
+	(*DialOffer)(nil),               // 15: trivet.peer.v1.DialOffer
+	(*DialOfferResponse)(nil),       // 16: trivet.peer.v1.DialOfferResponse
+	(*QueryAgentRequest)(nil),       // 17: trivet.peer.v1.QueryAgentRequest
+	(*QueryAgentResponse)(nil),      // 18: trivet.peer.v1.QueryAgentResponse
+	(*TransferRequest)(nil),         // 19: trivet.peer.v1.TransferRequest
+	(*TransferResponse)(nil),        // 20: trivet.peer.v1.TransferResponse
+	(*ConfirmTermRequest)(nil),      // 21: trivet.peer.v1.ConfirmTermRequest
+	(*ConfirmTermResponse)(nil),     // 22: trivet.peer.v1.ConfirmTermResponse
+	(*EvidenceRequest)(nil),         // 23: trivet.peer.v1.EvidenceRequest
+	(*EvidenceResponse)(nil),        // 24: trivet.peer.v1.EvidenceResponse
+	(*JoinRequest)(nil),             // 25: trivet.peer.v1.JoinRequest
+	(*JoinResponse)(nil),            // 26: trivet.peer.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 27: trivet.peer.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 28: trivet.peer.v1.RemoveResponse
+	(*DigestsRequest)(nil),          // 29: trivet.peer.v1.DigestsRequest
+	(*DigestsResponse)(nil),         // 30: trivet.peer.v1.DigestsResponse
+	(*DigestAt)(nil),                // 31: trivet.peer.v1.DigestAt
+	(*FetchStateRequest)(nil),       // 32: trivet.peer.v1.FetchStateRequest
+	(*StateChunk)(nil),              // 33: trivet.peer.v1.StateChunk
+	(*RestoreChunk)(nil),            // 34: trivet.peer.v1.RestoreChunk
+	(*RestoreResponse)(nil),         // 35: trivet.peer.v1.RestoreResponse
+	(*v1.Command)(nil),              // 36: trivet.command.v1.Command
+	(*v1.Result)(nil),               // 37: trivet.command.v1.Result
+	(*manager.DialRequest)(nil),     // 38: telepresence.manager.DialRequest
+	(*manager.DNSRequest)(nil),      // 39: telepresence.manager.DNSRequest
+	(*manager.DNSResponse)(nil),     // 40: telepresence.manager.DNSResponse
 }
 var file_trivet_peer_v1_peer_proto_depIdxs = []int32{
 	0,  // 0: trivet.peer.v1.HelloRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 1: trivet.peer.v1.HelloResponse.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 2: trivet.peer.v1.HelloResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	34, // 3: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
-	35, // 4: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
-	8,  // 5: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
-	12, // 6: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
-	36, // 7: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
-	37, // 8: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
-	38, // 9: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
+	36, // 3: trivet.peer.v1.ProposeRequest.commands:type_name -> trivet.command.v1.Command
+	37, // 4: trivet.peer.v1.ProposeResponse.results:type_name -> trivet.command.v1.Result
+	10, // 5: trivet.peer.v1.TouchRequest.touches:type_name -> trivet.peer.v1.Touch
+	14, // 6: trivet.peer.v1.AttachmentUpdate.attachments:type_name -> trivet.peer.v1.Attachment
+	38, // 7: trivet.peer.v1.DialOffer.request:type_name -> telepresence.manager.DialRequest
+	39, // 8: trivet.peer.v1.QueryAgentRequest.query:type_name -> telepresence.manager.DNSRequest
+	40, // 9: trivet.peer.v1.QueryAgentResponse.response:type_name -> telepresence.manager.DNSResponse
 	0,  // 10: trivet.peer.v1.JoinRequest.server:type_name -> trivet.peer.v1.ServerInfo
 	0,  // 11: trivet.peer.v1.JoinResponse.configuration:type_name -> trivet.peer.v1.ServerInfo
-	29, // 12: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
+	31, // 12: trivet.peer.v1.DigestsResponse.digests:type_name -> trivet.peer.v1.DigestAt
 	13, // [13:13] is the sub-list for method output_type
 	13, // [13:13] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
@@ -2101,7 +2209,7 @@ func file_trivet_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_peer_v1_peer_proto_rawDesc), len(file_trivet_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

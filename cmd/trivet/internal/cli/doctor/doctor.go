@@ -110,7 +110,11 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		unreachable := func(err error) {
 			add(Finding{cmp.Or(s.Name, s.Address), "reachable", "critical", render.Cause(err), unreachableHint(c)})
 		}
+		unready := Finding{s.Name, "ready", "critical", cmp.Or(servers.Problem(s.Name), "not ready"), "see the server's log"}
 		switch {
+		case errs.Reason(s.Err) == "NOT_READY":
+			add(unready)
+			return
 		case s.Hidden:
 			add(Finding{s.Name, "reachable", "warning", "not checked: up according to its peers, but " + render.Cause(s.Err), "pass an address for each server with --server"})
 			return
@@ -126,6 +130,9 @@ func Diagnose(ctx context.Context, a *cli.App, c client.Context) []Finding {
 		h, err := s.API.Health(ctx, &operatorv1.HealthRequest{})
 		if errs.Code(err) == codes.PermissionDenied {
 			add(Finding{st.GetServer(), "health", "skipped", "requires the operator or viewer role", ""})
+			if !st.GetReady() {
+				add(unready)
+			}
 			return
 		}
 		if err != nil {

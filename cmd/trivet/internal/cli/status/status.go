@@ -53,6 +53,7 @@ type serverView struct {
 	Version   string `json:"version,omitempty"`
 	Revision  uint64 `json:"revision,omitempty"`
 	Error     string `json:"error,omitempty"`
+	Problem   string `json:"problem,omitempty"`
 }
 
 // NewCommand returns the "trivet status" command.
@@ -182,7 +183,7 @@ func joinServers(probes []probe, st *operatorv1.StatusResponse) []serverView {
 		}
 		v.Name = cmp.Or(v.Name, known.GetName())
 		v.Leader = v.Name != "" && v.Name == st.GetLeader()
-		v.Voter = known.GetVoter()
+		v.Voter, v.Problem = known.GetVoter(), known.GetProblem()
 		listed[v.Name] = true
 		out = append(out, v)
 	}
@@ -190,7 +191,8 @@ func joinServers(probes []probe, st *operatorv1.StatusResponse) []serverView {
 		if !listed[s.GetName()] {
 			out = append(out, serverView{
 				Name: s.GetName(), Address: s.GetAddress(), Leader: s.GetLeader(), Voter: s.GetVoter(),
-				Reachable: s.GetReachable(), Ready: s.GetReachable(), Version: s.GetVersion(), Revision: s.GetRevision(),
+				Reachable: s.GetReachable(), Ready: s.GetReachable() && s.GetProblem() == "", Problem: s.GetProblem(),
+				Version: s.GetVersion(), Revision: s.GetRevision(),
 			})
 		}
 	}
@@ -226,6 +228,11 @@ func printStatus(a *cli.App, w io.Writer, v statusView) error {
 	if v.NodesError != "" {
 		p.Notef("Warning: failed to list nodes: %s", v.NodesError)
 	}
+	for _, s := range v.Servers {
+		if !s.Ready && s.Problem != "" {
+			p.Notef("Warning: %s: %s", render.Clean(s.Name), render.Clean(s.Problem))
+		}
+	}
 	if err := render.List(p, v.Servers, 0, "servers", []render.Column[serverView]{
 		{Name: "SERVER", Value: func(s serverView) string { return cmp.Or(s.Name, s.Address) }},
 		{Name: "ADDRESS", Value: func(s serverView) string { return s.Address }},
@@ -247,7 +254,7 @@ func (s serverView) role() string {
 	switch {
 	case s.Leader:
 		return "leader"
-	case s.Reachable && !s.Ready:
+	case !s.Ready && (s.Reachable || s.Problem != ""):
 		return "not ready"
 	case s.Voter:
 		return "follower"

@@ -36,6 +36,7 @@ const (
 	Peer_Remove_FullMethodName           = "/trivet.peer.v1.Peer/Remove"
 	Peer_GetActors_FullMethodName        = "/trivet.peer.v1.Peer/GetActors"
 	Peer_Digests_FullMethodName          = "/trivet.peer.v1.Peer/Digests"
+	Peer_ListBundles_FullMethodName      = "/trivet.peer.v1.Peer/ListBundles"
 	Peer_FetchState_FullMethodName       = "/trivet.peer.v1.Peer/FetchState"
 	Peer_Restore_FullMethodName          = "/trivet.peer.v1.Peer/Restore"
 	Peer_Relay_FullMethodName            = "/trivet.peer.v1.Peer/Relay"
@@ -80,6 +81,8 @@ type PeerClient interface {
 	GetActors(ctx context.Context, in *v11.GetActorsRequest, opts ...grpc.CallOption) (*v11.GetActorsResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(ctx context.Context, in *v1.DigestsRequest, opts ...grpc.CallOption) (*v1.DigestsResponse, error)
+	// ListBundles lists the module bundles on the receiver's disk.
+	ListBundles(ctx context.Context, in *v1.ListBundlesRequest, opts ...grpc.CallOption) (*v1.ListBundlesResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(ctx context.Context, in *v1.FetchStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.StateChunk], error)
 	// Restore replaces the cluster state with a snapshot archive. Leader only.
@@ -247,6 +250,16 @@ func (c *peerClient) Digests(ctx context.Context, in *v1.DigestsRequest, opts ..
 	return out, nil
 }
 
+func (c *peerClient) ListBundles(ctx context.Context, in *v1.ListBundlesRequest, opts ...grpc.CallOption) (*v1.ListBundlesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.ListBundlesResponse)
+	err := c.cc.Invoke(ctx, Peer_ListBundles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *peerClient) FetchState(ctx context.Context, in *v1.FetchStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.StateChunk], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Peer_ServiceDesc.Streams[1], Peer_FetchState_FullMethodName, cOpts...)
@@ -331,6 +344,8 @@ type PeerServer interface {
 	GetActors(context.Context, *v11.GetActorsRequest) (*v11.GetActorsResponse, error)
 	// Digests returns recent state digests, for detecting divergence.
 	Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error)
+	// ListBundles lists the module bundles on the receiver's disk.
+	ListBundles(context.Context, *v1.ListBundlesRequest) (*v1.ListBundlesResponse, error)
 	// FetchState streams the receiver's state to repair a diverged server.
 	FetchState(*v1.FetchStateRequest, grpc.ServerStreamingServer[v1.StateChunk]) error
 	// Restore replaces the cluster state with a snapshot archive. Leader only.
@@ -390,6 +405,9 @@ func (UnimplementedPeerServer) GetActors(context.Context, *v11.GetActorsRequest)
 }
 func (UnimplementedPeerServer) Digests(context.Context, *v1.DigestsRequest) (*v1.DigestsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digests not implemented")
+}
+func (UnimplementedPeerServer) ListBundles(context.Context, *v1.ListBundlesRequest) (*v1.ListBundlesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBundles not implemented")
 }
 func (UnimplementedPeerServer) FetchState(*v1.FetchStateRequest, grpc.ServerStreamingServer[v1.StateChunk]) error {
 	return status.Error(codes.Unimplemented, "method FetchState not implemented")
@@ -666,6 +684,24 @@ func _Peer_Digests_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peer_ListBundles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.ListBundlesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServer).ListBundles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peer_ListBundles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServer).ListBundles(ctx, req.(*v1.ListBundlesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Peer_FetchState_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(v1.FetchStateRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -749,6 +785,10 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Digests",
 			Handler:    _Peer_Digests_Handler,
+		},
+		{
+			MethodName: "ListBundles",
+			Handler:    _Peer_ListBundles_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
