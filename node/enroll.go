@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"trivet/internal/enroll"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 )
@@ -15,7 +16,7 @@ func (c *Config) enrollServiceAccount(ctx context.Context, logger *slog.Logger) 
 	backoff := retry.Backoff{Min: time.Second, Max: 10 * time.Second}
 	for {
 		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
-		err := c.ServiceAccount.Enroll(attempt, c.Credentials, c.Name, c.Servers)
+		err := c.ServiceAccount.Enroll(attempt, c.Credentials, enroll.Request{Name: c.Name, Servers: c.Servers})
 		cancel()
 		if err == nil {
 			return nil

@@ -64,6 +64,8 @@ func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Cl
 // lost quorum; entries held only by the lost servers are lost.
 //
 // A crash leaves either the old or the new configuration.
+//
+// The member ID "self" stands for the server that owns dataDir.
 func Recover(dataDir string, members []Member) (err error) {
 	o, err := openOffline(dataDir)
 	if err != nil {
@@ -73,6 +75,9 @@ func Recover(dataDir string, members []Member) (err error) {
 	var conf raft.Configuration
 	self := false
 	for _, m := range members {
+		if m.ID == "self" {
+			m.ID = o.id.id
+		}
 		suffrage := raft.Nonvoter
 		if m.Voter {
 			suffrage = raft.Voter

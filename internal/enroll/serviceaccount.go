@@ -17,23 +17,24 @@ type ServiceAccount struct {
 	CAFile string `json:"caFile"`
 }
 
-// Enroll obtains credentials for the named node, unless those in dir are unexpired and
+// Enroll obtains credentials for the node r.Name, unless those in dir are unexpired and
 // match the name and the CA. It retries transient errors until ctx is done. The kubelet
 // replaces both files in time, so callers should bound ctx and call Enroll again.
-func (s ServiceAccount) Enroll(ctx context.Context, dir, name string, servers []string) error {
+func (s ServiceAccount) Enroll(ctx context.Context, dir string, r Request) error {
 	root, err := os.ReadFile(s.CAFile)
 	if err != nil {
 		return err
 	}
 	rootHash, err := pki.HashRootPEM(root)
-	if err != nil || hasCurrentCredentials(dir, name, rootHash) {
+	if err != nil || hasCurrentCredentials(dir, r.Name, rootHash) {
 		return err
 	}
 	token, err := os.ReadFile(s.TokenFile)
 	if err != nil {
 		return err
 	}
-	_, err = join(ctx, dir, rootHash, Request{Token: string(bytes.TrimSpace(token)), Role: pki.RoleNode, Name: name, Servers: servers})
+	r.Token, r.Role = string(bytes.TrimSpace(token)), pki.RoleNode
+	_, err = join(ctx, dir, rootHash, r)
 	return err
 }
 

@@ -38,7 +38,8 @@ func Verify(trusted []ed25519.PublicKey, d Digest, signature []byte) (ed25519.Pu
 		problem = "is not signed"
 	}
 	return nil, errs.New(codes.PermissionDenied, ReasonSignature, "bundle %s %s", d, problem).
-		WithHint("run `trivet module sign` with a key listed under modules.trust in the server and node configuration")
+		WithHint("run `trivet module sign` with a key listed under modules.trust in the server and node configuration; " +
+			"on Kubernetes, set the chart value modules.trustedKeys or modules.allowUnsigned")
 }
 
 // Trust is a server's policy for accepting bundles.

@@ -52,7 +52,7 @@ func newRecoverCmd(a *cli.App) *cobra.Command {
 
 Rewrites the Raft membership in a stopped server's data directory, after making
 a backup. Run it with the same --with flags on every surviving server, then
-start them.
+start them. A sole survivor can use "self" as its ID.
 
 This is a last resort: writes stored only on the lost servers are lost, and
 uncommitted log entries become committed.`,
@@ -70,6 +70,9 @@ uncommitted log entries become committed.`,
 				id, address, ok := strings.Cut(s, "=")
 				if !ok || id == "" || address == "" {
 					return cli.Usagef("--with %q is not ID=ADDRESS", s)
+				}
+				if id == "self" && len(servers) > 1 {
+					return cli.Usagef("--with self=ADDRESS must be the only member").WithHint("use the ID in each server's server-id file")
 				}
 				members = append(members, replica.Member{ID: id, Address: address, Voter: true})
 				v.Servers = append(v.Servers, memberView{id, address})

@@ -1,0 +1,163 @@
+package kubernetes
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"trivet/internal/kube"
+	"trivet/test/kubetest"
+	"trivet/test/wait"
+)
+
+// TestRecovery follows the procedures in docs/kubernetes/install.md.
+func TestRecovery(t *testing.T) {
+	if os.Getenv("TRIVET_PROOF") == "" {
+		t.Skip(`TRIVET_PROOF is not set; "make proof" sets it`)
+	}
+	setup(t)
+	t.Cleanup(discardInstallation)
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"no API server", testRestartWithoutAPIServer},
+		{"volumes in turn", func(t *testing.T) { testReplacement(t, 0, 1, 2) }},
+		{"two volumes", testTwoLostVolumes},
+		{"all volumes", testAllVolumesLost},
+		{"reinstall", testReinstall},
+		{"client CA", testClientCA},
+	} {
+		if !t.Run(step.name, step.run) {
+			return
+		}
+	}
+}
+
+func testRestartWithoutAPIServer(t *testing.T) {
+	pod := installation.pods(t, serverSelector)[0]
+	url := "http://" + net.JoinHostPort(pod.Status.PodIP, "7401")
+	startTime := func() string {
+		body, _ := get(t.Context(), caller(), url+"/metrics")
+		return regexp.MustCompile(`\nprocess_start_time_seconds .*`).FindString(body)
+	}
+	before := startTime()
+	must(t, cluster.Signal("kube-apiserver", syscall.SIGSTOP))
+	defer func() { must(t, cluster.Signal("kube-apiserver", syscall.SIGCONT)) }()
+	run(t, pod.Spec.NodeName, "ctr", "-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", path.Base(pod.Status.ContainerStatuses[0].ContainerID))
+	wait.For(t, timeout, "the server restarts and is ready", func() error {
+		if now := startTime(); now == "" || now == before {
+			return errors.New("not restarted")
+		}
+		_, err := get(t.Context(), caller(), url+"/readyz")
+		return err
+	})
+}
+
+// awaitUnready waits until a server's readiness probe fails with message.
+func awaitUnready(t *testing.T, server, message string) {
+	t.Helper()
+	wait.For(t, timeout, server+" reports "+message, func() error {
+		pods := installation.pods(t, "statefulset.kubernetes.io/pod-name="+server)
+		if len(pods) == 0 || pods[0].Status.PodIP == "" {
+			return errors.New("not running")
+		}
+		body, err := get(t.Context(), caller(), "http://"+net.JoinHostPort(pods[0].Status.PodIP, "7401")+"/readyz")
+		if err == nil || !strings.Contains(body, message) {
+			return errors.Join(fmt.Errorf("response is %q", body), err)
+		}
+		return nil
+	})
+}
+
+func testTwoLostVolumes(t *testing.T) {
+	must(t, cluster.AddVolumes(t.Context()))
+	admin, developer := newAdmin(t), newUser(t, "alice", "default")
+	id := awaitHealthy(t, admin)
+	developer.mustTrivet(t, "doctor")
+	loseVolumes(t, 1, 2)
+	awaitUnready(t, "traffic-manager-1", "no quorum")
+	awaitUnready(t, "traffic-manager-2", "no quorum")
+	for _, u := range []*user{admin, developer} {
+		if r := u.trivet(t, "doctor"); r.Code == 0 || !strings.Contains(r.Out, "lost") {
+			t.Errorf("doctor as %s: exit %d, want a failure that names the loss:\n%s%s", u.name, r.Code, r.Out, r.Err)
+		}
+	}
+	if r := admin.trivet(t, "status"); strings.Contains(r.Out, "follower") || strings.Count(r.Err, "lost its data") != 2 {
+		t.Errorf("status does not report two lost servers:\n%s%s", r.Out, r.Err)
+	}
+
+	guide, err := os.ReadFile("../../docs/kubernetes/install.md")
+	must(t, err)
+	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile("survivor=[^`]*").FindString(string(guide)))
+	if got := awaitHealthy(t, admin); got != id {
+		t.Errorf("cluster ID = %s, want %s", got, id)
+	}
+}
+
+func testAllVolumesLost(t *testing.T) {
+	admin := newAdmin(t)
+	admin.mustTrivet(t, "operator", "snapshot", "save", "backup.snap")
+	loseVolumes(t, 0, 1, 2)
+	for n := range 3 {
+		awaitUnready(t, fmt.Sprint("traffic-manager-", n), "lost their volumes")
+	}
+	installation.kubectl(t, "delete", "configmap", kube.ClusterConfigMap)
+	awaitHealthy(t, admin)
+	admin.mustTrivet(t, "operator", "snapshot", "restore", "backup.snap", "--yes")
+	awaitHealthy(t, admin)
+	checkIntercept(t)
+}
+
+func checkIntercept(t *testing.T) {
+	ns := newNamespace(t)
+	url, alice := ns.deploySample(t, "web", 2), ns.newDeveloper(t, "alice")
+	alice.intercept(t, "web", "-w", "web", "-p", alice.startLocal(t, "laptop").port)
+	awaitBody(t, url, "laptop")
+}
+
+// testReinstall keeps the nodes' state directories throughout.
+func testReinstall(t *testing.T) {
+	must(t, cluster.AddVolumes(t.Context()))
+	admin := newAdmin(t)
+	values := filepath.Join(admin.home, "values.yaml")
+	must(t, os.WriteFile(values, []byte(helmRelease(t, "get values", "-o", "yaml")), 0o600))
+	id := awaitHealthy(t, admin)
+	for _, deleted := range []string{"pods", "pods,secrets", "pods,pvc", "pods,pvc,secrets"} {
+		helmRelease(t, "uninstall")
+		installation.kubectl(t, "delete", deleted, "--all")
+		helmRelease(t, "install", cluster.Chart(), "--values", values)
+		previous := id
+		if id = awaitHealthy(t, admin); (id != previous) != strings.Contains(deleted, "pvc") {
+			t.Errorf("after deleting %s, the cluster ID went from %s to %s", deleted, previous, id)
+		}
+		installation.kubectl(t, "get", "secret", "trivet-ca")
+	}
+	checkIntercept(t)
+}
+
+func testClientCA(t *testing.T) {
+	ca := filepath.Join(cluster.Dir, "pki", "ca")
+	installation.kubectl(t, "create", "secret", "tls", "client-ca", "--cert", ca+".crt", "--key", ca+".key")
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "debug.kubeconfig.caSecret=client-ca,debug.kubeconfig.server="+cluster.Admin.Config().Host)
+	awaitTrivet(t)
+	admin := newAdmin(t)
+	admin.mustTrivet(t, "debug", "kubeconfig", "--node", kubetest.Node1, "--user", "carol", "--file", "issued")
+	if out := kubectl(t, "--kubeconfig", filepath.Join(admin.home, "issued"), "auth", "whoami"); !strings.Contains(out, "carol") {
+		t.Errorf("kubectl auth whoami = %q, want carol", out)
+	}
+}
+
+// helmRelease runs a helm command, such as "get values", on the installation.
+func helmRelease(t *testing.T, command string, args ...string) string {
+	t.Helper()
+	argv := append(strings.Fields("helm "+command), kubetest.Namespace, "-n", kubetest.Namespace)
+	return run(t, kubetest.Laptop, append(argv, args...)...)
+}

@@ -1,0 +1,59 @@
+package kubernetes
+
+import (
+	"fmt"
+	"testing"
+
+	"trivet/test/harness"
+	"trivet/test/wait"
+)
+
+// loseVolumes deletes the claims and pods of the servers with the given ordinals.
+func loseVolumes(t *testing.T, ordinals ...int) {
+	t.Helper()
+	var claims, pods []string
+	for _, n := range ordinals {
+		claims = append(claims, fmt.Sprint("pvc/data-traffic-manager-", n))
+		pods = append(pods, fmt.Sprint("pod/traffic-manager-", n))
+	}
+	installation.kubectl(t, append(append([]string{"delete"}, claims...), pods...)...)
+}
+
+// awaitHealthy waits until doctor passes and returns the cluster's ID.
+func awaitHealthy(t *testing.T, admin *user) string {
+	t.Helper()
+	awaitTrivet(t)
+	wait.For(t, timeout, "doctor passes", func() error {
+		if r := admin.trivet(t, "doctor"); r.Code != 0 {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
+	return harness.JSON[struct{ ClusterID string }](t, admin.trivet(t, "status", "-o", "json")).ClusterID
+}
+
+// testReplacement loses the volumes of the given servers in turn.
+func testReplacement(t *testing.T, ordinals ...int) {
+	setup(t)
+	admin := newAdmin(t)
+	id := awaitHealthy(t, admin)
+	admin.mustTrivet(t, "module", "push", "exec-snoop")
+	for _, n := range ordinals {
+		loseVolumes(t, n)
+		if got := awaitHealthy(t, admin); got != id {
+			t.Fatalf("cluster ID = %s, want %s", got, id)
+		}
+	}
+	type finding struct{ Check, Level string }
+	complete := 0
+	for _, f := range harness.JSON[struct{ Items []finding }](t, admin.trivet(t, "doctor", "-o", "json")).Items {
+		if f == (finding{"bundles", "ok"}) {
+			complete++
+		}
+	}
+	if complete != 3 {
+		t.Errorf("%d servers have all bundles, want 3", complete)
+	}
+}
+
+func TestLostVolumeIsReplaced(t *testing.T) { testReplacement(t, 0) }
