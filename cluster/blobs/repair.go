@@ -14,6 +14,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/modbundle"
 	"trivet/internal/retry"
+	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -140,10 +141,23 @@ func describeMissing(root *fsm.Root, missing []*commandv1.BundleRow, err error) 
 		return c
 	}
 	c.Message, c.Hint = "no server has "+list, "upload the bundles again with `trivet module push`"
-	for m := range root.Modules {
-		if slices.ContainsFunc(missing, func(row *commandv1.BundleRow) bool { return row.GetDigest() == m.GetDigest() }) {
-			c.Level = health.Critical
-		}
+	if slices.ContainsFunc(missing, func(row *commandv1.BundleRow) bool { return isDeployed(root, row.GetDigest()) }) {
+		c.Level = health.Critical
 	}
 	return c
+}
+
+// isDeployed reports whether nodes run a bundle or are about to.
+func isDeployed(root *fsm.Root, digest string) bool {
+	for m := range root.Modules {
+		if m.GetDigest() == digest && m.GetState() == deployer.ModuleState_DEPLOYED {
+			return true
+		}
+	}
+	for r := range root.Rollouts {
+		if r.GetToDigest() == digest && r.GetEndedAt() == 0 {
+			return true
+		}
+	}
+	return false
 }

@@ -61,6 +61,10 @@ node:
   # but never preempts them.
   priorityClassName: ""
 
+login:
+  # The groups that may log in. Logging in gives access to no namespace.
+  groups: [system:authenticated]
+
 # Nodes run modules only if one of these is set.
 modules:
   # The public keys of trusted signers by name:

@@ -14,7 +14,8 @@ app.kubernetes.io/component: {{ . }}
 {{- end }}
 
 {{- define "trivet.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- /* toJson keeps a numeric tag out of exponent notation. */ -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
 {{- end }}
 
 {{/* Follows a server's name in its address. */}}

@@ -1,5 +1,5 @@
 {{- /* The roles that docs/kubernetes/access.md describes. */ -}}
-{{- $groups := dig "groups" (list "system:authenticated") (.Values.login | default dict) -}}
+{{- $groups := .Values.login.groups -}}
 # Bind this role in each namespace that a developer works in.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -56,7 +56,7 @@ rules:
   - apiGroups: [""]
     resources: [pods/portforward]
     resourceNames:
-      {{- range until (int (dig "replicas" 3 (.Values.server | default dict))) }}
+      {{- range until 3 }}
       - traffic-manager-{{ . }}
       {{- end }}
     verbs: [get, create]
@@ -78,36 +78,3 @@ subjects:
   {{- end }}
 {{- end }}
 {{- end }}
----
-# The servers answer logins and check the permissions of users.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: trivet-server-access
-  labels: {app.kubernetes.io/name: trivet}
-rules:
-  - apiGroups: [certificates.k8s.io]
-    resources: [certificatesigningrequests]
-    verbs: [list, watch, delete]
-  - apiGroups: [certificates.k8s.io]
-    resources: [certificatesigningrequests/approval, certificatesigningrequests/status]
-    verbs: [update]
-  - apiGroups: [certificates.k8s.io]
-    resources: [signers]
-    resourceNames: [trivet.dev/user]
-    verbs: [approve, sign]
-  - apiGroups: [authorization.k8s.io]
-    resources: [subjectaccessreviews]
-    verbs: [create]
-  - apiGroups: [rbac.authorization.k8s.io]
-    resources: [roles, rolebindings, clusterroles, clusterrolebindings]
-    verbs: [list, watch]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: trivet-server-access
-  labels: {app.kubernetes.io/name: trivet}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: trivet-server-access}
-subjects:
-  - {kind: ServiceAccount, name: trivet-server, namespace: {{ .Release.Namespace | quote }}}
