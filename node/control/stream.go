@@ -50,10 +50,15 @@ func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
 
 // sendReports sends hello with the current workloads, and then every change.
 func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello) {
+	var sent *nodev1.Workloads
 	for ; ; hello = nil {
 		set, changed := s.Source.Get()
-		if stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: &nodev1.Workloads{Workloads: set.Report()}}) != nil {
-			return // Recv returns the cause
+		// Changes to Kubernetes pods leave the report as it is.
+		if next := (&nodev1.Workloads{Workloads: set.Report()}); hello != nil || !proto.Equal(next, sent) {
+			if stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: next}) != nil {
+				return // Recv returns the cause
+			}
+			sent = next
 		}
 		select {
 		case <-changed:

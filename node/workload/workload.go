@@ -13,7 +13,8 @@ const (
 	UDP = "UDP"
 )
 
-// A Workload is an application with one or more pods on this node.
+// A Workload is an application with one or more pods on this node. The Kubernetes pods
+// of each namespace form one Workload without a name.
 type Workload struct {
 	Namespace, Name, Kind string
 	Pods                  []*Pod
@@ -122,10 +123,13 @@ func (s *Set) Equal(o *Set) bool {
 }
 
 // Report converts the set for the manager. It omits environments, which the agent
-// sends only to the owner of an intercept.
+// sends only to the owner of an intercept, and Kubernetes pods.
 func (s *Set) Report() []*nodev1.Workload {
 	out := make([]*nodev1.Workload, 0, len(s.Workloads))
 	for _, w := range s.Workloads {
+		if w.Name == "" {
+			continue
+		}
 		r := &nodev1.Workload{Namespace: w.Namespace, Name: w.Name, Kind: w.Kind}
 		for _, p := range w.Pods {
 			r.Pods = append(r.Pods, p.report())

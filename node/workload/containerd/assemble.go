@@ -137,12 +137,8 @@ func networkRank(r *record) int {
 func (a *assembler) addPod(group []*record) state {
 	owner := group[0]
 	id, named := identity{}, false
-	podLabels := map[string]string{}
-	if owner.Labels[criKind] == criSandbox {
-		podLabels = owner.Labels
-	}
 	for _, r := range group {
-		if id, named = identifyPod(a.node, r, mergeLabels(podLabels, r.Labels)); named {
+		if id, named = identifyPod(a.node, r); named {
 			break
 		}
 	}
@@ -153,7 +149,7 @@ func (a *assembler) addPod(group []*record) state {
 		a.problems[owner.key] = fmt.Errorf("pod cannot be intercepted: %w", err)
 		return stateUnusable
 	}
-	if err := id.validate(); err != nil {
+	if err := id.validate(); err != nil && !owner.isKubernetes() {
 		return reject(err)
 	}
 	if a.uids[id.uid] {
@@ -161,7 +157,7 @@ func (a *assembler) addPod(group []*record) state {
 	}
 	pod := &workload.Pod{
 		Namespace: id.namespace, Workload: id.workload, Kind: id.kind, Name: id.pod, UID: id.uid,
-		Net: workload.Net{Path: owner.netPath(), ID: owner.Net}, Kubernetes: owner.Labels[criPodUID] != "",
+		Net: workload.Net{Path: owner.netPath(), ID: owner.Net}, Kubernetes: owner.isKubernetes(),
 	}
 	result := stateServed
 	if owner.Net == a.hostNet {
@@ -175,7 +171,7 @@ func (a *assembler) addPod(group []*record) state {
 	if pod.IP = a.address(owner); !pod.IP.IsValid() {
 		return stateNoAddress
 	}
-	if err := a.addContainers(pod, podLabels, group); err != nil {
+	if err := a.addContainers(pod, group); err != nil {
 		return reject(err)
 	}
 	if len(pod.Containers) == 0 {
@@ -192,7 +188,7 @@ func (a *assembler) addPod(group []*record) state {
 }
 
 // addContainers adds the containers of group to pod.
-func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string, group []*record) error {
+func (a *assembler) addContainers(pod *workload.Pod, group []*record) error {
 	latest := map[string]*record{}
 	for _, r := range group {
 		if r.Labels[criKind] == criSandbox {
@@ -203,7 +199,7 @@ func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string
 		// Kubernetes keeps a restarted container's predecessor for a while under the
 		// same name. Elsewhere, equal names are distinct containers and get a suffix.
 		before := latest[name]
-		if before != nil && r.Labels[criContainer] == "" {
+		if before != nil && !pod.Kubernetes {
 			for n := 2; latest[name] != nil; n++ {
 				name = own + "-" + strconv.Itoa(n)
 			}
@@ -212,28 +208,19 @@ func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string
 		}
 		latest[name] = r
 	}
-	taken := map[[2]string]bool{}
+	taken := map[workload.Port]bool{}
 	for _, name := range slices.Sorted(maps.Keys(latest)) {
 		r := latest[name]
-		labels := r.Labels
-		if len(latest) == 1 {
-			labels = mergeLabels(podLabels, r.Labels) // pod labels are unambiguous
-		}
-		ports, err := mergePorts(labels, r.Ports)
-		if err != nil {
-			return err
-		}
-		if r.PID == 0 && len(ports) == 0 {
-			continue // completed, such as an init container
+		ports := r.Ports
+		if !pod.Kubernetes {
+			var err error
+			if ports, err = claimPorts(r, taken); err != nil {
+				return err
+			}
 		}
 		if !workload.IsName(name) {
 			return fmt.Errorf("invalid container name %q: use lowercase letters, digits and dashes", name)
 		}
-		ports = slices.DeleteFunc(ports, func(p workload.Port) bool {
-			port := [2]string{strconv.Itoa(int(p.Number)), p.Protocol}
-			defer func() { taken[port] = true }()
-			return taken[port]
-		})
 		process := a.process(pod.UID, name, pod.Net.ID)
 		process.SetEnv(r.Env)
 		a.restarted = process.Set(r.PID, r.runtimeID()) || a.restarted
@@ -245,23 +232,27 @@ func (a *assembler) addContainers(pod *workload.Pod, podLabels map[string]string
 	return nil
 }
 
+// claimPorts returns the ports of r that are not yet taken, and adds them to taken.
+func claimPorts(r *record, taken map[workload.Port]bool) ([]workload.Port, error) {
+	ports, err := mergePorts(r.Labels, r.Ports)
+	return slices.DeleteFunc(ports, func(p workload.Port) bool {
+		p.Name = ""
+		defer func() { taken[p] = true }()
+		return taken[p]
+	}), err
+}
+
 // containerName returns a name that is the same in all replicas, because an
 // intercept selects its container by name.
 func (a *assembler) containerName(r *record) string {
-	if name := cmp.Or(r.Labels[LabelContainer], r.Labels[criContainer]); name != "" {
+	if r.isKubernetes() {
+		return r.Labels[criContainer]
+	}
+	if name := r.Labels[LabelContainer]; name != "" {
 		return name
 	}
-	if id, named := identifyPod(a.node, r, r.Labels); named {
+	if id, named := identifyPod(a.node, r); named {
 		return id.workload
 	}
 	return sanitizeName(r.ID)
-}
-
-func mergeLabels(a, b map[string]string) map[string]string {
-	out := maps.Clone(a)
-	if out == nil {
-		out = map[string]string{}
-	}
-	maps.Copy(out, b)
-	return out
 }

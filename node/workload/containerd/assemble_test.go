@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/netns"
 	"trivet/node/workload"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 const hostNet = 1
@@ -60,6 +61,9 @@ func formatPods(set *workload.Set) []string {
 	for _, w := range set.Workloads {
 		for _, p := range w.Pods {
 			s := fmt.Sprintf("%s %s.%s: %s at %s", w.Kind, w.Name, w.Namespace, p.Name, p.IP)
+			if p.Kubernetes {
+				s = "Kubernetes" + strings.Replace(s, " .", " ", 1)
+			}
 			if p.Net.Host {
 				s += " of the host"
 			}
@@ -123,7 +127,7 @@ func TestAssemble(t *testing.T) {
 				testRecord("k8s.io", "c1", 5, criLabels("api-5d9c-x2x4z", "u1", criContainer+"=app")...).withPorts(httpPort(80)),
 				testRecord("k8s.io", "c0", 0, criLabels("api-5d9c-x2x4z", "u1", criContainer+"=init")...),
 			},
-			[]string{"Deployment api.shop: api-5d9c-x2x4z at 10.0.0.5, app 1005 http:80/TCP"},
+			[]string{"Kubernetes shop: api-5d9c-x2x4z at 10.0.0.5, app 1005 http:80/TCP, init 0"},
 			map[state]int{stateServed: 1},
 		},
 		"StatefulSet with a restarting container": {
@@ -132,7 +136,7 @@ func TestAssemble(t *testing.T) {
 				testRecord("k8s.io", "c1", 0, criLabels("db-12", "u1", criContainer+"=app")...).withPorts(httpPort(80)),
 				testRecord("k8s.io", "c2", 0, criLabels("db-12", "u1", criContainer+"=app")...).withPorts(httpPort(81)).withCreated(200),
 			},
-			[]string{"StatefulSet db.shop: db-12 at 10.0.0.5, app 0 http:81/TCP"},
+			[]string{"Kubernetes shop: db-12 at 10.0.0.5, app 0 http:81/TCP"},
 			map[state]int{},
 		},
 		"DaemonSet, Job and bare pod": {
@@ -142,17 +146,17 @@ func TestAssemble(t *testing.T) {
 				testRecord("k8s.io", "c3", 7, criLabels("etcd-host.example", "u3", criContainer+"=a")...),
 			},
 			[]string{
-				"DaemonSet agent.shop: agent-x2x4z at 10.0.0.5, a 1005", "Pod etcd-host-example.shop: etcd-host.example at 10.0.0.7, a 1007",
-				"Job once.shop: once-x2x4z at 10.0.0.6, a 1006",
+				"Kubernetes shop: agent-x2x4z at 10.0.0.5, a 1005", "Kubernetes shop: etcd-host.example at 10.0.0.7, a 1007",
+				"Kubernetes shop: once-x2x4z at 10.0.0.6, a 1006",
 			},
 			map[state]int{stateServed: 3},
 		},
 		"pod labels": {
 			[]*record{
-				sandbox("u1", 5, criLabels("x", "u1", "trivet/workload=web", "trivet/port.http=8080-TCP")...),
-				testRecord("k8s.io", "c1", 5, criLabels("x", "u1", criContainer+"=a")...),
+				sandbox("u1", 5, criLabels("x", "u1", "trivet/workload=web", "trivet/port.http=8080", "trivet/kind=a-b")...),
+				testRecord("k8s.io", "c1", 5, criLabels("x", "u1", criContainer+"=a", "trivet/container=b", "trivet/port.x=0")...),
 			},
-			[]string{"Pod web.shop: x at 10.0.0.5, a 1005 http:8080/TCP"},
+			[]string{"Kubernetes shop: x at 10.0.0.5, a 1005"},
 			map[state]int{stateServed: 1},
 		},
 		"only a sandbox": {[]*record{sandbox("u1", 5, criLabels("x", "u1")...)}, nil, map[state]int{}},
@@ -213,8 +217,8 @@ func TestAssemble(t *testing.T) {
 func TestLabelsCannotCrossNamespaces(t *testing.T) {
 	t.Parallel()
 	const (
-		victimPod   = "Pod web.shop: web at 10.0.0.5, app 1005"
-		confinedPod = "Pod web.tenant-b: evil at 10.0.0.6, app 1006"
+		victimPod   = "Kubernetes shop: web at 10.0.0.5, app 1005"
+		confinedPod = "Kubernetes tenant-b: evil at 10.0.0.6, app 1006"
 	)
 	victim := testRecord("k8s.io", "victim", 5, criLabels("web", "u1", criContainer+"=app")...).withCreated(1)
 	attacker := func(id, uid string, labels ...string) *record {
@@ -250,6 +254,31 @@ func TestLabelsCannotCrossNamespaces(t *testing.T) {
 				t.Error("forged labels were not reported")
 			}
 		})
+	}
+}
+
+func TestKubernetesPodsAreJoinedByUID(t *testing.T) {
+	t.Parallel()
+	name := strings.Repeat("api.v2-", 30) + "x"
+	container := func(c string, n int) *record {
+		return testRecord("k8s.io", c, n, criLabels(name, "u1", criContainer+"="+c)...)
+	}
+	set := newAssembler().assemble([]*record{container("app", 5), container("init", 0)})
+	if report := set.Report(); len(report) > 0 {
+		t.Errorf("Report() = %v, want nothing", report)
+	}
+	assignment := &nodev1.AgentAssignment{Namespace: "shop", Workload: name, PodUid: "u1", Spec: &nodev1.PodSpec{
+		Kind: "CronJob", Containers: []*nodev1.ContainerSpec{{Name: "late"}, {Name: "app"}},
+	}}
+	p := set.Assigned(assignment)
+	if p == nil || p.Workload != name || p.Kind != "CronJob" || len(p.Containers) != 2 || p.Containers[1].PID() != 1005 {
+		t.Fatalf("Assigned() = %+v", p)
+	}
+	if debugged := newAssembler().assemble([]*record{container("app", 5), container("debugger", 5)}); !p.Equal(debugged.Assigned(assignment)) {
+		t.Error("an ephemeral container changed the pod")
+	}
+	if assignment.Namespace = "other"; set.Assigned(assignment) != nil {
+		t.Error("the pod was found in another namespace")
 	}
 }
 

@@ -4,11 +4,11 @@
 // # Identifying pods
 //
 // Running containers form a pod if they share a CRI pod UID or a network namespace.
-// Names and ports come from, in order of precedence:
+// A Kubernetes pod is described only by the kubelet's own labels and annotations, and
+// has no workload until the manager assigns one. Other names and ports come from, in
+// order of precedence:
 //
-//   - trivet labels on the container or Kubernetes pod, such as [LabelWorkload].
-//     They never override the namespace or name of a Kubernetes pod;
-//   - CRI labels and the ports that the pod declares;
+//   - trivet labels on the container, such as [LabelWorkload];
 //   - the Docker container name, or Compose project and service, and the exposed
 //     ports. These come from the Docker API.
 //

@@ -127,3 +127,10 @@ func (d *docker) inspect(ctx context.Context, id string) (*inspection, error) {
 	}
 	return out, nil
 }
+
+func mergeLabels(a, b map[string]string) map[string]string {
+	out := map[string]string{}
+	maps.Copy(out, a)
+	maps.Copy(out, b)
+	return out
+}

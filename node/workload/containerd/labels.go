@@ -2,6 +2,7 @@ package containerd
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -12,15 +13,14 @@ import (
 	"trivet/node/workload"
 )
 
-// Labels that identify a container or Kubernetes pod to trivet.
+// Labels that identify a container to trivet. They have no effect on Kubernetes pods.
 const (
 	LabelWorkload  = "trivet/workload"
 	LabelNamespace = "trivet/namespace"
 	LabelKind      = "trivet/kind"
 	LabelPod       = "trivet/pod"
 	LabelContainer = "trivet/container"
-	// LabelPort is a prefix followed by the port name. The value is 8080, 8080/TCP
-	// or, since Kubernetes forbids slashes in label values, 8080-TCP.
+	// LabelPort is a prefix followed by the port name. The value is 8080 or 8080/TCP.
 	LabelPort = "trivet/port."
 )
 
@@ -56,13 +56,15 @@ func (i identity) validate() error {
 	return nil
 }
 
-// identifyPod derives a pod's identity from r and the merged pod and container
-// labels. ok is false if nothing identifies the container.
-func identifyPod(node string, r *record, labels map[string]string) (id identity, ok bool) {
+// identifyPod derives a pod's identity from one of its containers. ok is false if
+// nothing identifies the container.
+func identifyPod(node string, r *record) (id identity, ok bool) {
+	labels := r.Labels
 	switch {
-	case labels[criPodName] != "":
-		id = identity{namespace: labels[criPodNamespace], pod: labels[criPodName], uid: labels[criPodUID]}
-		id.workload, id.kind = inferController(id.pod, labels)
+	case r.isKubernetes():
+		// The kubelet sets these labels, whereas the author of a pod or image chooses all
+		// others. Only the manager knows the workload.
+		return identity{namespace: labels[criPodNamespace], pod: labels[criPodName], uid: labels[criPodUID]}, true
 	case r.Name != "": // Docker
 		id = identity{
 			namespace: sanitizeName(cmp.Or(labels[composeProject], defaultNamespace)),
@@ -74,20 +76,20 @@ func identifyPod(node string, r *record, labels map[string]string) (id identity,
 		return identity{}, false
 	}
 	id.workload = cmp.Or(labels[LabelWorkload], id.workload)
-	// The namespace is the tenant boundary. The kubelet sets the CRI labels, whereas
-	// the author of a pod or image chooses the trivet labels.
-	id.namespace = cmp.Or(labels[criPodNamespace], labels[LabelNamespace], id.namespace)
-	id.kind = cmp.Or(labels[LabelKind], id.kind, workload.DefaultKind)
-	id.pod = cmp.Or(labels[criPodName], labels[LabelPod], id.pod)
-	id.uid = cmp.Or(id.uid, workload.PodUID(node, id.namespace, id.pod))
+	id.namespace = cmp.Or(labels[LabelNamespace], id.namespace)
+	id.kind = cmp.Or(labels[LabelKind], workload.DefaultKind)
+	id.pod = cmp.Or(labels[LabelPod], id.pod)
+	id.uid = workload.PodUID(node, id.namespace, id.pod)
 	return id, true
 }
 
-// checkIgnoredLabels returns an error if r has a trivet label that the CRI overrides.
+func (r *record) isKubernetes() bool { return r.Labels[criPodUID] != "" }
+
+// checkIgnoredLabels returns an error if r belongs to Kubernetes and has trivet labels.
 func checkIgnoredLabels(r *record) error {
-	for _, l := range []struct{ own, cri string }{{LabelNamespace, criPodNamespace}, {LabelPod, criPodName}} {
-		if own, cri := r.Labels[l.own], r.Labels[l.cri]; own != "" && cri != "" && own != cri {
-			return fmt.Errorf("label %s=%q ignored: the container runtime reports %q", l.own, own, cri)
+	for label := range r.Labels {
+		if r.isKubernetes() && strings.HasPrefix(label, "trivet/") {
+			return errors.New("trivet/* labels have no effect on Kubernetes pods")
 		}
 	}
 	return nil
@@ -96,33 +98,6 @@ func checkIgnoredLabels(r *record) error {
 // sameTenant reports whether x and y share their containerd and Kubernetes namespaces.
 func sameTenant(x, y *record) bool {
 	return x.Namespace == y.Namespace && x.Labels[criPodNamespace] == y.Labels[criPodNamespace]
-}
-
-var (
-	ordinalSuffix = regexp.MustCompile(`-[0-9]+$`)
-	randomSuffix  = regexp.MustCompile(`-[a-z0-9]+$`)
-)
-
-// inferController derives a pod's workload from the labels set by its controller,
-// because the CRI has no owner references. A bare pod is its own workload.
-func inferController(pod string, labels map[string]string) (name, kind string) {
-	has := func(label string) bool { return labels[label] != "" }
-	for _, hash := range []struct{ label, kind string }{
-		{"rollouts-pod-template-hash", "Rollout"}, {"pod-template-hash", "Deployment"},
-	} {
-		if before, _, found := strings.Cut(pod, "-"+labels[hash.label]+"-"); has(hash.label) && found {
-			return before, hash.kind
-		}
-	}
-	switch {
-	case has("statefulset.kubernetes.io/pod-name"):
-		return ordinalSuffix.ReplaceAllString(pod, ""), "StatefulSet"
-	case has("batch.kubernetes.io/job-name"), has("job-name"):
-		return cmp.Or(labels["batch.kubernetes.io/job-name"], labels["job-name"]), "Job"
-	case has("controller-revision-hash"):
-		return randomSuffix.ReplaceAllString(pod, ""), "DaemonSet"
-	}
-	return sanitizeName(pod), "Pod"
 }
 
 var invalidChars = regexp.MustCompile(`[^a-z0-9]+`)
@@ -144,7 +119,7 @@ func mergePorts(labels map[string]string, declared []workload.Port) ([]workload.
 		if !ok {
 			continue
 		}
-		number, protocol, _ := strings.Cut(strings.ReplaceAll(labels[label], "-", "/"), "/")
+		number, protocol, _ := strings.Cut(labels[label], "/")
 		port, err := strconv.ParseUint(number, 10, 16)
 		protocol = cmp.Or(strings.ToUpper(protocol), workload.TCP)
 		if err != nil || port == 0 || !workload.IsName(name) || (protocol != workload.TCP && protocol != workload.UDP) {
