@@ -28,14 +28,14 @@ func newSuccessor(cfg Config, state State, files fileList) (*Supervisor, error) 
 }
 
 // awaitPrepared blocks until the traffic process knows the intercepts and is connected
-// to the manager.
+// to the manager and the container runtime.
 func (s *Supervisor) awaitPrepared(ctx context.Context) error {
 	return s.traffic.await(ctx, func() bool {
 		if s.traffic.successor == nil {
 			return false
 		}
 		state := s.traffic.successor.snapshot()
-		return state.ready && state.status.Connected
+		return state.ready && state.status.Connected && state.status.Warning == ""
 	})
 }
 

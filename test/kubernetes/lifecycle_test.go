@@ -125,10 +125,12 @@ func (l *lifecycle) deleteLeader(t *testing.T) {
 func (l *lifecycle) upgrade(t *testing.T) {
 	narrate(t, "\nUpgrading servers and nodes under load.\n$ helm upgrade trivet deploy/helm/trivet -n trivet --reuse-values --set image.tag=next")
 	must(t, cluster.LoadTrivet(t.Context(), "next"))
+	checkReplacement, checkRecording, finishForwarded := l.startReplacement(t), l.startRecording(t), l.startForwardedDownload(t)
 	finish, stop := startDownload(t, l.url, "laptop"), startLoad(t, l.url)
 	run(t, kubetest.Laptop, "helm", "upgrade", "trivet", cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "image.tag=next")
 	awaitTrivet(t)
 	finish()
+	finishForwarded()
 	wait.For(t, timeout, "only the new pods remain", func() error {
 		images := kubectl(t, "-n", kubetest.Namespace, "get", "pods", "-o", "jsonpath={..spec.containers[0].image}")
 		if strings.Count(images, ":next") != len(strings.Fields(images)) {
@@ -140,6 +142,8 @@ func (l *lifecycle) upgrade(t *testing.T) {
 	if len(results) != 1 || results["laptop"] == 0 {
 		t.Errorf("responses = %v, want only laptop\nevents: %+v", results, l.intercept.Events("warning", 0))
 	}
+	checkReplacement()
+	checkRecording()
 	narrate(t, "ok: all %d requests reached the laptop, and the open download completed", results["laptop"])
 }
 
@@ -188,6 +192,7 @@ func (l *lifecycle) uninstall(t *testing.T) {
 	replaced := l.shop.deploySample(t, "replaced", 1)
 	l.alice.intercept(t, "replaced", "-w", "replaced", "-p", l.local.port, "--replace")
 	awaitBody(t, replaced, "laptop")
+	awaitTraceRemoved := l.startTrace(t)
 	objects := listBPFObjects(t)
 
 	discardInstallation()
@@ -197,6 +202,8 @@ func (l *lifecycle) uninstall(t *testing.T) {
 	for _, object := range objects {
 		wait.For(t, timeout, "the kernel frees "+object, func() error { return checkFreed(object) })
 	}
+	awaitTraceRemoved()
+	awaitCleanNodes(t)
 	l.shop.stayHealthy(t, 0)
 	narrate(t, "ok: both applications serve again, and all %d BPF objects are gone", len(objects))
 }

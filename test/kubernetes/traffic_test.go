@@ -22,7 +22,12 @@ const downloadSize = 64 << 20
 // function reads the rest at full speed and verifies the checksum.
 func startDownload(t *testing.T, url, server string) (finish func()) {
 	t.Helper()
-	resp, err := caller().Get(fmt.Sprint(url, "/bytes/", downloadSize))
+	return startDownloadWith(t, caller(), url, server)
+}
+
+func startDownloadWith(t *testing.T, client *http.Client, url, server string) (finish func()) {
+	t.Helper()
+	resp, err := client.Get(fmt.Sprint(url, "/bytes/", downloadSize))
 	must(t, err)
 	if got := resp.Header.Get("Served-By"); got != server {
 		t.Errorf("download served by %q, want %q", got, server)
