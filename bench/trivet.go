@@ -99,6 +99,8 @@ func (t *trivetStore) configure(o trivetOptions) error {
 		name := launch.ServerName(i)
 		t.addresses = append(t.addresses, a[0])
 		cfgs = append(cfgs, launch.ServerConfig{
+			AllowWithoutPolicies: true,
+
 			Name:        name,
 			DataDir:     filepath.Join(o.dir, name),
 			Credentials: filepath.Join(t.pkiDir, provision.ServersDir, name),

@@ -80,6 +80,9 @@ type Config struct {
 	DrainTimeout time.Duration
 	// Kubernetes is set if the server runs on Kubernetes.
 	Kubernetes *Kubernetes
+	// AllowWithoutPolicies gives enrolled users access to all namespaces while no policy
+	// exists. It is for development clusters.
+	AllowWithoutPolicies bool
 	// Compat configures the port for peers without certificates.
 	Compat Compat
 	// Trust selects the module signatures to accept. The zero value rejects all

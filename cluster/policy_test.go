@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
@@ -27,17 +28,17 @@ func TestInterceptPolicy(t *testing.T) {
 	must(t, err)
 
 	req := &manager.CreateInterceptRequest{Session: bobSession, InterceptSpec: spec("bobs")}
-	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), "no policy allows intercepts of default/echo") ||
-		!strings.Contains(p.GetError(), "ask an operator") {
+	if p, err := bob.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `no policy allows spiffe://test/client/bob access to namespace default`) ||
+		!strings.Contains(p.GetError(), "trivet policy set") {
 		t.Errorf("PrepareIntercept() without a matching policy = %v, %v, want a denial", p, err)
 	}
-	if _, err := bob.CreateIntercept(f.ctx, req); errs.Reason(err) != fsm.ReasonPolicyNoMatch || errs.Code(err) != codes.PermissionDenied {
+	if _, err := bob.CreateIntercept(f.ctx, req); errs.Reason(err) != access.ReasonNoPolicy || errs.Code(err) != codes.PermissionDenied {
 		t.Errorf("CreateIntercept() without a matching policy = %v, want a denial", err)
 	}
 	replacing := spec("alices")
 	replacing.Replace = true
 	req = &manager.CreateInterceptRequest{Session: aliceSession, InterceptSpec: replacing}
-	if p, err := alice.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `policy "alice-only" does not allow replacing`) {
+	if p, err := alice.PrepareIntercept(f.ctx, req); err != nil || !strings.Contains(p.GetError(), `policy "alice-only" does not allow "replace"`) {
 		t.Errorf("PrepareIntercept(replace) = %v, %v, want a denial", p, err)
 	}
 	if _, err := alice.CreateIntercept(f.ctx, req); errs.Reason(err) != fsm.ReasonPolicyDenied {

@@ -5,6 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"google.golang.org/grpc"
 
+	"trivet/cluster/access"
 	"trivet/cluster/api/carrierapi"
 	"trivet/cluster/api/enrollapi"
 	"trivet/cluster/api/managerapi"
@@ -40,6 +41,7 @@ import (
 type services struct {
 	authority *identity.Authority
 	guard     *authz.Guard
+	access    *access.Authorizer
 	limiter   *limits.Limiter
 	exchange  *rendezvous.Exchange
 	outbound  *compat.Dialer
@@ -70,9 +72,7 @@ func (s *Server) wireServices() (err error) {
 	if svc.authority, err = identity.New(authority); err != nil {
 		return err
 	}
-	if cfg.Kubernetes != nil {
-		s.wireLogin(svc)
-	}
+	s.wireAccess(svc)
 	if err := s.wireCatalog(svc); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (s *Server) wireServices() (err error) {
 		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
 	})
 	svc.manager = managerapi.New(managerapi.Config{
-		Catalog: s.catalog, NodeConnected: s.isNodeConnected,
+		Catalog: s.catalog, Access: svc.access, NodeConnected: s.isNodeConnected,
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
@@ -118,7 +118,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
 		Health: s.health, Authority: svc.authority, Creator: svc.manager, View: s.view, Stopping: s.stopping, Logger: s.log,
-		Actors: inspector.Actors, Catalog: s.catalog,
+		Actors: inspector.Actors, Catalog: s.catalog, Access: svc.access,
 		SupportFiles: []support.File{
 			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
 			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
@@ -135,8 +135,8 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		IgnoreWorkloads: s.cfg.Kubernetes != nil,
 	})
 	carriers := carrierapi.New(carrierapi.Config{
-		Catalog: s.catalog,
-		Core:    s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
+		Catalog: s.catalog, Access: svc.access,
+		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
 		Stopping: s.stopping,
 	})
 	registerUpstream := func(g *grpc.Server) {
@@ -160,6 +160,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Enroll:   registerEnrollment,
 		Metrics:  metrics.NewRPC(svc.metrics),
 		Guard:    svc.guard,
+		Access:   svc.access,
 		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},
 		Limiter:  svc.limiter,
 		Revision: func() uint64 { return s.machine.Root().Revision() },

@@ -27,7 +27,7 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 	if live && !t.mayActFor(old.GetIdentity()) {
 		return sessionNotOwned(id)
 	}
-	if res := t.checkPodReported(info); res != nil {
+	if res := firstRejection(t.checkPodReported(info), t.checkMayHost(info.GetNamespace(), info.GetPodIp())); res != nil {
 		return res
 	}
 	if ip := t.work.checkedPodIP(info, info.GetPodIp()); ip != info.GetPodIp() {

@@ -62,6 +62,9 @@ func (t *tx) audit(op *applier, res *commandv1.Result) {
 	if x := t.cmd.GetRecordAudit(); x != nil {
 		class = x.GetClass()
 	}
+	if t.cmd.GetSetIntercept().GetRevoke() {
+		class = action
+	}
 	capacity := auditCapacity(class)
 	if capacity == 0 {
 		return

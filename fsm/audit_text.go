@@ -70,6 +70,9 @@ func (t *tx) describeCommand(res *commandv1.Result) auditText {
 		return auditText{"limits.set", "", describeLimits(op.SetLimits.GetLimits())}
 
 	case *commandv1.Command_PutIdentity:
+		if s := op.PutIdentity.GetScope(); s != nil {
+			return auditText{"identity.restrict", op.PutIdentity.GetUri(), fmt.Sprintf("namespaces %v, subnets %v", s.GetNamespaces(), s.GetSubnets())}
+		}
 		verb := "identity.allow"
 		if op.PutIdentity.GetDenied() {
 			verb = "identity.deny"
@@ -182,6 +185,9 @@ func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 		}
 		return auditText{"intercept.remove", id, ""}
 	case *commandv1.Command_SetIntercept:
+		if op.SetIntercept.GetRevoke() {
+			return auditText{"intercept.revoke", op.SetIntercept.GetId(), op.SetIntercept.GetMessage()}
+		}
 		if op.SetIntercept.GetRemove() {
 			return auditText{"intercept.end", op.SetIntercept.GetId(), ""}
 		}
@@ -230,6 +236,9 @@ func (t *tx) recordAudit(op *commandv1.RecordAudit) *commandv1.Result {
 	}
 	if op.GetAction() == "" {
 		return invalid("audit action must not be empty")
+	}
+	if reason := op.GetDenialReason(); reason != "" {
+		return reject(commandv1.Code_CODE_PERMISSION_DENIED, truncate(reason, maxText), "the action was denied")
 	}
 	t.record = recordAlways
 	return done()

@@ -88,8 +88,8 @@ func (t *tx) putChildren(workload *commandv1.WorkloadRow, parent *commandv1.Inte
 		row.Id, row.Parent, row.Spec = interceptID(parent.GetSessionId(), spec.GetName()), parent.GetId(), spec
 		row.CreateRevision, row.ModifyRevision = 0, 0
 		row.PortName = portNameOf(workload, spec)
-		// The parent's lease covers its children.
-		row.LeaseUntil = 0
+		// The parent's lease and login cover its children.
+		row.LeaseUntil, row.User = 0, ""
 		t.putIntercept(row)
 	}
 }

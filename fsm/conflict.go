@@ -48,7 +48,7 @@ func (c *Conflict) lapsed(now int64) bool {
 // Message describes the conflict in one line.
 func (c *Conflict) Message() string {
 	return fmt.Sprintf("conflicts with intercept %q of client %q on port %s: %s",
-		c.With.GetId(), c.With.GetSpec().GetClient(), c.Port, c.Cause)
+		c.With.GetId(), OwnerName(c.With), c.Port, c.Cause)
 }
 
 // Hint suggests how to resolve the conflict.
@@ -60,7 +60,7 @@ func (c *Conflict) Hint() string {
 		return "its owner is away: retry with force to displace it"
 	}
 	return "add a header or path filter that distinguishes the two, or ask " +
-		strconv.Quote(c.With.GetSpec().GetClient()) + " to remove it"
+		strconv.Quote(OwnerName(c.With)) + " to remove it"
 }
 
 func (c *Conflict) result() *commandv1.Result {

@@ -56,8 +56,49 @@ func (t *tx) putIdentity(op *commandv1.PutIdentity) *commandv1.Result {
 	if res := checkLengths("identity", op.GetUri(), "reason", op.GetReason()); res != nil {
 		return res
 	}
-	put(t, &t.work.identities, &commandv1.IdentityRow{
-		Uri: op.GetUri(), Denied: op.GetDenied(), Reason: op.GetReason(), ChangedAt: t.now(),
-	})
+	if op.GetScope() != nil {
+		if res := checkNodeScope(op.GetUri(), op.GetScope()); res != nil {
+			return res
+		}
+	}
+	for _, uri := range aliasesOf(op.GetUri()) {
+		old, _ := t.work.identities.get(uri)
+		row := edit(old)
+		row.Uri, row.ChangedAt = uri, t.now()
+		if op.GetScope() != nil {
+			row.Scope = op.GetScope()
+		} else {
+			row.Denied, row.Reason = op.GetDenied(), op.GetReason()
+		}
+		put(t, &t.work.identities, row)
+		t.evictClaims(uri)
+	}
 	return done()
+}
+
+// kubernetesPrefix equals pki.KubernetesPrefix.
+const kubernetesPrefix = "k8s:"
+
+// aliasesOf returns the identities of the same person. A Kubernetes user chooses a role at
+// each login.
+func aliasesOf(uri string) []string {
+	role, name := roleOf(uri)
+	if !strings.HasPrefix(name, kubernetesPrefix) {
+		return []string{uri}
+	}
+	var uris []string
+	for _, alias := range []string{"client", "debug", roleOperator, "viewer"} {
+		uris = append(uris, strings.TrimSuffix(uri, role+"/"+name)+alias+"/"+name)
+	}
+	return uris
+}
+
+// OwnerName returns the name to show for an intercept's owner: the Kubernetes user or else
+// the name that the client chose.
+func OwnerName(row *commandv1.InterceptRow) string {
+	_, name := roleOf(row.GetIdentity())
+	if user, ok := strings.CutPrefix(name, kubernetesPrefix); ok {
+		return user
+	}
+	return row.GetSpec().GetClient()
 }

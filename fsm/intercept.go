@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"net/netip"
@@ -114,6 +115,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		LeaseUntil:  t.deadlineAfter(capLease(policy, op.GetLease())),
 		Policy:      policy.GetName(),
 		Identity:    session.GetIdentity(),
+		User:        op.GetUser(),
 	}
 	t.putIntercept(row)
 	t.putChildren(workload, row, ports)
@@ -245,7 +247,7 @@ func (t *tx) displaceConflicts(
 				notice += "; "
 			}
 			notice += fmt.Sprintf("displaced intercept %q of client %q, who is away",
-				row.GetId(), row.GetSpec().GetClient())
+				row.GetId(), OwnerName(row))
 		}
 	}
 	return notice, nil
@@ -296,6 +298,10 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
 			"intercept %q not found", op.GetId())
 	}
+	if op.GetRevoke() && old.GetCreateRevision() <= op.GetSeenModifyRevision() {
+		t.revokeIntercept(old, op.GetMessage())
+		return done()
+	}
 	if old.GetModifyRevision() != op.GetSeenModifyRevision() {
 		return reject(commandv1.Code_CODE_ABORTED, ReasonConflict,
 			"intercept %q was changed: modify revision is %d, not %d",
@@ -325,6 +331,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	if away := commandv1.OwnerState_OWNER_STATE_AWAY; row.GetCompat() && row.GetOwnerState() == away && old.GetOwnerState() != away {
 		row.AwaySince = t.now()
 	}
+	row.User = cmp.Or(op.GetUser(), row.GetUser())
 	if op.GetClearAgent() {
 		clearAgent(row)
 	}
@@ -333,4 +340,26 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	}
 	t.putIntercept(row)
 	return withIntercept(row)
+}
+
+// revokedRetention is how long the owner of a revoked intercept has to learn the reason.
+const revokedRetention = 60 * 1e9
+
+// revokeIntercept ends an intercept and its children. The contract has no disposition for
+// this; BAD_ARGS is final and makes stock clients show the message.
+func (t *tx) revokeIntercept(old *commandv1.InterceptRow, message string) {
+	if old.GetRevoked() {
+		return
+	}
+	for _, row := range t.familyOf(old) {
+		row = edit(row)
+		row.Revoked, row.Disposition, row.Message = true, manager.InterceptDispositionType_BAD_ARGS, truncate(message, maxLine)
+		row.Environment, row.SealedEnvironment, row.Metadata, row.Mounts = nil, nil, nil, nil
+		row.OwnerState = commandv1.OwnerState_OWNER_STATE_PRESENT
+		if row.GetParent() == "" {
+			row.LeaseUntil = t.deadlineAfter(revokedRetention)
+		}
+		clearAgent(row)
+		t.putIntercept(row)
+	}
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"path"
 	"slices"
 	"strings"
@@ -76,22 +75,44 @@ func (t *tx) checkPolicy(p *commandv1.PolicyRow) *commandv1.Result {
 	return nil
 }
 
-// PolicyFor returns the first policy, by order and then name, that matches an
-// intercept. It returns nil, true if no policies exist, and nil, false if none of
-// them matches.
-func (r *Root) PolicyFor(identity string, spec *manager.InterceptSpec) (p *commandv1.PolicyRow, ok bool) {
-	if r.policies.rows.Len() == 0 {
-		return nil, true
-	}
-	all := slices.Collect(r.Policies)
-	slices.SortStableFunc(all, func(a, b *commandv1.PolicyRow) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
-	for _, p := range all {
-		if matchesAny(p.GetIdentities(), identity) && matchesAny(p.GetNamespaces(), spec.GetNamespace()) &&
-			matchesAny(p.GetWorkloads(), spec.GetAgent()) {
-			return p, true
+// PolicyFor returns the first policy that matches a workload, or nil.
+func (r *Root) PolicyFor(identity, namespace, workload string) *commandv1.PolicyRow {
+	return r.FirstPolicy(identity, namespace, func(p *commandv1.PolicyRow) bool { return CoversWorkload(p, workload) })
+}
+
+// FirstPolicy returns the first policy, by order and then name, that matches identity and
+// namespace and satisfies accept, or nil.
+func (r *Root) FirstPolicy(identity, namespace string, accept func(*commandv1.PolicyRow) bool) (first *commandv1.PolicyRow) {
+	for p := range r.Policies {
+		if (first == nil || p.GetOrder() < first.GetOrder()) && matchesAny(p.GetNamespaces(), namespace) && coversIdentity(p, identity) && accept(p) {
+			first = p
 		}
 	}
-	return nil, false
+	return first
+}
+
+// CoversWorkload reports whether p applies to the workloads of a name.
+func CoversWorkload(p *commandv1.PolicyRow, name string) bool {
+	return matchesAny(p.GetWorkloads(), name) || matchesAny(p.GetWorkloads(), PlainName(name))
+}
+
+// PlainName returns a workload's name without the ":kind" that distinguishes it from
+// another of the same name.
+func PlainName(workload string) string {
+	name, _, _ := strings.Cut(workload, ":")
+	return name
+}
+
+// coversIdentity reports whether p applies to identity. A '*' matches the slashes within
+// a name, which is a URL or an ARN for some Kubernetes users.
+func coversIdentity(p *commandv1.PolicyRow, identity string) bool {
+	flatten := func(uri string) string {
+		_, name := roleOf(uri)
+		return strings.TrimSuffix(uri, name) + strings.ReplaceAll(name, "/", "\x00")
+	}
+	return len(p.GetIdentities()) == 0 || slices.ContainsFunc(p.GetIdentities(), func(g string) bool {
+		return g == identity || matchesAny([]string{flatten(g)}, flatten(identity))
+	})
 }
 
 // matchesAny reports whether globs is empty or one of them matches text. A '*' does
@@ -104,15 +125,11 @@ func matchesAny(globs []string, text string) bool {
 }
 
 // CheckPolicy evaluates the policies for a new intercept. It returns the matching
-// policy, if any, and a rejection if the intercept is not allowed.
+// policy, if any, and a rejection if that policy forbids the intercept. Whether an
+// intercept that matches no policy is allowed is for the proposing server to decide.
 func (r *Root) CheckPolicy(identity string, spec *manager.InterceptSpec) (*commandv1.PolicyRow, *commandv1.Result) {
-	p, ok := r.PolicyFor(identity, spec)
-	switch {
-	case !ok:
-		return nil, withHint(reject(commandv1.Code_CODE_PERMISSION_DENIED, ReasonPolicyNoMatch,
-			"no policy allows intercepts of %s/%s", spec.GetNamespace(), spec.GetAgent()),
-			"ask an operator to add a policy")
-	case p == nil:
+	p := r.PolicyFor(identity, spec.GetNamespace(), spec.GetAgent())
+	if p == nil {
 		return nil, nil
 	}
 	denied := func(feature string) *commandv1.Result {

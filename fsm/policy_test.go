@@ -59,7 +59,7 @@ func evaluatePolicies(policies map[string]*commandv1.PolicyRow, identity string,
 			return ReasonPolicyDenied, name
 		}
 	}
-	return ReasonPolicyNoMatch, ""
+	return "", ""
 }
 
 // TestPoliciesFollowTheModel compares CheckPolicy and CreateIntercept with

@@ -38,7 +38,7 @@ const (
 	ReasonKeyActive      = "KEY_ACTIVE"
 	ReasonOperatorOnly   = "OPERATOR_ONLY"
 	ReasonPolicyDenied   = "POLICY_DENIED"
-	ReasonPolicyNoMatch  = "POLICY_NO_MATCH"
+	ReasonNodeScope      = "NODE_SCOPE"
 	ReasonPolicyNotFound = "POLICY_NOT_FOUND"
 
 	ReasonBundleNotFound    = "BUNDLE_NOT_FOUND"

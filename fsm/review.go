@@ -31,7 +31,8 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	}
 	row = applyReview(row, session, review)
 	row.PodIp = t.work.checkedPodIP(agent, row.GetPodIp())
-	if res := firstRejection(checkSealedSize(op.GetSealedEnvironment()), t.checkSize("review", review, maxReviewBytes)); res != nil {
+	if res := firstRejection(t.checkMayHost(agent.GetNamespace(), row.GetPodIp()),
+		checkSealedSize(op.GetSealedEnvironment()), t.checkSize("review", review, maxReviewBytes)); res != nil {
 		return res
 	}
 	row.Message = truncate(row.GetMessage(), maxLine)

@@ -43,6 +43,7 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		Identity:  t.cmd.GetIdentity(),
 		Client:    info,
 		Compat:    op.GetCompat(),
+		User:      op.GetUser(),
 		CreatedAt: t.now(),
 	}
 	put(t, &t.work.sessions, row)

@@ -26,8 +26,8 @@ const (
 func AgentView(row *commandv1.InterceptRow) (manager.InterceptDispositionType, bool) {
 	d := row.GetDisposition()
 	switch {
-	case d == manager.InterceptDispositionType_REMOVED:
-		return d, true
+	case d == manager.InterceptDispositionType_REMOVED, row.GetRevoked():
+		return manager.InterceptDispositionType_REMOVED, true
 	case row.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY:
 		return manager.InterceptDispositionType_NO_CLIENT, false
 	case rearming(row):

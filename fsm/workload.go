@@ -81,7 +81,9 @@ func (t *tx) checkReport(
 		if reports[key] != nil {
 			return nil, invalid("workload %s is reported twice", key)
 		}
-		reports[key] = w
+		if w = t.withinScope(w); w != nil {
+			reports[key] = w
+		}
 	}
 	return reports, nil
 }
@@ -242,7 +244,7 @@ func (t *tx) checkAgentsUnused(session *commandv1.SessionRow, row *commandv1.Wor
 			continue
 		}
 		return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentInUse,
-			"the agents of workload %s.%s serve an intercept of client %q", row.GetName(), row.GetNamespace(), i.GetSpec().GetClient()),
+			"the agents of workload %s.%s serve an intercept of client %q", row.GetName(), row.GetNamespace(), OwnerName(i)),
 			"nothing was changed: name other workloads, or ask an operator")
 	}
 	return nil

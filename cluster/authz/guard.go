@@ -103,7 +103,7 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 // CloseStreams cancels the streams of a denied identity and returns their number. A
 // handler blocked in Recv or Send returns only when its connection closes.
 func (g *Guard) CloseStreams(uri, reason string) int {
-	return g.streams.cancelAll(uri, deniedError(uri, reason))
+	return g.streams.cancelAll(uri, DeniedError(uri, reason))
 }
 
 type callerStream struct {
@@ -173,8 +173,7 @@ func (g *Guard) checkRole(id pki.ID, method string) error {
 		return errs.New(codes.PermissionDenied, ReasonNoRule, "no role may call %s", method)
 	}
 	if !slices.Contains(allowed, id.Role) {
-		return errs.New(codes.PermissionDenied, ReasonRole, "role %s may not call %s", id.Role, method).
-			WithHint("use a certificate with one of the roles %v", allowed)
+		return roleError(id, method, allowed)
 	}
 	return g.checkDenyList(id)
 }
@@ -184,12 +183,13 @@ func (g *Guard) checkDenyList(id pki.ID) error {
 		return nil
 	}
 	if reason, denied := g.Denied(id.String()); denied {
-		return deniedError(id.String(), reason)
+		return DeniedError(id.String(), reason)
 	}
 	return nil
 }
 
-func deniedError(uri, reason string) *errs.Error {
+// DeniedError returns the error for an identity on the deny-list.
+func DeniedError(uri, reason string) *errs.Error {
 	return errs.New(codes.PermissionDenied, ReasonDenied, "%s is on the deny-list: %s", uri, reason).
 		WithHint("an operator can restore access with `trivet identity allow`")
 }

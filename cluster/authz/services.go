@@ -33,8 +33,7 @@ func checkService(id pki.ID, req any) error {
 		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "unknown node service %s", service)
 	}
 	if !slices.Contains(allowed, id.Role) {
-		return errs.New(codes.PermissionDenied, ReasonRole, "role %s may not call GetRelayTickets for %s", id.Role, service).
-			WithHint("use a certificate with one of the roles %v", allowed)
+		return roleError(id, "GetRelayTickets for "+service.String(), allowed)
 	}
 	return nil
 }

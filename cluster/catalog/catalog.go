@@ -37,7 +37,7 @@ type Authority interface {
 	// Hold keeps a workload in the replicated state while a client session lasts.
 	Hold(ctx context.Context, session string, workload *commandv1.WorkloadRow) error
 	// OwnersOf returns the destinations of a connection to a pod or Service address.
-	// For a Service, Pod is nil.
+	// For a Service, Pod is nil. Port 0 matches any Service with the address.
 	OwnersOf(addr netip.AddrPort) []Placement
 }
 

@@ -102,7 +102,8 @@ func (c *Cluster) start(m *Member, ln net.Listener) {
 // config returns m's configuration. If ln is nil, the server binds m.Address.
 func (c *Cluster) config(m *Member, ln net.Listener) cluster.Config {
 	cfg := cluster.Config{
-		Name: m.Name, DataDir: m.DataDir, Listener: ln, Listen: m.Address, Advertise: m.Address, Source: m.source,
+		AllowWithoutPolicies: true,
+		Name:                 m.Name, DataDir: m.DataDir, Listener: ln, Listen: m.Address, Advertise: m.Address, Source: m.source,
 		Keyring: c.Keyring, Issuing: c.Issuing,
 		Logger: slog.New(slog.NewTextHandler(testWriter{c.T}, &slog.HandlerOptions{Level: slog.LevelWarn})).With("server", m.Name),
 		// Longer Raft timeouts tolerate the race detector and parallel tests.

@@ -83,12 +83,12 @@ func (r *Resolver) search(ctx context.Context, scope Scope, name string, qtype u
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	var firstErr error
-	for _, candidate := range scope.candidates(name) {
+	for _, candidate := range slices.DeleteFunc(scope.candidates(name), scope.hides) {
 		if firstErr != nil && candidate != name {
 			continue // the cluster domain is failing; leave time for the name itself
 		}
 		records, err := r.lookup(ctx, candidate, qtype)
-		if err == nil && len(records) > 0 {
+		if records = slices.DeleteFunc(records, scope.hidesRecord); err == nil && len(records) > 0 {
 			return records, nil
 		}
 		firstErr = cmp.Or(firstErr, err)

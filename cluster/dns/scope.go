@@ -2,7 +2,10 @@ package dns
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
+
+	"github.com/miekg/dns"
 )
 
 // A Scope is the context in which a client's names are resolved.
@@ -11,6 +14,9 @@ type Scope struct {
 	Namespace string
 	// Domain is the cluster domain, with a trailing dot.
 	Domain string
+	// Visible reports whether the client may see the names of a namespace. If it is nil,
+	// all are visible.
+	Visible func(namespace string) bool
 	// Workload returns the addresses of a workload's pods.
 	Workload func(namespace, name string) []netip.Addr
 }
@@ -47,4 +53,37 @@ func (s Scope) workloadAddrs(name string) []netip.Addr {
 		return nil
 	}
 	return s.Workload(parts[1], parts[0])
+}
+
+// hides reports whether name is that of a Service or pod in an invisible namespace.
+func (s Scope) hides(name string) bool {
+	if s.Visible == nil {
+		return false
+	}
+	// An escape, such as \115vc, could disguise the name.
+	if strings.Contains(name, `\`) {
+		return true
+	}
+	rest, ok := strings.CutSuffix(strings.ToLower(name), "."+s.Domain)
+	labels := strings.Split(rest, ".")
+	n := len(labels)
+	return ok && n >= 2 && (labels[n-1] == "svc" || labels[n-1] == "pod") && !s.Visible(labels[n-2])
+}
+
+// hidesRecord reports whether rr refers to a hidden name.
+func (s Scope) hidesRecord(rr dns.RR) bool {
+	switch rr := rr.(type) {
+	case *dns.PTR:
+		return s.hides(rr.Ptr)
+	case *dns.SRV:
+		return s.hides(rr.Target)
+	}
+	return false
+}
+
+// MayDelegate reports whether a pod can resolve name without revealing a hidden one.
+func (s Scope) MayDelegate(name string) bool {
+	// A single label can only name a Service in the pod's own namespace.
+	return strings.Count(name, ".") == 1 || !slices.ContainsFunc(s.candidates(name), s.hides) &&
+		(!strings.HasSuffix(strings.ToLower(name), ".arpa.") || s.Visible == nil || s.Visible(""))
 }

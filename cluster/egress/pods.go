@@ -39,7 +39,9 @@ func NewPods(state State, authority catalog.Authority) *Pods {
 
 // A pod was reported by an agent if session is set, and otherwise by a node.
 type pod struct {
-	namespace, session string
+	namespace, workload, session string
+	// host marks a pod that shares its node's address.
+	host bool
 	// compat marks a report by an agent without a certificate.
 	compat bool
 }
@@ -51,7 +53,7 @@ func (p *Pods) findOwners(to netip.AddrPort) (found []pod) {
 		return p.lookup(to.Addr())
 	}
 	for _, owner := range p.authority.OwnersOf(to) {
-		x := pod{namespace: owner.Namespace}
+		x := pod{namespace: owner.Namespace, workload: owner.Name}
 		if a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid()); ok && !a.GetCompat() {
 			x.session = a.GetId()
 		}
@@ -149,7 +151,7 @@ type podAddr struct {
 func podsOfSession(row *commandv1.SessionRow) []podAddr {
 	a := row.GetAgent()
 	if ip := parsePodIP(a.GetPodIp()); a != nil && ip.IsValid() {
-		return []podAddr{{ip, pod{a.GetNamespace(), row.GetId(), row.GetCompat()}}}
+		return []podAddr{{ip, pod{namespace: a.GetNamespace(), workload: a.GetName(), session: row.GetId(), compat: row.GetCompat()}}}
 	}
 	return nil
 }
@@ -157,7 +159,7 @@ func podsOfSession(row *commandv1.SessionRow) []podAddr {
 func podsOfWorkload(row *commandv1.WorkloadRow) (out []podAddr) {
 	for _, reported := range row.GetPods() {
 		if ip := parsePodIP(reported.GetIp()); ip.IsValid() {
-			out = append(out, podAddr{ip, pod{namespace: row.GetNamespace()}})
+			out = append(out, podAddr{ip, pod{namespace: row.GetNamespace(), workload: row.GetName(), host: reported.GetHostNetwork()}})
 		}
 	}
 	return out

@@ -1,8 +1,10 @@
 package egress
 
 import (
+	"iter"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 
 	"trivet/fsm"
 	"trivet/internal/settings"
@@ -17,9 +19,8 @@ type Request struct {
 	To netip.AddrPort
 	// Network is the cluster's network configuration.
 	Network settings.Network
-	// Manages reports whether the client may use a namespace. The empty name stands
-	// for addresses outside all namespaces.
-	Manages func(namespace string) bool
+	// Allows reports whether the client may connect to or from a workload.
+	Allows func(Workload) bool
 	// Dials reports whether an agent session accepts dial requests.
 	Dials func(session string) bool
 }
@@ -29,7 +30,14 @@ type Route struct {
 	Allowed bool
 	// Agent is the session of the agent that dials, "" for the manager.
 	Agent string
+	// To is the destination's workload, and From the agent's.
+	To, From Workload
 }
+
+// A Workload owns addresses. The zero value stands for those outside all namespaces.
+type Workload struct{ Namespace, Name string }
+
+func (w Workload) String() string { return w.Namespace + "/" + w.Name }
 
 // Choose authorizes a connection and selects its dialer.
 func (p *Pods) Choose(req Request) Route {
@@ -42,33 +50,62 @@ func (p *Pods) Choose(req Request) Route {
 			return Route{}
 		}
 	}
-	unconfined := req.Manages("")
-	allowed := unconfined && routed(req.Network, ip)
-	for _, pod := range p.findOwners(req.To) {
-		if !req.Manages(pod.namespace) {
-			continue
-		}
-		// An unauthenticated agent's claimed address permits routing only to that
-		// agent.
-		allowed = allowed || !pod.compat
-		if pod.session != "" && req.Dials(pod.session) {
-			return Route{Allowed: true, Agent: pod.session}
+	pods := p.findOwners(req.To)
+	if slices.ContainsFunc(pods, isHost) {
+		// The ports at this address may be the node's, so only an operator's setting opens it.
+		return Route{Allowed: routed(settings.Network{AlsoProxy: req.Network.AlsoProxy}, ip) && req.Allows(Workload{})}
+	}
+	var route Route
+	known := false
+	for _, pod := range pods {
+		// An unauthenticated agent's claimed address permits routing only to that agent.
+		known = known || !pod.compat
+		switch w := (Workload{pod.namespace, pod.workload}); {
+		case !req.Allows(w):
+		case pod.session != "" && req.Dials(pod.session):
+			return Route{Allowed: true, Agent: pod.session, To: w, From: w}
+		case !pod.compat:
+			route = Route{Allowed: true, To: w}
 		}
 	}
-	if unconfined && !ip.IsLoopback() && !ip.IsLinkLocalUnicast() || allowed {
-		if agent, ok := req.pickAgent(req.interceptedAgents); ok {
-			return Route{Allowed: true, Agent: agent}
-		}
-	}
-	if !allowed {
+	if !route.Allowed && (known || !req.Allows(Workload{})) {
 		return Route{}
 	}
-	if ns := req.Client.GetClient().GetNamespace(); ns != "" && req.Manages(ns) {
-		if agent, ok := req.pickAgent(req.agentsIn(ns)); ok {
-			return Route{Allowed: true, Agent: agent}
+	route.Allowed = route.Allowed || routed(req.Network, ip)
+	var agent *commandv1.SessionRow
+	if route.Allowed || !ip.IsLoopback() && !ip.IsLinkLocalUnicast() {
+		agent = req.pickAgent(req.interceptedAgents)
+	}
+	if ns := req.Client.GetClient().GetNamespace(); agent == nil && route.Allowed && ns != "" {
+		agent = req.pickAgent(req.agentsIn(ns))
+	}
+	if agent != nil {
+		route.Allowed, route.Agent, route.From = true, agent.GetId(), workloadOf(agent)
+	}
+	return route
+}
+
+// OnHostNetwork reports whether an agent's connections would come from its node.
+func OnHostNetwork(root *fsm.Root, agent *commandv1.SessionRow) bool {
+	info := agent.GetAgent()
+	w, _ := root.Workload(info.GetNamespace(), info.GetName())
+	return slices.ContainsFunc(w.GetPods(), func(p *commandv1.Pod) bool { return p.GetHostNetwork() && p.GetUid() == info.GetPodUid() })
+}
+
+func isHost(p pod) bool { return p.host }
+
+func workloadOf(agent *commandv1.SessionRow) Workload {
+	return Workload{agent.GetAgent().GetNamespace(), agent.GetAgent().GetName()}
+}
+
+// Namespaces returns the namespaces that ip is known to belong to.
+func (p *Pods) Namespaces(ip netip.Addr) (names []string) {
+	for _, pod := range p.findOwners(netip.AddrPortFrom(ip, 0)) {
+		if !pod.compat && !slices.Contains(names, pod.namespace) {
+			names = append(names, pod.namespace)
 		}
 	}
-	return Route{Allowed: true}
+	return names
 }
 
 // routed reports whether clients are configured to route ip to the cluster.
@@ -115,19 +152,19 @@ func (req Request) agentsIn(namespace string) func(func(*commandv1.SessionRow) b
 // maxCandidates limits the agents considered per connection.
 const maxCandidates = 64
 
-// pickAgent returns a random agent that accepts dial requests.
-func (req Request) pickAgent(agents func(func(*commandv1.SessionRow) bool)) (session string, ok bool) {
+// pickAgent returns a random agent that may dial for the client, or nil.
+func (req Request) pickAgent(agents iter.Seq[*commandv1.SessionRow]) (picked *commandv1.SessionRow) {
 	seen, found := 0, 0
 	for a := range agents {
 		if seen++; seen > maxCandidates {
 			break
 		}
-		if req.Dials(a.GetId()) {
+		if req.Dials(a.GetId()) && req.Allows(workloadOf(a)) && !OnHostNetwork(req.Root, a) {
 			// Reservoir sampling.
 			if found++; rand.IntN(found) == 0 {
-				session = a.GetId()
+				picked = a
 			}
 		}
 	}
-	return session, found > 0
+	return picked
 }

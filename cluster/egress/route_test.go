@@ -93,9 +93,9 @@ func (fx *fixture) choose(c *commandv1.SessionRow, to string, n settings.Network
 	return fx.pods.Choose(Request{
 		Root: fx.Root(), Client: c, To: netip.MustParseAddrPort(to), Network: n,
 		Dials: func(s string) bool { return fx.dials[s] },
-		Manages: func(ns string) bool {
+		Allows: func(w Workload) bool {
 			for _, allowed := range confined {
-				if ns == allowed {
+				if w.Namespace == allowed {
 					return true
 				}
 			}

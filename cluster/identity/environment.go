@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/interceptmd"
 	"trivet/internal/seal"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -19,7 +20,7 @@ const (
 	// for the other fields within the 512 KiB command limit.
 	maxEnvironment = 192 << 10
 	// NoteKey is the intercept metadata key that reports a dropped environment.
-	NoteKey = "trivet-environment"
+	NoteKey = interceptmd.KeyEnvironmentNote
 )
 
 // environments maps container names to variables. The empty name holds the

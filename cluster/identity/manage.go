@@ -149,8 +149,8 @@ func (a *Authority) Describe(ctx context.Context) (*operatorv1.GetAuthorityRespo
 	return out, nil
 }
 
-// SetDenied updates the deny-list and returns the revision of the change.
-func (a *Authority) SetDenied(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error) {
+// SetIdentity updates the deny-list or a node's scope, and returns the revision of the change.
+func (a *Authority) SetIdentity(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error) {
 	id, err := pki.ParseID(in.GetUri())
 	if err != nil {
 		return 0, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%w", err).WithHint("use the form spiffe://CLUSTER/ROLE/NAME")
@@ -158,13 +158,15 @@ func (a *Authority) SetDenied(ctx context.Context, caller pki.ID, req *engine.Re
 	switch own := a.cfg.Source.Credentials().ID.Cluster; {
 	case id.Cluster != own:
 		return 0, errs.New(codes.InvalidArgument, pki.ReasonWrongCluster, "%s does not belong to cluster %q", id, own)
-	case in.GetDenied() && id == caller:
+	case in.GetDenied() && (id == caller || id.IsKubernetes() && id.Name == caller.Name):
 		return 0, errs.New(codes.FailedPrecondition, "OWN_IDENTITY", "cannot deny your own identity %s", id).
 			WithHint("ask another operator")
 	}
-	res, err := a.cfg.Core.Propose(ctx, caller.String(), req, &commandv1.Command{Op: &commandv1.Command_PutIdentity{
-		PutIdentity: &commandv1.PutIdentity{Uri: in.GetUri(), Denied: in.GetDenied(), Reason: in.GetReason()},
-	}})
+	op := &commandv1.PutIdentity{Uri: in.GetUri(), Denied: in.GetDenied(), Reason: in.GetReason()}
+	if s := in.GetScope(); s != nil {
+		op.Scope = &commandv1.NodeScope{Namespaces: s.GetNamespaces(), Subnets: s.GetSubnets()}
+	}
+	res, err := a.cfg.Core.Propose(ctx, caller.String(), req, &commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: op}})
 	return res.GetRevision(), err
 }
 

@@ -67,8 +67,10 @@ type Handlers struct {
 	Metrics Interceptor
 	// Guard authorizes RPCs on the main port, and CompatGuard on the compat port.
 	Guard, CompatGuard Interceptor
-	Gate               Gate
-	Limiter            Interceptor
+	// Access applies namespace grants and RBAC on both ports.
+	Access  Interceptor
+	Gate    Gate
+	Limiter Interceptor
 	// Revision returns the revision of the local state.
 	Revision func() uint64
 
@@ -94,8 +96,8 @@ func (h Handlers) newCompatServer() *grpc.Server {
 func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration) *grpc.Server {
 	g := grpc.NewServer(
 		grpc.Creds(creds),
-		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary),
-		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream),
+		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary, h.Access.Unary),
+		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream, h.Access.Stream),
 		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
 		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: compat.Codec{}}),
 		grpc.MaxRecvMsgSize(maxMessageBytes),

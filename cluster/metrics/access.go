@@ -3,6 +3,7 @@ package metrics
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
+	"trivet/cluster/access"
 	"trivet/cluster/kubernetes/login"
 	"trivet/cluster/kubernetes/rbac"
 )
@@ -14,5 +15,14 @@ func Login(signer *login.Signer, reviewer *rbac.Reviewer) prometheus.Collector {
 		e.counters("kubernetes_logins_total", "Login requests of Kubernetes users.", "result", signer.Stats())
 		e.counters("kubernetes_access_checks_total", "RBAC checks.", "result", checks)
 		e.gauge("kubernetes_access_cache_entries", "Cached RBAC decisions.", float64(cached))
+	})
+}
+
+// Access exports the revocations of access.
+func Access(a *access.Authorizer) prometheus.Collector {
+	return collector(func(e emitter) {
+		revoked, audited := a.Stats()
+		e.counters("access_revocations_total", "Intercepts and streams ended by a change of access.", "kind", revoked)
+		e.gauge("access_audit_cache_entries", "Recurring actions whose audit records are merged.", float64(audited))
 	})
 }

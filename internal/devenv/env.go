@@ -242,6 +242,8 @@ func (e *Env) configureServers(n int, compatNamespaces []string) error {
 
 func (e *Env) serverConfig(name, listen, admin string) launch.ServerConfig {
 	return launch.ServerConfig{
+		AllowWithoutPolicies: true,
+
 		Name:        name,
 		DataDir:     e.DataDir(name),
 		Credentials: filepath.Join(e.Dir, provision.ServersDir, name),

@@ -53,3 +53,14 @@ func withEntry(m map[string]string, key, value string) map[string]string {
 	out[key] = value
 	return out
 }
+
+// KeyEnvironmentNote, in the metadata of an intercept, explains a missing environment.
+const KeyEnvironmentNote = "trivet-environment"
+
+const keyRevoked = "trivet-revoked"
+
+// SetRevoked replaces the metadata of an intercept whose owner has lost access.
+func SetRevoked(info *manager.InterceptInfo) { info.Metadata = map[string]string{keyRevoked: "true"} }
+
+// IsRevoked reports whether SetRevoked was applied to info.
+func IsRevoked(info *manager.InterceptInfo) bool { return info.GetMetadata()[keyRevoked] != "" }

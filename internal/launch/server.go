@@ -26,6 +26,8 @@ type ServerConfig struct {
 	Join        []string `json:"join,omitempty"`
 	Token       string   `json:"token,omitempty"`
 
+	AllowWithoutPolicies bool `json:"allowWithoutPolicies,omitempty"`
+
 	Compat   CompatConfig   `json:"compat,omitzero"`
 	Modules  ModulesConfig  `json:"modules,omitzero"`
 	Snapshot SnapshotConfig `json:"snapshot,omitzero"`

@@ -72,6 +72,8 @@ func (c *Cluster) prepare(o Options) error {
 		}
 		hosts, ids.Servers = append(hosts, host), append(ids.Servers, name)
 		cfgs = append(cfgs, launch.ServerConfig{
+			AllowWithoutPolicies: true,
+
 			Name:        name,
 			DataDir:     filepath.Join(c.Dir, name, dataSubdir),
 			Credentials: filepath.Join(ids.Dir, provision.ServersDir, name),

@@ -194,7 +194,7 @@ func newSuite(t *testing.T) *suite {
 	}
 	// A catch-all policy keeps one case's policy from affecting other namespaces.
 	if _, err := op.PutPolicy(ctx, &operatorv1.PutPolicyRequest{Policy: &operatorv1.Policy{
-		Name: "everybody", Order: 100, AllowSteal: true, AllowCopy: true, AllowReplace: true,
+		Name: "everybody", Order: 100, AllowSteal: true, AllowCopy: true, AllowReplace: true, AllowConnect: true, AllowEnv: true, AllowFiles: true,
 	}}); err != nil {
 		t.Fatal(err)
 	}

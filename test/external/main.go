@@ -20,7 +20,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"time"
-
 	"trivet/client"
 )
 

@@ -193,12 +193,12 @@ func TestPortForwardAccess(t *testing.T) {
 	}
 
 	c.MustRun(t, "policy", "set", "dev", "--namespaces", "other", "--allow", "steal")
-	p.wantExit(t, render.ExitDenied, "no policy allows connections")
-	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows connections", "ask an operator")
+	p.wantExit(t, render.ExitDenied, "no policy allows")
+	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "trivet policy set")
 	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
-	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "does not allow connections", "ask an operator")
+	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, `does not allow "connect"`, "trivet policy allow dev connect")
 	audit := c.MustRun(t, "audit", "list").Out
-	if !strings.Contains(audit, "workload.port-forward ") || !strings.Contains(audit, "workload.port-forward.denied") {
+	if !strings.Contains(audit, "workload.port-forward ") || !strings.Contains(audit, "access.connect") {
 		t.Errorf("accesses are missing from the audit log:\n%s", audit)
 	}
 }

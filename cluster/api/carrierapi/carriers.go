@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
@@ -46,6 +47,7 @@ type Relay struct {
 type Config struct {
 	Core    Core
 	Catalog catalog.Catalog
+	Access  *access.Authorizer
 	// Keys returns the ticket keys in effect at now.
 	Keys func(now time.Time) ticket.Keys
 	// Relays returns all servers, starting with this one.
@@ -75,6 +77,9 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 	if req.GetService() == carrierv1.Service_SERVICE_TUNNEL {
 		return s.tunnelTickets(ctx, m, req)
 	}
+	if err := s.cfg.Access.CheckRole(ctx, access.Caller(ctx)); err != nil {
+		return nil, err
+	}
 	return s.auditedTickets(ctx, m, req)
 }
 
@@ -87,7 +92,7 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 		return resp, nil
 	}
 	if req.GetWorkload() != nil {
-		return s.workloadTickets(m, req)
+		return s.workloadTickets(ctx, m, req)
 	}
 	root, session, err := s.lookupSession(ctx, req.GetSessionId())
 	if err != nil {
@@ -158,7 +163,8 @@ func (s *Service) lookupSession(ctx context.Context, id string) (*fsm.Root, *com
 	if caller := authz.Caller(ctx).String(); row.GetIdentity() != caller {
 		return nil, nil, errs.New(codes.PermissionDenied, "SESSION_NOT_YOURS", "session %q does not belong to %s", id, caller)
 	}
-	return root, row, nil
+	err = s.cfg.Access.Adopt(ctx, access.Caller(ctx), id)
+	return s.cfg.Core.Root(), row, err
 }
 
 // interceptedNodes returns the sorted names of the nodes whose pods the session
@@ -168,7 +174,7 @@ func interceptedNodes(root *fsm.Root, session string) []string {
 	var out []string
 	for row := range root.InterceptsOf(session) {
 		w, ok := root.Workload(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent())
-		if !ok {
+		if !ok || row.GetRevoked() {
 			continue
 		}
 		for _, pod := range w.GetPods() {

@@ -8,17 +8,18 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
-	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/kube"
 	"trivet/internal/ticket"
-	"trivet/proto/telepresence/manager"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -28,6 +29,8 @@ const (
 	maxGrantedPods = 64
 	// maxGrantedPorts keeps a pod grant within the size limit of a ticket.
 	maxGrantedPorts = 32
+	// maxRechecks bounds the concurrent checks of one CheckPodAccess call.
+	maxRechecks = 64
 )
 
 // portPattern matches a port number or name.
@@ -37,20 +40,25 @@ var portPattern = regexp.MustCompile(`^[\w.-]{1,63}$`)
 func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse]) error {
 	ctx, w := stream.Context(), req.GetWorkload()
 	caller := authz.Caller(ctx).String()
-	root, err := s.admitWatch(ctx, caller, req)
-	if err != nil {
+	if err := s.admitWatch(ctx, caller, req); err != nil {
 		return err
 	}
-	cursor := s.cfg.Core.WatchFrom(root)
+	sub := access.Caller(ctx)
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, s.findDestination(w, nil)) })
 	renew := time.NewTicker(ticket.TTL / 6)
 	defer renew.Stop()
 	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: w.GetNamespace()})
 	defer changes.Close()
+	var allowed *carrierv1.Workload
 	var sent *carrierv1.WatchPodGrantsResponse
 	d := s.findDestination(w, req.GetPorts())
 	for due := true; ; {
-		if err := checkPolicy(root, caller, d.workload); err != nil {
-			return err
+		// A Service can move to another workload.
+		if !proto.Equal(d.workload, allowed) {
+			if err := s.checkDestination(ctx, sub, d); err != nil {
+				return err
+			}
+			allowed = d.workload
 		}
 		if next := d.toResponse(); due || !proto.Equal(next, sent) {
 			resp, err := s.mintPodGrants(caller, d)
@@ -63,7 +71,6 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 			sent, due = next, false
 		}
 		select {
-		case <-cursor.Wait():
 		case <-changes.Changed():
 			changes.Take()
 			d = s.findDestination(w, req.GetPorts())
@@ -74,46 +81,47 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 		case <-s.cfg.Stopping:
 			return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 		}
-		root = cursor.Next().Root
 	}
 }
 
-// admitWatch validates, authorizes and audits req, and returns the state that allowed it.
-func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.WatchPodGrantsRequest) (*fsm.Root, error) {
+// admitWatch validates, authorizes and audits req.
+func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.WatchPodGrantsRequest) error {
 	w, ports := req.GetWorkload(), req.GetPorts()
 	subject := w.GetNamespace() + "/" + w.GetName()
 	if w.GetNamespace() == "" || w.GetName() == "" || len(subject) > ticket.MaxString {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid workload %.100q", subject)
+		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid workload %.100q", subject)
 	}
 	if n := len(ports); n == 0 || n > maxGrantedPorts {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%d ports requested; must be 1 to %d", n, maxGrantedPorts)
+		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%d ports requested; must be 1 to %d", n, maxGrantedPorts)
 	}
 	for _, port := range ports {
 		if !portPattern.MatchString(port) {
-			return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid port %.100q", port)
+			return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid port %.100q", port)
 		}
 	}
-	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
-	if err != nil {
-		return nil, err
+	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
+		return err
 	}
 	record := &commandv1.RecordAudit{
 		Class: commandv1.AuditClass_AUDIT_CLASS_ACTION, Action: "workload.port-forward", Subject: subject, Detail: "ports " + strings.Join(ports, " "),
 	}
+	sub := access.Caller(ctx)
+	if err := s.cfg.Access.Require(ctx, sub, access.Request{Namespace: w.GetNamespace(), Verb: access.List}); err != nil {
+		return err
+	}
 	// The last known pods keep a port-forward going without the API server.
 	if s.findDestination(w, nil).err != nil {
 		if err := s.cfg.Catalog.Ready(ctx); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	denial := checkPolicy(root, caller, s.findDestination(w, nil).workload)
-	if denial != nil {
-		record.Action = "workload.port-forward.denied"
+	if err := s.cfg.Access.Require(ctx, sub, connectTo(s.findDestination(w, nil).workload)); err != nil {
+		return err
 	}
 	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
-		return nil, err
+		return err
 	}
-	return root, denial
+	return nil
 }
 
 // mintPodGrants returns grants for the pods of d.
@@ -137,29 +145,47 @@ func (s *Service) mintPodGrants(caller string, d destination) (*carrierv1.WatchP
 	return resp, nil
 }
 
-// CheckPodAccess reports which users may still connect to their workloads.
-func (s *Service) CheckPodAccess(_ context.Context, req *carrierv1.CheckPodAccessRequest) (*carrierv1.CheckPodAccessResponse, error) {
+// recheckTimeout keeps a slow API server from delaying other revocations. A review that
+// takes longer is cached for the node's next call.
+const recheckTimeout = 500 * time.Millisecond
+
+// CheckPodAccess reports which users still have their access. Only a definite denial
+// ends it.
+func (s *Service) CheckPodAccess(ctx context.Context, req *carrierv1.CheckPodAccessRequest) (*carrierv1.CheckPodAccessResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
-	root := s.cfg.Core.Root()
-	resp := new(carrierv1.CheckPodAccessResponse)
-	for _, a := range req.GetAccesses() {
-		identity, _ := root.Identity(a.GetClient())
-		resp.Allowed = append(resp.Allowed, !identity.GetDenied() && checkPolicy(root, a.GetClient(), a.GetWorkload()) == nil)
+	ctx, cancel := context.WithTimeout(access.WithRecheck(ctx), recheckTimeout)
+	defer cancel()
+	resp := &carrierv1.CheckPodAccessResponse{Allowed: make([]bool, len(req.GetAccesses()))}
+	var checks errgroup.Group
+	checks.SetLimit(maxRechecks)
+	for i, a := range req.GetAccesses() {
+		checks.Go(func() error {
+			resp.Allowed[i] = !access.IsDenied(s.recheck(ctx, a))
+			return nil
+		})
 	}
-	return resp, nil
+	return resp, checks.Wait()
+}
+
+func (s *Service) recheck(ctx context.Context, a *carrierv1.PodAccess) error {
+	sub := access.Subject{Identity: a.GetClient(), User: kube.User(a.GetUser())}
+	if a.GetWorkload() == nil {
+		return s.cfg.Access.CheckRole(ctx, sub)
+	}
+	return s.cfg.Access.Check(ctx, sub, connectTo(a.GetWorkload()))
 }
 
 // workloadTickets issues tickets for a carrier to one node of a workload. Their grant
 // names no session, so the carrier is of no use without a pod grant.
-func (s *Service) workloadTickets(m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
+func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	root, w, nodes := s.cfg.Core.Root(), req.GetWorkload(), req.GetNodes()
 	if len(nodes) != 1 {
 		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "tickets requested for %d nodes; must be 1", len(nodes))
 	}
 	d := s.findDestination(w, nil)
-	if err := checkPolicy(root, m.caller.String(), d.workload); err != nil {
+	if err := s.checkDestination(ctx, access.Caller(ctx), d); err != nil {
 		return nil, err
 	}
 	if !slices.ContainsFunc(d.pods, func(p *carrierv1.GrantedPod) bool { return p.GetNode() == nodes[0] }) {
@@ -168,16 +194,15 @@ func (s *Service) workloadTickets(m minter, req *carrierv1.GetRelayTicketsReques
 	return m.mintTunnelTickets(root, nodes, nil), nil
 }
 
-// checkPolicy returns an error unless identity may connect to the pods of w. Like
-// stealing, a connection can affect the application, so it needs the same permission.
-func checkPolicy(root *fsm.Root, identity string, w *carrierv1.Workload) error {
-	switch p, ok := root.PolicyFor(identity, &manager.InterceptSpec{Namespace: w.GetNamespace(), Agent: w.GetName()}); {
-	case !ok:
-		return errs.New(codes.PermissionDenied, fsm.ReasonPolicyNoMatch, "no policy allows connections to %s/%s", w.GetNamespace(), w.GetName()).
-			WithHint("ask an operator to add a policy")
-	case p != nil && !p.GetAllowSteal():
-		return errs.New(codes.PermissionDenied, fsm.ReasonPolicyDenied, "policy %q does not allow connections to %s/%s", p.GetName(), w.GetNamespace(), w.GetName()).
-			WithHint("ask an operator for a policy that allows stealing traffic")
+// checkDestination returns an error unless sub may connect to d. The error names the
+// workload behind a Service only if sub may list the namespace.
+func (s *Service) checkDestination(ctx context.Context, sub access.Subject, d destination) error {
+	if err := s.cfg.Access.Check(ctx, sub, access.Request{Namespace: d.workload.GetNamespace(), Verb: access.List}); err != nil {
+		return err
 	}
-	return nil
+	return s.cfg.Access.Check(ctx, sub, connectTo(d.workload))
+}
+
+func connectTo(w *carrierv1.Workload) access.Request {
+	return access.Request{Namespace: w.GetNamespace(), Workload: w.GetName(), Verb: access.Connect}
 }

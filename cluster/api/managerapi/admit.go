@@ -6,10 +6,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/egress"
-	"trivet/cluster/engine"
 	"trivet/internal/errs"
+	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -35,34 +36,56 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	case agent.GetIdentity() != authz.Caller(ctx).String():
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s has no agent for pod %q", authz.Caller(ctx), req.GetPodUid())
 	}
-	manages := func(ns string) bool { return ns != "" && ns == client.GetClient().GetNamespace() }
-	if c := s.cfg.Compat; c != nil && c.Clients {
-		manages = c.Allows
+	if req.GetRecheck() {
+		return s.admit(access.WithRecheck(ctx), client, agent, req)
 	}
-	if ns := agent.GetAgent().GetNamespace(); !manages(ns) {
-		return notManaged(ns)
+	if err := s.admit(ctx, client, agent, req); !access.IsDenied(err) {
+		return err
+	}
+	s.cfg.Access.CatchUp(ctx)
+	return s.admit(ctx, client, agent, req)
+}
+
+func (s *Service) admit(ctx context.Context, client, agent *commandv1.SessionRow, req *nodev1.AdmitClientRequest) error {
+	sub, info := access.SessionOwner(client), agent.GetAgent()
+	if err := s.cfg.Access.Check(ctx, sub, access.Request{Namespace: info.GetNamespace(), Workload: info.GetName(), Verb: access.Use}); err != nil {
+		return err
 	}
 	if req.GetDestination() == "" {
-		return nil
+		return s.checkResolved(ctx, sub, req.GetResolved())
 	}
 	to, err := netip.ParseAddrPort(req.GetDestination())
 	if err != nil {
 		return errs.New(codes.InvalidArgument, "BAD_CONNECTION", "destination: %w", err)
 	}
-	query := egress.Request{
-		Root: s.cfg.Core.Root(), Client: client, To: to, Manages: manages,
-		Dials: func(session string) bool { return session == agent.GetId() },
+	if egress.OnHostNetwork(s.cfg.Core.Root(), agent) {
+		return notAllowed(to)
 	}
-	query.Network = s.network(query.Root)
-	if s.pods.Choose(query).Allowed {
-		return nil
-	}
-	// The local state may be stale; confirm before denying.
-	if query.Root, err = s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
+	// The pod dials, whichever agent the manager would choose.
+	from := egress.Workload{Namespace: info.GetNamespace(), Name: info.GetName()}
+	if err := s.checkConnect(ctx, sub, from); err != nil {
 		return err
 	}
-	if s.pods.Choose(query).Allowed {
-		return nil
+	route, err := s.route(ctx, sub, client, to, func(session string) bool { return session == agent.GetId() })
+	if !req.GetRecheck() {
+		route.Agent, route.From = agent.GetId(), from
+		s.auditOutbound(ctx, sub, to, route, err)
 	}
-	return notAllowed(to)
+	return err
+}
+
+// checkResolved returns an error if an address belongs to a namespace that sub cannot list.
+func (s *Service) checkResolved(ctx context.Context, sub access.Subject, addrs []string) error {
+	for _, text := range addrs {
+		ip, err := netip.ParseAddr(text)
+		if err != nil {
+			return errs.New(codes.InvalidArgument, "BAD_CONNECTION", "resolved address: %w", err)
+		}
+		for _, ns := range s.pods.Namespaces(ip.Unmap()) {
+			if err := s.cfg.Access.Check(ctx, sub, access.Request{Namespace: ns, Verb: access.List}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

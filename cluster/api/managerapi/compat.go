@@ -5,18 +5,13 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
-
-// notManaged returns an error whose text Telepresence prescribes.
-func notManaged(namespace string) error {
-	return errs.New(codes.FailedPrecondition, "NAMESPACE_NOT_MANAGED", "namespace %s is not managed", namespace).
-		WithHint("the compat listener is restricted to other namespaces")
-}
 
 // checkManaged rejects namespaces outside the caller's confinement.
 func checkManaged(ctx context.Context, namespaces ...string) error {
@@ -26,39 +21,10 @@ func checkManaged(ctx context.Context, namespaces ...string) error {
 	}
 	for _, ns := range namespaces {
 		if !c.Allows(ns) {
-			return notManaged(ns)
+			return access.NotManaged(ns)
 		}
 	}
 	return nil
-}
-
-// watchNamespaces resolves and authorizes the namespaces of a watch. An empty name
-// means the session's namespace.
-func watchNamespaces(ctx context.Context, row *commandv1.SessionRow, names ...string) (namespaces, error) {
-	for _, ns := range names {
-		if ns == "" {
-			continue
-		}
-		if err := checkManaged(ctx, ns); err != nil {
-			return nil, err
-		}
-	}
-	return confineNamespaces(ctx, resolveNamespaces(row, names)), nil
-}
-
-// confineNamespaces intersects in with the caller's confinement.
-func confineNamespaces(ctx context.Context, in namespaces) namespaces {
-	c := authz.Confined(ctx)
-	if c == nil || c.AllowsAll() {
-		return in
-	}
-	out := make(namespaces)
-	for _, ns := range c.Namespaces {
-		if in.has(ns) {
-			out[ns] = struct{}{}
-		}
-	}
-	return out
 }
 
 // actingIdentity returns the identity under which the caller acts on its session. A

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"sigs.k8s.io/yaml"
 
+	"trivet/cluster/access"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/settings"
@@ -132,7 +133,7 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 		return nil, err
 	}
 	ns := cmp.Or(req.GetNamespace(), sess.GetClient().GetNamespace())
-	if err := checkManaged(ctx, ns); err != nil {
+	if err := s.require(ctx, sess, ns, "", access.List); err != nil {
 		return nil, err
 	}
 	target, err := s.resolveWorkload(ctx, ns, req.GetName())

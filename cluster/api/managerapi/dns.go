@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"trivet/cluster/access"
 	"trivet/cluster/dns"
 	"trivet/cluster/engine"
 	"trivet/fsm"
@@ -119,10 +120,14 @@ func (s *Service) LookupDNS(ctx context.Context, req *manager.DNSRequest) (*mana
 	}
 	defer done()
 	root := s.cfg.Core.Root()
-	if out := s.queryAgents(ctx, root, sess, req); out != nil {
+	scope, err := s.scope(ctx, root, sess)
+	if err != nil {
+		return nil, err
+	}
+	if out := s.queryAgents(ctx, root, sess, scope, req); out != nil {
 		return out, nil
 	}
-	out, err := s.cfg.Resolver.Query(ctx, s.scope(ctx, root, sess), req.GetName(), uint16(req.GetType()))
+	out, err := s.cfg.Resolver.Query(ctx, scope, req.GetName(), uint16(req.GetType()))
 	if err == nil {
 		return out, nil
 	}
@@ -151,7 +156,11 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 		return nil, err
 	}
 	defer done()
-	ips, err := s.cfg.Resolver.Addresses(ctx, s.scope(ctx, s.cfg.Core.Root(), sess), req.GetName())
+	scope, err := s.scope(ctx, s.cfg.Core.Root(), sess)
+	if err != nil {
+		return nil, err
+	}
+	ips, err := s.cfg.Resolver.Addresses(ctx, scope, req.GetName())
 	if err != nil {
 		_, failure := dns.Failure(err)
 		return nil, failure
@@ -189,11 +198,12 @@ func (s *Service) acquireLookup(ctx context.Context) (done func(), err error) {
 // LookupsRefused returns the number of queries rejected by the concurrency limit.
 func (s *Service) LookupsRefused() uint64 { return s.lookupsRefused.Load() }
 
-func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow) dns.Scope {
+func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow) (dns.Scope, error) {
+	visible, err := s.cfg.Access.Visible(ctx, subjectOf(ctx, sess))
 	return dns.Scope{
-		Namespace: sess.GetClient().GetNamespace(), Domain: s.network(root).Domain(),
+		Namespace: sess.GetClient().GetNamespace(), Domain: s.network(root).Domain(), Visible: visible,
 		Workload: func(namespace, name string) (ips []netip.Addr) {
-			if checkManaged(ctx, namespace) != nil {
+			if !visible(namespace) {
 				return nil
 			}
 			row, _ := s.cfg.Catalog.Get(namespace, name)
@@ -204,14 +214,14 @@ func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.Ses
 			}
 			return ips
 		},
-	}
+	}, err
 }
 
 // queryAgents returns the response with the lowest RCode, or nil if no agent
 // responds in time.
-func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, req *manager.DNSRequest) *manager.DNSResponse {
-	agents := agentsFor(root, sess)
-	if len(agents) == 0 {
+func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *commandv1.SessionRow, scope dns.Scope, req *manager.DNSRequest) *manager.DNSResponse {
+	agents := agentsFor(root, sess, scope.Visible)
+	if len(agents) == 0 || !scope.MayDelegate(req.GetName()) {
 		return nil
 	}
 	rand.Shuffle(len(agents), func(i, j int) { agents[i], agents[j] = agents[j], agents[i] })
@@ -242,11 +252,11 @@ func (s *Service) queryAgents(ctx context.Context, root *fsm.Root, sess *command
 
 // agentsFor returns the legacy agents of the workloads that a client intercepts or,
 // if there are none, of its namespace.
-func agentsFor(root *fsm.Root, sess *commandv1.SessionRow) []string {
+func agentsFor(root *fsm.Root, sess *commandv1.SessionRow, visible access.Scope) []string {
 	seen := make(map[string]bool)
 	var out []string
 	add := func(row *commandv1.SessionRow) {
-		if row.GetGeneration() == commandv1.Generation_GENERATION_LEGACY && !seen[row.GetId()] {
+		if row.GetGeneration() == commandv1.Generation_GENERATION_LEGACY && !seen[row.GetId()] && visible(row.GetAgent().GetNamespace()) {
 			seen[row.GetId()] = true
 			out = append(out, row.GetId())
 		}

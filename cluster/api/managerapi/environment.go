@@ -1,8 +1,11 @@
 package managerapi
 
 import (
+	"context"
+	"errors"
 	"maps"
 
+	"trivet/cluster/access"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/interceptmd"
@@ -11,41 +14,50 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// environmentNote is the metadata key that explains a missing environment.
-const environmentNote = "trivet-environment"
-
 // interceptInfo extends fsm.InterceptInfo with the decrypted environment, for the
 // owner only and without the variables that policy withholds.
-func (s *Service) interceptInfo(row *commandv1.InterceptRow, audience fsm.Audience) *manager.InterceptInfo {
+func (s *Service) interceptInfo(ctx context.Context, row *commandv1.InterceptRow, audience fsm.Audience) *manager.InterceptInfo {
 	info := fsm.InterceptInfo(row, audience)
 	info.Message = s.redact(info.GetMessage())
 	if audience == fsm.AudienceAgent {
 		s.addLease(row, info)
 		interceptmd.SetPortName(info, row.GetPortName())
 	}
-	if audience != fsm.AudienceOwner {
-		return info
+	if row.GetRevoked() {
+		interceptmd.SetRevoked(info)
 	}
-	if len(row.GetSealedEnvironment()) > 0 {
-		env, err := s.cfg.Environment(row)
-		if err != nil {
-			s.cfg.Logger.Error("failed to decrypt intercept environment", "intercept", row.GetId(), "err", err, "hint", errs.From(err).Hint)
-			setEnvironmentNote(info, "decryption failed on the server: "+errs.From(err).Message)
-			return info
+	if audience == fsm.AudienceOwner {
+		var err error
+		if info.Environment, err = s.ownerEnvironment(ctx, row); err != nil {
+			setEnvironmentNote(info, access.Explain(err))
 		}
-		info.Environment = env
-	}
-	info.Environment = s.withoutExcluded(info.GetEnvironment())
-	if name := row.GetPolicy(); name != "" {
-		p, ok := s.cfg.Core.Root().Policy(name)
-		if !ok {
-			info.Environment = nil
-			setEnvironmentNote(info, "withheld: the policy that allowed the intercept was deleted")
-			return info
-		}
-		info.Environment = withoutWithheld(p, info.GetEnvironment())
 	}
 	return info
+}
+
+// ownerEnvironment returns the variables that the caller, who owns row, may read.
+func (s *Service) ownerEnvironment(ctx context.Context, row *commandv1.InterceptRow) (env map[string]string, err error) {
+	env = row.GetEnvironment()
+	if len(row.GetSealedEnvironment()) > 0 {
+		if env, err = s.cfg.Environment(row); err != nil {
+			s.cfg.Logger.Error("failed to decrypt intercept environment", "intercept", row.GetId(), "err", err, "hint", errs.From(err).Hint)
+			return nil, errors.New("decryption failed on the server: " + errs.From(err).Message)
+		}
+	}
+	sub := access.Caller(ctx)
+	sub.Identity = row.GetIdentity()
+	return s.filterEnvironment(ctx, sub, row.GetSpec().GetNamespace(), row.GetSpec().GetAgent(), env)
+}
+
+// filterEnvironment returns the variables of a workload that sub may read.
+func (s *Service) filterEnvironment(ctx context.Context, sub access.Subject, ns, workload string, env map[string]string) (map[string]string, error) {
+	if len(env) == 0 {
+		return env, nil
+	}
+	if err := s.cfg.Access.Check(ctx, sub, access.Request{Namespace: ns, Workload: workload, Verb: access.Env}); err != nil {
+		return nil, err
+	}
+	return withoutWithheld(s.cfg.Core.Root().PolicyFor(sub.Identity, ns, workload), s.withoutExcluded(env)), nil
 }
 
 // withoutExcluded returns env without the variables that must not leave a pod.
@@ -75,6 +87,6 @@ func setEnvironmentNote(info *manager.InterceptInfo, text string) {
 	if meta == nil {
 		meta = make(map[string]string)
 	}
-	meta[environmentNote] = text
+	meta[interceptmd.KeyEnvironmentNote] = text
 	info.Metadata = meta
 }

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
 	"trivet/fsm"
@@ -43,7 +44,7 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 	if err := checkManaged(ctx, ns); err != nil {
 		return nil, err
 	}
-	workload, err := s.resolveAgent(ctx, ns, spec)
+	workload, err := s.authorizeIntercept(ctx, sess, ns, spec)
 	if err != nil {
 		return refuse("%s; %s", errs.From(err).Message, errs.From(err).Hint)
 	}
@@ -123,9 +124,6 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 	if spec.GetNamespace() == "" && sess.GetClient().GetNamespace() != "" {
 		spec.Namespace = sess.GetClient().GetNamespace()
 	}
-	if err := checkManaged(ctx, spec.GetNamespace()); err != nil {
-		return nil, err
-	}
 	switch mode, err := existing.FromMetadata(spec.GetMetadata()); {
 	case err != nil:
 		return nil, err
@@ -134,7 +132,7 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 			"a client without a certificate may not close existing connections").
 			WithHint("remove that option from the intercept's metadata")
 	}
-	workload, err := s.resolveAgent(ctx, spec.GetNamespace(), spec)
+	workload, err := s.authorizeIntercept(ctx, sess, spec.GetNamespace(), spec)
 	if err != nil {
 		return nil, err
 	}
@@ -142,12 +140,12 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 		return nil, err
 	}
 	res, err := s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
-		CreateIntercept: &commandv1.CreateIntercept{SessionId: sess.GetId(), Spec: spec, Force: force, Lease: int64(lease)},
+		CreateIntercept: &commandv1.CreateIntercept{SessionId: sess.GetId(), Spec: spec, Force: force, Lease: int64(lease), User: string(authz.User(ctx))},
 	}})
 	if err != nil {
 		return nil, err
 	}
-	return s.interceptInfo(res.GetIntercept(), fsm.AudienceOwner), nil
+	return s.interceptInfo(ctx, res.GetIntercept(), fsm.AudienceOwner), nil
 }
 
 // startAgents requests agents and waits for the first. Neither an unknown workload
@@ -218,7 +216,7 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 	if ns == "" {
 		ns = sess.GetClient().GetNamespace()
 	}
-	if err := checkManaged(ctx, ns); err != nil {
+	if err := s.require(ctx, sess, ns, "", access.List); err != nil {
 		return nil, err
 	}
 	target, err := s.resolveWorkload(ctx, ns, req.GetName())
@@ -226,6 +224,9 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 		return nil, err
 	}
 	w := target.Workload
+	if err := s.require(ctx, sess, ns, w.GetName(), access.Use); err != nil {
+		return nil, err
+	}
 	if err := s.holdWorkload(ctx, sess, w); err != nil {
 		return nil, err
 	}
@@ -259,6 +260,9 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAgentsRequest) (*emptypb.Empty, error) {
 	sess, err := s.session(ctx, req.GetSessionInfo(), commandv1.SessionKind_SESSION_KIND_CLIENT)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.requireUnlessOperator(ctx, sess, sess.GetClient().GetNamespace(), req.GetAgents()...); err != nil {
 		return nil, err
 	}
 	_, err = s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: &commandv1.UninstallAgents{
@@ -308,32 +312,32 @@ func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptReq
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "Intercept named %q not found", req.GetName()).
 			WithHint("run `trivet intercept list` to list intercepts")
 	}
-	audience, err := interceptAudience(ctx, root, row)
+	audience, err := s.interceptAudience(ctx, root, row)
 	if err != nil {
 		return nil, err
 	}
-	return s.interceptInfo(row, audience), nil
+	return s.interceptInfo(ctx, row, audience), nil
 }
 
 // interceptAudience returns the caller's level of access. Only the owner sees the
 // environment.
-func interceptAudience(ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow) (fsm.Audience, error) {
+func (s *Service) interceptAudience(ctx context.Context, root *fsm.Root, row *commandv1.InterceptRow) (fsm.Audience, error) {
 	caller := authz.Caller(ctx)
 	if owner, ok := root.Session(row.GetSessionId()); ok && authz.Confined(ctx) != nil && ownsConfined(ctx, owner) {
 		return fsm.AudienceOwner, nil
 	}
 	switch {
 	case row.GetIdentity() == caller.String():
-		return fsm.AudienceOwner, nil
+		return fsm.AudienceOwner, s.cfg.Access.CheckLogin(ctx, access.Caller(ctx), row)
 	case isReader(caller):
-		return fsm.AudienceReader, nil
+		return fsm.AudienceReader, s.cfg.Access.CheckRole(ctx, access.Caller(ctx))
 	}
 	for a := range root.AgentsOf(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent()) {
 		if a.GetIdentity() == caller.String() {
 			return fsm.AudienceAgent, nil
 		}
 	}
-	return 0, errs.New(codes.PermissionDenied, "INTERCEPT_NOT_YOURS", "intercept %q belongs to %s", row.GetId(), row.GetSpec().GetClient())
+	return 0, errs.New(codes.PermissionDenied, "INTERCEPT_NOT_YOURS", "intercept %q belongs to another user", row.GetId())
 }
 
 // ReviewIntercept records an agent's review of an intercept.

@@ -24,8 +24,12 @@ import (
 const maxClientLevelDuration = time.Hour
 
 // SetLogLevel overrides the log level of all servers, nodes and agents, optionally
-// for a limited time. An empty level clears the override.
+// for a limited time. An empty level clears the override. A client needs a grant in all
+// namespaces.
 func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest) (*emptypb.Empty, error) {
+	if err := s.requireUnlessOperator(ctx, nil, ""); err != nil {
+		return nil, err
+	}
 	if req.GetLogLevel() == "" {
 		_, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_DeleteConfig{
 			DeleteConfig: &commandv1.DeleteConfig{Key: settings.KeyLogLevel},

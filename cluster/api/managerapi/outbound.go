@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/authz"
+	"trivet/cluster/access"
 	"trivet/cluster/egress"
 	"trivet/cluster/rendezvous"
 	"trivet/internal/errs"
@@ -27,31 +27,77 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 			return err
 		}
 	}
-	route := s.route(ctx, row, info.ConnID.Destination())
-	switch {
-	case s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID), local && !route.Allowed:
+	if s.cfg.Exchange.DialRequested(row.GetId(), info.ConnID) {
 		return s.cfg.Exchange.RejectUnmatched(info)
-	case !route.Allowed:
-		return s.cfg.Outbound.Refuse(stream, notAllowed(info.ConnID.Destination()))
-	case route.Agent != "":
+	}
+	sub, to := subjectOf(ctx, row), info.ConnID.Destination()
+	route, err := s.route(ctx, sub, row, to, func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 })
+	if local && err != nil {
+		return s.cfg.Exchange.RejectUnmatched(info)
+	}
+	if s.auditOutbound(ctx, sub, to, route, err); err != nil {
+		return s.cfg.Outbound.Refuse(stream, err)
+	}
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error {
+		if err := s.checkConnect(ctx, sub, route.To); access.IsDenied(err) || route.Agent == "" {
+			return err
+		}
+		return s.checkConnect(ctx, sub, route.From)
+	})
+	if route.Agent != "" {
 		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
 }
 
+// notAllowed is the same for a foreign pod and an unused address.
 func notAllowed(to netip.AddrPort) error {
 	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "outbound connections to %s are not allowed", to).
-		WithHint("clients may connect only to pods and configured cluster subnets; see docs/peers.md")
+		WithHint("a pod or Service requires the verb connect in its namespace, and a configured subnet requires it in all; see docs/peers.md")
 }
 
-func (s *Service) route(ctx context.Context, row *commandv1.SessionRow, to netip.AddrPort) egress.Route {
+func (s *Service) checkConnect(ctx context.Context, sub access.Subject, w egress.Workload) error {
+	return s.cfg.Access.Check(ctx, sub, access.Request{Namespace: w.Namespace, Workload: w.Name, Verb: access.Connect})
+}
+
+// route authorizes a client's connection and chooses among the agents for which dials is true.
+func (s *Service) route(ctx context.Context, sub access.Subject, client *commandv1.SessionRow, to netip.AddrPort, dials func(session string) bool) (egress.Route, error) {
 	root := s.cfg.Core.Root()
-	confined := authz.Confined(ctx)
-	return s.pods.Choose(egress.Request{
-		Root: root, Client: row, To: to, Network: s.network(root),
-		Manages: func(ns string) bool { return confined == nil || confined.Allows(ns) },
-		Dials:   func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 },
+	var failure error
+	route := s.pods.Choose(egress.Request{
+		Root: root, Client: client, To: to, Network: s.network(root), Dials: dials,
+		Allows: func(w egress.Workload) bool {
+			if failure != nil {
+				return false
+			}
+			err := s.checkConnect(ctx, sub, w)
+			if !access.IsDenied(err) {
+				failure = err
+			}
+			return err == nil
+		},
 	})
+	if failure == nil && !route.Allowed {
+		failure = notAllowed(to)
+	}
+	return route, failure
+}
+
+// auditOutbound records the outcome of route.
+func (s *Service) auditOutbound(ctx context.Context, sub access.Subject, to netip.AddrPort, route egress.Route, err error) {
+	record := &commandv1.RecordAudit{Action: "workload.connect", Subject: to.Addr().String(), Detail: "to " + to.String()}
+	switch {
+	case access.IsDenied(err):
+		record.DenialReason = errs.Reason(err)
+	case err != nil:
+		return
+	case route.To.Namespace != "":
+		record.Subject = route.To.String()
+	}
+	if route.Agent != "" {
+		record.Detail += " from " + route.From.String()
+	}
+	s.cfg.Access.Audit(ctx, sub, record)
 }
 
 // agentTunnel serves an agent's tunnel, which either answers a dial request or

@@ -19,11 +19,10 @@ func (s *Service) WatchAgentPods(info *manager.SessionInfo, stream grpc.ServerSt
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, "")
+	in, err := s.watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
-	cacheKey := "pods " + in.String()
 	return s.streamPods(row, in, stream,
 		func(_ delta[*manager.AgentPodInfo], all sentItems[*manager.AgentPodInfo], at encoded.State) error {
 			snapshot := func() proto.Message { return &manager.AgentPodInfoSnapshot{Agents: byKey(all)} }
@@ -33,7 +32,7 @@ func (s *Service) WatchAgentPods(info *manager.SessionInfo, stream grpc.ServerSt
 					return stream.SendMsg(snapshot())
 				}
 			}
-			return s.sendShared(stream, cacheKey, at, snapshot)
+			return s.sendShared(stream, "pods "+in.String(), at, snapshot)
 		})
 }
 
@@ -44,7 +43,7 @@ func (s *Service) WatchAgentPodsDelta(info *manager.SessionInfo, stream grpc.Ser
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, "")
+	in, err := s.watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
@@ -58,7 +57,7 @@ func (s *Service) WatchAgentPodsInNamespacesDelta(req *manager.AgentsRequest, st
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
+	in, err := s.watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
 	if err != nil {
 		return err
 	}

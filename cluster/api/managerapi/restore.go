@@ -88,10 +88,7 @@ func claimedSpecs(session string, claimed []*manager.InterceptInfo) []*manager.I
 // restoreIntercept creates an intercept without waiting for agents, which may still
 // be reconnecting.
 func (s *Service) restoreIntercept(ctx context.Context, sess *commandv1.SessionRow, spec *manager.InterceptSpec) error {
-	if err := checkManaged(ctx, spec.GetNamespace()); err != nil {
-		return err
-	}
-	workload, err := s.resolveAgent(ctx, spec.GetNamespace(), spec)
+	workload, err := s.authorizeIntercept(ctx, sess, spec.GetNamespace(), spec)
 	if err != nil {
 		return err
 	}
@@ -100,7 +97,7 @@ func (s *Service) restoreIntercept(ctx context.Context, sess *commandv1.SessionR
 	}
 	// The caller's request number was used to restore the session.
 	_, err = s.cfg.Core.Propose(ctx, actingIdentity(ctx, sess), nil, &commandv1.Command{Op: &commandv1.Command_CreateIntercept{
-		CreateIntercept: &commandv1.CreateIntercept{SessionId: sess.GetId(), Spec: spec},
+		CreateIntercept: &commandv1.CreateIntercept{SessionId: sess.GetId(), Spec: spec, User: string(authz.User(ctx))},
 	}})
 	return err
 }

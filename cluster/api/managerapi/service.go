@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
 	"trivet/cluster/dns"
@@ -43,6 +44,7 @@ type Core interface {
 type Config struct {
 	Core    Core
 	Catalog catalog.Catalog
+	Access  *access.Authorizer
 	// NodeConnected reports whether a node has a control stream.
 	NodeConnected func(node string) bool
 	Registry      *presence.Registry
@@ -114,6 +116,9 @@ func (s *Service) session(ctx context.Context, info *manager.SessionInfo, kind c
 		return nil, err
 	}
 	if err := limits.ChargeSession(ctx, id); err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Access.Adopt(ctx, subjectOf(ctx, row), id); err != nil {
 		return nil, err
 	}
 	return row, nil

@@ -41,9 +41,12 @@ func (s *Service) ArriveAsClient(ctx context.Context, info *manager.ClientInfo) 
 }
 
 func arriveClientCommand(ctx context.Context, info *manager.ClientInfo, id string) *commandv1.Command {
-	return &commandv1.Command{StampedId: id, Op: &commandv1.Command_ArriveClient{
-		ArriveClient: &commandv1.ArriveClient{Info: info, Compat: authz.Confined(ctx) != nil},
-	}}
+	op := &commandv1.ArriveClient{Info: info}
+	if authz.Confined(ctx) != nil {
+		// The client presents no credentials to agents.
+		op.Compat, op.User = true, string(authz.User(ctx))
+	}
+	return &commandv1.Command{StampedId: id, Op: &commandv1.Command_ArriveClient{ArriveClient: op}}
 }
 
 // ArriveAsAgent starts an agent session or returns the pod's existing one.

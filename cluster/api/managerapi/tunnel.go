@@ -2,10 +2,12 @@ package managerapi
 
 import (
 	"context"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/engine"
 	"trivet/cluster/rendezvous"
 	"trivet/fsm"
@@ -109,7 +111,26 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 		return errs.New(codes.PermissionDenied, "NO_INTERCEPT", "client session %q has no intercept on %s.%s",
 			client, row.GetAgent().GetName(), row.GetAgent().GetNamespace())
 	}
+	// The connection may outlast the intercept, but not the grant.
+	s.cfg.Access.Hold(ctx, s.inboundCheck(target, row.GetAgent()))
 	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
+}
+
+// inboundCheck returns a check that passes while any of the client's present intercepts on
+// a workload is allowed.
+func (s *Service) inboundCheck(client *commandv1.SessionRow, workload *manager.AgentInfo) func(context.Context) error {
+	rows := slices.Collect(s.cfg.Core.Root().InterceptsFor(workload.GetNamespace(), workload.GetName()))
+	rows = slices.DeleteFunc(rows, func(row *commandv1.InterceptRow) bool {
+		return row.GetSessionId() != client.GetId() || row.GetParent() != ""
+	})
+	return func(ctx context.Context) (err error) {
+		for _, row := range rows {
+			if err = s.cfg.Access.CheckIntercept(ctx, access.Owner(row), row); !access.IsDenied(err) {
+				break
+			}
+		}
+		return err
+	}
 }
 
 // mayReach reports whether client intercepts the agent's workload. It confirms a
@@ -127,7 +148,7 @@ func (s *Service) mayReach(ctx context.Context, agent, client *commandv1.Session
 
 func intercepts(root *fsm.Root, client *commandv1.SessionRow, workload *manager.AgentInfo) bool {
 	for row := range root.InterceptsOf(client.GetId()) {
-		if row.GetSpec().GetAgent() == workload.GetName() && row.GetSpec().GetNamespace() == workload.GetNamespace() {
+		if !row.GetRevoked() && row.GetSpec().GetAgent() == workload.GetName() && row.GetSpec().GetNamespace() == workload.GetNamespace() {
 			return true
 		}
 	}

@@ -1,7 +1,6 @@
 package managerapi
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/encoded"
 	"trivet/cluster/engine"
@@ -62,13 +62,18 @@ type interceptView struct {
 }
 
 func (s *Service) interceptView(ctx context.Context, info *manager.SessionInfo) (interceptView, error) {
-	view := interceptView{audience: fsm.AudienceReader, info: s.interceptInfo}
+	view := interceptView{audience: fsm.AudienceReader}
+	view.info = func(row *commandv1.InterceptRow, audience fsm.Audience) *manager.InterceptInfo {
+		return s.interceptInfo(ctx, row, audience)
+	}
 	if info.GetSessionId() == "" {
 		if !isReader(authz.Caller(ctx)) {
 			return view, errs.New(codes.PermissionDenied, "SESSION_REQUIRED", "only operators and viewers may watch all intercepts").
 				WithHint("include a session in the request")
 		}
-		return view, nil
+		checkRole := func(check context.Context) error { return s.cfg.Access.CheckRole(check, access.Caller(ctx)) }
+		s.cfg.Access.Hold(ctx, checkRole)
+		return view, checkRole(ctx)
 	}
 	row, err := s.session(ctx, info, 0)
 	if err != nil {
@@ -157,7 +162,7 @@ func (s *Service) WatchAgents(info *manager.SessionInfo, stream grpc.ServerStrea
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, "")
+	in, err := s.watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
@@ -170,20 +175,16 @@ func (s *Service) WatchAgentsNS(req *manager.AgentsRequest, stream grpc.ServerSt
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
+	in, err := s.watchNamespaces(stream.Context(), row, req.GetNamespaces()...)
 	if err != nil {
 		return err
-	}
-	if own := row.GetAgent().GetNamespace(); own != "" {
-		maps.DeleteFunc(in, func(ns string, _ struct{}) bool { return ns != own })
 	}
 	return s.agentSnapshots(row, in, stream)
 }
 
 func (s *Service) agentSnapshots(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot]) error {
-	cacheKey := "agents " + in.String()
 	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo], at encoded.State) error {
-		return s.sendShared(stream, cacheKey, at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(all)} })
+		return s.sendShared(stream, "agents "+in.String(), at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(all)} })
 	})
 }
 
@@ -193,43 +194,13 @@ func (s *Service) WatchAgentsDelta(info *manager.SessionInfo, stream grpc.Server
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, "")
+	in, err := s.watchNamespaces(stream.Context(), row, "")
 	if err != nil {
 		return err
 	}
 	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(d delta[*manager.AgentInfo], _ sentItems[*manager.AgentInfo], _ encoded.State) error {
 		return stream.Send(&manager.AgentInfoDelta{Upserts: d.upserts, Removals: d.removals})
 	})
-}
-
-// namespaces is a set of namespaces. Nil contains all.
-type namespaces map[string]struct{}
-
-func (n namespaces) has(ns string) bool {
-	_, ok := n[ns]
-	return ok || n == nil
-}
-
-// String returns a canonical form for use in cache keys.
-func (n namespaces) String() string {
-	if n == nil {
-		return "all"
-	}
-	return "of " + strings.Join(slices.Sorted(maps.Keys(n)), " ")
-}
-
-// resolveNamespaces returns names as a set. An empty name means the session's
-// namespace.
-func resolveNamespaces(row *commandv1.SessionRow, names []string) namespaces {
-	own := cmp.Or(row.GetClient().GetNamespace(), row.GetAgent().GetNamespace())
-	out := make(namespaces, len(names))
-	for _, name := range names {
-		if name = cmp.Or(name, own); name == "" {
-			return nil
-		}
-		out[name] = struct{}{}
-	}
-	return out
 }
 
 func agentItems(in namespaces) watchSource[*manager.AgentInfo] {

@@ -33,7 +33,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 	if err != nil {
 		return err
 	}
-	in, err := watchNamespaces(stream.Context(), row, req.GetNamespace())
+	in, err := s.watchNamespaces(stream.Context(), row, req.GetNamespace())
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 // Authority manages tokens, identities and keys. See identity.Authority.
 type Authority interface {
 	CreateToken(ctx context.Context, caller string, req *operatorv1.CreateTokenRequest) (*commandv1.TokenRow, string, error)
-	SetDenied(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error)
+	SetIdentity(ctx context.Context, caller pki.ID, req *engine.Request, in *operatorv1.SetIdentityRequest) (uint64, error)
 	Describe(ctx context.Context) (*operatorv1.GetAuthorityResponse, error)
 	RotateIssuing(ctx context.Context, caller string, certPEM, keyPEM []byte) (*commandv1.KeyRow, error)
 	RotateSealKey(ctx context.Context, caller string) (*commandv1.KeyRow, error)
@@ -61,18 +61,19 @@ func (s *Service) ListIdentities(ctx context.Context, req *operatorv1.ListIdenti
 		func(row *commandv1.IdentityRow) (*operatorv1.Identity, bool) {
 			return &operatorv1.Identity{
 				Uri: row.GetUri(), Denied: row.GetDenied(), Reason: row.GetReason(), ChangedAt: toTimestamp(row.GetChangedAt()),
+				Scope: &operatorv1.NodeScope{Namespaces: row.GetScope().GetNamespaces(), Subnets: row.GetScope().GetSubnets()},
 			}, true
 		})
 	return out, err
 }
 
-// SetIdentity adds an identity to the deny-list or removes it.
+// SetIdentity denies, allows or restricts an identity.
 func (s *Service) SetIdentity(ctx context.Context, req *operatorv1.SetIdentityRequest) (*operatorv1.SetIdentityResponse, error) {
 	number, err := engine.RequestFromContext(ctx)
 	if err != nil {
 		return nil, err
 	}
-	revision, err := s.cfg.Authority.SetDenied(ctx, authz.Caller(ctx), number, req)
+	revision, err := s.cfg.Authority.SetIdentity(ctx, authz.Caller(ctx), number, req)
 	if err != nil {
 		return nil, err
 	}

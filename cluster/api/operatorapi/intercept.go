@@ -7,7 +7,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
+	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -24,7 +26,7 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
 	out.Intercepts, out.NextPageToken, err = paginate(root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
 		func(row *commandv1.InterceptRow) (*operatorv1.Intercept, bool) {
-			own := row.GetIdentity() == caller.String()
+			own := s.isOwn(ctx, row)
 			ns := req.GetNamespace()
 			if row.GetParent() != "" || (req.GetOwn() || !canSeeAll(caller)) && !own || ns != "" && row.GetSpec().GetNamespace() != ns {
 				return nil, false
@@ -32,6 +34,12 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 			return toIntercept(row), true
 		})
 	return out, err
+}
+
+// isOwn reports whether row belongs to the caller and is not denied to its current login.
+func (s *Service) isOwn(ctx context.Context, row *commandv1.InterceptRow) bool {
+	sub := access.Caller(ctx)
+	return row.GetIdentity() == sub.Identity && s.cfg.Access.CheckLogin(ctx, sub, row) == nil
 }
 
 // GetIntercept returns an intercept by ID, or by a name that is unique among those
@@ -47,7 +55,7 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	caller := authz.Caller(ctx)
 	var found []*commandv1.InterceptRow
 	for row := range root.Intercepts {
-		if !canSeeAll(caller) && row.GetIdentity() != caller.String() || row.GetParent() != "" {
+		if !canSeeAll(caller) && !s.isOwn(ctx, row) || row.GetParent() != "" {
 			continue
 		}
 		if row.GetId() == req.GetName() {
@@ -98,7 +106,7 @@ func (s *Service) DeleteIntercept(ctx context.Context, req *operatorv1.DeleteInt
 func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
 	spec := row.GetSpec()
 	return &operatorv1.Intercept{
-		Id: row.GetId(), Name: spec.GetName(), Workload: spec.GetAgent(), Namespace: spec.GetNamespace(), Client: spec.GetClient(),
+		Id: row.GetId(), Name: spec.GetName(), Workload: spec.GetAgent(), Namespace: spec.GetNamespace(), Client: fsm.OwnerName(row),
 		ClientSessionId: row.GetSessionId(), Identity: row.GetIdentity(), Disposition: row.GetDisposition().String(),
 		OwnerState: strings.TrimPrefix(row.GetOwnerState().String(), "OWNER_STATE_"), Message: row.GetMessage(),
 		PodName: row.GetPodName(), PodIp: row.GetPodIp(), ContainerPort: spec.GetContainerPort(),

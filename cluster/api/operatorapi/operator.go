@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cluster/access"
 	"trivet/cluster/archive"
 	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
@@ -83,6 +84,7 @@ type Config struct {
 
 	Core      Core
 	Catalog   catalog.Catalog
+	Access    *access.Authorizer
 	Raft      Raft
 	Members   Members
 	Snapshots Snapshots
@@ -126,8 +128,18 @@ func (s *Service) propose(ctx context.Context, cmd *commandv1.Command) (*command
 
 func canSeeAll(id pki.ID) bool { return id.Role == pki.RoleOperator || id.Role == pki.RoleViewer }
 
-// Status summarizes the cluster. It reads local state, so it works without a
-// leader.
+// listScope returns the namespaces that a list request covers: the named one, or all that
+// the caller may list.
+func (s *Service) listScope(ctx context.Context, namespace string) (access.Scope, error) {
+	if namespace == "" {
+		return s.cfg.Access.Visible(ctx, access.Caller(ctx))
+	}
+	err := s.cfg.Access.Require(ctx, access.Caller(ctx), access.Request{Namespace: namespace, Verb: access.List})
+	return func(ns string) bool { return ns == namespace }, err
+}
+
+// Status summarizes the cluster, counting only in the caller's namespaces. It reads local
+// state, so it works without a leader.
 func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*operatorv1.StatusResponse, error) {
 	root := s.cfg.Core.Root()
 	servers, err := s.cfg.Members.Servers(ctx)
@@ -140,20 +152,30 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 		Leader: s.cfg.Members.Name(leader), Term: s.cfg.Raft.Term(), Revision: root.Revision(), Servers: servers,
 		Ready: s.cfg.Health.Ready() == nil,
 	}
+	visible, err := s.cfg.Access.Visible(ctx, access.Caller(ctx))
+	if err != nil {
+		return nil, err
+	}
 	for row := range root.Sessions {
-		if row.GetKind() == commandv1.SessionKind_SESSION_KIND_AGENT {
+		if a := row.GetAgent(); a != nil && visible(a.GetNamespace()) {
 			out.Agents++
-		} else {
+		} else if a == nil && visible(row.GetClient().GetNamespace()) {
 			out.Clients++
 		}
 	}
-	for range root.Intercepts {
-		out.Intercepts++
+	for row := range root.Intercepts {
+		if visible(row.GetSpec().GetNamespace()) {
+			out.Intercepts++
+		}
 	}
 	for range root.Nodes {
 		out.Nodes++
 	}
-	out.Workloads = uint32(len(s.cfg.Catalog.List("")))
+	for _, key := range s.cfg.Catalog.List("") {
+		if visible(key.Namespace) {
+			out.Workloads++
+		}
+	}
 	return out, nil
 }
 

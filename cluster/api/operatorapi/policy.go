@@ -36,7 +36,7 @@ func (s *Service) PutPolicy(ctx context.Context, req *operatorv1.PutPolicyReques
 	return &operatorv1.PutPolicyResponse{Revision: res.GetRevision()}, nil
 }
 
-// DeletePolicy deletes a policy. With no policies left, every intercept is allowed.
+// DeletePolicy deletes a policy.
 func (s *Service) DeletePolicy(ctx context.Context, req *operatorv1.DeletePolicyRequest) (*operatorv1.DeletePolicyResponse, error) {
 	if req.GetName() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "policy name must not be empty")

@@ -8,20 +8,27 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/nodeapi"
+	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
 	"trivet/cluster/engine"
 	"trivet/cluster/relay"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/pki"
 	"trivet/internal/ticket"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// ListNodes lists registered nodes, connected or not.
+// ListNodes lists registered nodes, connected or not. A client sees those that run pods
+// of its namespaces.
 func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
 	root, err := s.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	visible, err := s.listScope(ctx, "")
 	if err != nil {
 		return nil, err
 	}
@@ -33,11 +40,14 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 			n.Modules = s.hasModules(root, row.GetName())
 			workloads := make(map[catalog.Key]bool)
 			for _, p := range s.cfg.Catalog.PodsOn(row.GetName()) {
+				if !visible(p.Namespace) {
+					continue
+				}
 				n.Pods++
 				workloads[p.Key] = true
 			}
 			n.Workloads = uint32(len(workloads))
-			return n, true
+			return n, authz.Caller(ctx).Role != pki.RoleClient || n.Pods > 0 || visible("")
 		})
 	return out, err
 }
@@ -74,12 +84,19 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 	if err != nil {
 		return nil, err
 	}
+	visible, err := s.listScope(ctx, req.GetNamespace())
+	if err != nil {
+		return nil, err
+	}
 	if err := s.cfg.Catalog.Ready(ctx); err != nil {
 		return nil, err
 	}
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
 	out.Workloads, out.NextPageToken, err = paginate(slices.Values(s.cfg.Catalog.List(req.GetNamespace())), req.GetPage(), catalog.Key.String,
 		func(key catalog.Key) (*operatorv1.Workload, bool) {
+			if !visible(key.Namespace) {
+				return nil, false
+			}
 			w, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
 			if !ok {
 				return nil, false
@@ -122,8 +139,8 @@ func toWorkload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
 		x.Agents++
 	}
 	for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
-		if row.GetDisposition() == manager.InterceptDispositionType_ACTIVE && row.GetParent() == "" && !slices.Contains(x.InterceptedBy, row.GetSpec().GetClient()) {
-			x.InterceptedBy = append(x.InterceptedBy, row.GetSpec().GetClient())
+		if row.GetDisposition() == manager.InterceptDispositionType_ACTIVE && row.GetParent() == "" && !slices.Contains(x.InterceptedBy, fsm.OwnerName(row)) {
+			x.InterceptedBy = append(x.InterceptedBy, fsm.OwnerName(row))
 		}
 	}
 	return x

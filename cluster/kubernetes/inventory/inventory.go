@@ -50,7 +50,7 @@ type Inventory struct {
 	mu      sync.RWMutex
 	graph   *graph                 // guarded by mu
 	network func() catalog.Network // guarded by mu, also while it runs
-	loaded sets.Set[string] // guarded by mu; the kinds that have been listed
+	loaded  sets.Set[string]       // guarded by mu; the kinds that have been listed
 	// problems has the reason why each kind is out of date, or nil. Guarded by mu.
 	problems map[string]error
 }

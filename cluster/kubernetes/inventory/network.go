@@ -77,7 +77,7 @@ func (v *Inventory) OwnersOf(addr netip.AddrPort) (out []catalog.Placement) {
 		switch {
 		case o.pod != nil:
 			out = append(out, v.placeLocked(o))
-		case len(o.selector) > 0 && slices.ContainsFunc(o.ports, func(p *commandv1.ServicePort) bool { return p.GetPort() == int32(addr.Port()) }):
+		case addr.Port() == 0, len(o.selector) > 0 && slices.ContainsFunc(o.ports, func(p *commandv1.ServicePort) bool { return p.GetPort() == int32(addr.Port()) }):
 			key := catalog.Key{Namespace: o.namespace}
 			if backends := v.graph.backendsOf(o); len(backends) == 1 {
 				key.Name = backends[0].name

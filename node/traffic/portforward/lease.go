@@ -32,7 +32,7 @@ var (
 )
 
 // An access is one user's use of one workload.
-type access struct{ client, namespace, workload string }
+type access struct{ client, user, namespace, workload string }
 
 // A resetter is the part of a stream that a lease needs.
 type resetter interface{ Reset(cause error) }
@@ -126,7 +126,7 @@ func (s *Server) renewLeases(ctx context.Context, accesses []access) {
 	req := new(carrierv1.CheckPodAccessRequest)
 	for _, a := range accesses {
 		req.Accesses = append(req.Accesses, &carrierv1.PodAccess{
-			Client: a.client, Workload: &carrierv1.Workload{Namespace: a.namespace, Name: a.workload},
+			Client: a.client, User: a.user, Workload: &carrierv1.Workload{Namespace: a.namespace, Name: a.workload},
 		})
 	}
 	resp, err := s.cfg.Manager.CheckPodAccess(ctx, req)

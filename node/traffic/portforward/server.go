@@ -100,7 +100,8 @@ func (s *Server) serve(ctx context.Context, st *carrier.Stream) error {
 	if err != nil {
 		return err
 	}
-	release, err := s.leases.acquire(access{st.Peer().ID.String(), pod.Namespace, pod.Workload}, st, time.Now())
+	user := pki.Attributes(st.Peer().TLS.PeerCertificates[0])
+	release, err := s.leases.acquire(access{st.Peer().ID.String(), user, pod.Namespace, pod.Workload}, st, time.Now())
 	if err != nil {
 		return err
 	}

@@ -46,6 +46,8 @@ type serverFile struct {
 	TunnelIdle     serverIdle       `json:"tunnelIdle" doc:"Idle timeouts of Telepresence gRPC tunnels."`
 	Kubernetes     serverKubernetes `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
 	Log            serverLog        `json:"log"`
+
+	AllowWithoutPolicies bool `json:"allowWithoutPolicies" doc:"Give enrolled users access to all namespaces while no policy exists. For development only."`
 }
 
 type serverIdle struct {
@@ -119,6 +121,7 @@ func (f *serverFile) config(ctx context.Context, path string, logger *slog.Logge
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version, Describe: f.describe,
 		Quotas: f.Limits, Compat: f.Compat, TunnelIdle: tunnel.IdleLimits{TCP: f.TunnelIdle.TCP.Duration(), UDP: f.TunnelIdle.UDP.Duration()},
 	}
+	cfg.AllowWithoutPolicies = f.AllowWithoutPolicies
 	cfg.Trust.Unsigned = f.Modules.AllowUnsigned
 	if cfg.Trust.Keys, err = modbundle.ReadKeys(f.Modules.Trust); err != nil {
 		return cfg, errs.New(codes.InvalidArgument, config.ReasonInvalid, "%s: modules.trust: %w", path, err).

@@ -1421,8 +1421,10 @@ type PodAccess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The user's SPIFFE ID.
 	Client string `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// The pod's workload.
-	Workload      *Workload `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The pod's workload. If unset, the user's role is checked instead.
+	Workload *Workload `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The attributes in the certificate of a Kubernetes user.
+	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1469,6 +1471,13 @@ func (x *PodAccess) GetWorkload() *Workload {
 		return x.Workload
 	}
 	return nil
+}
+
+func (x *PodAccess) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // CheckPodAccessResponse is the response of CheckPodAccess.
@@ -1616,10 +1625,11 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
 	"\x15CheckPodAccessRequest\x128\n" +
-	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"\\\n" +
+	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"p\n" +
 	"\tPodAccess\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x127\n" +
-	"\bworkload\x18\x02 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"2\n" +
+	"\bworkload\x18\x02 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"2\n" +
 	"\x16CheckPodAccessResponse\x12\x18\n" +
 	"\aallowed\x18\x01 \x03(\bR\aallowed*p\n" +
 	"\aService\x12\x17\n" +

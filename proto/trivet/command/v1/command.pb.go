@@ -1189,10 +1189,12 @@ func (x *DeleteConfig) GetIfModifyRevision() uint64 {
 
 // PutIdentity denies an identity or lifts the denial.
 type PutIdentity struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
-	Denied        bool                   `protobuf:"varint,2,opt,name=denied,proto3" json:"denied,omitempty"`
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Uri    string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
+	Denied bool                   `protobuf:"varint,2,opt,name=denied,proto3" json:"denied,omitempty"`
+	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// If set, only the scope changes.
+	Scope         *NodeScope `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1246,6 +1248,13 @@ func (x *PutIdentity) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *PutIdentity) GetScope() *NodeScope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
 }
 
 // CreateToken creates an enrollment token.
@@ -1465,7 +1474,9 @@ type ArriveClient struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Info  *manager.ClientInfo    `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
 	// Whether the client connected without a certificate.
-	Compat        bool `protobuf:"varint,2,opt,name=compat,proto3" json:"compat,omitempty"`
+	Compat bool `protobuf:"varint,2,opt,name=compat,proto3" json:"compat,omitempty"`
+	// See SessionRow.
+	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1512,6 +1523,13 @@ func (x *ArriveClient) GetCompat() bool {
 		return x.Compat
 	}
 	return false
+}
+
+func (x *ArriveClient) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // ArriveAgent creates or updates an agent session.
@@ -1737,7 +1755,9 @@ type CreateIntercept struct {
 	// Displace conflicting intercepts whose owners are away.
 	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	// The maximum lifetime, or zero for the lifetime of the session.
-	Lease         int64 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`
+	Lease int64 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`
+	// See InterceptRow.
+	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1798,6 +1818,13 @@ func (x *CreateIntercept) GetLease() int64 {
 		return x.Lease
 	}
 	return 0
+}
+
+func (x *CreateIntercept) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // RemoveIntercept deletes an intercept. Its owner sets session_id and name; an
@@ -1928,7 +1955,12 @@ type SetIntercept struct {
 	// Also clear the serving agent.
 	ClearAgent bool `protobuf:"varint,6,opt,name=clear_agent,json=clearAgent,proto3" json:"clear_agent,omitempty"`
 	// Delete the intercept, because its lease has expired.
-	Remove        bool `protobuf:"varint,7,opt,name=remove,proto3" json:"remove,omitempty"`
+	Remove bool `protobuf:"varint,7,opt,name=remove,proto3" json:"remove,omitempty"`
+	// End the intercept and show message to its owner. This applies even if the
+	// row has changed, unless it was created after seen_modify_revision.
+	Revoke bool `protobuf:"varint,8,opt,name=revoke,proto3" json:"revoke,omitempty"`
+	// If set, replaces the owner's Kubernetes login.
+	User          string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2010,6 +2042,20 @@ func (x *SetIntercept) GetRemove() bool {
 		return x.Remove
 	}
 	return false
+}
+
+func (x *SetIntercept) GetRevoke() bool {
+	if x != nil {
+		return x.Revoke
+	}
+	return false
+}
+
+func (x *SetIntercept) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // PutNode registers a node.
@@ -2835,7 +2881,10 @@ type RecordAudit struct {
 	// The object of the action.
 	Subject string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
 	// Must not contain secrets.
-	Detail        string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
+	Detail string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
+	// If set, the action was denied for this reason. The command is rejected with
+	// it, and counts against the limit on recorded denials.
+	DenialReason  string `protobuf:"bytes,5,opt,name=denial_reason,json=denialReason,proto3" json:"denial_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2894,6 +2943,13 @@ func (x *RecordAudit) GetSubject() string {
 func (x *RecordAudit) GetDetail() string {
 	if x != nil {
 		return x.Detail
+	}
+	return ""
+}
+
+func (x *RecordAudit) GetDenialReason() string {
+	if x != nil {
+		return x.DenialReason
 	}
 	return ""
 }
@@ -3373,11 +3429,12 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\fDeleteConfig\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
-	"\x13_if_modify_revision\"O\n" +
+	"\x13_if_modify_revision\"\x83\x01\n" +
 	"\vPutIdentity\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xa2\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x122\n" +
+	"\x05scope\x18\x04 \x01(\v2\x1c.trivet.command.v1.NodeScopeR\x05scope\"\xa2\x01\n" +
 	"\vCreateToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
@@ -3396,10 +3453,11 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"key_digest\x18\x05 \x01(\fR\tkeyDigest\"\x1d\n" +
 	"\vRevokeToken\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\\\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"p\n" +
 	"\fArriveClient\x124\n" +
 	"\x04info\x18\x01 \x01(\v2 .telepresence.manager.ClientInfoR\x04info\x12\x16\n" +
-	"\x06compat\x18\x02 \x01(\bR\x06compat\"\xaa\x01\n" +
+	"\x06compat\x18\x02 \x01(\bR\x06compat\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"\xaa\x01\n" +
 	"\vArriveAgent\x123\n" +
 	"\x04info\x18\x01 \x01(\v2\x1f.telepresence.manager.AgentInfoR\x04info\x12\x1d\n" +
 	"\n" +
@@ -3420,13 +3478,14 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12=\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x0e2\x1d.trivet.command.v1.GenerationR\n" +
-	"generation\"\x95\x01\n" +
+	"generation\"\xa9\x01\n" +
 	"\x0fCreateIntercept\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x127\n" +
 	"\x04spec\x18\x02 \x01(\v2#.telepresence.manager.InterceptSpecR\x04spec\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x14\n" +
-	"\x05lease\x18\x04 \x01(\x03R\x05lease\"T\n" +
+	"\x05lease\x18\x04 \x01(\x03R\x05lease\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"T\n" +
 	"\x0fRemoveIntercept\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -3434,7 +3493,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x02id\x18\x03 \x01(\tR\x02id\"\x86\x01\n" +
 	"\x0fReviewIntercept\x12D\n" +
 	"\x06review\x18\x01 \x01(\v2,.telepresence.manager.ReviewInterceptRequestR\x06review\x12-\n" +
-	"\x12sealed_environment\x18\x02 \x01(\fR\x11sealedEnvironment\"\xb5\x02\n" +
+	"\x12sealed_environment\x18\x02 \x01(\fR\x11sealedEnvironment\"\xe1\x02\n" +
 	"\fSetIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\x12P\n" +
@@ -3444,7 +3503,9 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"ownerState\x12\x1f\n" +
 	"\vclear_agent\x18\x06 \x01(\bR\n" +
 	"clearAgent\x12\x16\n" +
-	"\x06remove\x18\a \x01(\bR\x06remove\"9\n" +
+	"\x06remove\x18\a \x01(\bR\x06remove\x12\x16\n" +
+	"\x06revoke\x18\b \x01(\bR\x06revoke\x12\x12\n" +
+	"\x04user\x18\t \x01(\tR\x04user\"9\n" +
 	"\aPutNode\x12.\n" +
 	"\x04node\x18\x01 \x01(\v2\x1a.trivet.command.v1.NodeRowR\x04node\"f\n" +
 	"\x0fReportWorkloads\x12\x12\n" +
@@ -3498,12 +3559,13 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x13_if_modify_revision\"v\n" +
 	"\tSetLimits\x121\n" +
 	"\x06limits\x18\x01 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x126\n" +
-	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x8c\x01\n" +
+	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\xb1\x01\n" +
 	"\vRecordAudit\x123\n" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail\"\x0e\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\x12#\n" +
+	"\rdenial_reason\x18\x05 \x01(\tR\fdenialReason\"\x0e\n" +
 	"\fUpgradeProbe\"\xdd\x06\n" +
 	"\x06Result\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12+\n" +
@@ -3591,28 +3653,29 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*ReportPreflight)(nil),                // 48: trivet.command.v1.ReportPreflight
 	(*SetNodePresence)(nil),                // 49: trivet.command.v1.SetNodePresence
 	(*ServerRow)(nil),                      // 50: trivet.command.v1.ServerRow
-	(*manager.ClientInfo)(nil),             // 51: telepresence.manager.ClientInfo
-	(*manager.AgentInfo)(nil),              // 52: telepresence.manager.AgentInfo
-	(Generation)(0),                        // 53: trivet.command.v1.Generation
-	(*manager.InterceptSpec)(nil),          // 54: telepresence.manager.InterceptSpec
-	(*manager.ReviewInterceptRequest)(nil), // 55: telepresence.manager.ReviewInterceptRequest
-	(manager.InterceptDispositionType)(0),  // 56: telepresence.manager.InterceptDispositionType
-	(OwnerState)(0),                        // 57: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),                        // 58: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),                    // 59: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                            // 60: trivet.command.v1.Pod
-	(*KeyRow)(nil),                         // 61: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),                      // 62: trivet.command.v1.PolicyRow
-	(*Limits)(nil),                         // 63: trivet.command.v1.Limits
-	(AuditClass)(0),                        // 64: trivet.command.v1.AuditClass
-	(Code)(0),                              // 65: trivet.command.v1.Code
-	(*SessionRow)(nil),                     // 66: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),                   // 67: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),                      // 68: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),                       // 69: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),                      // 70: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),                      // 71: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),                     // 72: trivet.command.v1.RolloutRow
+	(*NodeScope)(nil),                      // 51: trivet.command.v1.NodeScope
+	(*manager.ClientInfo)(nil),             // 52: telepresence.manager.ClientInfo
+	(*manager.AgentInfo)(nil),              // 53: telepresence.manager.AgentInfo
+	(Generation)(0),                        // 54: trivet.command.v1.Generation
+	(*manager.InterceptSpec)(nil),          // 55: telepresence.manager.InterceptSpec
+	(*manager.ReviewInterceptRequest)(nil), // 56: telepresence.manager.ReviewInterceptRequest
+	(manager.InterceptDispositionType)(0),  // 57: telepresence.manager.InterceptDispositionType
+	(OwnerState)(0),                        // 58: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),                        // 59: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),                    // 60: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                            // 61: trivet.command.v1.Pod
+	(*KeyRow)(nil),                         // 62: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),                      // 63: trivet.command.v1.PolicyRow
+	(*Limits)(nil),                         // 64: trivet.command.v1.Limits
+	(AuditClass)(0),                        // 65: trivet.command.v1.AuditClass
+	(Code)(0),                              // 66: trivet.command.v1.Code
+	(*SessionRow)(nil),                     // 67: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),                   // 68: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),                      // 69: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),                       // 70: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),                      // 71: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),                      // 72: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),                     // 73: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -3662,42 +3725,43 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	49, // 44: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
 	36, // 45: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
 	50, // 46: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	51, // 47: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
-	52, // 48: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
-	38, // 49: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	53, // 50: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	54, // 51: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
-	55, // 52: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
-	56, // 53: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
-	57, // 54: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	58, // 55: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	25, // 56: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	59, // 57: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	59, // 58: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	60, // 59: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	61, // 60: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	62, // 61: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	63, // 62: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	63, // 63: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	64, // 64: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	65, // 65: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	66, // 66: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	67, // 67: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	58, // 68: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	59, // 69: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	68, // 70: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	69, // 71: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	50, // 72: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	61, // 73: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	62, // 74: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	70, // 75: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	71, // 76: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	72, // 77: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	51, // 47: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	52, // 48: trivet.command.v1.ArriveClient.info:type_name -> telepresence.manager.ClientInfo
+	53, // 49: trivet.command.v1.ArriveAgent.info:type_name -> telepresence.manager.AgentInfo
+	38, // 50: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	54, // 51: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	55, // 52: trivet.command.v1.CreateIntercept.spec:type_name -> telepresence.manager.InterceptSpec
+	56, // 53: trivet.command.v1.ReviewIntercept.review:type_name -> telepresence.manager.ReviewInterceptRequest
+	57, // 54: trivet.command.v1.SetIntercept.disposition:type_name -> telepresence.manager.InterceptDispositionType
+	58, // 55: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	59, // 56: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	25, // 57: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	60, // 58: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	60, // 59: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	61, // 60: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	62, // 61: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	63, // 62: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	64, // 63: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	64, // 64: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	65, // 65: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
+	66, // 66: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	67, // 67: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	68, // 68: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	59, // 69: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	60, // 70: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	69, // 71: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	70, // 72: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	50, // 73: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	62, // 74: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	63, // 75: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	71, // 76: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	72, // 77: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	73, // 78: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	79, // [79:79] is the sub-list for method output_type
+	79, // [79:79] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }

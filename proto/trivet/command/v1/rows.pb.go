@@ -384,8 +384,10 @@ type SessionRow struct {
 	ModifyRevision uint64              `protobuf:"varint,10,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	// The encrypted environments of an agent's containers.
 	SealedEnvironments []byte `protobuf:"bytes,11,opt,name=sealed_environments,json=sealedEnvironments,proto3" json:"sealed_environments,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The Kubernetes user of a compat client, as a kube.User.
+	User          string `protobuf:"bytes,12,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionRow) Reset() {
@@ -495,6 +497,13 @@ func (x *SessionRow) GetSealedEnvironments() []byte {
 	return nil
 }
 
+func (x *SessionRow) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // InterceptRow is an intercept of one port.
 type InterceptRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -538,7 +547,11 @@ type InterceptRow struct {
 	// If set, each pod's port of this name takes precedence over the spec's number.
 	PortName string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	// When the owner of a compat intercept was last marked away.
-	AwaySince     int64 `protobuf:"varint,30,opt,name=away_since,json=awaySince,proto3" json:"away_since,omitempty"`
+	AwaySince int64 `protobuf:"varint,30,opt,name=away_since,json=awaySince,proto3" json:"away_since,omitempty"`
+	// The owner's Kubernetes login, as a kube.User. Children have none.
+	User string `protobuf:"bytes,29,opt,name=user,proto3" json:"user,omitempty"`
+	// The owner lost access. The row remains briefly to deliver its message.
+	Revoked       bool `protobuf:"varint,31,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,6 +794,20 @@ func (x *InterceptRow) GetAwaySince() int64 {
 		return x.AwaySince
 	}
 	return 0
+}
+
+func (x *InterceptRow) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *InterceptRow) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
 }
 
 // NodeRow is a registered node.
@@ -1100,6 +1127,8 @@ type Pod struct {
 	// Set by the manager to the reporting node.
 	Node       string       `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	Containers []*Container `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	// The pod's address is also that of its node.
+	HostNetwork bool `protobuf:"varint,11,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	// All addresses, starting with ip.
 	Ips   []string `protobuf:"bytes,6,rep,name=ips,proto3" json:"ips,omitempty"`
 	Phase PodPhase `protobuf:"varint,7,opt,name=phase,proto3,enum=trivet.command.v1.PodPhase" json:"phase,omitempty"`
@@ -1176,6 +1205,13 @@ func (x *Pod) GetContainers() []*Container {
 		return x.Containers
 	}
 	return nil
+}
+
+func (x *Pod) GetHostNetwork() bool {
+	if x != nil {
+		return x.HostNetwork
+	}
+	return false
 }
 
 func (x *Pod) GetIps() []string {
@@ -1640,6 +1676,7 @@ type IdentityRow struct {
 	ChangedAt      int64                  `protobuf:"varint,4,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	CreateRevision uint64                 `protobuf:"varint,5,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64                 `protobuf:"varint,6,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	Scope          *NodeScope             `protobuf:"bytes,7,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1716,6 +1753,68 @@ func (x *IdentityRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+func (x *IdentityRow) GetScope() *NodeScope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+// NodeScope limits the pods that a node may report. An empty list allows all.
+type NodeScope struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Glob patterns.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// CIDR prefixes.
+	Subnets       []string `protobuf:"bytes,2,rep,name=subnets,proto3" json:"subnets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeScope) Reset() {
+	*x = NodeScope{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeScope) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeScope) ProtoMessage() {}
+
+func (x *NodeScope) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeScope.ProtoReflect.Descriptor instead.
+func (*NodeScope) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *NodeScope) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *NodeScope) GetSubnets() []string {
+	if x != nil {
+		return x.Subnets
+	}
+	return nil
+}
+
 // TokenRow is an enrollment token.
 type TokenRow struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -1738,7 +1837,7 @@ type TokenRow struct {
 
 func (x *TokenRow) Reset() {
 	*x = TokenRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1849,7 @@ func (x *TokenRow) String() string {
 func (*TokenRow) ProtoMessage() {}
 
 func (x *TokenRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1862,7 @@ func (x *TokenRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRow.ProtoReflect.Descriptor instead.
 func (*TokenRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TokenRow) GetId() string {
@@ -1871,7 +1970,7 @@ type ServerRow struct {
 
 func (x *ServerRow) Reset() {
 	*x = ServerRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +1982,7 @@ func (x *ServerRow) String() string {
 func (*ServerRow) ProtoMessage() {}
 
 func (x *ServerRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +1995,7 @@ func (x *ServerRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerRow.ProtoReflect.Descriptor instead.
 func (*ServerRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ServerRow) GetId() string {
@@ -1977,7 +2076,7 @@ type DedupeRow struct {
 
 func (x *DedupeRow) Reset() {
 	*x = DedupeRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1989,7 +2088,7 @@ func (x *DedupeRow) String() string {
 func (*DedupeRow) ProtoMessage() {}
 
 func (x *DedupeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2002,7 +2101,7 @@ func (x *DedupeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRow.ProtoReflect.Descriptor instead.
 func (*DedupeRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DedupeRow) GetIdentity() string {
@@ -2061,7 +2160,7 @@ type DedupeResult struct {
 
 func (x *DedupeResult) Reset() {
 	*x = DedupeResult{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2172,7 @@ func (x *DedupeResult) String() string {
 func (*DedupeResult) ProtoMessage() {}
 
 func (x *DedupeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2185,7 @@ func (x *DedupeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeResult.ProtoReflect.Descriptor instead.
 func (*DedupeResult) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DedupeResult) GetNumber() uint64 {
@@ -2132,7 +2231,7 @@ type MetaRow struct {
 
 func (x *MetaRow) Reset() {
 	*x = MetaRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2144,7 +2243,7 @@ func (x *MetaRow) String() string {
 func (*MetaRow) ProtoMessage() {}
 
 func (x *MetaRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2157,7 +2256,7 @@ func (x *MetaRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRow.ProtoReflect.Descriptor instead.
 func (*MetaRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaRow) GetClusterId() string {
@@ -2225,7 +2324,7 @@ type AuditHead struct {
 
 func (x *AuditHead) Reset() {
 	*x = AuditHead{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2336,7 @@ func (x *AuditHead) String() string {
 func (*AuditHead) ProtoMessage() {}
 
 func (x *AuditHead) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2349,7 @@ func (x *AuditHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditHead.ProtoReflect.Descriptor instead.
 func (*AuditHead) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AuditHead) GetClass() AuditClass {
@@ -2301,7 +2400,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2313,7 +2412,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2326,7 +2425,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2423,7 +2522,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2534,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2547,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KeyRow) GetId() string {
@@ -2521,7 +2620,7 @@ func (x *KeyRow) GetModifyRevision() uint64 {
 	return 0
 }
 
-// PolicyRow restricts the intercepts that clients may create.
+// PolicyRow grants and restricts access to workloads.
 type PolicyRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2544,13 +2643,16 @@ type PolicyRow struct {
 	ChangedAt           int64    `protobuf:"varint,12,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	CreateRevision      uint64   `protobuf:"varint,13,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision      uint64   `protobuf:"varint,14,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	AllowConnect        bool     `protobuf:"varint,15,opt,name=allow_connect,json=allowConnect,proto3" json:"allow_connect,omitempty"`
+	AllowEnv            bool     `protobuf:"varint,16,opt,name=allow_env,json=allowEnv,proto3" json:"allow_env,omitempty"`
+	AllowFiles          bool     `protobuf:"varint,17,opt,name=allow_files,json=allowFiles,proto3" json:"allow_files,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2664,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2677,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -2676,6 +2778,27 @@ func (x *PolicyRow) GetModifyRevision() uint64 {
 	return 0
 }
 
+func (x *PolicyRow) GetAllowConnect() bool {
+	if x != nil {
+		return x.AllowConnect
+	}
+	return false
+}
+
+func (x *PolicyRow) GetAllowEnv() bool {
+	if x != nil {
+		return x.AllowEnv
+	}
+	return false
+}
+
+func (x *PolicyRow) GetAllowFiles() bool {
+	if x != nil {
+		return x.AllowFiles
+	}
+	return false
+}
+
 // AuditRow is one record of a hash chain. The hash covers all other fields
 // except create_revision and modify_revision.
 type AuditRow struct {
@@ -2704,7 +2827,7 @@ type AuditRow struct {
 
 func (x *AuditRow) Reset() {
 	*x = AuditRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2839,7 @@ func (x *AuditRow) String() string {
 func (*AuditRow) ProtoMessage() {}
 
 func (x *AuditRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2852,7 @@ func (x *AuditRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRow.ProtoReflect.Descriptor instead.
 func (*AuditRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AuditRow) GetClass() AuditClass {
@@ -2847,7 +2970,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2982,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2995,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -2937,7 +3060,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3072,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3085,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3000,7 +3123,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3135,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3148,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3065,7 +3188,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3077,7 +3200,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3090,7 +3213,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3153,7 +3276,7 @@ var File_trivet_command_v1_rows_proto protoreflect.FileDescriptor
 
 const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
-	"\x1ctrivet/command/v1/rows.proto\x12\x11trivet.command.v1\x1a\"telepresence/manager/manager.proto\"\xd6\x03\n" +
+	"\x1ctrivet/command/v1/rows.proto\x12\x11trivet.command.v1\x1a\"telepresence/manager/manager.proto\"\xea\x03\n" +
 	"\n" +
 	"SessionRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
@@ -3170,7 +3293,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12/\n" +
-	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\"\xc4\v\n" +
+	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\x12\x12\n" +
+	"\x04user\x18\f \x01(\tR\x04user\"\xf2\v\n" +
 	"\fInterceptRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -3209,7 +3333,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x06parent\x18\x1c \x01(\tR\x06parent\x12\x1b\n" +
 	"\tport_name\x18  \x01(\tR\bportName\x12\x1d\n" +
 	"\n" +
-	"away_since\x18\x1e \x01(\x03R\tawaySince\x1a>\n" +
+	"away_since\x18\x1e \x01(\x03R\tawaySince\x12\x12\n" +
+	"\x04user\x18\x1d \x01(\tR\x04user\x12\x18\n" +
+	"\arevoked\x18\x1f \x01(\bR\arevoked\x1a>\n" +
 	"\x10EnvironmentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
@@ -3255,7 +3381,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
-	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\x9c\x02\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\xbf\x02\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
@@ -3263,7 +3389,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12<\n" +
 	"\n" +
 	"containers\x18\x05 \x03(\v2\x1c.trivet.command.v1.ContainerR\n" +
-	"containers\x12\x10\n" +
+	"containers\x12!\n" +
+	"\fhost_network\x18\v \x01(\bR\vhostNetwork\x12\x10\n" +
 	"\x03ips\x18\x06 \x03(\tR\x03ips\x121\n" +
 	"\x05phase\x18\a \x01(\x0e2\x1b.trivet.command.v1.PodPhaseR\x05phase\x12\x18\n" +
 	"\asidecar\x18\b \x01(\bR\asidecar\x12\x1a\n" +
@@ -3306,7 +3433,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
 	"\x0fcreate_revision\x18\x03 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x04 \x01(\x04R\x0emodifyRevision\"\xc0\x01\n" +
+	"\x0fmodify_revision\x18\x04 \x01(\x04R\x0emodifyRevision\"\xf4\x01\n" +
 	"\vIdentityRow\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
@@ -3314,7 +3441,13 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"changed_at\x18\x04 \x01(\x03R\tchangedAt\x12'\n" +
 	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\"\xf3\x02\n" +
+	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\x122\n" +
+	"\x05scope\x18\a \x01(\v2\x1c.trivet.command.v1.NodeScopeR\x05scope\"E\n" +
+	"\tNodeScope\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tR\n" +
+	"namespaces\x12\x18\n" +
+	"\asubnets\x18\x02 \x03(\tR\asubnets\"\xf3\x02\n" +
 	"\bTokenRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
@@ -3397,7 +3530,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"created_at\x18\b \x01(\x03R\tcreatedAt\x12'\n" +
 	"\x0fcreate_revision\x18\t \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\n" +
-	" \x01(\x04R\x0emodifyRevision\"\xe6\x03\n" +
+	" \x01(\x04R\x0emodifyRevision\"\xc9\x04\n" +
 	"\tPolicyRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\rR\x05order\x12\x1e\n" +
@@ -3420,7 +3553,11 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
 	"changed_at\x18\f \x01(\x03R\tchangedAt\x12'\n" +
 	"\x0fcreate_revision\x18\r \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x0e \x01(\x04R\x0emodifyRevision\"\xbd\x03\n" +
+	"\x0fmodify_revision\x18\x0e \x01(\x04R\x0emodifyRevision\x12#\n" +
+	"\rallow_connect\x18\x0f \x01(\bR\fallowConnect\x12\x1b\n" +
+	"\tallow_env\x18\x10 \x01(\bR\ballowEnv\x12\x1f\n" +
+	"\vallow_files\x18\x11 \x01(\bR\n" +
+	"allowFiles\"\xbd\x03\n" +
 	"\bAuditRow\x123\n" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1a\n" +
@@ -3510,7 +3647,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                             // 0: trivet.command.v1.Code
 	(SessionKind)(0),                      // 1: trivet.command.v1.SessionKind
@@ -3530,72 +3667,74 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(*ServicePort)(nil),                   // 15: trivet.command.v1.ServicePort
 	(*ConfigRow)(nil),                     // 16: trivet.command.v1.ConfigRow
 	(*IdentityRow)(nil),                   // 17: trivet.command.v1.IdentityRow
-	(*TokenRow)(nil),                      // 18: trivet.command.v1.TokenRow
-	(*ServerRow)(nil),                     // 19: trivet.command.v1.ServerRow
-	(*DedupeRow)(nil),                     // 20: trivet.command.v1.DedupeRow
-	(*DedupeResult)(nil),                  // 21: trivet.command.v1.DedupeResult
-	(*MetaRow)(nil),                       // 22: trivet.command.v1.MetaRow
-	(*AuditHead)(nil),                     // 23: trivet.command.v1.AuditHead
-	(*Limits)(nil),                        // 24: trivet.command.v1.Limits
-	(*KeyRow)(nil),                        // 25: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),                     // 26: trivet.command.v1.PolicyRow
-	(*AuditRow)(nil),                      // 27: trivet.command.v1.AuditRow
-	(*SnapshotHeader)(nil),                // 28: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),                // 29: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),               // 30: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),                 // 31: trivet.command.v1.SnapshotFrame
-	nil,                                   // 32: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                                   // 33: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                                   // 34: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                                   // 35: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                                   // 36: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                                   // 37: trivet.command.v1.Container.EnvironmentEntry
-	(*manager.ClientInfo)(nil),            // 38: telepresence.manager.ClientInfo
-	(*manager.AgentInfo)(nil),             // 39: telepresence.manager.AgentInfo
-	(*manager.InterceptSpec)(nil),         // 40: telepresence.manager.InterceptSpec
-	(manager.InterceptDispositionType)(0), // 41: telepresence.manager.InterceptDispositionType
-	(manager.WorkloadInfo_State)(0),       // 42: telepresence.manager.WorkloadInfo.State
-	(*manager.RouteAssociation)(nil),      // 43: telepresence.manager.RouteAssociation
+	(*NodeScope)(nil),                     // 18: trivet.command.v1.NodeScope
+	(*TokenRow)(nil),                      // 19: trivet.command.v1.TokenRow
+	(*ServerRow)(nil),                     // 20: trivet.command.v1.ServerRow
+	(*DedupeRow)(nil),                     // 21: trivet.command.v1.DedupeRow
+	(*DedupeResult)(nil),                  // 22: trivet.command.v1.DedupeResult
+	(*MetaRow)(nil),                       // 23: trivet.command.v1.MetaRow
+	(*AuditHead)(nil),                     // 24: trivet.command.v1.AuditHead
+	(*Limits)(nil),                        // 25: trivet.command.v1.Limits
+	(*KeyRow)(nil),                        // 26: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),                     // 27: trivet.command.v1.PolicyRow
+	(*AuditRow)(nil),                      // 28: trivet.command.v1.AuditRow
+	(*SnapshotHeader)(nil),                // 29: trivet.command.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),                // 30: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),               // 31: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),                 // 32: trivet.command.v1.SnapshotFrame
+	nil,                                   // 33: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                                   // 34: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                                   // 35: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                                   // 36: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                                   // 37: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                                   // 38: trivet.command.v1.Container.EnvironmentEntry
+	(*manager.ClientInfo)(nil),            // 39: telepresence.manager.ClientInfo
+	(*manager.AgentInfo)(nil),             // 40: telepresence.manager.AgentInfo
+	(*manager.InterceptSpec)(nil),         // 41: telepresence.manager.InterceptSpec
+	(manager.InterceptDispositionType)(0), // 42: telepresence.manager.InterceptDispositionType
+	(manager.WorkloadInfo_State)(0),       // 43: telepresence.manager.WorkloadInfo.State
+	(*manager.RouteAssociation)(nil),      // 44: telepresence.manager.RouteAssociation
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	38, // 1: trivet.command.v1.SessionRow.client:type_name -> telepresence.manager.ClientInfo
-	39, // 2: trivet.command.v1.SessionRow.agent:type_name -> telepresence.manager.AgentInfo
+	39, // 1: trivet.command.v1.SessionRow.client:type_name -> telepresence.manager.ClientInfo
+	40, // 2: trivet.command.v1.SessionRow.agent:type_name -> telepresence.manager.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	40, // 4: trivet.command.v1.InterceptRow.spec:type_name -> telepresence.manager.InterceptSpec
-	41, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> telepresence.manager.InterceptDispositionType
+	41, // 4: trivet.command.v1.InterceptRow.spec:type_name -> telepresence.manager.InterceptSpec
+	42, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> telepresence.manager.InterceptDispositionType
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	32, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	33, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	34, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	35, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	36, // 11: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	33, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	34, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	35, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	36, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	37, // 11: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
 	10, // 12: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	37, // 13: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
+	38, // 13: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
 	9,  // 14: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
 	4,  // 15: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
 	11, // 16: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
 	13, // 17: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
-	42, // 18: trivet.command.v1.KubernetesWorkload.state:type_name -> telepresence.manager.WorkloadInfo.State
+	43, // 18: trivet.command.v1.KubernetesWorkload.state:type_name -> telepresence.manager.WorkloadInfo.State
 	9,  // 19: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
 	14, // 20: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
 	15, // 21: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	43, // 22: trivet.command.v1.Service.routes:type_name -> telepresence.manager.RouteAssociation
-	21, // 23: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	24, // 24: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	23, // 25: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
-	5,  // 26: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
-	5,  // 27: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
-	0,  // 28: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
-	22, // 29: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	28, // 30: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	29, // 31: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	30, // 32: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	44, // 22: trivet.command.v1.Service.routes:type_name -> telepresence.manager.RouteAssociation
+	18, // 23: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	22, // 24: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	25, // 25: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	24, // 26: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
+	5,  // 27: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
+	5,  // 28: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
+	0,  // 29: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
+	23, // 30: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	29, // 31: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	30, // 32: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	31, // 33: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -3603,7 +3742,7 @@ func file_trivet_command_v1_rows_proto_init() {
 	if File_trivet_command_v1_rows_proto != nil {
 		return
 	}
-	file_trivet_command_v1_rows_proto_msgTypes[25].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[26].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -3614,7 +3753,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -483,7 +483,9 @@ type Pod struct {
 	// The pod's IP address.
 	Ip string `protobuf:"bytes,3,opt,name=ip,proto3" json:"ip,omitempty"`
 	// The pod's containers.
-	Containers    []*Container `protobuf:"bytes,4,rep,name=containers,proto3" json:"containers,omitempty"`
+	Containers []*Container `protobuf:"bytes,4,rep,name=containers,proto3" json:"containers,omitempty"`
+	// Whether the pod shares the node's network.
+	HostNetwork   bool `protobuf:"varint,5,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -544,6 +546,13 @@ func (x *Pod) GetContainers() []*Container {
 		return x.Containers
 	}
 	return nil
+}
+
+func (x *Pod) GetHostNetwork() bool {
+	if x != nil {
+		return x.HostNetwork
+	}
+	return false
 }
 
 // Container is one container of a pod.
@@ -1149,7 +1158,11 @@ type AdmitClientRequest struct {
 	// The unique ID of the agent's pod.
 	PodUid string `protobuf:"bytes,2,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
 	// The IP address and port that the client wants to dial from the pod, if any.
-	Destination   string `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
+	Destination string `protobuf:"bytes,3,opt,name=destination,proto3" json:"destination,omitempty"`
+	// The IP addresses that a name lookup is about to reveal to the client.
+	Resolved []string `protobuf:"bytes,4,rep,name=resolved,proto3" json:"resolved,omitempty"`
+	// Set if the client was admitted before and is still connected.
+	Recheck       bool `protobuf:"varint,5,opt,name=recheck,proto3" json:"recheck,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1203,6 +1216,20 @@ func (x *AdmitClientRequest) GetDestination() string {
 		return x.Destination
 	}
 	return ""
+}
+
+func (x *AdmitClientRequest) GetResolved() []string {
+	if x != nil {
+		return x.Resolved
+	}
+	return nil
+}
+
+func (x *AdmitClientRequest) GetRecheck() bool {
+	if x != nil {
+		return x.Recheck
+	}
+	return false
 }
 
 // AdmitClientResponse indicates that the client is admitted.
@@ -1279,14 +1306,15 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12'\n" +
-	"\x04pods\x18\x04 \x03(\v2\x13.trivet.node.v1.PodR\x04pods\"v\n" +
+	"\x04pods\x18\x04 \x03(\v2\x13.trivet.node.v1.PodR\x04pods\"\x99\x01\n" +
 	"\x03Pod\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x0e\n" +
 	"\x02ip\x18\x03 \x01(\tR\x02ip\x129\n" +
 	"\n" +
 	"containers\x18\x04 \x03(\v2\x19.trivet.node.v1.ContainerR\n" +
-	"containers\"\xf2\x01\n" +
+	"containers\x12!\n" +
+	"\fhost_network\x18\x05 \x01(\bR\vhostNetwork\"\xf2\x01\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\x05ports\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerPortR\x05ports\x12L\n" +
@@ -1340,12 +1368,14 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\tKIND_EXEC\x10\x05\">\n" +
 	"\vVolumeMount\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1b\n" +
-	"\thost_path\x18\x02 \x01(\bR\bhostPath\"n\n" +
+	"\thost_path\x18\x02 \x01(\bR\bhostPath\"\xa4\x01\n" +
 	"\x12AdmitClientRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x17\n" +
 	"\apod_uid\x18\x02 \x01(\tR\x06podUid\x12 \n" +
-	"\vdestination\x18\x03 \x01(\tR\vdestination\"\x15\n" +
+	"\vdestination\x18\x03 \x01(\tR\vdestination\x12\x1a\n" +
+	"\bresolved\x18\x04 \x03(\tR\bresolved\x12\x18\n" +
+	"\arecheck\x18\x05 \x01(\bR\arecheck\"\x15\n" +
 	"\x13AdmitClientResponseB$Z\"trivet/proto/trivet/node/v1;nodev1b\x06proto3"
 
 var (

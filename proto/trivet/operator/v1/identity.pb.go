@@ -692,7 +692,9 @@ type Identity struct {
 	// Reason given by the operator.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Time of the last change.
-	ChangedAt     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
+	ChangedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
+	// Restrictions of a node.
+	Scope         *NodeScope `protobuf:"bytes,5,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -755,6 +757,68 @@ func (x *Identity) GetChangedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Identity) GetScope() *NodeScope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+// NodeScope limits the pods that a node may report.
+type NodeScope struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Globs of namespaces. Empty allows all.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// CIDR prefixes of pod addresses. Empty allows all.
+	Subnets       []string `protobuf:"bytes,2,rep,name=subnets,proto3" json:"subnets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeScope) Reset() {
+	*x = NodeScope{}
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeScope) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeScope) ProtoMessage() {}
+
+func (x *NodeScope) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeScope.ProtoReflect.Descriptor instead.
+func (*NodeScope) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *NodeScope) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *NodeScope) GetSubnets() []string {
+	if x != nil {
+		return x.Subnets
+	}
+	return nil
+}
+
 // ListIdentitiesRequest is the request of ListIdentities.
 type ListIdentitiesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -766,7 +830,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[11]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +842,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[11]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +855,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{11}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListIdentitiesRequest) GetPage() *Page {
@@ -816,7 +880,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[12]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +892,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[12]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +905,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{12}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -873,14 +937,16 @@ type SetIdentityRequest struct {
 	// True to deny the identity, false to allow it again.
 	Denied bool `protobuf:"varint,2,opt,name=denied,proto3" json:"denied,omitempty"`
 	// Reason, shown to the denied caller.
-	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// If set, replaces the scope of a node; denied and reason are ignored.
+	Scope         *NodeScope `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetIdentityRequest) Reset() {
 	*x = SetIdentityRequest{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[13]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +958,7 @@ func (x *SetIdentityRequest) String() string {
 func (*SetIdentityRequest) ProtoMessage() {}
 
 func (x *SetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[13]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +971,7 @@ func (x *SetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*SetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{13}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetIdentityRequest) GetUri() string {
@@ -929,6 +995,13 @@ func (x *SetIdentityRequest) GetReason() string {
 	return ""
 }
 
+func (x *SetIdentityRequest) GetScope() *NodeScope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
 // SetIdentityResponse is the response of SetIdentity.
 type SetIdentityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -940,7 +1013,7 @@ type SetIdentityResponse struct {
 
 func (x *SetIdentityResponse) Reset() {
 	*x = SetIdentityResponse{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[14]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1025,7 @@ func (x *SetIdentityResponse) String() string {
 func (*SetIdentityResponse) ProtoMessage() {}
 
 func (x *SetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[14]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1038,7 @@ func (x *SetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*SetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{14}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetIdentityResponse) GetRevision() uint64 {
@@ -992,7 +1065,7 @@ type Issuer struct {
 
 func (x *Issuer) Reset() {
 	*x = Issuer{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1077,7 @@ func (x *Issuer) String() string {
 func (*Issuer) ProtoMessage() {}
 
 func (x *Issuer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1090,7 @@ func (x *Issuer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issuer.ProtoReflect.Descriptor instead.
 func (*Issuer) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{15}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Issuer) GetId() string {
@@ -1057,7 +1130,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[16]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1142,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[16]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1155,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{16}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{17}
 }
 
 // GetAuthorityResponse is the response of GetAuthority.
@@ -1105,7 +1178,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[17]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1190,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[17]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1203,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{17}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetAuthorityResponse) GetClusterName() string {
@@ -1181,7 +1254,7 @@ type RotateAuthorityRequest struct {
 
 func (x *RotateAuthorityRequest) Reset() {
 	*x = RotateAuthorityRequest{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[18]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1266,7 @@ func (x *RotateAuthorityRequest) String() string {
 func (*RotateAuthorityRequest) ProtoMessage() {}
 
 func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[18]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1279,7 @@ func (x *RotateAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{18}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RotateAuthorityRequest) GetCertificate() []byte {
@@ -1234,7 +1307,7 @@ type RotateAuthorityResponse struct {
 
 func (x *RotateAuthorityResponse) Reset() {
 	*x = RotateAuthorityResponse{}
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1319,7 @@ func (x *RotateAuthorityResponse) String() string {
 func (*RotateAuthorityResponse) ProtoMessage() {}
 
 func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_identity_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_identity_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1332,7 @@ func (x *RotateAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RotateAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{19}
+	return file_trivet_operator_v1_identity_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RotateAuthorityResponse) GetIssuer() *Issuer {
@@ -1318,13 +1391,19 @@ const file_trivet_operator_v1_identity_proto_rawDesc = "" +
 	"\aservers\x18\x03 \x03(\tR\aservers\x12\x18\n" +
 	"\akeyring\x18\x04 \x01(\fR\akeyring\x12\x1a\n" +
 	"\bidentity\x18\x05 \x01(\tR\bidentity\x127\n" +
-	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\x87\x01\n" +
+	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xbc\x01\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x129\n" +
 	"\n" +
-	"changed_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"E\n" +
+	"changed_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\x123\n" +
+	"\x05scope\x18\x05 \x01(\v2\x1d.trivet.operator.v1.NodeScopeR\x05scope\"E\n" +
+	"\tNodeScope\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tR\n" +
+	"namespaces\x12\x18\n" +
+	"\asubnets\x18\x02 \x03(\tR\asubnets\"E\n" +
 	"\x15ListIdentitiesRequest\x12,\n" +
 	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x9a\x01\n" +
 	"\x16ListIdentitiesResponse\x12<\n" +
@@ -1332,11 +1411,12 @@ const file_trivet_operator_v1_identity_proto_rawDesc = "" +
 	"identities\x18\x01 \x03(\v2\x1c.trivet.operator.v1.IdentityR\n" +
 	"identities\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"V\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x8b\x01\n" +
 	"\x12SetIdentityRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"1\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x123\n" +
+	"\x05scope\x18\x04 \x01(\v2\x1d.trivet.operator.v1.NodeScopeR\x05scope\"1\n" +
 	"\x13SetIdentityResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x8b\x01\n" +
 	"\x06Issuer\x12\x0e\n" +
@@ -1370,7 +1450,7 @@ func file_trivet_operator_v1_identity_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_identity_proto_rawDescData
 }
 
-var file_trivet_operator_v1_identity_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_trivet_operator_v1_identity_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_trivet_operator_v1_identity_proto_goTypes = []any{
 	(*Token)(nil),                   // 0: trivet.operator.v1.Token
 	(*CreateTokenRequest)(nil),      // 1: trivet.operator.v1.CreateTokenRequest
@@ -1383,36 +1463,39 @@ var file_trivet_operator_v1_identity_proto_goTypes = []any{
 	(*RenewRequest)(nil),            // 8: trivet.operator.v1.RenewRequest
 	(*EnrollResponse)(nil),          // 9: trivet.operator.v1.EnrollResponse
 	(*Identity)(nil),                // 10: trivet.operator.v1.Identity
-	(*ListIdentitiesRequest)(nil),   // 11: trivet.operator.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),  // 12: trivet.operator.v1.ListIdentitiesResponse
-	(*SetIdentityRequest)(nil),      // 13: trivet.operator.v1.SetIdentityRequest
-	(*SetIdentityResponse)(nil),     // 14: trivet.operator.v1.SetIdentityResponse
-	(*Issuer)(nil),                  // 15: trivet.operator.v1.Issuer
-	(*GetAuthorityRequest)(nil),     // 16: trivet.operator.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),    // 17: trivet.operator.v1.GetAuthorityResponse
-	(*RotateAuthorityRequest)(nil),  // 18: trivet.operator.v1.RotateAuthorityRequest
-	(*RotateAuthorityResponse)(nil), // 19: trivet.operator.v1.RotateAuthorityResponse
-	(*timestamppb.Timestamp)(nil),   // 20: google.protobuf.Timestamp
-	(*Page)(nil),                    // 21: trivet.operator.v1.Page
+	(*NodeScope)(nil),               // 11: trivet.operator.v1.NodeScope
+	(*ListIdentitiesRequest)(nil),   // 12: trivet.operator.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),  // 13: trivet.operator.v1.ListIdentitiesResponse
+	(*SetIdentityRequest)(nil),      // 14: trivet.operator.v1.SetIdentityRequest
+	(*SetIdentityResponse)(nil),     // 15: trivet.operator.v1.SetIdentityResponse
+	(*Issuer)(nil),                  // 16: trivet.operator.v1.Issuer
+	(*GetAuthorityRequest)(nil),     // 17: trivet.operator.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),    // 18: trivet.operator.v1.GetAuthorityResponse
+	(*RotateAuthorityRequest)(nil),  // 19: trivet.operator.v1.RotateAuthorityRequest
+	(*RotateAuthorityResponse)(nil), // 20: trivet.operator.v1.RotateAuthorityResponse
+	(*timestamppb.Timestamp)(nil),   // 21: google.protobuf.Timestamp
+	(*Page)(nil),                    // 22: trivet.operator.v1.Page
 }
 var file_trivet_operator_v1_identity_proto_depIdxs = []int32{
-	20, // 0: trivet.operator.v1.Token.expires_at:type_name -> google.protobuf.Timestamp
-	20, // 1: trivet.operator.v1.Token.created_at:type_name -> google.protobuf.Timestamp
+	21, // 0: trivet.operator.v1.Token.expires_at:type_name -> google.protobuf.Timestamp
+	21, // 1: trivet.operator.v1.Token.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 2: trivet.operator.v1.CreateTokenResponse.token:type_name -> trivet.operator.v1.Token
-	21, // 3: trivet.operator.v1.ListTokensRequest.page:type_name -> trivet.operator.v1.Page
+	22, // 3: trivet.operator.v1.ListTokensRequest.page:type_name -> trivet.operator.v1.Page
 	0,  // 4: trivet.operator.v1.ListTokensResponse.tokens:type_name -> trivet.operator.v1.Token
-	20, // 5: trivet.operator.v1.EnrollResponse.not_after:type_name -> google.protobuf.Timestamp
-	20, // 6: trivet.operator.v1.Identity.changed_at:type_name -> google.protobuf.Timestamp
-	21, // 7: trivet.operator.v1.ListIdentitiesRequest.page:type_name -> trivet.operator.v1.Page
-	10, // 8: trivet.operator.v1.ListIdentitiesResponse.identities:type_name -> trivet.operator.v1.Identity
-	20, // 9: trivet.operator.v1.Issuer.not_after:type_name -> google.protobuf.Timestamp
-	15, // 10: trivet.operator.v1.GetAuthorityResponse.issuers:type_name -> trivet.operator.v1.Issuer
-	15, // 11: trivet.operator.v1.RotateAuthorityResponse.issuer:type_name -> trivet.operator.v1.Issuer
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	21, // 5: trivet.operator.v1.EnrollResponse.not_after:type_name -> google.protobuf.Timestamp
+	21, // 6: trivet.operator.v1.Identity.changed_at:type_name -> google.protobuf.Timestamp
+	11, // 7: trivet.operator.v1.Identity.scope:type_name -> trivet.operator.v1.NodeScope
+	22, // 8: trivet.operator.v1.ListIdentitiesRequest.page:type_name -> trivet.operator.v1.Page
+	10, // 9: trivet.operator.v1.ListIdentitiesResponse.identities:type_name -> trivet.operator.v1.Identity
+	11, // 10: trivet.operator.v1.SetIdentityRequest.scope:type_name -> trivet.operator.v1.NodeScope
+	21, // 11: trivet.operator.v1.Issuer.not_after:type_name -> google.protobuf.Timestamp
+	16, // 12: trivet.operator.v1.GetAuthorityResponse.issuers:type_name -> trivet.operator.v1.Issuer
+	16, // 13: trivet.operator.v1.RotateAuthorityResponse.issuer:type_name -> trivet.operator.v1.Issuer
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_identity_proto_init() }
@@ -1427,7 +1510,7 @@ func file_trivet_operator_v1_identity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_identity_proto_rawDesc), len(file_trivet_operator_v1_identity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

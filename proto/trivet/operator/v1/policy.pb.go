@@ -22,8 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Policy restricts intercepts. The first matching policy decides. If policies
-// exist and none matches, the intercept is denied.
+// Policy grants and restricts access to workloads. The first matching policy
+// decides. If none matches, only Kubernetes RBAC can allow a request.
 type Policy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Policy name.
@@ -52,8 +52,14 @@ type Policy struct {
 	ChangedAt *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=changed_at,json=changedAt,proto3" json:"changed_at,omitempty"`
 	// Revision of the last change. Output only.
 	ModifyRevision uint64 `protobuf:"varint,13,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Allow connections to and from pods.
+	AllowConnect bool `protobuf:"varint,14,opt,name=allow_connect,json=allowConnect,proto3" json:"allow_connect,omitempty"`
+	// Allow reading the environment.
+	AllowEnv bool `protobuf:"varint,15,opt,name=allow_env,json=allowEnv,proto3" json:"allow_env,omitempty"`
+	// Allow access to files.
+	AllowFiles    bool `protobuf:"varint,16,opt,name=allow_files,json=allowFiles,proto3" json:"allow_files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Policy) Reset() {
@@ -175,6 +181,27 @@ func (x *Policy) GetModifyRevision() uint64 {
 		return x.ModifyRevision
 	}
 	return 0
+}
+
+func (x *Policy) GetAllowConnect() bool {
+	if x != nil {
+		return x.AllowConnect
+	}
+	return false
+}
+
+func (x *Policy) GetAllowEnv() bool {
+	if x != nil {
+		return x.AllowEnv
+	}
+	return false
+}
+
+func (x *Policy) GetAllowFiles() bool {
+	if x != nil {
+		return x.AllowFiles
+	}
+	return false
 }
 
 // ListPoliciesRequest is the request of ListPolicies.
@@ -807,7 +834,7 @@ var File_trivet_operator_v1_policy_proto protoreflect.FileDescriptor
 
 const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/operator/v1/policy.proto\x12\x12trivet.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!trivet/operator/v1/operator.proto\"\xd6\x03\n" +
+	"\x1ftrivet/operator/v1/policy.proto\x12\x12trivet.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!trivet/operator/v1/operator.proto\"\xb9\x04\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\rR\x05order\x12\x1e\n" +
@@ -829,7 +856,11 @@ const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\x14withheld_environment\x18\v \x03(\tR\x13withheldEnvironment\x129\n" +
 	"\n" +
 	"changed_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\x12'\n" +
-	"\x0fmodify_revision\x18\r \x01(\x04R\x0emodifyRevision\"C\n" +
+	"\x0fmodify_revision\x18\r \x01(\x04R\x0emodifyRevision\x12#\n" +
+	"\rallow_connect\x18\x0e \x01(\bR\fallowConnect\x12\x1b\n" +
+	"\tallow_env\x18\x0f \x01(\bR\ballowEnv\x12\x1f\n" +
+	"\vallow_files\x18\x10 \x01(\bR\n" +
+	"allowFiles\"C\n" +
 	"\x13ListPoliciesRequest\x12,\n" +
 	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x92\x01\n" +
 	"\x14ListPoliciesResponse\x126\n" +

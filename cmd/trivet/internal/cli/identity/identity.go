@@ -3,6 +3,7 @@ package identity
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,14 +17,19 @@ import (
 
 // identityView is the output form of an identity's access status.
 type identityView struct {
-	Identity  string     `json:"identity"`
-	Denied    bool       `json:"denied"`
-	Reason    string     `json:"reason,omitempty"`
-	ChangedAt *time.Time `json:"changedAt,omitempty"`
+	Identity   string     `json:"identity"`
+	Denied     bool       `json:"denied"`
+	Reason     string     `json:"reason,omitempty"`
+	Namespaces []string   `json:"namespaces,omitempty"`
+	Subnets    []string   `json:"subnets,omitempty"`
+	ChangedAt  *time.Time `json:"changedAt,omitempty"`
 }
 
 func viewIdentity(i *operatorv1.Identity) identityView {
-	return identityView{Identity: i.GetUri(), Denied: i.GetDenied(), Reason: i.GetReason(), ChangedAt: cli.OptionalTime(i.GetChangedAt())}
+	return identityView{
+		Identity: i.GetUri(), Denied: i.GetDenied(), Reason: i.GetReason(), ChangedAt: cli.OptionalTime(i.GetChangedAt()),
+		Namespaces: i.GetScope().GetNamespaces(), Subnets: i.GetScope().GetSubnets(),
+	}
 }
 
 // NewCommand returns the "trivet identity" command.
@@ -34,19 +40,20 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Long: `Deny or restore access for identities.
 
 Servers reject all requests and certificate renewals from a denied identity, and
-close its open streams within two seconds. Specify an identity as ROLE/NAME or
-as a SPIFFE URI.`,
+end its intercepts and connections within two seconds. Specify an identity as
+ROLE/NAME or as a SPIFFE URI. A Kubernetes user is k8s:USER, in all roles.`,
 		Example: `  trivet identity deny client/alice --reason 'laptop stolen'
-  trivet identity allow client/alice`,
+  trivet identity allow client/alice
+  trivet identity deny k8s:alice@example.com`,
 	})
-	identity.AddCommand(newListCmd(a), newSetCmd(a, true), newSetCmd(a, false))
+	identity.AddCommand(newListCmd(a), newSetCmd(a, true), newSetCmd(a, false), newRestrictCmd(a))
 	return identity
 }
 
 func newListCmd(a *cli.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List identities that have been denied or allowed",
+		Short: "List identities that have been denied, allowed or restricted",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
 			all, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Identity, string, uint64, error) {
@@ -60,6 +67,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 				{Name: "IDENTITY", Value: func(i identityView) string { return i.Identity }},
 				{Name: "DENIED", Value: func(i identityView) string { return cli.YesNo(i.Denied) }},
 				{Name: "AGE", Value: func(i identityView) string { return a.Age(i.ChangedAt) }},
+				{Name: "SCOPE", Value: func(i identityView) string { return strings.Join(slices.Concat(i.Namespaces, i.Subnets), ",") }},
 				{Name: "REASON", Value: func(i identityView) string { return i.Reason }},
 			})
 		}),
@@ -93,7 +101,35 @@ func newSetCmd(a *cli.App, denied bool) *cobra.Command {
 	return cmd
 }
 
-// identityURI expands ROLE/NAME to a SPIFFE URI in the current cluster.
+func newRestrictCmd(a *cli.App) *cobra.Command {
+	scope := new(operatorv1.NodeScope)
+	cmd := &cobra.Command{
+		Use:   "restrict node/NAME",
+		Short: "Limit the namespaces and addresses of a node's pods",
+		Long: `Limit the namespaces and addresses of a node's pods.
+
+Servers ignore all other pods that the node reports. You can restrict a node
+before it enrolls. Without flags, the command removes the restrictions.`,
+		Example: "  trivet identity restrict node/web-1 --namespaces shop --subnets 10.1.7.0/24",
+		Args:    cli.OneArg("a node identity, such as node/web-1"),
+		RunE: a.WithAPI(func(q cli.Request) error {
+			uri, err := identityURI(q.Ctx, a, q.Args[0])
+			if err != nil {
+				return err
+			}
+			if _, err := q.API.SetIdentity(q.Ctx, &operatorv1.SetIdentityRequest{Uri: uri, Scope: scope}); err != nil {
+				return err
+			}
+			a.Printer().Notef("restrictions of %s set", uri)
+			return nil
+		}),
+	}
+	cmd.Flags().StringSliceVar(&scope.Namespaces, "namespaces", nil, "Namespace `patterns` (default: all)")
+	cmd.Flags().StringSliceVar(&scope.Subnets, "subnets", nil, "`CIDRs` of pod addresses (default: all)")
+	return cmd
+}
+
+// identityURI expands ROLE/NAME or k8s:USER to a SPIFFE URI in the current cluster.
 func identityURI(ctx context.Context, a *cli.App, text string) (string, error) {
 	if strings.HasPrefix(text, "spiffe://") {
 		return text, nil
@@ -102,10 +138,13 @@ func identityURI(ctx context.Context, a *cli.App, text string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if user, ok := strings.CutPrefix(text, pki.KubernetesPrefix); ok {
+		text = string(pki.RoleClient) + "/" + pki.KubernetesName(user)
+	}
 	role, name, _ := strings.Cut(text, "/")
 	id := pki.ID{Cluster: self.Cluster, Role: pki.Role(role), Name: name}
 	if err := id.Validate(); err != nil {
-		return "", cli.Usagef("invalid identity %q: %w", text, err).WithHint("use ROLE/NAME, such as client/alice")
+		return "", cli.Usagef("invalid identity %q: %w", text, err).WithHint("use ROLE/NAME, such as client/alice, or k8s:USER")
 	}
 	return id.String(), nil
 }

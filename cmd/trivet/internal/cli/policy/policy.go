@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -30,23 +32,32 @@ type policyView struct {
 	ModifyRevision      uint64   `json:"modifyRevision"`
 }
 
-// Values of --allow.
-const (
-	allowSteal   = "steal"
-	allowCopy    = "copy"
-	allowReplace = "replace"
-)
+var verbs = []string{"steal", "copy", "replace", "connect", "env", "files"}
 
-var modes = []string{allowSteal, allowCopy, allowReplace}
+// verbFields returns the fields of p in the order of verbs.
+func verbFields(p *operatorv1.Policy) []*bool {
+	return []*bool{&p.AllowSteal, &p.AllowCopy, &p.AllowReplace, &p.AllowConnect, &p.AllowEnv, &p.AllowFiles}
+}
+
+func allowVerbs(p *operatorv1.Policy, names []string) error {
+	for _, name := range names {
+		i := slices.Index(verbs, name)
+		if i < 0 {
+			return cli.Usagef("unknown verb %q", name).WithHint("use one of: %s", strings.Join(verbs, ", "))
+		}
+		*verbFields(p)[i] = true
+	}
+	return nil
+}
 
 func viewPolicy(p *operatorv1.Policy) policyView {
 	v := policyView{
 		Name: p.GetName(), Order: p.GetOrder(), Identities: p.GetIdentities(), Namespaces: p.GetNamespaces(), Workloads: p.GetWorkloads(),
 		Allow: []string{}, RequireFilter: p.GetRequireFilter(), WithheldEnvironment: p.GetWithheldEnvironment(), ModifyRevision: p.GetModifyRevision(),
 	}
-	for i, allowed := range []bool{p.GetAllowSteal(), p.GetAllowCopy(), p.GetAllowReplace()} {
-		if allowed {
-			v.Allow = append(v.Allow, modes[i])
+	for i, allowed := range verbFields(p) {
+		if *allowed {
+			v.Allow = append(v.Allow, verbs[i])
 		}
 	}
 	if d := p.GetMaxDuration(); d > 0 {
@@ -59,16 +70,25 @@ func viewPolicy(p *operatorv1.Policy) policyView {
 func NewCommand(a *cli.App) *cobra.Command {
 	policy := cli.Group(&cobra.Command{
 		Use:   "policy",
-		Short: "Manage intercept policies",
-		Long: `Manage intercept policies.
+		Short: "Manage access policies",
+		Long: `Manage access policies.
 
-Policies are evaluated by order, then by name, and the first match decides
-whether a new intercept is allowed. With no policies, all intercepts are
-allowed. Otherwise, an intercept that matches no policy is denied.
+Policies are evaluated by order, then by name, and the first match decides. If
+none matches, only Kubernetes RBAC can allow a request. Changes also apply to
+running intercepts and connections. The verbs are:
+
+  steal    Redirect traffic
+  copy     Receive a copy of traffic
+  replace  Pause a container
+  connect  Open connections to and from pods
+  env      Read the environment
+  files    Access files
+
+Any verb in a namespace allows listing its workloads.
 
 Changing policies requires the operator role.`,
 	})
-	policy.AddCommand(newListCmd(a), newSetCmd(a), newDeleteCmd(a))
+	policy.AddCommand(newListCmd(a), newSetCmd(a), newAllowCmd(a), newDeleteCmd(a))
 	return policy
 }
 
@@ -86,10 +106,7 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Short: "List policies in evaluation order",
 		Args:  cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
-			policies, revision, err := cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Policy, string, uint64, error) {
-				r, err := q.API.ListPolicies(q.Ctx, &operatorv1.ListPoliciesRequest{Page: page})
-				return r.GetPolicies(), r.GetNextPageToken(), r.GetRevision(), err
-			})
+			policies, revision, err := listPolicies(q)
 			if err != nil {
 				return err
 			}
@@ -127,40 +144,74 @@ func newSetCmd(a *cli.App) *cobra.Command {
 		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			p.Name, p.MaxDuration = q.Args[0], int64(maxDuration)
-			for _, mode := range allow {
-				switch mode {
-				case allowSteal:
-					p.AllowSteal = true
-				case allowCopy:
-					p.AllowCopy = true
-				case allowReplace:
-					p.AllowReplace = true
-				default:
-					return cli.Usagef("unknown --allow value %q", mode).WithHint("use one of: %s", strings.Join(modes, ", "))
-				}
-			}
-			r, err := q.API.PutPolicy(q.Ctx, &operatorv1.PutPolicyRequest{Policy: p})
-			if err != nil {
+			if err := allowVerbs(p, allow); err != nil {
 				return err
 			}
-			p.ModifyRevision = r.GetRevision()
-			return render.Object(a.Printer(), viewPolicy(p), func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "policy %s set (revision %d)\n", p.GetName(), r.GetRevision())
-				return err
-			})
+			return putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p})
 		}),
 	}
 	flags := cmd.Flags()
 	flags.Uint32Var(&p.Order, "order", 0, "Evaluation order, lowest first")
-	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * does not match a slash (default: all)")
+	flags.StringSliceVar(&p.Identities, "identities", nil, "SPIFFE URI `patterns` to match; * matches within the cluster, role or name (default: all)")
 	flags.StringSliceVar(&p.Namespaces, "namespaces", nil, "Namespace `patterns` to match (default: all)")
 	flags.StringSliceVar(&p.Workloads, "workloads", nil, "Workload `patterns` to match (default: all)")
-	flags.StringSliceVar(&allow, "allow", nil, "Intercept `modes` to allow: steal, copy, replace")
+	flags.StringSliceVar(&allow, "allow", nil, "Allow these `verbs`: "+strings.Join(verbs, ", "))
 	flags.BoolVar(&p.RequireFilter, "require-filter", false, "Require intercepts to filter by header or path")
 	flags.DurationVar(&maxDuration, "max-duration", 0, "Maximum intercept duration (default: unlimited)")
 	flags.StringSliceVar(&p.WithheldEnvironment, "withhold-env", nil, "Hide environment variables that match these `patterns` from the client")
-	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(modes...))
+	cli.CompleteFlag(cmd, "allow", cli.CompleteValues(verbs...))
 	return cmd
+}
+
+func newAllowCmd(a *cli.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "allow NAME VERB[,VERB...]",
+		Short:   "Add verbs to a policy",
+		Example: "  trivet policy allow payments connect,env",
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) != 2 {
+				return cli.Usagef("expected a policy NAME and verbs").WithHint("for example: trivet policy allow payments connect,env")
+			}
+			return nil
+		},
+		RunE: a.WithAPI(func(q cli.Request) error {
+			policies, _, err := listPolicies(q)
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(policies, func(p *operatorv1.Policy) bool { return p.GetName() == q.Args[0] })
+			if i < 0 {
+				return errs.New(codes.NotFound, "POLICY_NOT_FOUND", "policy %q not found", q.Args[0]).WithHint("create it with `trivet policy set`")
+			}
+			p := policies[i]
+			if err := allowVerbs(p, strings.Split(q.Args[1], ",")); err != nil {
+				return err
+			}
+			return putPolicy(a, q, &operatorv1.PutPolicyRequest{Policy: p, IfModifyRevision: &p.ModifyRevision})
+		}),
+		ValidArgsFunction: cli.CompleteFirstArg(a.CompletePolicies()),
+	}
+}
+
+func listPolicies(q cli.Request) (policies []*operatorv1.Policy, revision uint64, err error) {
+	return cli.AllPages(func(page *operatorv1.Page) ([]*operatorv1.Policy, string, uint64, error) {
+		r, err := q.API.ListPolicies(q.Ctx, &operatorv1.ListPoliciesRequest{Page: page})
+		return r.GetPolicies(), r.GetNextPageToken(), r.GetRevision(), err
+	})
+}
+
+// putPolicy stores a policy and prints the result.
+func putPolicy(a *cli.App, q cli.Request, req *operatorv1.PutPolicyRequest) error {
+	r, err := q.API.PutPolicy(q.Ctx, req)
+	if err != nil {
+		return err
+	}
+	v := viewPolicy(req.GetPolicy())
+	v.ModifyRevision = r.GetRevision()
+	return render.Object(a.Printer(), v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, "policy %s set (revision %d)\n", v.Name, v.ModifyRevision)
+		return err
+	})
 }
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
@@ -169,7 +220,7 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 		Short: "Delete a policy",
 		Long: `Delete a policy.
 
-Deleting the last policy allows all intercepts.`,
+Intercepts and connections that depend on it end within two seconds.`,
 		Args: cli.OneArg("a policy NAME"),
 		RunE: a.WithAPI(func(q cli.Request) error {
 			r, err := q.API.DeletePolicy(q.Ctx, &operatorv1.DeletePolicyRequest{Name: q.Args[0]})
