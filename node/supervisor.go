@@ -66,6 +66,8 @@ func Run(ctx context.Context, cfg *Config) error {
 			StateDir:  cfg.StateDir,
 			Listen:    cfg.Listen,
 			Registry:  newRegistry(""),
+
+			OnTrafficDown: func() { resumeContainers(cfg, logger) },
 		},
 		Name:        cfg.Name,
 		Version:     cfg.Version,

@@ -211,6 +211,9 @@ func (sl *slot) handleExit(c *child, state childState) {
 	}
 	sl.retireTimer = nil
 	if sl.successor == nil {
+		if wasActive && !state.retired && sl == sl.sup.traffic {
+			sl.sup.failOpen()
+		}
 		sl.scheduleRestart(state.reason, state.err)
 		return
 	}

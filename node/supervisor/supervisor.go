@@ -36,6 +36,9 @@ type Config struct {
 	StateDir string
 	// Listen is the address for direct client connections; empty disables them.
 	Listen string
+	// OnTrafficDown, if not nil, is called between the death of the active traffic
+	// process and its restart.
+	OnTrafficDown func()
 
 	Logger   *slog.Logger
 	Registry *prometheus.Registry

@@ -53,6 +53,17 @@ func (s *Supervisor) Attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attac
 // Detach closes a pod's attachment, if it has one.
 func (s *Supervisor) Detach(uid string) error { return s.pods.detach(uid) }
 
+// failOpen returns the pods to their applications after the traffic process has died.
+// Health probes cannot wait for the restart.
+func (s *Supervisor) failOpen() {
+	if err := s.pods.disarm(); err != nil {
+		s.cfg.Logger.Error("failed to disarm pods", "err", err)
+	}
+	if s.cfg.OnTrafficDown != nil {
+		s.cfg.OnTrafficDown()
+	}
+}
+
 // trafficChild gives a child access to the supervisor's descriptors.
 type trafficChild struct{ *child }
 
