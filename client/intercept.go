@@ -123,6 +123,7 @@ func (it *Intercept) establish(ctx context.Context) error {
 	}
 	request := &manager.CreateInterceptRequest{Session: session, InterceptSpec: it.protoSpec()}
 	interceptmd.SetNative(request.InterceptSpec)
+	interceptmd.SetProbeUserAgent(request.InterceptSpec, spec.ProbeUserAgent)
 	prepared, err := s.api.PrepareIntercept(ctx, request)
 	if err != nil {
 		return failed(err)
@@ -183,6 +184,7 @@ func (it *Intercept) protoSpec() *manager.InterceptSpec {
 		TargetHost:       it.target.Addr().String(),
 		TargetPort:       int32(it.target.Port()),
 		PortIdentifier:   it.spec.Port,
+		Replace:          it.spec.Replace,
 		PodPorts:         it.spec.podPorts(),
 		RoundtripLatency: int64(2 * roundtripLatency), // doubled, as stock clients do
 		DialTimeout:      int64(dialTimeout),

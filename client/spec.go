@@ -36,6 +36,13 @@ type InterceptSpec struct {
 	// Existing determines what happens to connections that are already established.
 	// The default is ExistingKeep.
 	Existing ExistingMode
+	// Replace pauses the container that serves the port and closes its established
+	// connections, whatever Existing says. The node answers the container's probes, and
+	// refuses the intercept if one is an exec probe.
+	Replace bool
+	// ProbeUserAgent, if set, keeps the HTTP requests whose User-Agent starts with it
+	// away from the local process. Kubernetes probes do not need it.
+	ProbeUserAgent string
 	// Force replaces a conflicting intercept whose client is disconnected.
 	Force bool
 	// Lease, if positive, ends the intercept after this duration.
@@ -70,6 +77,8 @@ type PortMapping struct {
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
+var userAgentPattern = regexp.MustCompile(`^[ -~]{0,100}$`)
+
 // Validate checks the specification without contacting the manager.
 func (s InterceptSpec) Validate() error {
 	bad := func(format string, args ...any) *errs.Error {
@@ -84,6 +93,9 @@ func (s InterceptSpec) Validate() error {
 			WithHint("specify one with --workload; run trivet workload list to see the choices")
 	case s.LocalPort < 1 || s.LocalPort > 65535:
 		return bad("intercept %q: invalid port %d", s.Name, s.LocalPort).WithHint("use a port from 1 to 65535")
+	case !userAgentPattern.MatchString(s.ProbeUserAgent):
+		return bad("intercept %q: invalid probe User-Agent %q", s.Name, s.ProbeUserAgent).
+			WithHint("use up to 100 printable ASCII characters, for example kube-probe/")
 	case s.Lease < 0:
 		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}

@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	nativeKey   = "trivet-native"
-	leaseEndKey = "trivet-lease-end"
-	portNameKey = "trivet-port-name"
+	nativeKey     = "trivet-native"
+	leaseEndKey   = "trivet-lease-end"
+	probeAgentKey = "trivet-probe-user-agent"
+	portNameKey   = "trivet-port-name"
 )
 
 // SetNative marks spec as belonging to trivet's own client, which accepts connections
@@ -24,6 +25,17 @@ func SetNative(spec *manager.InterceptSpec) {
 
 // IsNative reports whether spec was marked by [SetNative].
 func IsNative(spec *manager.InterceptSpec) bool { return spec.GetMetadata()[nativeKey] == "true" }
+
+// SetProbeUserAgent asks agents to leave the HTTP requests whose User-Agent starts with
+// prefix to the application. An empty prefix has no effect.
+func SetProbeUserAgent(spec *manager.InterceptSpec, prefix string) {
+	if prefix != "" {
+		spec.Metadata = withEntry(spec.GetMetadata(), probeAgentKey, prefix)
+	}
+}
+
+// ProbeUserAgent returns the prefix set by [SetProbeUserAgent], or "".
+func ProbeUserAgent(spec *manager.InterceptSpec) string { return spec.GetMetadata()[probeAgentKey] }
 
 // SetLeaseEnd records when agents must stop serving the intercept.
 func SetLeaseEnd(info *manager.InterceptInfo, end time.Time) {

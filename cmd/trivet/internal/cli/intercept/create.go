@@ -34,6 +34,8 @@ type createOptions struct {
 	lease            time.Duration
 	force, detach    bool
 	path, existing   string
+	replace          bool
+	probeUserAgent   string
 }
 
 func newCreateCmd(a *cli.App) *cobra.Command {
@@ -99,6 +101,8 @@ fallback, warning, failed, removed, started or exited.`,
 	f.BoolVar(&o.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
 	f.StringVar(&o.existing, "existing", string(existing.Keep), "Handling of established connections: keep, drain (close when idle, within 30s) or kill")
 	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(existing.Names()...))
+	f.BoolVar(&o.replace, "replace", false, "Pause the workload's container, close its connections and answer its probes")
+	f.StringVar(&o.probeUserAgent, "probe-user-agent", "", "Leave health checks with this User-Agent `prefix` to the application (automatic for the kubelet)")
 	f.BoolVar(&o.detach, "detach", false, "Continue in the background once the intercept is active")
 	f.StringVar(&o.path, "path", string(client.PathAuto), "Tunnel `path`: auto, direct (to the node) or relay (through a server)")
 	cli.CompleteFlag(cmd, "path", cli.CompleteValues(pathNames()...))
@@ -119,6 +123,7 @@ func pathNames() []string {
 // spec validates the flags and builds the intercept specification.
 func (o createOptions) spec(name string, command bool) (client.InterceptSpec, error) {
 	spec := client.InterceptSpec{Name: name, Workload: o.workload, Force: o.force, Lease: o.lease}
+	spec.Replace, spec.ProbeUserAgent = o.replace, o.probeUserAgent
 	if o.workload == "" {
 		return spec, cli.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the available workloads")
 	}
