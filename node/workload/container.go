@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
@@ -37,6 +38,9 @@ func (c Container) PID() int { return c.process.PID() }
 
 // ID returns the current runtime ID; see [Process.ID].
 func (c Container) ID() string { return c.process.ID() }
+
+// IsBare reports whether c is a process that no container runtime manages.
+func (c Container) IsBare() bool { return strings.HasPrefix(c.ID(), bareScheme) }
 
 func (c Container) equal(o Container) bool {
 	return c.Name == o.Name && slices.Equal(c.Ports, o.Ports) && slices.Equal(c.Mounts, o.Mounts) && maps.Equal(c.env, o.env) &&

@@ -142,14 +142,18 @@ func (e *earlyConn) awaitReply() time.Duration {
 
 // passThrough splices the caller to the default destination, using e unless it is nil.
 func (s *session) passThrough(ctx context.Context, e *earlyConn) {
-	if e == nil {
+	const tlsHandshakeRecord = "\x16\x03"
+	input := s.in.Buffered()
+	isTLS := bytes.HasPrefix(input, []byte(tlsHandshakeRecord))
+	if isTLS {
+		s.router.Observe(PassedTLS) // may change the default destination
+	}
+	if e == nil || isTLS && e.to != s.router.Default() {
+		e.close()
 		e = s.dialEarly(ctx)
 	}
-	input := s.in.Buffered()
-	const tlsHandshakeRecord = "\x16\x03"
 	switch {
-	case bytes.HasPrefix(input, []byte(tlsHandshakeRecord)):
-		s.router.Observe(PassedTLS)
+	case isTLS:
 	case len(input) > 0, len(e.received) > 0 && !isSettingsFrame(e.received) && !bytes.HasPrefix(e.received, []byte("HTTP/")):
 		s.router.Observe(PassedOther)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -154,6 +155,8 @@ type agentActor struct {
 	existingNotes map[forward.Port]string // review text about existing connections
 	polling       map[string]bool         // intercepts whose existence is being checked
 	replaced      replacement
+	pauses        map[string]pausePorts // by container to pause
+	disconnected  time.Time             // when the manager was lost, or zero
 	native        map[forward.Port]*nativePort
 	shared        map[string]*sharedState // by intercept ID
 	leases        map[string]time.Time    // end by intercept ID
@@ -212,7 +215,10 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 		// Reviews sent to the previous server may have been lost. The next snapshot
 		// shows which are still needed.
 		a.reviews, a.snapshotCurrent = map[string]*reviewState{}, a.withdrawn.Load()
+	case disconnected:
+		a.onDisconnected(ctx)
 	case snapshot:
+		a.disconnected = time.Time{}
 		if a.withdrawn.Load() {
 			m.intercepts = nil
 		}
@@ -318,7 +324,7 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	}
 	a.attachErr = nil
 	a.backoff.Reset()
-	a.pod = a.cfg.Forwarder.NewPod(a.cfg.Pod.Namespace+"/"+a.cfg.Pod.Name, backend, a.session, a.service)
+	a.pod = a.cfg.Forwarder.NewPod(a.cfg.Pod, backend, a.session, a.service)
 	if a.starting = !a.inherited; a.inherited {
 		a.graceEnd = time.Now().Add(handoverGrace)
 		ctx.After(handoverGrace, presenceChanged{})
@@ -347,10 +353,10 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 	a.markAway(p)
 	a.markSharedAway(p)
 	a.pollMissingIntercepts(ctx)
-	failed := map[forward.Port]error{}
+	failed, wasArmed := map[forward.Port]error{}, maps.Clone(a.armed)
 	if a.pod != nil {
 		a.startReceiver(ctx, p)
-		failed = a.armPorts(p)
+		failed = a.armPorts(ctx, p)
 	}
 	a.pauseReplaced(ctx, p, failed)
 	before := a.serving
@@ -370,7 +376,8 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 			}
 		case err == nil:
 			a.serving[port] = s.Intercept
-			if before[port] != s.Intercept {
+			// Connections made while the owner was away bypass the intercept too.
+			if before[port] != s.Intercept || !wasArmed[port] {
 				a.existingNotes[port] = a.handleExisting(ctx, forward.Rule{Target: s.Target, Port: port})
 			}
 			// Approve a replacement only once the container is paused.
@@ -402,64 +409,5 @@ func (a *agentActor) startReceiver(ctx *actor.Ctx[Msg], p plan) {
 			loop(ctx)
 			return workerDone{}
 		})
-	}
-}
-
-// armPorts arms exactly the ports in p and returns the errors of those that failed.
-func (a *agentActor) armPorts(p plan) map[forward.Port]error {
-	targets := make(map[forward.Port]forward.Target, len(p.Ports))
-	for port, s := range p.Ports {
-		targets[port] = s.Target
-	}
-	// Routes must exist before the first connection is stolen.
-	a.setRules(p)
-	a.pod.Routes.Set(targets)
-	if a.inherited {
-		a.inherited = false
-		a.disarmInherited(p)
-	}
-	a.trackNativePorts(p)
-	a.bypassAwayPorts(p)
-	failed := map[forward.Port]error{}
-	wanted := p.armedPorts()
-	for port := range wanted {
-		if a.armed[port] {
-			continue
-		}
-		if err := arm(a.cfg.Pod, a.pod.Backend, port); err != nil {
-			failed[port] = err
-			delete(targets, port)
-			delete(a.native, port)
-			a.cfg.Metrics.armFailures.Inc()
-			a.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
-			_ = disarm(a.cfg.Pod, a.pod.Backend, port) // undo a partial arm
-			continue
-		}
-		a.armed[port] = true
-		a.cfg.Metrics.armed.Inc()
-		a.cfg.Logger.Info("port armed", "port", port)
-	}
-	for port := range a.armed {
-		if wanted[port] {
-			continue
-		}
-		if err := disarm(a.cfg.Pod, a.pod.Backend, port); err != nil {
-			// The forwarder still passes the port's connections to the application.
-			a.cfg.Logger.Error("failed to disarm port", "port", port, "err", err)
-			continue
-		}
-		a.markDisarmed(port)
-	}
-	if len(failed) > 0 {
-		a.pod.Routes.Set(targets)
-	}
-	return failed
-}
-
-// retryArming schedules a recheck unless one is pending.
-func (a *agentActor) retryArming(ctx *actor.Ctx[Msg]) {
-	if !a.rearming {
-		a.rearming = true
-		ctx.After(rearmInterval, recheck{})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"trivet/internal/actor"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -104,4 +105,70 @@ func hasProxyListener(pod *workload.Pod, port uint16) bool {
 		}
 	}
 	return false
+}
+
+// armPorts arms exactly the ports in p and returns the errors of those that failed.
+func (a *agentActor) armPorts(ctx *actor.Ctx[Msg], p plan) map[forward.Port]error {
+	targets := make(map[forward.Port]forward.Target, len(p.Ports))
+	for port, s := range p.Ports {
+		targets[port] = s.Target
+	}
+	// Routes must exist before the first connection is stolen.
+	a.planPauses(ctx, p)
+	watchErr := a.watchProbes(p)
+	a.setRules(p)
+	a.pod.Routes.Set(targets)
+	a.warnAboutProbes(p)
+	if a.inherited {
+		a.inherited = false
+		a.disarmInherited(p)
+	}
+	a.trackNativePorts(p)
+	a.bypassAwayPorts(p)
+	failed := map[forward.Port]error{}
+	wanted := p.armedPorts()
+	for port := range wanted {
+		if a.armed[port] {
+			continue
+		}
+		err := watchErr
+		if err == nil {
+			err = arm(a.cfg.Pod, a.pod.Backend, port)
+		}
+		if err != nil {
+			failed[port] = err
+			delete(targets, port)
+			delete(a.native, port)
+			a.cfg.Metrics.armFailures.Inc()
+			a.cfg.Logger.Error("failed to arm port", "port", port, "err", err)
+			_ = disarm(a.cfg.Pod, a.pod.Backend, port) // undo a partial arm
+			continue
+		}
+		a.armed[port] = true
+		a.cfg.Metrics.armed.Inc()
+		a.cfg.Logger.Info("port armed", "port", port)
+	}
+	for port := range a.armed {
+		if wanted[port] {
+			continue
+		}
+		if err := disarm(a.cfg.Pod, a.pod.Backend, port); err != nil {
+			// The forwarder still passes the port's connections to the application.
+			a.cfg.Logger.Error("failed to disarm port", "port", port, "err", err)
+			continue
+		}
+		a.markDisarmed(port)
+	}
+	if len(failed) > 0 {
+		a.pod.Routes.Set(targets)
+	}
+	return failed
+}
+
+// retryArming schedules a recheck unless one is pending.
+func (a *agentActor) retryArming(ctx *actor.Ctx[Msg]) {
+	if !a.rearming {
+		a.rearming = true
+		ctx.After(rearmInterval, recheck{})
+	}
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"trivet/internal/existing"
 	"trivet/internal/interceptmd"
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
@@ -37,6 +39,8 @@ type served struct {
 	Waiting bool
 	// Away is set if the owner is a native client without a carrier to this node.
 	Away bool
+	// NotPaused explains why a replaced container keeps running.
+	NotPaused error
 }
 
 // A rejection explains why the pod cannot serve a waiting intercept.
@@ -50,13 +54,15 @@ type plan struct {
 	Ports map[forward.Port]served
 	// Shared holds the filtered intercepts and wiretaps by ID.
 	Shared map[string]shared
+	// Answered holds the ports whose probes the node answers for a paused container.
+	Answered map[forward.Port]bool
 	// Rejections are sorted by intercept ID.
 	Rejections []rejection
 }
 
 // armedPorts returns the ports whose traffic must be stolen.
 func (p *plan) armedPorts() map[forward.Port]bool {
-	ports := map[forward.Port]bool{}
+	ports := maps.Clone(p.Answered)
 	for port, s := range p.Ports {
 		if !s.Away {
 			ports[port] = true
@@ -81,7 +87,7 @@ func rejectf(format string, args ...any) rejectionError {
 // as intercept ID by port, which is kept where possible. Intercepts that are
 // neither waiting nor active are ignored.
 func decide(pod *workload.Pod, before map[forward.Port]string, snapshot []*manager.InterceptInfo) plan {
-	p := plan{Ports: map[forward.Port]served{}, Shared: map[string]shared{}}
+	p := plan{Ports: map[forward.Port]served{}, Shared: map[string]shared{}, Answered: map[forward.Port]bool{}}
 	byPort := map[forward.Port][]served{}
 	for _, info := range sortedByID(snapshot) {
 		waiting := info.GetDisposition() == manager.InterceptDispositionType_WAITING
@@ -166,6 +172,12 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	if err != nil {
 		return forward.Target{}, forward.Port{}, rejectf("%v", err)
 	}
+	if spec.GetReplace() {
+		if err := probes.CheckReplace(findContainer(pod, container)); err != nil {
+			return forward.Target{}, forward.Port{}, rejectf("%v", err)
+		}
+		mode = existing.Kill // they would hang
+	}
 	owner := info.GetClientSession().GetSessionId()
 	if owner == "" {
 		// Intercept IDs have the form SESSION:NAME.
@@ -173,7 +185,7 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 	}
 	return forward.Target{
 		Intercept: info.GetId(), Client: owner, Container: container, Addr: addr, Replace: spec.GetReplace(),
-		Existing: mode, Native: interceptmd.IsNative(spec),
+		Existing: mode, Native: interceptmd.IsNative(spec), ProbeUserAgent: interceptmd.ProbeUserAgent(spec),
 		Latency: time.Duration(max(spec.GetRoundtripLatency(), 0)), DialTimeout: time.Duration(max(spec.GetDialTimeout(), 0)),
 	}, port, nil
 }

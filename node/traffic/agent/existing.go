@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"trivet/internal/actor"
@@ -25,10 +26,11 @@ const (
 	handshakeGrace = time.Second
 )
 
-// listExisting returns the established connections that r does not see.
+// listExisting returns the established connections that r does not see, except probes.
 func listExisting(pod *forward.Pod, r forward.Rule) ([]steal.ExistingConn, error) {
 	conns, err := pod.Backend.ExistingConns(r.Port.Number)
-	if r.Filter != nil {
+	conns = slices.DeleteFunc(conns, func(c steal.ExistingConn) bool { return pod.Probes.IsProbe(c.Cookie) })
+	if r.Filter != nil || !r.Wiretap {
 		conns = append(conns, pod.SplicedConns(r.Port)...)
 	}
 	return conns, err
@@ -64,6 +66,13 @@ func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], r forward.Rule) string 
 		return ""
 	case len(conns) == 1:
 		count = "1 existing connection"
+	}
+	if mode == existing.Keep && r.Native && !r.Wiretap {
+		// The review speaks for only one pod.
+		a.pod.Warn(r.Target, forward.Warning{
+			Message: fmt.Sprintf("pod %s has %s on port %d that the intercept does not get", a.cfg.Pod.Name, count, port.Number),
+			Hint:    fmt.Sprintf("create the intercept again with --existing kill to make callers reconnect now, or --existing drain to give them %v", drainTimeout),
+		})
 	}
 	action := map[existing.Mode]string{
 		existing.Keep: "left with the application", existing.Kill: "closed",

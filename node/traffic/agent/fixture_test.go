@@ -49,6 +49,8 @@ type fixtureOptions struct {
 	app string
 	// wrap, if set, changes how the agent attaches.
 	wrap func(attachFunc) attachFunc
+	// pod, if set, changes the pod.
+	pod func(*workload.Pod)
 	// replace is passed as Config.Replace.
 	replace func(uid string, containers []string) <-chan error
 }
@@ -77,6 +79,9 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	attach := r.proxyAttacher(o.app)
 	if o.wrap != nil {
 		attach = o.wrap(attach)
+	}
+	if o.pod != nil {
+		o.pod(r.pod)
 	}
 	r.agent, err = Spawn(system, Config{
 		Pod: r.pod, Node: "node-a", Version: "1.0.0", Pool: pool, Attach: attach,

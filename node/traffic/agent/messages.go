@@ -15,6 +15,9 @@ type attachResult struct{ err error }
 // arrived reports that the session was created or resumed.
 type arrived struct{}
 
+// disconnected reports that the session has lost its server.
+type disconnected struct{}
+
 // snapshot lists all intercepts of the workload.
 type snapshot struct{ intercepts []*manager.InterceptInfo }
 
@@ -62,6 +65,7 @@ type workerDone struct{}
 
 func (attachResult) isMsg()    {}
 func (arrived) isMsg()         {}
+func (disconnected) isMsg()    {}
 func (snapshot) isMsg()        {}
 func (reviewed) isMsg()        {}
 func (recheck) isMsg()         {}

@@ -32,6 +32,8 @@ type nativeClient struct {
 	node *carrier.Node
 	// missed sums the counts that the node has reported.
 	missed atomic.Uint64
+	// warnings has the key "MESSAGE; HINT" for each warning.
+	warnings sync.Map
 
 	mu      sync.Mutex
 	conn    net.Conn // guarded by mu
@@ -52,7 +54,8 @@ func startNativeClient(t *testing.T, target string) *nativeClient {
 		if m := st.Request().GetMissed(); m != nil {
 			c.missed.Add(m.GetCount())
 			st.Accept()
-		} else if st.Request().GetWarning() != nil {
+		} else if w := st.Request().GetWarning(); w != nil {
+			c.warnings.Store(w.GetMessage()+"; "+w.GetHint(), nil)
 			st.Accept()
 		} else if conn, err := net.Dial("tcp", target); err != nil {
 			st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))

@@ -91,7 +91,7 @@ func (a *agentActor) bypassAwayPorts(p plan) {
 		if to, _, _ := a.pod.Routes.Lookup(port); to != nil {
 			a.pod.Routes.SetAway(to, s.Away)
 		}
-		if away := (s.Away || !listed) && !p.isShared(port); !away || n.bypassed {
+		if away := (s.Away || !listed) && !p.isShared(port) && !p.Answered[port]; !away || n.bypassed {
 			n.bypassed = away
 			continue
 		}

@@ -59,8 +59,9 @@ type sessionLoop struct {
 
 // run maintains the session until ctx is done.
 func (k *sessionLoop) run(ctx context.Context) {
-	k.pool.RunStream(ctx, "agent "+k.pod.Name, func(ctx context.Context, conn *serverpool.Conn) error {
-		err := k.runSession(ctx, conn)
+	k.pool.RunStream(ctx, "agent "+k.pod.Name, func(attempt context.Context, conn *serverpool.Conn) error {
+		err := k.runSession(attempt, conn)
+		_ = k.push(ctx, disconnected{}) // fails only if the agent is stopping
 		if status.Code(err) == codes.NotFound {
 			k.id.Store(nil) // expired; the next attempt starts a new session
 		}

@@ -108,12 +108,12 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 		tunnel.Reset(conn) // unreachable: the agent holds a reference while this loop runs
 		return
 	}
-	ok := a.acquireSlot(ctx, loop)
-	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), accepted: time.Now(), pod: a.pod}
-	if !ok {
+	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
+	if !a.acquireSlot(ctx, loop, &s) {
 		a.forwarder.drop(s, reasonOpenLimit)
 		return
 	}
+	s.accepted = time.Now()
 	a.forwarder.enqueue(s)
 	if a.accepted++; a.accepted%acceptBatch == 0 {
 		runtime.Gosched()
@@ -122,11 +122,15 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 
 // acquireSlot waits until the process is below its connection limit, which leaves
 // further callers in the listen backlog. It returns false if the loop must stop first.
-func (a *acceptor) acquireSlot(ctx context.Context, loop *heartbeat.Loop) bool {
-	select {
-	case a.forwarder.slots <- struct{}{}:
+//
+// A pod with probes cannot wait, because they may be in that backlog.
+func (a *acceptor) acquireSlot(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
+	if tryAcquire(a.forwarder.slots) {
 		return true
-	default:
+	}
+	if a.pod.Probes.HasProbes() {
+		s.reserved = (s.routeProbe() != nil || s.mayCarryProbes()) && tryAcquire(a.forwarder.reserve)
+		return s.reserved
 	}
 	for ctx.Err() == nil && !a.pod.yielded.Load() {
 		select {
@@ -137,6 +141,15 @@ func (a *acceptor) acquireSlot(ctx context.Context, loop *heartbeat.Loop) bool {
 		}
 	}
 	return false
+}
+
+func tryAcquire(semaphore chan<- struct{}) bool {
+	select {
+	case semaphore <- struct{}{}:
+		return true
+	default:
+		return false
+	}
 }
 
 func isTimeout(err error) bool {

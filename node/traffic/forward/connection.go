@@ -39,12 +39,15 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)
 
+	if route := c.routeProbe(); route != nil {
+		return c.serveProbe(ctx, route)
+	}
 	c.awaitRoutes(ctx)
 	rules := c.pod.Routes.rulesOf(c.port())
 	if len(rules.connTaps) > 0 {
 		defer c.startTaps(ctx, rules.connTaps)()
 	}
-	if rules.routesRequests(c.source().Addr()) {
+	if rules.hasFilters() || rules.probed && c.mayCarryProbes() {
 		return c.routeRequests(ctx, rules)
 	}
 	return c.deliver(ctx)

@@ -62,6 +62,8 @@ type Forwarder struct {
 	ref     actor.Ref[message]
 	// slots is a semaphore for the open stolen connections.
 	slots chan struct{}
+	// reserve is a semaphore for the reservedSlots.
+	reserve chan struct{}
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 }
@@ -119,13 +121,14 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 		cfg.FlowIdleTimeout = tunnel.IdleUDP
 	}
 	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(compat.Dialer)}
+	f.reserve = make(chan struct{}, reservedSlots)
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
 		Lost: func(m message) {
 			switch m := m.(type) {
 			case newConn:
-				<-f.slots
+				f.releaseSlot(m.inbound)
 				f.drop(m.inbound, reasonStopping)
 			case newStream:
 				f.dropStream(m.stream, errShuttingDown)
@@ -159,8 +162,16 @@ func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }
 // actor never blocks, so any wait for its mailbox is short.
 func (f *Forwarder) enqueue(s inbound) {
 	if f.ref.Push(context.Background(), newConn{s}) != nil {
-		<-f.slots
+		f.releaseSlot(s)
 		f.drop(s, reasonStopping)
+	}
+}
+
+func (f *Forwarder) releaseSlot(s inbound) {
+	if s.reserved {
+		<-f.reserve
+	} else {
+		<-f.slots
 	}
 }
 
@@ -256,6 +267,7 @@ func (a *forwarderActor) Handle(ctx *actor.Ctx[message], m message) error {
 		a.dials++
 		ctx.Go("drain backend", func(ctx context.Context) message {
 			m.pod.Backend.Drain(ctx)
+			m.pod.Probes.Linger(ctx)
 			m.pod.Release()
 			return dialEnded{}
 		})
@@ -294,7 +306,7 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer func() {
-		<-f.slots
+		f.releaseSlot(s)
 		if v := recover(); v != nil {
 			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)

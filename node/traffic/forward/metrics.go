@@ -31,6 +31,7 @@ const (
 	reasonRoutesUnknown  reason = "manager_unknown"
 	reasonOwnerAway      reason = "owner_away"
 	reasonRefused        reason = "tunnel_refused"
+	reasonProbe          reason = "probe"
 	reasonHeldLimit      reason = "held_limit"
 	reasonRejected       reason = "dial_rejected"
 	reasonReplaced       reason = "replaced_app"
@@ -45,7 +46,7 @@ const (
 // from the start.
 var reasonsByOutcome = map[outcome][]reason{
 	outcomeTunnel: {reasonClean, reasonInterrupted},
-	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit},
+	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit, reasonProbe},
 	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal, reasonCopyDropped},
 	outcomeRouted: {reasonClean},
 }

@@ -2,6 +2,7 @@ package forward
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -10,7 +11,9 @@ import (
 	"time"
 
 	"trivet/node/traffic/agent/agentapi"
+	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
+	"trivet/node/workload"
 	"trivet/tunnel/compat"
 )
 
@@ -24,6 +27,8 @@ type inbound struct {
 	pod      *Pod
 	// idleTimeout overrides the tunnel's default if nonzero.
 	idleTimeout time.Duration
+	// reserved is set if the connection holds one of the reservedSlots.
+	reserved bool
 }
 
 func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
@@ -34,6 +39,7 @@ type Pod struct {
 	name    string
 	Backend steal.Backend
 	Routes  *Routes
+	Probes  *probes.Guard
 	logger  *slog.Logger
 	// session holds the agent's session ID, or nil while it has none.
 	session *atomic.Pointer[string]
@@ -58,9 +64,9 @@ type Pod struct {
 
 // NewPod returns a Pod that owns backend and has one reference. session holds the
 // agent's session ID, and service may be nil.
-func (f *Forwarder) NewPod(name string, backend steal.Backend, session *atomic.Pointer[string], service *agentapi.Service) *Pod {
+func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, session *atomic.Pointer[string], service *agentapi.Service) *Pod {
 	return &Pod{
-		name: name, Backend: backend, Routes: newRoutes(),
+		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		logger: f.cfg.Logger, metrics: f.metrics, session: session, service: service, refs: 1,
 	}
 }
@@ -96,7 +102,7 @@ func (p *Pod) Release() {
 	if !last {
 		return
 	}
-	if err := p.Backend.Close(); err != nil {
+	if err := errors.Join(p.Probes.Close(), p.Backend.Close()); err != nil {
 		p.logger.Warn("failed to close steal backend", "pod", p.name, "err", err)
 	}
 }

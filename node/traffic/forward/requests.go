@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/http1"
+	"trivet/node/traffic/probes"
 	"trivet/tunnel"
 	"trivet/tunnel/httproute"
 )
@@ -21,11 +22,12 @@ const legLinger = 5 * time.Second
 
 var (
 	errAgentStopped = errors.New("agent has stopped")
+	errOpenLimit    = errors.New("node is at its connection limit")
 	errOwnerAway    = errors.New("client is unreachable")
 )
 
 // application is the destination that stands for the pod's own process. The others are
-// *Route, *ProbeRule and, for wiretaps, *ruleRoute.
+// *Route, responder, nowhere and, for wiretaps, *ruleRoute.
 type application struct{}
 
 // A requestRouter implements httproute.Router for one stolen connection.
@@ -36,6 +38,8 @@ type requestRouter struct {
 	// ctx is the context of the connection's worker, which waits for legs.
 	ctx  context.Context
 	legs sync.WaitGroup
+	// tlsProbe is set once the connection has turned out to be a possible HTTPS probe.
+	tlsProbe atomic.Pointer[probes.Route]
 }
 
 func (c *connection) newRouter(ctx context.Context) *requestRouter {
@@ -71,9 +75,15 @@ func (c *connection) startTaps(ctx context.Context, taps []*httproute.Tap) (fini
 func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 	rules, metrics := r.pod.Routes.rulesOf(r.port()), r.forwarder.metrics
 	d := httproute.Decision{To: rules.defaultDestination()}
-	if to := r.matchProbe(rules, req); to != nil {
+	if route := r.pod.Probes.RouteRequest(req, r.caller, r.dst); route != nil {
+		to := r.resolveProbe(route)
 		metrics.probeRequests.Inc()
 		return httproute.Decision{To: to, Diverted: to != d.To}
+	}
+	if r.reserved && rules.plain != nil {
+		// A stopped client must not tie up the slots that probes need.
+		r.pod.missed.add(rules.plain.Target, reasonOpenLimit, true, 1)
+		return httproute.Decision{To: nowhere{}}
 	}
 	for _, rr := range rules.requestTaps {
 		if rr.Filter.Match(req) {
@@ -98,22 +108,11 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 	return d
 }
 
-// matchProbe returns the destination of a probe, or nil for other requests.
-func (r *requestRouter) matchProbe(rules *portRules, req *http1.Request) httproute.Destination {
-	for i := range rules.probes {
-		switch p := &rules.probes[i]; {
-		case !p.appliesTo(r.caller.Addr()) || !p.Filter.Match(req):
-		case p.Dial == nil:
-			return application{}
-		default:
-			return p
-		}
-	}
-	return nil
-}
-
 // Default implements httproute.Router.
 func (r *requestRouter) Default() httproute.Destination {
+	if route := r.tlsProbe.Load(); route != nil {
+		return r.resolveProbe(route)
+	}
 	return r.pod.Routes.rulesOf(r.port()).defaultDestination()
 }
 
@@ -131,8 +130,10 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 	}
 	defer r.pod.Release()
 	switch to := to.(type) {
-	case *ProbeRule:
-		return to.Dial(ctx)
+	case nowhere:
+		return nil, errOpenLimit
+	case responder:
+		return probes.DialResponder()
 	case *Route:
 		return r.startLeg(&leg{route: to}), nil
 	case *ruleRoute:
@@ -150,6 +151,7 @@ func (r *requestRouter) Observe(e httproute.Event) {
 	var traffic string
 	switch e {
 	case httproute.PassedTLS:
+		r.tlsProbe.Store(r.pod.Probes.RouteTLS(r.caller, r.dst))
 		traffic = "TLS connections"
 	case httproute.PassedOther:
 		traffic = "connections that are not HTTP"

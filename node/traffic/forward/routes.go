@@ -38,6 +38,8 @@ type Target struct {
 	Native bool
 	// Replace disables the fallback to the application.
 	Replace bool
+	// ProbeUserAgent, if set, is the User-Agent prefix of requests that the owner declines.
+	ProbeUserAgent string
 	// Existing is the policy for connections established before the intercept.
 	Existing existing.Mode
 	// Latency and DialTimeout come from the intercept spec.
@@ -83,7 +85,7 @@ type Routes struct {
 	changed   chan struct{}       // guarded by mu; closed and replaced on every change
 
 	rules   map[string]*ruleRoute  // guarded by mu; by intercept
-	probes  map[Port][]ProbeRule   // guarded by mu
+	probed  []Port                 // guarded by mu
 	drains  map[Port]chan struct{} // guarded by mu; those still open
 	retired bool                   // guarded by mu
 	// fresh ends idleGrace after the table is retired.
@@ -197,7 +199,7 @@ func (r *Routes) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.closed {
-		r.closed, r.probes = true, nil
+		r.closed, r.probed = true, nil
 		r.replaceRulesLocked(nil)
 		r.replaceLocked(map[Port]*Route{})
 	}

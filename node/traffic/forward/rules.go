@@ -2,9 +2,6 @@ package forward
 
 import (
 	"cmp"
-	"context"
-	"net"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -30,18 +27,6 @@ func (r Rule) Equal(o Rule) bool {
 	return r.Target == o.Target && r.Port == o.Port && r.Wiretap == o.Wiretap && r.Filter.Equal(o.Filter)
 }
 
-// A ProbeRule keeps the requests that match Filter away from all intercepts.
-type ProbeRule struct {
-	Filter *httpfilter.Filter
-	// Callers selects the source addresses to which the rule applies. Their connections
-	// are routed per request. Nil selects all.
-	Callers func(netip.Addr) bool
-	// Dial connects to the server for these requests. Nil means the application.
-	Dial func(context.Context) (net.Conn, error)
-}
-
-func (p *ProbeRule) appliesTo(caller netip.Addr) bool { return p.Callers == nil || p.Callers(caller) }
-
 // A ruleRoute is a Rule in effect.
 type ruleRoute struct {
 	Rule
@@ -51,7 +36,8 @@ type ruleRoute struct {
 
 // portRules is an immutable view of all that applies to a port.
 type portRules struct {
-	probes []ProbeRule
+	// probed is set if some callers may send probes among their requests.
+	probed bool
 	// filters are in the order in which they are tried.
 	filters, requestTaps []*ruleRoute
 	connTaps             []*httproute.Tap
@@ -63,10 +49,8 @@ type portRules struct {
 
 var noRules = new(portRules)
 
-// routesRequests reports whether a new connection from caller is routed per request.
-func (p *portRules) routesRequests(caller netip.Addr) bool {
-	return len(p.filters)+len(p.requestTaps) > 0 || slices.ContainsFunc(p.probes, func(r ProbeRule) bool { return r.appliesTo(caller) })
-}
+// hasFilters reports whether all new connections are routed per request.
+func (p *portRules) hasFilters() bool { return len(p.filters)+len(p.requestTaps) > 0 }
 
 // rulesOf takes no lock, because it is called for every request.
 func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
@@ -110,17 +94,6 @@ func (r *Routes) replaceRulesLocked(next map[string]*ruleRoute) {
 	r.rules = next
 }
 
-// SetProbes replaces the probe rules of all ports and takes ownership of probes. A port
-// needs no intercept to have them.
-func (r *Routes) SetProbes(probes map[Port][]ProbeRule) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.closed {
-		r.probes = probes
-		r.notifyLocked()
-	}
-}
-
 // LookupRule returns the route of an intercept that has a [Rule], or nil.
 func (r *Routes) LookupRule(intercept string) *Route {
 	r.mu.Lock()
@@ -153,8 +126,8 @@ func (r *Routes) publishLocked() {
 	for port, to := range r.byPort {
 		of(port).plain = to
 	}
-	for port, probes := range r.probes {
-		of(port).probes = probes
+	for _, port := range r.probed {
+		of(port).probed = true
 	}
 	for _, rr := range r.rules {
 		of(rr.Port).add(rr)
@@ -164,7 +137,7 @@ func (r *Routes) publishLocked() {
 		slices.SortFunc(p.filters, func(a, b *ruleRoute) int {
 			return cmp.Or(a.Filter.Compare(b.Filter.Shape), cmp.Compare(a.Intercept, b.Intercept))
 		})
-		if p.drain = make(chan struct{}); r.retired || len(p.probes)+len(p.filters)+len(p.requestTaps) == 0 {
+		if p.drain = make(chan struct{}); r.retired || !p.probed && !p.hasFilters() {
 			close(p.drain)
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"slices"
 
 	"github.com/prometheus/procfs"
 
@@ -35,18 +36,17 @@ func (p *Pod) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	return out, nil
 }
 
-// ownSockets returns the socket inodes of this process and its siblings, which
-// include the other traffic processes during an upgrade.
+// ownSockets returns the socket inodes of this process and of the other traffic
+// processes during an upgrade.
 func ownSockets() (map[uint32]bool, error) {
 	procs, err := procfs.AllProcs()
 	if err != nil {
 		return nil, err
 	}
 	inodes := map[uint32]bool{}
-	parent := os.Getppid()
 	for _, proc := range procs {
 		self := proc.PID == os.Getpid()
-		if stat, err := proc.Stat(); !self && (err != nil || stat.PPID != parent) {
+		if !self && !isPeer(proc) {
 			continue
 		}
 		open, err := sockdiag.Inodes(proc.PID)
@@ -56,4 +56,16 @@ func ownSockets() (map[uint32]bool, error) {
 		maps.Copy(inodes, open)
 	}
 	return inodes, nil
+}
+
+// isPeer reports whether proc has the arguments and the PID namespace of this process. Its
+// executable and its parent may differ.
+func isPeer(proc procfs.Proc) bool {
+	args, _ := proc.CmdLine()
+	if len(args) < 2 || !slices.Equal(args[1:], os.Args[1:]) {
+		return false
+	}
+	own, _ := os.Readlink("/proc/self/ns/pid")
+	other, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", proc.PID))
+	return own == other
 }

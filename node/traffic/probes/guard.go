@@ -1,0 +1,229 @@
+package probes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cilium/ebpf"
+
+	"trivet/node/traffic/probes/tracer"
+	"trivet/node/traffic/steal"
+	"trivet/node/workload"
+	nodev1 "trivet/proto/trivet/node/v1"
+)
+
+const (
+	// execForwardTime is how long a proxy may take to forward an exec probe.
+	execForwardTime = 2 * time.Second
+	// lingerTime matches the time for which a handover holds connections.
+	lingerTime = 3 * time.Second
+)
+
+var (
+	errNoKubelet  = errors.New("the node cannot find the kubelet's process")
+	errSharedPIDs = errors.New("the containers share a PID namespace")
+)
+
+// A Warning tells the owner of an intercept about traffic that it does not get.
+type Warning struct{ Message, Hint string }
+
+// A Route is the destination of a probe.
+type Route struct {
+	// Answered selects [DialResponder] instead of the application.
+	Answered bool
+	// Warning is set if the traffic is not certain to be a probe.
+	Warning Warning
+}
+
+// A Guard recognizes the probes of one pod. It is safe for concurrent use, except that
+// Watch and CheckPause must be called from one goroutine.
+type Guard struct {
+	pod     *workload.Pod
+	backend steal.Backend
+	probes  []*nodev1.Probe // of all containers
+	// hasExec is set if an exec probe may use the network.
+	hasExec bool
+
+	// host is nil until a port is watched.
+	host  atomic.Pointer[hostState]
+	ports atomic.Pointer[map[uint16]*portState]
+	// privatePIDs caches the result of hasPrivatePIDs once it is known.
+	privatePIDs atomic.Pointer[bool]
+}
+
+// hostState describes how this node can recognize probes. It is immutable.
+type hostState struct {
+	kubelet kubelet
+	// tracer is nil if tracerErr is set.
+	tracer    *tracer.Tracer
+	tracerErr error
+	// kubeletErr is set if the kubelet can be recognized only by addrs.
+	kubeletErr error
+	addrs      []netip.Addr
+}
+
+// Port configures a watched port.
+type Port struct {
+	// Answered makes the node answer the probes instead of the application.
+	Answered bool
+	// UserAgent, if set, is the User-Agent prefix of further probes from any caller.
+	UserAgent string
+}
+
+// portState is the immutable state of a watched port.
+type portState struct {
+	answered bool
+	rules    []rule
+	// probed is set if the kubelet probes the port directly, and forwardedTLS if a proxy
+	// may do so over TLS.
+	probed, forwardedTLS bool
+}
+
+// NewGuard returns a Guard that watches no ports. The caller must close it.
+func NewGuard(pod *workload.Pod, backend steal.Backend) *Guard {
+	g := &Guard{pod: pod, backend: backend}
+	for _, c := range pod.Containers {
+		g.probes = append(g.probes, c.Spec.GetProbes()...)
+	}
+	g.hasExec = slices.ContainsFunc(g.probes, mayConnect)
+	g.ports.Store(new(map[uint16]*portState))
+	return g
+}
+
+// HasProbes reports whether the pod's spec has a probe that may use the network.
+func (g *Guard) HasProbes() bool {
+	return g.hasExec || slices.ContainsFunc(g.probes, func(p *nodev1.Probe) bool { return !isExec(p) })
+}
+
+// Watch recognizes the probes on exactly the given TCP ports. Call it before arming them.
+func (g *Guard) Watch(ports map[uint16]Port) error {
+	states := make(map[uint16]*portState, len(ports))
+	for number := range ports {
+		states[number] = g.newPortState(number, ports)
+	}
+	if g.HasProbes() && len(ports) > 0 {
+		if err := g.tracePorts(states); err != nil {
+			return err
+		}
+	}
+	g.ports.Store(&states)
+	return nil
+}
+
+func (g *Guard) newPortState(number uint16, ports map[uint16]Port) *portState {
+	s := &portState{answered: ports[number].Answered, rules: deriveRules(g.probes, number, ports[number].UserAgent)}
+	for _, p := range g.probes {
+		direct := p.GetPort() == int32(number)
+		s.probed = s.probed || direct
+		// A proxy may add TLS, but it never sees a probe that the node answers.
+		transparent := p.GetKind() == nodev1.Probe_KIND_HTTPS && len(g.pod.Containers) > 1
+		if sendsRequest(p) && !ports[uint16(p.GetPort())].Answered && (!direct || transparent) {
+			s.forwardedTLS = true
+		}
+	}
+	return s
+}
+
+func (g *Guard) tracePorts(states map[uint16]*portState) error {
+	host, err := g.inspectHost()
+	if err != nil || host.tracer == nil {
+		return err
+	}
+	traced := make(map[uint16]tracer.Port, len(states))
+	for number, s := range states {
+		p := tracer.Port{Callers: tracer.Mesh, Exempt: !s.answered}
+		// On other ports, the kubelet runs lifecycle hooks and follows redirects.
+		if host.kubeletErr == nil && (s.probed || !host.kubelet.embedded()) {
+			p.Callers |= tracer.Kubelet
+		}
+		if g.hasExec {
+			p.Callers |= tracer.Exec
+		}
+		traced[number] = p
+	}
+	return host.tracer.SetPorts(traced)
+}
+
+// inspectHost finds the kubelet and starts the tracer, the first time that it succeeds.
+func (g *Guard) inspectHost() (_ *hostState, err error) {
+	if h := g.host.Load(); h != nil {
+		return h, nil
+	}
+	h := &hostState{kubelet: findKubelet()}
+	h.tracer, h.tracerErr = g.startTracer(h.kubelet)
+	if h.kubeletErr = h.tracerErr; h.kubelet.pid == 0 {
+		h.kubeletErr = errNoKubelet
+	}
+	if h.kubeletErr != nil {
+		if h.addrs, err = h.kubelet.addresses(); err != nil {
+			return nil, errors.Join(fmt.Errorf("recognize probes: %w; list the node's addresses: %w", h.kubeletErr, err), h.close())
+		}
+	}
+	g.host.Store(h)
+	return h, nil
+}
+
+func (g *Guard) startTracer(k kubelet) (*tracer.Tracer, error) {
+	ns, err := g.pod.Net.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer ns.Close()
+	cfg := tracer.Config{Pod: ns, Kubelet: k.name}
+	if b, ok := g.backend.(interface{ Exemptions() (*ebpf.Map, error) }); ok {
+		if cfg.Exemptions, err = b.Exemptions(); err != nil {
+			return nil, err
+		}
+		defer cfg.Exemptions.Close()
+	}
+	return tracer.Start(cfg)
+}
+
+// Linger waits until the next traffic process has had time to start its own Guard.
+func (g *Guard) Linger(ctx context.Context) {
+	if g.host.Load() == nil {
+		return
+	}
+	select {
+	case <-time.After(lingerTime):
+	case <-ctx.Done():
+	}
+}
+
+// Close stops recognizing probes in the kernel.
+func (g *Guard) Close() error { return g.host.Load().close() }
+
+func (h *hostState) close() error {
+	if h == nil || h.tracer == nil {
+		return nil
+	}
+	return h.tracer.Close()
+}
+
+// checkExec returns the reason why exec probes cannot be recognized, if there is one.
+func (g *Guard) checkExec(h *hostState) error {
+	switch {
+	case !g.hasExec:
+		return nil
+	case h.tracer == nil:
+		return h.tracerErr
+	}
+	private := g.privatePIDs.Load()
+	if private == nil {
+		result, known := hasPrivatePIDs(g.pod)
+		if !known {
+			return nil
+		}
+		private = &result
+		g.privatePIDs.Store(private)
+	}
+	if !*private {
+		return errSharedPIDs
+	}
+	return nil
+}

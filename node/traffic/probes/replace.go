@@ -1,0 +1,55 @@
+package probes
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"trivet/node/workload"
+)
+
+// CheckReplace returns an error if the node cannot answer the probes of c.
+func CheckReplace(c workload.Container) error {
+	probes := c.Spec.GetProbes()
+	if i := slices.IndexFunc(probes, isExec); i >= 0 {
+		return fmt.Errorf("cannot replace container %q: its %s probe is an exec probe, which fails in a paused container; "+
+			"intercept it without --replace", c.Name, probes[i].GetPurpose())
+	}
+	return nil
+}
+
+// CheckPause returns an error if this node cannot tell which connections to answer for a
+// paused container.
+func (g *Guard) CheckPause() error {
+	if !g.HasProbes() {
+		return nil
+	}
+	h, err := g.inspectHost()
+	if err != nil {
+		return err
+	}
+	return cmp.Or(h.kubeletErr, g.checkExec(h))
+}
+
+// ReplacedPorts returns the TCP ports on which c listens, and those on which the node must
+// answer probes while c is paused.
+func (g *Guard) ReplacedPorts(c workload.Container) (listening, answered []uint16, err error) {
+	if listening, err = listeningPorts(g.pod, c); err != nil {
+		return nil, nil, err
+	}
+	for _, p := range c.Spec.GetProbes() {
+		if p.GetPort() != 0 {
+			answered = append(answered, uint16(p.GetPort()))
+		}
+	}
+	if len(g.probes) > len(c.Spec.GetProbes()) {
+		// The probes of other containers may depend on any port of c.
+		answered = append(answered, listening...)
+		for _, p := range c.Ports {
+			if p.Protocol == workload.TCP {
+				answered = append(answered, p.Number)
+			}
+		}
+	}
+	return listening, answered, nil
+}

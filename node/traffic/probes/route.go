@@ -1,0 +1,136 @@
+package probes
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/http1"
+)
+
+func (g *Guard) lookupPort(number uint16) *portState { return (*g.ports.Load())[number] }
+
+// isPodLocal reports whether a connection comes from inside the pod.
+func isPodLocal(src, dst netip.AddrPort) bool {
+	return src.Addr().IsLoopback() || src.Addr() == dst.Addr()
+}
+
+// RouteConn returns the route of a stolen connection that is a probe, or cannot be told
+// from one, and otherwise nil. It does not read from conn.
+func (g *Guard) RouteConn(conn net.Conn, src, dst netip.AddrPort) *Route {
+	s, h := g.lookupPort(dst.Port()), g.host.Load()
+	switch {
+	case s == nil || h == nil:
+		return nil
+	case s.probed && slices.Contains(h.addrs, src.Addr()):
+		return &Route{s.answered, nodeWarning(dst.Port(), h.kubeletErr)}
+	case isPodLocal(src, dst) && g.checkExec(h) != nil:
+		return &Route{s.answered, podWarning(g.checkExec(h))}
+	case g.IsProbe(socketCookie(conn)):
+		return &Route{Answered: s.answered}
+	}
+	return nil
+}
+
+// IsProbe reports whether the socket with the given SO_COOKIE is known to serve a probe.
+func (g *Guard) IsProbe(cookie uint64) bool {
+	h := g.host.Load()
+	return h != nil && h.tracer != nil && h.tracer.IsProbe(cookie)
+}
+
+// socketCookie returns the SO_COOKIE of conn, or 0 if it is not an open socket.
+func socketCookie(conn net.Conn) (cookie uint64) {
+	if c, ok := conn.(syscall.Conn); ok {
+		if raw, err := c.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { cookie, _ = unix.GetsockoptUint64(int(fd), unix.SOL_SOCKET, unix.SO_COOKIE) })
+		}
+	}
+	return cookie
+}
+
+// HasRules reports whether any connection to port may carry probes among other requests.
+func (g *Guard) HasRules(port uint16) bool {
+	s := g.lookupPort(port)
+	return s != nil && len(s.rules) > 0
+}
+
+// MayCarryProbes reports whether a connection needs [Guard.RouteRequest] or
+// [Guard.RouteTLS].
+func (g *Guard) MayCarryProbes(src, dst netip.AddrPort) bool {
+	s := g.lookupPort(dst.Port())
+	return s != nil && slices.ContainsFunc(s.rules, func(r rule) bool { return r.anyCaller || isPodLocal(src, dst) })
+}
+
+// RouteRequest is like [Guard.RouteConn] for one request.
+func (g *Guard) RouteRequest(req *http1.Request, src, dst netip.AddrPort) *Route {
+	s := g.lookupPort(dst.Port())
+	if s == nil {
+		return nil
+	}
+	for _, r := range s.rules {
+		if (r.anyCaller || isPodLocal(src, dst)) && r.matches(req) && (!r.duringExec || g.isExecWaiting()) {
+			return &Route{s.answered, forwardedWarning(r.subject)}
+		}
+	}
+	return nil
+}
+
+// RouteTLS is like [Guard.RouteConn] for a connection that has begun a TLS handshake.
+func (g *Guard) RouteTLS(src, dst netip.AddrPort) *Route {
+	s := g.lookupPort(dst.Port())
+	if s != nil && isPodLocal(src, dst) && (s.forwardedTLS || g.isExecWaiting()) {
+		return &Route{s.answered, forwardedWarning("TLS connections")}
+	}
+	return nil
+}
+
+func (g *Guard) isExecWaiting() bool {
+	h := g.host.Load()
+	return g.hasExec && h != nil && h.tracer != nil && h.tracer.IsExecWaiting(execForwardTime)
+}
+
+// Warnings describes the connections to a watched port that are left alone regardless of
+// their content.
+func (g *Guard) Warnings(port uint16) (out []Warning) {
+	s, h := g.lookupPort(port), g.host.Load()
+	if s == nil || h == nil {
+		return nil
+	}
+	if s.probed && h.kubeletErr != nil {
+		out = append(out, nodeWarning(port, h.kubeletErr))
+	}
+	if err := g.checkExec(h); err != nil {
+		out = append(out, podWarning(err))
+	} else if g.hasExec {
+		out = append(out, Warning{Message: "commands run by kubectl exec in this workload are not intercepted, because they look like its exec probes"})
+	}
+	return out
+}
+
+func nodeWarning(port uint16, cause error) Warning {
+	return Warning{
+		fmt.Sprintf("connections to port %d from the node's addresses are not intercepted, because they look like probes: %v", port, cause),
+		"this includes masqueraded Service traffic; call from another pod, or give the probes a port of their own",
+	}
+}
+
+func podWarning(cause error) Warning {
+	return Warning{
+		fmt.Sprintf("connections from inside the pod are not intercepted, because they look like exec probes: %v", cause),
+		"this includes sidecars; intercept the sidecar's port instead",
+	}
+}
+
+func forwardedWarning(subject string) Warning {
+	if subject == "" {
+		return Warning{}
+	}
+	return Warning{
+		subject + " are not intercepted if they come from inside the pod, because they look like probes that a sidecar forwards",
+		"to receive them, intercept the sidecar's port or call the application's port directly",
+	}
+}
