@@ -112,3 +112,14 @@ func TestRetireResumesContainer(t *testing.T) {
 		t.Errorf("unexpected requests %q", p.requests)
 	}
 }
+
+func TestContainerRunsWithoutManager(t *testing.T) {
+	t.Parallel()
+	p := &fakePauser{}
+	r := newFixture(t, fixtureOptions{replace: p.replace})
+	r.activate(withReplace)
+	r.servers[0].Kill()
+	wait.Until(t, "the resume request", p.requested("uid-0: app", "uid-0: "))
+	r.servers[0].Start()
+	wait.Until(t, "another pause request", p.requested("uid-0: app", "uid-0: ", "uid-0: app"))
+}

@@ -1,0 +1,179 @@
+package agent
+
+import (
+	"net/netip"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"trivet/internal/existing"
+	"trivet/internal/interceptmd"
+	"trivet/internal/netns"
+	"trivet/node/traffic/steal"
+	"trivet/proto/telepresence/manager"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/fakemanager"
+	"trivet/test/wait"
+)
+
+// Results of probedPod.fetch.
+const (
+	answered   = "container replaced"
+	curlFailed = "exit status"
+	refused    = "exit status 7"
+)
+
+func httpProbe(port int32, path string) []*nodev1.Probe {
+	return []*nodev1.Probe{{Kind: nodev1.Probe_KIND_HTTP, Purpose: "liveness", Port: port, Path: path}}
+}
+
+func execProbe() []*nodev1.Probe {
+	return []*nodev1.Probe{{Kind: nodev1.Probe_KIND_EXEC, Purpose: "readiness", Command: []string{"/check.sh"}}}
+}
+
+func TestKubeletReachesApplication(t *testing.T) {
+	forEachBackend(t, probedOptions{app: httpProbe(8080, "/")}, func(t *testing.T, p *probedPod) {
+		p.activate(native)
+		inKernel := p.backend.Name() == steal.NameSkLookup
+		for _, url := range []string{"POD:8080/", "POD6:8080/"} {
+			before := p.countStolen()
+			p.expect("app", p.kubelet, url, "-A", "custom")
+			if inKernel && p.countStolen() != before {
+				t.Errorf("the probe of %s depended on the traffic process", url)
+			}
+			p.expect("laptop", p.curl, url, "-A", "kube-probe/1.34")
+		}
+		p.expect("laptop", p.exec, "localhost:8080/") // the pod has no exec probe
+		impostor := []string{"--net=" + p.node.Path, "unshare", "--pid", "--fork", aliasProgram(t, "curl", "kubelet")}
+		p.expect("laptop", impostor, "POD:8080/")
+		p.expect("app", append(p.exec[:4:4], aliasProgram(t, "curl", "pilot-agent")), "POD:8080/")
+
+		// Connection tracking also changes a source port that masqueraded traffic has used.
+		const snat = "add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c masquerade fully-random"
+		if out, err := exec.Command("nsenter", "--net="+p.node.Path, findProgram(t, "nft"), snat).CombinedOutput(); err != nil {
+			t.Fatalf("nft: %v\n%s", err, out)
+		}
+		p.expect("app", p.kubelet, "POD:8080/")
+		p.expect("laptop", p.curl, "POD:8080/")
+
+		stopProcess(p.app)
+		if p.expect(curlFailed, p.kubelet, "POD:8080/"); inKernel {
+			p.expect(refused, p.kubelet, "POD6:8080/") // so a TCP probe fails too
+		}
+	})
+}
+
+func TestExecProbeReachesApplication(t *testing.T) {
+	forEachBackend(t, probedOptions{sidecar: execProbe()}, func(_ *testing.T, p *probedPod) {
+		p.activate(native)
+		for _, url := range []string{"127.0.0.1:8080/", "[::1]:8080/", "[::ffff:127.0.0.1]:8080/", "POD:8080/", "POD6:8080/"} {
+			p.expect("app", p.exec, url)
+		}
+		p.expect("laptop", p.curl, "POD:8000/")
+		p.expect("laptop", []string{"--net=" + p.net.Path, "curl"}, "localhost:8080/") // kubectl port-forward
+		p.awaitWarning("kubectl exec")
+		p.expect("app", p.exec, "127.0.0.1:8000/rewritten")
+		p.awaitWarning("coincide with an exec probe")
+	})
+}
+
+func TestUnrecognizableExecProbe(t *testing.T) {
+	t.Parallel()
+	p := newProbedPod(t, steal.NameSkLookup, probedOptions{sidecar: execProbe(), hostPID: true})
+	p.activate(native)
+	p.awaitWarning("connections from inside the pod are not intercepted")
+	p.expect("app", p.exec, "localhost:8080/")
+	p.expect("app", p.curl, "POD:8000/")
+	p.expect("laptop", p.curl, "POD:8080/")
+}
+
+func TestForwardedProbeReachesApplication(t *testing.T) {
+	o := probedOptions{app: httpProbe(8000, "/"), sidecar: httpProbe(8000, "anonymous?full=1")}
+	o.app[0].Headers = map[string]string{"user-agent": "checker (1)"}
+	forEachBackend(t, o, func(_ *testing.T, p *probedPod) {
+		p.activate(native)
+		for _, path := range []string{"/", "/v6", "/address", "/mesh", "/rewritten", "/pooled", "/pooled"} {
+			p.expect("laptop", p.curl, "POD:8000"+path)
+			p.expect("app", p.kubelet, "POD:8000"+path)
+		}
+		p.expect("app", p.kubelet, "POD:8000/rewritten", "-A", "checker (1)")
+		p.expect("app", p.kubelet, "POD:8000/anonymous?full=1")
+		p.awaitWarning("requests for /anonymous are not intercepted")
+		p.expect("laptop", p.curl, "POD:8000/anonymous", "-d", "body")
+		p.expect("laptop", p.curl, "POD:8080/anonymous")
+	})
+}
+
+func TestProbeUserAgent(t *testing.T) {
+	t.Parallel()
+	p := newProbedPod(t, steal.NameSkLookup, probedOptions{})
+	p.activate(native)
+	p.expect("laptop", p.kubelet, "POD:8000/")
+	if n := p.metric("trivet_node_http_requests_total", "none"); n != 0 {
+		t.Errorf("parsed %v requests without any probe, want 0", n)
+	}
+	p.activate(native, func(i *manager.InterceptInfo) { interceptmd.SetProbeUserAgent(i.Spec, "kube-probe/") })
+	p.expect("app", p.curl, "POD:8080/", "-A", "kube-probe/1.30")
+	p.expect("laptop", p.curl, "POD:8080/")
+}
+
+func TestProbesPassConnectionLimit(t *testing.T) {
+	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), maxOpen: 1}, func(t *testing.T, p *probedPod) {
+		p.activate(native)
+		conn, err := netns.Dial(t.Context(), p.node.NS, "tcp", netip.AddrPortFrom(p.end.V4, 8080).String(), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		p.expect(curlFailed, p.curl, "POD:8080/")
+		p.expect(curlFailed, p.curl, "POD:8000/")
+		p.expect("app", p.kubelet, "POD:8080/")
+		p.expect("app", p.kubelet, "POD:8000/")
+		wait.Until(t, "a report of both dropped connections", func() bool { return p.client.missed.Load() == 2 })
+	})
+}
+
+func TestPooledConnectionIsReportedAndMoved(t *testing.T) {
+	forEachBackend(t, probedOptions{}, func(t *testing.T, p *probedPod) {
+		p.expect("app", p.curl, "POD:8000/pooled")
+		p.activate(native)
+		p.awaitWarning("has 1 existing connection on port 8080 that the intercept does not get; create the intercept again with --existing kill")
+		p.expect("app", p.curl, "POD:8000/pooled")
+		p.manager.SetIntercepts()
+		p.awaitArmed(0)
+		p.activate(func(i *manager.InterceptInfo) { i.Spec.Metadata = existing.Kill.Metadata() }, native)
+		isMoved := func() bool { return p.fetch(p.curl, "POD:8000/pooled") == "laptop" }
+		wait.Until(t, "the sidecar reconnects", isMoved)
+	})
+}
+
+func TestNodeAnswersProbesOfReplacedContainer(t *testing.T) {
+	o := probedOptions{app: httpProbe(8443, "/"), sidecar: httpProbe(8000, "/admin"), replace: new(fakePauser).replace}
+	forEachBackend(t, o, func(_ *testing.T, p *probedPod) {
+		p.expect("app", p.kubelet, "POD:8000/pooled")
+		p.activate(native, withReplace)
+		for _, url := range []string{"POD:8080/", "https://POD6:8443/", "POD:8000/pooled", "POD:8000/admin"} {
+			p.expect(answered, p.kubelet, url)
+		}
+		p.expect("sidecar", p.kubelet, "POD:8000/own")
+		p.expect("laptop", p.curl, "POD:8000/pooled")
+		p.expect(curlFailed, p.curl, "POD:8443/")
+
+		p.client.setOffline(true)
+		p.awaitArmed(0)
+		p.expect("app", p.kubelet, "POD:8000/pooled")
+		p.expect(refused, p.kubelet, "POD:8443/")
+	})
+}
+
+func TestReplaceRefusedForExecProbe(t *testing.T) {
+	t.Parallel()
+	for container, want := range []string{"its readiness probe is an exec probe", ""} {
+		pod := testPod()
+		pod.Containers[container].Spec = &nodev1.ContainerSpec{Probes: execProbe()}
+		got := decide(pod, nil, []*manager.InterceptInfo{fakemanager.NewIntercept("client-1", "one", "echo", withReplace)}).Rejections
+		if (want == "") != (len(got) == 0) || want != "" && !strings.Contains(got[0].Message, want) {
+			t.Errorf("exec probe in %s: rejections = %v, want %q", pod.Containers[container].Name, got, want)
+		}
+	}
+}
