@@ -59,7 +59,9 @@ type http1Conn struct {
 	admitting, uploading, backlog bool
 	// responding is set while a response is written. closing is set if that is the last.
 	responding, closing bool
-	ending              ending
+	// idleCloses is set once the connection must close whenever it becomes idle.
+	idleCloses bool
+	ending     ending
 }
 
 func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
@@ -68,7 +70,7 @@ func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
 	stop := context.AfterFunc(ctx, c.abort)
 	defer stop()
 	if s.opts.CloseIdle != nil {
-		defer context.AfterFunc(s.opts.CloseIdle, func() { c.closeIfIdle() })()
+		defer context.AfterFunc(s.opts.CloseIdle, c.closeWhenIdle)()
 	}
 	c.awaitEnd(c.forwardRequests(ctx, early))
 
@@ -299,21 +301,26 @@ func (c *http1Conn) endLocked(e ending) {
 	_ = c.caller.SetReadDeadline(deadline)
 }
 
-// closeIfIdle reports whether the connection is being closed with no exchange in progress.
-func (c *http1Conn) closeIfIdle() bool {
+func (c *http1Conn) closeWhenIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.pending) == 0 && !c.admitting {
-		c.endLocked(endClose)
-	}
-	return c.ending == endClose
+	c.idleCloses = true
+	c.closeIfIdleLocked()
 }
 
+func (c *http1Conn) closeIfIdleLocked() {
+	if len(c.pending) == 0 && !c.admitting && !c.backlog {
+		c.endLocked(endClose)
+	}
+}
+
+// abort closes the connection at once, with a reset unless it is idle.
 func (c *http1Conn) abort() {
-	tunnel.ResetOnClose(c.caller, !c.closeIfIdle())
-	_ = c.caller.Close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.closeIfIdleLocked()
+	tunnel.ResetOnClose(c.caller, c.ending != endClose)
+	_ = c.caller.Close()
 	if c.endLocked(endReset); c.uploading {
 		tunnel.Reset(c.current.conn)
 	}

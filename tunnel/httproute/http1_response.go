@@ -116,6 +116,10 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 func (c *http1Conn) completeLocked() {
 	c.pending = slices.Delete(c.pending, 0, 1)
 	c.changed.Broadcast()
+	if c.idleCloses {
+		// The next request is most likely right now, and its response can announce the close.
+		time.AfterFunc(lingerTimeout, c.closeWhenIdle)
+	}
 }
 
 // closeAfterResponseLocked half-closes at once, because an upload may delay the close.

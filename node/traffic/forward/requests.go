@@ -20,6 +20,10 @@ import (
 // legLinger is how long a client may keep its side of a closed leg open.
 const legLinger = 5 * time.Second
 
+// legPortStride is odd, so that it visits all ports, and large, so that it leaves the
+// range of the caller's other connections.
+const legPortStride = 40503
+
 var (
 	errAgentStopped = errors.New("agent has stopped")
 	errOpenLimit    = errors.New("node is at its connection limit")
@@ -40,6 +44,7 @@ type requestRouter struct {
 	legs sync.WaitGroup
 	// tlsProbe is set once the connection has turned out to be a possible HTTPS probe.
 	tlsProbe atomic.Pointer[probes.Route]
+	legCount atomic.Uint32
 }
 
 func (c *connection) newRouter(ctx context.Context) *requestRouter {
@@ -194,6 +199,10 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	c := &connection{forwarder: r.forwarder, inbound: r.inbound, leg: l, released: !r.pod.Acquire()}
 	l.PipeConn, c.conn = tunnel.Pipe()
 	l.caller, c.accepted = r.caller, time.Now()
+	if !l.route.Native {
+		// Telepresence tells tunnels apart by their addresses, and a caller may have several.
+		l.caller = netip.AddrPortFrom(r.caller.Addr(), r.caller.Port()+uint16(r.legCount.Add(1)-1)*legPortStride)
+	}
 	l.scheduleAbort = sync.OnceFunc(func() { time.AfterFunc(legLinger, cancel) })
 	r.legs.Go(func() {
 		defer cancel()

@@ -1,0 +1,160 @@
+package httproute
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"trivet/internal/http1"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const testTimeout = 30 * time.Second
+
+// A fixture routes requests with an X-Dev header to dev and all others to app. Requests
+// with an X-Tap header are copied to dev.
+type fixture struct {
+	t               testing.TB
+	front, app, dev *net.TCPListener
+	tap             *Tap
+	dropped         atomic.Int64
+	events          sync.Map
+	drain           chan struct{}
+	closeIdle, stop context.CancelFunc
+}
+
+func newFixture(t testing.TB) *fixture {
+	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
+	f.tap = &Tap{To: f.dev, OnDrop: func() { f.dropped.Add(1) }}
+	ctx, stop := context.WithCancel(context.Background())
+	idle, closeIdle := context.WithCancel(context.Background())
+	f.stop, f.closeIdle = stop, closeIdle
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for conn, err := f.front.Accept(); err == nil; conn, err = f.front.Accept() {
+			wg.Go(func() { Serve(ctx, conn, f, Options{Drain: f.drain, CloseIdle: idle}) })
+		}
+	})
+	t.Cleanup(func() {
+		f.front.Close()
+		stop()
+		wg.Wait()
+	})
+	return f
+}
+
+func listen(t testing.TB) *net.TCPListener {
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	return ln
+}
+
+func (f *fixture) Route(req *http1.Request) Decision {
+	switch {
+	case req.Get("x-dev") != nil:
+		return Decision{To: f.dev, Diverted: true}
+	case req.Get("x-tap") != nil:
+		return Decision{To: f.app, Taps: []*Tap{f.tap}}
+	}
+	return Decision{To: f.app}
+}
+
+func (f *fixture) Default() Destination { return f.app }
+func (f *fixture) Observe(e Event)      { f.events.Store(e, true) }
+
+func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
+	ln := to.(*net.TCPListener)
+	if err := ln.SetDeadline(time.Now().Add(2 * testTimeout)); err != nil {
+		return nil, err // closed, and another test may have its port
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+}
+
+func (f *fixture) wantEvent(e Event) {
+	f.t.Helper()
+	if _, ok := f.events.Load(e); !ok {
+		f.t.Errorf("event %s was not reported", e)
+	}
+}
+
+// A peer is a scripted end of a connection.
+type peer struct {
+	*net.TCPConn
+	t testing.TB
+}
+
+func (f *fixture) newPeer(conn *net.TCPConn, err error) peer {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.t.Cleanup(func() { conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(testTimeout))
+	return peer{conn, f.t}
+}
+
+func (f *fixture) call(text string) peer {
+	p := f.newPeer(net.DialTCP("tcp", nil, f.front.Addr().(*net.TCPAddr)))
+	p.send(text)
+	return p
+}
+
+// accept returns the next connection, which must start with want. It skips the empty
+// connection that a slow caller may cause.
+func (f *fixture) accept(ln *net.TCPListener, want string) peer {
+	f.t.Helper()
+	_ = ln.SetDeadline(time.Now().Add(testTimeout))
+	for {
+		p, got := f.newPeer(ln.AcceptTCP()), make([]byte, len(want))
+		if n, err := io.ReadFull(p, got); string(got) == want {
+			return p
+		} else if !errors.Is(err, io.EOF) {
+			f.t.Fatalf("server got %q, %v; want %q", got[:n], err, want)
+		}
+	}
+}
+
+func (p peer) send(text string) {
+	p.t.Helper()
+	if _, err := io.WriteString(p, text); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+func (p peer) expect(want string) {
+	p.t.Helper()
+	got := make([]byte, len(want))
+	if n, err := io.ReadFull(p, got); string(got) != want {
+		p.t.Fatalf("got %.300q, %v; want %.300q", got[:n], err, want)
+	}
+}
+
+// pass sends text and expects it at the other peer.
+func (p peer) pass(to peer, text string) {
+	p.t.Helper()
+	p.send(text)
+	to.expect(text)
+}
+
+func (p peer) expectEOF()   { p.t.Helper(); p.expectEnd(io.EOF) }
+func (p peer) expectReset() { p.t.Helper(); p.expectEnd(syscall.ECONNRESET) }
+
+func (p peer) expectEnd(want error) {
+	p.t.Helper()
+	b := make([]byte, 100)
+	if n, err := p.Read(b); !errors.Is(err, want) {
+		p.t.Fatalf("Read() = %q, %v; want %v", b[:n], err, want)
+	}
+}

@@ -1,0 +1,280 @@
+package httproute
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"trivet/internal/http1"
+	"trivet/test/wait"
+)
+
+const (
+	get    = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+	marked = "GET / HTTP/1.1\r\nX-Dev: me\r\n\r\n"
+	ok     = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\napp"
+	devOK  = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\ndev"
+)
+
+// start returns both ends of a connection after one exchange.
+func start(t *testing.T) (f *fixture, caller, app peer) {
+	t.Parallel()
+	f = newFixture(t)
+	caller = f.call(get)
+	app = f.accept(f.app, get)
+	app.pass(caller, ok)
+	return f, caller, app
+}
+
+func (p peer) expectStatus(want int) {
+	p.t.Helper()
+	resp, err := http.ReadResponse(bufio.NewReader(iotest.OneByteReader(p)), nil)
+	if err != nil || resp.StatusCode != want {
+		p.t.Fatalf("response = %v, %v; want status %d", resp, err, want)
+	}
+	_, _ = io.Copy(io.Discard, resp.Body)
+	resp.Body.Close()
+}
+
+func TestExchangesAreUnchanged(t *testing.T) {
+	with := func(fields string) string { return "GET / HTTP/1.1\r\n" + fields + "\r\n\r\n" }
+	const chunks = "Transfer-Encoding: chunked\r\nTrailer: Sum\r\n\r\n3;ext=1\r\nabc\r\n0\r\nSum: 1\r\n\r\n"
+	// The caller and the application send the parts in turn.
+	for name, parts := range map[string][]string{
+		"case and order": {with("zz: 1\r\nSOAPAction:x\r\nHost: a"), "HTTP/1.1 200 Fine\r\nETag: x\r\ncontent-length: 0\r\n\r\n"},
+		"query":          {"GET /?b=1;c=2&z=%zz&a=1 HTTP/1.1\r\n\r\n", ok},
+		"forwarded":      {with("X-Forwarded-For: 1.2.3.4\r\nX-Forwarded-Proto: https"), ok},
+		"escapes":        {"GET /a%2Fb/{x} HTTP/1.1\r\n\r\n", ok, "GET /100% HTTP/1.1\r\n\r\n", ok},
+		"asterisk":       {"OPTIONS * HTTP/1.1\r\n\r\n", ok},
+		"hop by hop":     {with("Proxy-Authorization: x\r\nConnection: Foo\r\nFoo: 1\r\nPragma: no-cache"), ok},
+		"chunks":         {"POST / HTTP/1.1\r\n" + chunks, "HTTP/1.1 200 OK\r\n" + chunks},
+		"HTTP/1.0":       {"GET / HTTP/1.0\r\n\r\n", ok},
+		"HEAD":           {"HEAD / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"},
+		"no body":        {get, "HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 204\r\n\r\n", get, "HTTP/1.1 304 x\r\nContent-Length: 9\r\n\r\n"},
+		"lax response":   {get, "HTTP/1.1 200 OK\nA: b\n c\nContent-Length: 1\n\nx"},
+		"continue":       {with("Expect: 100-continue\r\nContent-Length: 1"), "HTTP/1.1 100 Continue\r\n\r\n", "x", ok},
+		"early response": {with("Content-Length: 2") + "x", ok, "y"},
+		"marked body":    {with(fmt.Sprint("Content-Length: ", len(marked))) + marked, ok},
+		"failed upgrade": {with("Upgrade: websocket"), ok, with("Upgrade: h2c"), ok},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, caller, app := start(t)
+			peers := []peer{caller, app}
+			for i, part := range parts {
+				peers[i%2].pass(peers[1-i%2], part)
+			}
+			caller.send(marked) // the connection is still routed
+			f.accept(f.dev, marked).pass(caller, devOK)
+		})
+	}
+}
+
+func TestProtocolSwitch(t *testing.T) {
+	for request, response := range map[string]string{
+		"GET / HTTP/1.1\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n\r\n": "HTTP/1.1 101 Switching\r\nUpgrade: websocket\r\n\r\nhello",
+		"CONNECT a:1 HTTP/1.1\r\n\r\n":                                         "HTTP/1.1 200 OK\r\n\r\n",
+	} {
+		for _, early := range []string{"", "\x81\n", marked} {
+			t.Run("", func(t *testing.T) {
+				_, caller, app := start(t)
+				caller.send(request + early)
+				app.expect(request)
+				app.pass(caller, response)
+				app.expect(early)
+				caller.pass(app, marked)
+				_ = caller.CloseWrite()
+				app.expectEOF()
+				app.pass(caller, "bye")
+			})
+		}
+	}
+}
+
+func TestPipeliningAndHalfClose(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	caller := f.call(marked + marked + get)
+	_ = caller.CloseWrite()
+	f.accept(f.dev, marked+marked).send(devOK + devOK)
+	app := f.accept(f.app, get)
+	app.expectEOF()
+	app.send(ok)
+	caller.expect(devOK + devOK + ok)
+	caller.expectEOF()
+}
+
+func TestAmbiguousRequestIsRefused(t *testing.T) {
+	for request, status := range map[string]int{
+		"POST / HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n": 400,
+		"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\nx":                  400,
+		"GET / HTTP/1.1\r\nA: " + strings.Repeat("x", http1.MaxHead):                 431,
+	} {
+		t.Run("", func(t *testing.T) {
+			f, caller, app := start(t)
+			caller.send(get + request + get)
+			app.expect(get)
+			app.pass(caller, ok)
+			caller.expectStatus(status)
+			caller.expectEOF()
+			if rest, _ := io.ReadAll(app); len(rest) > 0 {
+				t.Errorf("application got %.80q", rest)
+			}
+			f.wantEvent(BadRequest)
+		})
+	}
+}
+
+func TestApplicationCloseIsMirrored(t *testing.T) {
+	for name, c := range map[string]struct {
+		request, response string
+		end               func(peer)
+	}{
+		"idle":         {"", "", peer.expectEOF},
+		"timeout":      {"", "HTTP/1.1 408 Timeout\r\nContent-Length: 1\r\n\r\nx", peer.expectEOF},
+		"no response":  {get, "", peer.expectEOF},
+		"until close":  {get, "HTTP/1.0 200 OK\r\n\r\nbody", peer.expectEOF},
+		"not HTTP":     {get, "-ERR", peer.expectEOF},
+		"cut response": {get, ok[:len(ok)-1], peer.expectReset},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, caller, app := start(t)
+			caller.pass(app, c.request)
+			app.send(c.response)
+			app.Close()
+			caller.expect(c.response)
+			c.end(caller)
+		})
+	}
+}
+
+func TestEarlyRefusalOfUpload(t *testing.T) {
+	_, caller, app := start(t)
+	const refusal = "HTTP/1.1 413 Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+	caller.pass(app, "PUT / HTTP/1.1\r\nContent-Length: 16000000\r\n\r\n")
+	app.send(refusal)
+	app.Close()
+	caller.send(strings.Repeat("x", 16000000))
+	caller.expect(refusal)
+}
+
+func TestUpstreamsFailIndependently(t *testing.T) {
+	f, caller, app := start(t)
+	caller.send(marked)
+	dev := f.accept(f.dev, marked)
+	_ = app.CloseWrite() // times out during a breakpoint
+	app.expectEOF()
+	dev.pass(caller, devOK)
+	_ = dev.CloseWrite()
+	dev.expectEOF()
+
+	caller.send(marked)
+	f.accept(f.dev, marked).Close()
+	caller.expectStatus(http.StatusBadGateway)
+	f.dev.Close()
+	caller.send("PUT / HTTP/1.1\r\nX-Dev: me\r\nContent-Length: 1\r\n\r\nx" + get)
+	caller.expectStatus(http.StatusBadGateway)
+	f.accept(f.app, get).pass(caller, ok)
+}
+
+func TestDrainAnnouncesClose(t *testing.T) {
+	f, caller, app := start(t)
+	close(f.drain)
+	caller.pass(app, get+get)
+	f.closeIdle() // must not affect a busy connection
+	app.send(ok + "HTTP/1.1 200 OK\r\nConnection: keep-alive\r\nContent-Length: 1\r\n\r\nx")
+	caller.expect(ok + "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
+	caller.expectEOF()
+}
+
+func TestCloseIdle(t *testing.T) {
+	f, caller, _ := start(t)
+	f.closeIdle()
+	caller.expectEOF()
+}
+
+func TestStopResetsExchange(t *testing.T) {
+	f, caller, app := start(t)
+	caller.pass(app, get)
+	app.pass(caller, "HTTP/1.0 200 OK\r\n\r\npart")
+	f.stop()
+	caller.expectReset()
+}
+
+func TestOtherProtocolsPassThrough(t *testing.T) {
+	for first, event := range map[string]Event{
+		"": PassedOther, "P": PassedOther, "PING": PassedOther, "GET key\r\n": PassedOther, "GET /": PassedOther, "\r\n": PassedOther,
+		"\x00": PassedOther, "OPTIONS * RTSP/1.0\r\n": PassedOther, "\x16\x03\x01": PassedTLS,
+	} {
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			caller := f.call(first)
+			app := f.accept(f.app, first)
+			app.pass(caller, "+")
+			caller.pass(app, marked)
+			f.wantEvent(event)
+		})
+	}
+}
+
+func TestSlowCallerIsRouted(t *testing.T) {
+	for _, n := range []int{0, 1, 10} {
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			caller := f.call(marked[:n])
+			app := f.accept(f.app, marked[:n])
+			caller.send(marked[n:])
+			f.accept(f.dev, marked).pass(caller, devOK)
+			app.expectEOF()
+		})
+	}
+}
+
+func TestTapNeverBlocks(t *testing.T) {
+	f, caller, app := start(t)
+	const head = "PUT / HTTP/1.1\r\nX-Tap: 1\r\nContent-Length: %d\r\n\r\n"
+	small := fmt.Sprintf(head, 1) + "x"
+	caller.pass(app, small)
+	tap := f.accept(f.dev, small)
+	tap.send(devOK)
+	tap.expectEOF()
+	app.pass(caller, ok)
+
+	large, piece := fmt.Sprintf(head, 2*MaxTapBytes), strings.Repeat("x", 32<<10)
+	caller.pass(app, large)
+	tap = f.accept(f.dev, large) // and stops reading
+	for range 2 * MaxTapBytes / len(piece) {
+		caller.pass(app, piece)
+	}
+	app.pass(caller, ok)
+	wait.For(t, testTimeout, "the copy is dropped", func() error {
+		if got := [3]int64{f.dropped.Load(), f.tap.copies.Load(), f.tap.bytes.Load()}; got != [3]int64{1, 0, 0} {
+			return fmt.Errorf("dropped, copies and bytes = %v", got)
+		}
+		return nil
+	})
+	if _, err := io.Copy(io.Discard, tap); err == nil {
+		t.Error("truncated copy ended cleanly")
+	}
+}
+
+func BenchmarkHTTP1(b *testing.B) {
+	f := newFixture(b)
+	caller := f.call(get)
+	app := f.accept(f.app, get)
+	request, response := []byte(get), []byte(ok)
+	b.ReportAllocs()
+	for b.Loop() {
+		_, _ = app.Write(response)
+		_, _ = io.ReadFull(caller, response)
+		_, _ = caller.Write(request)
+		if _, err := io.ReadFull(app, request); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
