@@ -18,6 +18,7 @@ var missedCauses = map[string]string{
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "the agent was starting",
 	"open_limit":     "the node was at its connection limit",
+	"copy_dropped":   "the local process was unreachable or too slow",
 }
 
 // reportMissed emits EventFallback for a node's report.
@@ -27,18 +28,24 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 		return
 	}
 	f.fallbacks.Add(m.GetCount())
-	subject := fmt.Sprintf("%d connections", m.GetCount())
+	unit := "connection"
+	if it.spec.Filter.isSet() && (m.GetReason() == "owner_away" || m.GetReason() == "copy_dropped") {
+		unit = "request" // for the other reasons, the node has not seen any requests
+	}
+	subject := fmt.Sprintf("%d %ss", m.GetCount(), unit)
 	switch m.GetCount() {
 	case 0:
 		subject = "any new connections"
 	case 1:
-		subject = "1 connection"
+		subject = "1 " + unit
 	}
 	if port := extraPortSuffix.FindStringSubmatch(strings.TrimPrefix(m.GetIntercept(), it.ID())); port != nil {
 		subject += " on port " + port[1] + "/" + strings.ToUpper(port[2])
 	}
 	action := "sent " + subject + " to the application"
-	if m.GetDropped() {
+	if it.spec.Wiretap {
+		action = "dropped the copy of " + subject
+	} else if m.GetDropped() {
 		action = "dropped " + subject
 	}
 	err := errs.New(codes.Unavailable, ReasonFallback, "node %s %s while %s", node, action, cmp.Or(missedCauses[m.GetReason()], m.GetReason()))

@@ -33,6 +33,12 @@ type InterceptSpec struct {
 	Port string
 	// ExtraPorts lists additional pod ports to intercept.
 	ExtraPorts []PortMapping
+	// Filter restricts the intercept to some HTTP requests, on all of its ports. Intercepts
+	// with distinct filters can share a port.
+	Filter HTTPFilter
+	// Wiretap sends copies to the local process and discards its responses. Copies that it
+	// does not take in time are dropped and reported as EventFallback.
+	Wiretap bool
 	// Existing determines what happens to connections that are already established.
 	// The default is ExistingKeep.
 	Existing ExistingMode
@@ -116,7 +122,7 @@ func (s InterceptSpec) Validate() error {
 			return bad("intercept %q: local host %q is not an IP address", s.Name, s.LocalHost)
 		}
 	}
-	return nil
+	return s.Filter.validate()
 }
 
 // target returns the local address for the main port.

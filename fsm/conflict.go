@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"trivet/internal/httpfilter"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -128,13 +129,17 @@ func (r *Root) conflicts(spec *manager.InterceptSpec, self string, limit int) []
 
 // A claim is the traffic that an intercept reserves.
 type claim struct {
-	spec  *manager.InterceptSpec
-	ports []portID
-	paths []filter
+	spec   *manager.InterceptSpec
+	ports  []portID
+	filter httpfilter.Shape
 }
 
 func newClaim(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec) claim {
-	return claim{spec: spec, ports: claimedPorts(workload, spec), paths: pathFilters(spec)}
+	return claim{spec: spec, ports: claimedPorts(workload, spec), filter: filterOf(spec)}
+}
+
+func filterOf(spec *manager.InterceptSpec) httpfilter.Shape {
+	return httpfilter.ShapeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
 }
 
 // claimedPorts returns the container ports that spec requests. An unresolved port
@@ -232,22 +237,14 @@ func (c claim) portText() string {
 
 // filterConflict returns why two claims on the same port conflict, or "".
 func (c claim) filterConflict(o claim) string {
-	headers, oheaders := c.spec.GetHeaderFilters(), o.spec.GetHeaderFilters()
 	switch {
-	case len(oheaders) == 0 && len(o.paths) == 0:
+	case o.filter.IsEmpty():
 		return "it takes all traffic of the port"
-	case len(headers) == 0 && len(c.paths) == 0:
+	case c.filter.IsEmpty():
 		return "it takes part of the traffic, and the new intercept has no filter"
-	case len(headers) > 0 && len(oheaders) > 0:
-		if headersOverlap(headers, oheaders) &&
-			(len(c.paths) == 0 || len(o.paths) == 0 || anyOverlap(c.paths, o.paths)) {
-			return "a request can match the header filters of both"
-		}
-	case len(headers) == 0 && len(oheaders) == 0:
-		if anyOverlap(c.paths, o.paths) {
-			return "a request can match the path filters of both"
-		}
 	}
-	// One filters by header and the other only by path. Headers take precedence.
+	if kind := c.filter.Conflict(o.filter); kind != "" {
+		return "a request can match the " + kind + " filters of both"
+	}
 	return ""
 }

@@ -145,6 +145,8 @@ func (r *Root) CheckPolicy(identity string, spec *manager.InterceptSpec) (*comma
 		return p, denied("replacing the container")
 	case p.GetRequireFilter() && len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) == 0:
 		return p, denied("intercepts without a header or path filter")
+	case p.GetRequireFilter() && !filterOf(spec).IsSelective():
+		return p, denied("filters that lack a key, a custom header value or a specific path")
 	}
 	return p, nil
 }

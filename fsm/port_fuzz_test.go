@@ -44,19 +44,3 @@ func FuzzResolveSpec(f *testing.F) {
 		}
 	})
 }
-
-// FuzzFilters checks that overlap is symmetric and reflexive.
-func FuzzFilters(f *testing.F) {
-	f.Add("/api", ":path-prefix:/a")
-	f.Add(":path-regex:^/x.*$", ":path-equal:/xy")
-	f.Add(":path-regex:(", "")
-	f.Fuzz(func(t *testing.T, a, b string) {
-		x, y := parseFilter(a), parseFilter(b)
-		if anyOverlap([]filter{x}, []filter{y}) != anyOverlap([]filter{y}, []filter{x}) {
-			t.Errorf("overlap of %q and %q is not symmetric", a, b)
-		}
-		if !anyOverlap([]filter{x}, []filter{x}) {
-			t.Errorf("%q does not overlap with itself", a)
-		}
-	})
-}

@@ -39,6 +39,7 @@ var allowed = []string{
 	"google.golang.org/protobuf/", "github.com/tidwall/btree", "github.com/blang/semver/v4",
 	"trivet/proto/trivet/command/v1", "trivet/proto/telepresence/manager",
 	"trivet/proto/tricorder/deployer", "trivet/internal/auditchain",
+	"trivet/internal/httpfilter", // only Shape, which compiles no regular expression
 }
 
 // TestPurity checks that the package uses no clock, randomness, I/O or goroutine.

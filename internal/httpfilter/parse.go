@@ -15,6 +15,15 @@ import (
 // they run on the requests of all users of a port.
 const maxInstructions = 2048
 
+// MaxText is the size limit in bytes of a header value and of a path.
+const MaxText = 1024
+
+// The reason and the hint with which an [Error] is reported to users.
+const (
+	ReasonInvalid = "INVALID_FILTER"
+	SyntaxHint    = `paths look like /api/*; in a regular expression, write \ before a special character to match it literally`
+)
+
 // An Error describes an invalid filter.
 type Error struct {
 	// Part names the invalid part, such as `value of header "x-dev"` or "path 2".
@@ -92,6 +101,9 @@ func (c *compiler) compilePath(part string, p *pattern) error {
 }
 
 func (c *compiler) compile(part string, p *pattern) error {
+	if len(p.source) > MaxText {
+		return &Error{part, p.source[:MaxText], MaxText, "text is too long"}
+	}
 	if i := strings.IndexFunc(p.source, unicode.IsControl); i >= 0 {
 		return &Error{part, p.source, i + 1, "control character"}
 	}

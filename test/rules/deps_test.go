@@ -80,6 +80,9 @@ var allowed = map[string][]string{
 	"cmd/trivet-bench": {"proto", "internal", "bench", "test", "node"},
 }
 
+// pureLibraries are the internal packages that fsm may import.
+var pureLibraries = []string{"trivet/internal/auditchain", "trivet/internal/httpfilter"}
+
 func TestDependencyDirection(t *testing.T) {
 	for path, p := range listPackages(t) {
 		from := area(path)
@@ -93,7 +96,7 @@ func TestDependencyDirection(t *testing.T) {
 			if to == "test" && strings.HasSuffix(path, "test") {
 				continue // a test helper, such as clustertest
 			}
-			if to == "" || to == from || slices.Contains(targets, to) || from == "fsm" && imp == "trivet/internal/auditchain" {
+			if to == "" || to == from || slices.Contains(targets, to) || from == "fsm" && slices.Contains(pureLibraries, imp) {
 				continue
 			}
 			t.Errorf("%s imports %s: %s may import only %v", path, imp, from, targets)

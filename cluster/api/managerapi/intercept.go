@@ -60,6 +60,9 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 		return refuse("%w", err)
 	}
 	resolved.Namespace = ns
+	if err := checkFilter(spec); err != nil {
+		return refuse("%w", err)
+	}
 	if _, res := root.CheckPolicy(sess.GetIdentity(), resolved); res != nil {
 		return refuse("%s; %s", res.GetMessage(), res.GetHint())
 	}
@@ -123,6 +126,9 @@ func (s *Service) Create(ctx context.Context, req *manager.CreateInterceptReques
 	// The state machine validates the other fields in the order of the contract.
 	if spec.GetNamespace() == "" && sess.GetClient().GetNamespace() != "" {
 		spec.Namespace = sess.GetClient().GetNamespace()
+	}
+	if err := checkFilter(spec); err != nil {
+		return nil, err
 	}
 	switch mode, err := existing.FromMetadata(spec.GetMetadata()); {
 	case err != nil:

@@ -22,6 +22,9 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 	if err != nil {
 		return nil, err
 	}
+	if req.GetWorkload() != "" {
+		return s.listRoutes(ctx, root, req.GetNamespace(), req.GetWorkload())
+	}
 	caller := authz.Caller(ctx)
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
 	out.Intercepts, out.NextPageToken, err = paginate(root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
@@ -34,6 +37,30 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 			return toIntercept(row), true
 		})
 	return out, err
+}
+
+// listRoutes lists the intercepts that share a workload. It omits the details of their owners' sessions.
+func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref string) (*operatorv1.ListInterceptsResponse, error) {
+	if namespace == "" {
+		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "namespace must not be empty")
+	}
+	if _, err := s.listScope(ctx, namespace); err != nil {
+		return nil, err
+	}
+	target, err := s.cfg.Catalog.Resolve(ctx, namespace, ref)
+	if err != nil {
+		return nil, err
+	}
+	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
+	for row := range root.InterceptsFor(namespace, target.Workload.GetName()) {
+		i := toIntercept(row)
+		out.Intercepts = append(out.Intercepts, &operatorv1.Intercept{
+			Name: i.GetName(), Client: i.GetClient(), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
+			ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
+			HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(),
+		})
+	}
+	return out, nil
 }
 
 // isOwn reports whether row belongs to the caller and is not denied to its current login.
@@ -113,5 +140,6 @@ func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), ServicePortName: spec.GetServicePortName(),
 		CreatedAt: toTimestamp(row.GetCreatedAt()), ModifiedAt: toTimestamp(row.GetModifiedAt()), LeaseUntil: toTimestamp(row.GetLeaseUntil()),
 		ModifyRevision: row.GetModifyRevision(), Parent: row.GetParent(),
+		Protocol: spec.GetProtocol(), HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(),
 	}
 }

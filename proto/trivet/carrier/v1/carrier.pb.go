@@ -11,12 +11,11 @@
 package carrierv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -1651,36 +1650,33 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 	return file_trivet_carrier_v1_carrier_proto_rawDescData
 }
 
-var (
-	file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-	file_trivet_carrier_v1_carrier_proto_msgTypes  = make([]protoimpl.MessageInfo, 22)
-	file_trivet_carrier_v1_carrier_proto_goTypes   = []any{
-		Service(0),                      // 0: trivet.carrier.v1.Service
-		(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
-		(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
-		(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
-		(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
-		(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
-		(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
-		(*Open)(nil),                    // 7: trivet.carrier.v1.Open
-		(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
-		(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
-		(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
-		(*Error)(nil),                   // 11: trivet.carrier.v1.Error
-		(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
-		(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
-		(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
-		(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
-		(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
-		(*Problem)(nil),                 // 17: trivet.carrier.v1.Problem
-		(*GrantedPod)(nil),              // 18: trivet.carrier.v1.GrantedPod
-		(*CheckPodAccessRequest)(nil),   // 19: trivet.carrier.v1.CheckPodAccessRequest
-		(*PodAccess)(nil),               // 20: trivet.carrier.v1.PodAccess
-		(*CheckPodAccessResponse)(nil),  // 21: trivet.carrier.v1.CheckPodAccessResponse
-		nil,                             // 22: trivet.carrier.v1.GrantedPod.PortsEntry
-	}
-)
-
+var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
+	(Service)(0),                    // 0: trivet.carrier.v1.Service
+	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
+	(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
+	(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
+	(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 7: trivet.carrier.v1.Open
+	(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
+	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
+	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
+	(*Problem)(nil),                 // 17: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 18: trivet.carrier.v1.GrantedPod
+	(*CheckPodAccessRequest)(nil),   // 19: trivet.carrier.v1.CheckPodAccessRequest
+	(*PodAccess)(nil),               // 20: trivet.carrier.v1.PodAccess
+	(*CheckPodAccessResponse)(nil),  // 21: trivet.carrier.v1.CheckPodAccessResponse
+	nil,                             // 22: trivet.carrier.v1.GrantedPod.PortsEntry
+}
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
 	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload

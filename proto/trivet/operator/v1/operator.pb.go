@@ -629,7 +629,10 @@ type ListInterceptsRequest struct {
 	// List only the caller's intercepts. Implied for the client role.
 	Own bool `protobuf:"varint,2,opt,name=own,proto3" json:"own,omitempty"`
 	// Page to return.
-	Page          *Page `protobuf:"bytes,3,opt,name=page,proto3" json:"page,omitempty"`
+	Page *Page `protobuf:"bytes,3,opt,name=page,proto3" json:"page,omitempty"`
+	// If set, list the intercepts of all users on this workload of the namespace, one
+	// per port, in one page, and with only the fields that determine routing.
+	Workload      string `protobuf:"bytes,4,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -683,6 +686,13 @@ func (x *ListInterceptsRequest) GetPage() *Page {
 		return x.Page
 	}
 	return nil
+}
+
+func (x *ListInterceptsRequest) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
 }
 
 // ListInterceptsResponse is the response of ListIntercepts.
@@ -841,7 +851,15 @@ type Intercept struct {
 	// Revision of the last change.
 	ModifyRevision uint64 `protobuf:"varint,20,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	// For an additional port, the ID of the main intercept.
-	Parent        string `protobuf:"bytes,21,opt,name=parent,proto3" json:"parent,omitempty"`
+	Parent string `protobuf:"bytes,21,opt,name=parent,proto3" json:"parent,omitempty"`
+	// "TCP" or "UDP".
+	Protocol string `protobuf:"bytes,22,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// Required headers, as in telepresence.manager.InterceptSpec.
+	HeaderFilters map[string]string `protobuf:"bytes,23,rep,name=header_filters,json=headerFilters,proto3" json:"header_filters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Accepted paths, as in telepresence.manager.InterceptSpec.
+	PathFilters []string `protobuf:"bytes,24,rep,name=path_filters,json=pathFilters,proto3" json:"path_filters,omitempty"`
+	// Whether the client gets only copies.
+	Wiretap       bool `protobuf:"varint,25,opt,name=wiretap,proto3" json:"wiretap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1021,6 +1039,34 @@ func (x *Intercept) GetParent() string {
 		return x.Parent
 	}
 	return ""
+}
+
+func (x *Intercept) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *Intercept) GetHeaderFilters() map[string]string {
+	if x != nil {
+		return x.HeaderFilters
+	}
+	return nil
+}
+
+func (x *Intercept) GetPathFilters() []string {
+	if x != nil {
+		return x.PathFilters
+	}
+	return nil
+}
+
+func (x *Intercept) GetWiretap() bool {
+	if x != nil {
+		return x.Wiretap
+	}
+	return false
 }
 
 // CreateInterceptRequest extends the Telepresence request with trivet's
@@ -1983,11 +2029,12 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\bidentity\x18\a \x01(\tR\bidentity\x129\n" +
 	"\n" +
 	"created_at\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x1a\n" +
-	"\battached\x18\t \x03(\tR\battached\"u\n" +
+	"\battached\x18\t \x03(\tR\battached\"\x91\x01\n" +
 	"\x15ListInterceptsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12,\n" +
-	"\x04page\x18\x03 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x9b\x01\n" +
+	"\x04page\x18\x03 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x12\x1a\n" +
+	"\bworkload\x18\x04 \x01(\tR\bworkload\"\x9b\x01\n" +
 	"\x16ListInterceptsResponse\x12=\n" +
 	"\n" +
 	"intercepts\x18\x01 \x03(\v2\x1d.trivet.operator.v1.InterceptR\n" +
@@ -1995,7 +2042,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\")\n" +
 	"\x13GetInterceptRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xe3\x05\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xd7\a\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -2024,7 +2071,14 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\vlease_until\x18\x13 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"leaseUntil\x12'\n" +
 	"\x0fmodify_revision\x18\x14 \x01(\x04R\x0emodifyRevision\x12\x16\n" +
-	"\x06parent\x18\x15 \x01(\tR\x06parent\"\x8c\x01\n" +
+	"\x06parent\x18\x15 \x01(\tR\x06parent\x12\x1a\n" +
+	"\bprotocol\x18\x16 \x01(\tR\bprotocol\x12W\n" +
+	"\x0eheader_filters\x18\x17 \x03(\v20.trivet.operator.v1.Intercept.HeaderFiltersEntryR\rheaderFilters\x12!\n" +
+	"\fpath_filters\x18\x18 \x03(\tR\vpathFilters\x12\x18\n" +
+	"\awiretap\x18\x19 \x01(\bR\awiretap\x1a@\n" +
+	"\x12HeaderFiltersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
 	"\x16CreateInterceptRequest\x12F\n" +
 	"\arequest\x18\x01 \x01(\v2,.telepresence.manager.CreateInterceptRequestR\arequest\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x14\n" +
@@ -2101,7 +2155,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                           // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),                  // 1: trivet.operator.v1.StatusRequest
@@ -2127,32 +2181,34 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Workload)(nil),                       // 21: trivet.operator.v1.Workload
 	(*ServicePort)(nil),                    // 22: trivet.operator.v1.ServicePort
 	(*Port)(nil),                           // 23: trivet.operator.v1.Port
-	(*timestamppb.Timestamp)(nil),          // 24: google.protobuf.Timestamp
-	(*manager.CreateInterceptRequest)(nil), // 25: telepresence.manager.CreateInterceptRequest
+	nil,                                    // 24: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	(*timestamppb.Timestamp)(nil),          // 25: google.protobuf.Timestamp
+	(*manager.CreateInterceptRequest)(nil), // 26: telepresence.manager.CreateInterceptRequest
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	3,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	0,  // 1: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	6,  // 2: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	24, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	25, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 4: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	10, // 5: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	24, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	24, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	24, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	25, // 9: trivet.operator.v1.CreateInterceptRequest.request:type_name -> telepresence.manager.CreateInterceptRequest
-	0,  // 10: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
-	16, // 11: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	24, // 12: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
-	0,  // 13: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
-	21, // 14: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	23, // 15: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	22, // 16: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	25, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	25, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	25, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	24, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	26, // 10: trivet.operator.v1.CreateInterceptRequest.request:type_name -> telepresence.manager.CreateInterceptRequest
+	0,  // 11: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
+	16, // 12: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
+	25, // 13: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	0,  // 14: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
+	21, // 15: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
+	23, // 16: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	22, // 17: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -2166,7 +2222,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -36,6 +36,7 @@ type createOptions struct {
 	path, existing   string
 	replace          bool
 	probeUserAgent   string
+	filter           filterOptions
 }
 
 func newCreateCmd(a *cli.App) *cobra.Command {
@@ -48,6 +49,10 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 New connections to the workload's port REMOTE are forwarded to 127.0.0.1:LOCAL.
 REMOTE is a port name or number, and is optional if the workload has one port.
 Repeat --port to intercept several ports.
+
+With --http-header, --http-path, --http-method or --key, only matching HTTP and
+gRPC requests are forwarded, so several people can share a port. A header value
+that contains .+ or one of ^$*?()[]{}|\ is a regular expression.
 
 The command runs in the foreground, reconnects if a server fails, and removes
 the intercept on Ctrl-C.
@@ -66,6 +71,9 @@ fallback, warning, failed, removed, started or exited.`,
 
   # Run a local build with the workload's environment for up to two hours
   trivet intercept create api -w api -n shop -p 8080:http --for 2h -- go run .
+
+  # Take only your own requests
+  trivet intercept create api -w api -p 8080 --http-header x-dev=me
 
   # Intercept two ports
   trivet intercept create api -w api -p 8080:http -p 9001:admin
@@ -97,6 +105,7 @@ fallback, warning, failed, removed, started or exited.`,
 	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	f.StringArrayVarP(&o.ports, "port", "p", nil, "Port mapping as `LOCAL[:REMOTE]` (repeatable)")
+	o.filter.addFlags(f)
 	f.DurationVar(&o.lease, "for", 0, "Remove the intercept after this duration")
 	f.BoolVar(&o.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
 	f.StringVar(&o.existing, "existing", string(existing.Keep), "Handling of established connections: keep, drain (close when idle, within 30s) or kill")
@@ -168,6 +177,9 @@ func (o createOptions) spec(name string, command bool) (client.InterceptSpec, er
 				WithHint("start the command separately, or omit --detach")
 		}
 		spec.StartGrace = listenGrace
+	}
+	if err := o.filter.apply(&spec); err != nil {
+		return spec, err
 	}
 	return spec, spec.Validate()
 }

@@ -157,6 +157,9 @@ func (r *reporter) created(i *client.Intercept) {
 	}
 	text := fmt.Sprintf("intercept %s: %s (%s) port %s -> %s:%d", spec.GetName(), spec.GetAgent(), spec.GetNamespace(),
 		port, spec.GetTargetHost(), spec.GetTargetPort())
+	if traffic := describeTraffic(i.Spec().Filter.String(), i.Spec().Wiretap); traffic != "" {
+		text += " (" + traffic + ")"
+	}
 	r.show(eventView{
 		Event: eventCreated, Time: r.now().UTC(), Intercept: spec.GetName(), ID: info.GetId(),
 		Session: info.GetClientSession().GetSessionId(),

@@ -30,6 +30,8 @@ type interceptView struct {
 	PodIP           string     `json:"podIp,omitempty"`
 	ContainerPort   int32      `json:"containerPort"`
 	ServicePortName string     `json:"servicePortName,omitempty"`
+	Filter          string     `json:"filter,omitempty"`
+	Wiretap         bool       `json:"wiretap,omitempty"`
 	TargetHost      string     `json:"targetHost"`
 	TargetPort      int32      `json:"targetPort"`
 	CreatedAt       *time.Time `json:"createdAt,omitempty"`
@@ -44,6 +46,7 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 		Client: i.GetClient(), ClientSessionID: i.GetClientSessionId(), Identity: i.GetIdentity(),
 		Disposition: effectiveDisposition(i), OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
 		PodName: i.GetPodName(), PodIP: i.GetPodIp(), ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(),
+		Filter: shapeOf(i).String(), Wiretap: i.GetWiretap(),
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: cli.OptionalTime(i.GetCreatedAt()),
 		ModifiedAt: cli.OptionalTime(i.GetModifiedAt()), LeaseUntil: cli.OptionalTime(i.GetLeaseUntil()), ModifyRevision: i.GetModifyRevision(),
 	}
@@ -77,6 +80,7 @@ func interceptColumns(a *cli.App) []render.Column[interceptView] {
 		{Name: "PORT", Value: interceptView.port},
 		{Name: "TARGET", Value: func(i interceptView) string { return fmt.Sprintf("%s:%d", i.TargetHost, i.TargetPort) }},
 		{Name: "AGE", Value: func(i interceptView) string { return a.Age(i.CreatedAt) }},
+		{Name: "FILTER", Value: func(i interceptView) string { return describeTraffic(i.Filter, i.Wiretap) }},
 		{Name: "ID", Wide: true, Value: func(i interceptView) string { return i.ID }},
 		{Name: "POD", Wide: true, Value: func(i interceptView) string { return i.PodName }},
 		{Name: "MESSAGE", Wide: true, Value: func(i interceptView) string { return i.Message }},
@@ -89,7 +93,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Use:   "intercept",
 		Short: "Redirect a workload's traffic to this machine",
 	})
-	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWatchCmd(a))
+	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWatchCmd(a), newWhyCmd(a))
 	return intercept
 }
 

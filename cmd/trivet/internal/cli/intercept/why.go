@@ -1,0 +1,189 @@
+package intercept
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/http1"
+	"trivet/internal/httpfilter"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+// whyOptions holds the flags of "intercept why".
+type whyOptions struct {
+	workload, port, method, path, key string
+	headers                           []string
+}
+
+func newWhyCmd(a *cli.App) *cobra.Command {
+	var o whyOptions
+	cmd := &cobra.Command{
+		Use:   "why --workload WORKLOAD [flags]",
+		Short: "Explain where a request would go",
+		Long: `Explain where a request would go.
+
+The flags describe an HTTP request, which is not sent. For each intercepted port
+of the workload, the output names its destination and lists the intercepts of
+all users in the order in which they are tried.
+
+The answer holds for a new connection without TLS. Health probes always stay
+with the application.`,
+		Example: `  trivet intercept why -w api --http-path /cart --http-header x-dev=me`,
+		Args:    cli.NoArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req, err := o.request()
+			if err != nil {
+				return err
+			}
+			return a.WithAPI(func(q cli.Request) error { return o.run(a, q, req) })(cmd, args)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`")
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	f.StringVarP(&o.port, "port", "p", "", "Explain only the container `port` with this name or number")
+	f.StringArrayVar(&o.headers, "http-header", nil, "Header of the request as `NAME=VALUE` (repeatable)")
+	f.StringVar(&o.path, "http-path", "/", "Request `path`")
+	f.StringVar(&o.method, "http-method", "GET", "Request `method`")
+	f.StringVar(&o.key, "key", "", "Add trivet=`KEY` to the request's W3C baggage")
+	f.SortFlags = false
+	return cmd
+}
+
+// request validates the flags and builds the request that they describe.
+func (o *whyOptions) request() (*http1.Request, error) {
+	if o.workload == "" {
+		return nil, cli.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the available workloads")
+	}
+	if !strings.HasPrefix(o.path, "/") {
+		return nil, cli.Usagef("invalid --http-path %q: must start with /", o.path)
+	}
+	req := &http1.Request{Method: []byte(strings.ToUpper(o.method)), Target: []byte(o.path)}
+	headers := o.headers
+	if o.key != "" {
+		headers = append(headers, "baggage="+httpfilter.BaggageMember+"="+url.PathEscape(o.key))
+	}
+	for _, text := range headers {
+		name, value, err := splitHeader(text)
+		if err != nil {
+			return nil, err
+		}
+		req.Fields = append(req.Fields, http1.Field{Name: []byte(name), Value: []byte(value)})
+	}
+	return req, nil
+}
+
+func (o *whyOptions) run(a *cli.App, q cli.Request, req *http1.Request) error {
+	c, err := a.Context()
+	if err != nil {
+		return err
+	}
+	list, err := q.API.ListIntercepts(q.Ctx, &operatorv1.ListInterceptsRequest{Namespace: cmp.Or(c.Namespace, "default"), Workload: o.workload})
+	if err != nil {
+		return err
+	}
+	byPort := map[int32][]*operatorv1.Intercept{}
+	for _, i := range list.GetIntercepts() {
+		if !strings.EqualFold(i.GetProtocol(), "UDP") {
+			byPort[i.GetContainerPort()] = append(byPort[i.GetContainerPort()], i)
+		}
+	}
+	view, ports := whyView{Ports: []routeView{}}, slices.Sorted(maps.Keys(byPort))
+	for _, port := range ports {
+		if slices.ContainsFunc(byPort[port], o.selectsPort) {
+			view.Ports = append(view.Ports, explainRoute(port, byPort[port], req))
+		}
+	}
+	if len(view.Ports) == 0 && len(ports) > 0 {
+		// The user may have named a Service port that maps to one of these.
+		return cli.Usagef("--port %s is not among the intercepted container ports %v", o.port, ports).WithHint("omit --port to see all of them")
+	}
+	return render.Object(a.Printer(), view, func(w io.Writer) error { return view.print(a, w) })
+}
+
+func (o *whyOptions) selectsPort(i *operatorv1.Intercept) bool {
+	return o.port == "" || o.port == i.GetServicePortName() || o.port == strconv.Itoa(int(i.GetContainerPort()))
+}
+
+// whyView is the output of "intercept why".
+type whyView struct {
+	Ports []routeView `json:"ports"`
+}
+
+type routeView struct {
+	Port        int32      `json:"port"`
+	Destination string     `json:"destination"`
+	Rules       []ruleView `json:"rules"`
+}
+
+type ruleView struct {
+	Intercept string `json:"intercept"`
+	Client    string `json:"client"`
+	Filter    string `json:"filter,omitempty"`
+	// Receives is set if the intercept gets the request or a copy.
+	Receives bool   `json:"receives"`
+	Result   string `json:"result"`
+}
+
+func shapeOf(i *operatorv1.Intercept) httpfilter.Shape {
+	return httpfilter.ShapeOf(i.GetHeaderFilters(), i.GetPathFilters())
+}
+
+// explainRoute tries the intercepts of one port, given in ID order, as a node would.
+func explainRoute(port int32, intercepts []*operatorv1.Intercept, req *http1.Request) routeView {
+	slices.SortStableFunc(intercepts, func(a, b *operatorv1.Intercept) int { return shapeOf(a).Compare(shapeOf(b)) })
+	route, taken := routeView{Port: port, Destination: "the application"}, false
+	for _, i := range intercepts {
+		rule := ruleView{Intercept: i.GetName(), Client: i.GetClient(), Filter: describeTraffic(shapeOf(i).String(), i.GetWiretap())}
+		switch filter, err := httpfilter.Parse(i.GetHeaderFilters(), i.GetPathFilters()); {
+		case err != nil:
+			rule.Result = err.Error()
+		case !filter.Match(req):
+			rule.Result = filter.Explain(req)
+		case effectiveDisposition(i) != "ACTIVE":
+			rule.Result = "matches, but its state is " + effectiveDisposition(i)
+		case i.GetWiretap():
+			rule.Receives, rule.Result = true, "gets a copy"
+		case taken:
+			rule.Result = "matches, but an earlier intercept takes the request"
+		default:
+			rule.Receives, rule.Result, taken = true, "takes the request", true
+			route.Destination = fmt.Sprintf("intercept %s of %s", i.GetName(), i.GetClient())
+		}
+		route.Rules = append(route.Rules, rule)
+	}
+	return route
+}
+
+var ruleColumns = []render.Column[ruleView]{
+	{Name: "INTERCEPT", Value: func(r ruleView) string { return r.Intercept }},
+	{Name: "CLIENT", Value: func(r ruleView) string { return r.Client }},
+	{Name: "FILTER", Value: func(r ruleView) string { return r.Filter }},
+	{Name: "RESULT", Value: func(r ruleView) string { return r.Result }},
+}
+
+func (v whyView) print(a *cli.App, w io.Writer) error {
+	if len(v.Ports) == 0 {
+		_, err := fmt.Fprintln(w, "the request goes to the application: no TCP port is intercepted")
+		return err
+	}
+	for _, route := range v.Ports {
+		if _, err := fmt.Fprintf(w, "port %d: the request goes to %s\n", route.Port, render.Clean(route.Destination)); err != nil {
+			return err
+		}
+		if err := render.List(a.Printer(), route.Rules, 0, "intercepts", ruleColumns); err != nil {
+			return err
+		}
+	}
+	return nil
+}
