@@ -186,15 +186,37 @@ func (c *Cluster) UserConfig(ctx context.Context, name, namespace string, groups
 
 // Signal sends sig to a component of the control plane, such as "kube-apiserver".
 func (c *Cluster) Signal(component string, sig syscall.Signal) error {
-	procs, err := procfs.AllProcs()
+	pid, _, err := c.findComponent(component)
 	if err != nil {
 		return err
+	}
+	return syscall.Kill(pid, sig)
+}
+
+// Restart kills a component of the control plane and starts it again. It does not wait
+// until the component is ready.
+func (c *Cluster) Restart(ctx context.Context, component string) error {
+	pid, args, err := c.findComponent(component)
+	if err != nil {
+		return err
+	}
+	const script = `kill -KILL "$1"; while [ "$(ls "/proc/$1/task" | wc -l)" -gt 1 ]; do sleep 0.05; done
+		shift; cd /; setsid --fork "$@" >>"$0" 2>&1`
+	log := filepath.Join(c.Dir, "log", Control+"-"+component+".log")
+	_, err = c.Run(ctx, Control, append([]string{"sh", "-c", script, log, fmt.Sprint(pid)}, args...)...)
+	return err
+}
+
+func (c *Cluster) findComponent(component string) (pid int, args []string, err error) {
+	procs, err := procfs.AllProcs()
+	if err != nil {
+		return 0, nil, err
 	}
 	for _, p := range procs {
 		args, err := p.CmdLine()
 		if err == nil && len(args) > 0 && args[0] == component && strings.Contains(strings.Join(args, " "), c.Dir+"/") {
-			return syscall.Kill(p.PID, sig)
+			return p.PID, args, nil
 		}
 	}
-	return fmt.Errorf("%s is not running", component)
+	return 0, nil, fmt.Errorf("%s is not running", component)
 }
