@@ -1,0 +1,229 @@
+package bench
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"trivet/internal/netns"
+	"trivet/internal/retry"
+	"trivet/test/kubetest"
+)
+
+// KubernetesOptions configures [Kubernetes].
+type KubernetesOptions struct {
+	// Exe is the static trivet binary to install.
+	Exe string
+	// Rounds is the number of intercepts for each kind of login on the idle cluster.
+	Rounds int
+	// Nodes and Pods are the simulated objects of the large cluster, and Changes the
+	// writes to its pods per second. Without nodes, that part is skipped.
+	Nodes, Pods, Changes int
+	// Intercepts is the number of intercepts in the large cluster, spread over Time.
+	Intercepts int
+	Time       time.Duration
+	Progress   io.Writer
+}
+
+// benchWorkload has a replica on each kubelet, and a developer who may intercept it.
+const benchWorkload = `
+apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: Namespace, metadata: {name: bench}}
+- {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}
+- apiVersion: rbac.authorization.k8s.io/v1
+  kind: RoleBinding
+  metadata: {name: developer}
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: trivet-developer}
+  subjects: [{kind: User, name: developer}]
+- apiVersion: apps/v1
+  kind: Deployment
+  metadata: {name: web}
+  spec:
+    replicas: 2
+    selector: {matchLabels: {app: web}}
+    template:
+      metadata: {labels: {app: web}}
+      spec:
+        topologySpreadConstraints:
+        - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: web}}}
+        containers:
+        - name: app
+          image: ` + kubetest.Toolbox + `
+          command: [sample]
+          ports: [{containerPort: 8080}]
+          readinessProbe: {httpGet: {port: 8080, path: /healthz}, periodSeconds: 3}
+`
+
+type kubernetesBench struct {
+	KubernetesOptions
+	cluster *kubetest.Cluster
+	res     *Result
+	// home and localPort belong to the developer. url is that of the workload's Service.
+	home, localPort, url string
+}
+
+// Kubernetes measures the time from the start of the CLI to the first intercepted request,
+// on an idle cluster and on a large one. It has the requirements of [kubetest.Start].
+func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error) {
+	if o.Nodes > 0 && (min(o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
+		return nil, errors.New("pods, changes, intercepts and time must be positive")
+	}
+	b := &kubernetesBench{KubernetesOptions: o, res: NewResult("kubernetes")}
+	fmt.Fprintln(o.Progress, "starting Kubernetes and installing trivet")
+	if b.cluster, err = kubetest.Start(ctx); err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, b.cluster.Close()) }()
+	ln, err := netns.Listen(ctx, b.cluster.Net(kubetest.Laptop), "tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	local := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "laptop") })}
+	go func() { _ = local.Serve(ln) }()
+	defer local.Close()
+	_, b.localPort, _ = net.SplitHostPort(ln.Addr().String())
+
+	for _, step := range []func(context.Context) error{b.createDeveloper, b.install, b.measureLogins, b.measureScale} {
+		if err := step(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return b.res, nil
+}
+
+func (b *kubernetesBench) createDeveloper(ctx context.Context) error {
+	config, err := b.cluster.UserConfig(ctx, "developer", "bench")
+	if err != nil {
+		return err
+	}
+	if b.home, err = os.MkdirTemp(b.cluster.Dir, "home-"); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(b.home, "kubeconfig"), config, 0o600)
+}
+
+func (b *kubernetesBench) install(ctx context.Context) error {
+	if _, err := b.cluster.Kubectl(ctx, strings.NewReader(benchWorkload), "-n", "bench", "apply", "--validate=false", "-f", "-"); err != nil {
+		return err
+	}
+	if err := b.cluster.Install(ctx, b.Exe); err != nil {
+		return err
+	}
+	if _, err := b.cluster.Kubectl(ctx, nil, "-n", "bench", "rollout", "status", "deployment/web", "--timeout=2m"); err != nil {
+		return err
+	}
+	ip, err := b.cluster.Kubectl(ctx, nil, "-n", "bench", "get", "service/web", "-o", "jsonpath={.spec.clusterIP}")
+	b.url = "http://" + net.JoinHostPort(ip, "80")
+	return err
+}
+
+func (b *kubernetesBench) measureLogins(ctx context.Context) error {
+	if b.Rounds <= 0 {
+		return nil
+	}
+	cases, samples := []string{"first login", "cached login"}, map[string][]float64{}
+	for round := range b.Rounds {
+		if err := os.RemoveAll(filepath.Join(b.home, ".cache")); err != nil {
+			return err
+		}
+		for _, name := range cases {
+			// The pause lets the nodes release the previous intercept.
+			if err := sleep(ctx, time.Second); err != nil {
+				return err
+			}
+			ms, err := b.timeIntercept(ctx)
+			if err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+			samples[name] = append(samples[name], ms)
+			fmt.Fprintf(b.Progress, "round %d of %d, %s: %.0f ms\n", round+1, b.Rounds, name, ms)
+		}
+	}
+	for _, name := range cases {
+		b.addLimit(name+": command to first request, median ms", b.res.Add(name, "command to first request", "ms", samples[name]).Median, 500)
+	}
+	return nil
+}
+
+func (b *kubernetesBench) addLimit(name string, got, limit float64) {
+	b.res.Targets = append(b.res.Targets, Target{Name: name, Want: fmt.Sprint("< ", limit), Got: got, Met: got < limit})
+}
+
+// command returns a CLI command of the developer. Start it in the laptop's network.
+func (b *kubernetesBench) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, b.cluster.Binary(), args...)
+	cmd.Env = []string{"HOME=" + b.home, "KUBECONFIG=" + filepath.Join(b.home, "kubeconfig")}
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, 30*time.Second
+	cmd.Stderr = b.Progress
+	return cmd
+}
+
+// timeIntercept returns the milliseconds from the start of the command until the intercept
+// is active on both nodes and a request has been answered through it.
+func (b *kubernetesBench) timeIntercept(ctx context.Context) (float64, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for backoff := new(retry.Backoff); b.checkResponse(ctx, "app") != nil; {
+		if err := backoff.Wait(ctx); err != nil {
+			return 0, fmt.Errorf("wait for the application: %w", err)
+		}
+	}
+	cmd := b.command(ctx, "intercept", "create", "web", "-w", "web", "-p", b.localPort, "-o", "jsonl")
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return 0, err
+	}
+	start := time.Now()
+	if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Start); err != nil {
+		return 0, err
+	}
+	defer func() { cancel(); _ = cmd.Wait() }()
+	var event struct{ Event string }
+	for events := json.NewDecoder(out); event.Event != "active"; {
+		if err := events.Decode(&event); err != nil {
+			return 0, fmt.Errorf("wait for the intercept: %w", err)
+		}
+	}
+	err = b.checkResponse(ctx, "laptop")
+	return time.Since(start).Seconds() * 1000, err
+}
+
+func (b *kubernetesBench) checkResponse(ctx context.Context, want string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, b.url, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Transport{DialContext: b.cluster.Dialer(kubetest.Node1), DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	got, err := io.ReadAll(resp.Body)
+	if err == nil && string(got) != want {
+		err = fmt.Errorf("response from %q, want %q", got, want)
+	}
+	return err
+}
+
+// query runs a CLI command as the administrator and decodes its output into v.
+func (b *kubernetesBench) query(ctx context.Context, v any, args ...string) error {
+	var out bytes.Buffer
+	cmd := b.command(ctx, append(args, "--kubeconfig", b.cluster.AdminConfig(), "-o", "json", "--timeout", "1m")...)
+	cmd.Stdout = &out
+	if err := b.cluster.Net(kubetest.Laptop).Do(cmd.Run); err != nil {
+		return fmt.Errorf("trivet %s: %w", strings.Join(args, " "), err)
+	}
+	return json.Unmarshal(out.Bytes(), v)
+}

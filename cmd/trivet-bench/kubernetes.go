@@ -1,0 +1,44 @@
+package main
+
+import (
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/bench"
+)
+
+func newKubernetesCommand(output, exe *string) *cobra.Command {
+	o := bench.KubernetesOptions{Progress: os.Stderr}
+	cmd := &cobra.Command{
+		Use:   "kubernetes",
+		Short: "Measure the first intercepted request, and a large cluster",
+		Long: `Install the Helm chart on a real Kubernetes cluster and measure the time from the
+start of "trivet intercept create" to the first intercepted request. Then add
+simulated nodes and pods, keep replacing pods, and measure that time again, along
+with the leader's CPU and memory.
+
+Requires root and the programs of "make deps". Run it in the source tree.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var err error
+			if o.Exe, err = findTrivet(*exe); err != nil {
+				return err
+			}
+			res, err := bench.Kubernetes(cmd.Context(), o)
+			if err != nil {
+				return err
+			}
+			return printResult(res, *output, os.Stdout)
+		},
+	}
+	f := cmd.Flags()
+	f.IntVar(&o.Rounds, "rounds", 15, "Number of intercepts for each kind of login; 0 skips them")
+	f.IntVar(&o.Nodes, "nodes", 1000, "Number of simulated nodes; 0 skips the large cluster")
+	f.IntVar(&o.Pods, "pods", 30_000, "Number of pods on the simulated nodes")
+	f.IntVar(&o.Changes, "changes", 50, "Pod creations, status updates and deletions per second")
+	f.IntVar(&o.Intercepts, "intercepts", 100, "Number of intercepts in the large cluster")
+	f.DurationVar(&o.Time, "time", time.Minute, "Duration over which these intercepts are spread")
+	return cmd
+}
