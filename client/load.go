@@ -74,10 +74,10 @@ func LoadContext(opts LoadOptions) (Context, error) {
 	switch {
 	case Reason(kubeErr) != ReasonNoKubeconfig:
 		return c, kubeErr
-	case len(file.Contexts) > 0:
+	case fileErr == nil:
 		return Context{}, err
 	}
-	return Context{}, errs.New(codes.NotFound, ReasonNoContext, "no trivet context, and %w", kubeErr).
+	return Context{}, errs.New(codes.NotFound, ReasonNoContext, "no context file, and %w", kubeErr).
 		WithHint("%s; for a cluster without Kubernetes, run trivet login or trivet dev", Details(kubeErr).Hint)
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -128,10 +129,10 @@ func TestKubeconfigRoles(t *testing.T) {
 	must(t, checkBody(t.Context(), url, "laptop"))
 	pod := ns.pods(t, "app=web")[0]
 	for want, args := range map[string][]string{
-		"web":            {"intercept", "list", "--own"},
-		"listening on":   {"debug", "logs", "--node", pod.Spec.NodeName, "containers." + ns.name + "." + pod.Name + ".app"},
-		"to 3 servers":   {"doctor", "--all"},
-		"kubeconfig con": {"context", "list"},
+		"web":          {"intercept", "list", "--own"},
+		"listening on": {"debug", "logs", "--node", pod.Spec.NodeName, "containers." + ns.name + "." + pod.Name + ".app"},
+		"to 3 servers": {"doctor", "--all"},
+		"kubeconfig":   {"context", "list"},
 	} {
 		if out := u.mustTrivet(t, args...); !strings.Contains(out, want) {
 			t.Errorf("trivet %s = %s, want %q", args, out, want)
@@ -162,6 +163,7 @@ func TestKubeconfigWithoutWebSockets(t *testing.T) {
 	must(t, err)
 	proxy := httputil.NewSingleHostReverseProxy(backend)
 	proxy.Transport = &http.Transport{DialContext: cluster.Dialer(kubetest.Laptop), TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	proxy.ErrorLog = log.New(io.Discard, "", 0) // the losers of a race are canceled
 	gateway := serveOnLaptop(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") == "websocket" {
 			http.Error(w, "unsupported upgrade", http.StatusBadRequest)
@@ -233,14 +235,20 @@ func TestKubeconfigLoginOutlivesCertificate(t *testing.T) {
 	finish, stop := startDownload(t, url, "laptop"), startLoad(t, url)
 
 	ns.stayHealthy(t, time.Until(expiry)+5*time.Second)
-	if results := stop(); len(results) != 1 || results["laptop"] == 0 {
+	results := stop()
+	// A carrier to a second node needs a handshake, and so a valid certificate.
+	ns.kubectl(t, "scale", "deployment/web", "--replicas=2")
+	ns.awaitRollout(t, "deployment/web")
+	for _, pod := range ns.pods(t, "app=web") {
+		awaitBody(t, "http://"+pod.Status.PodIP+":8080", "laptop")
+	}
+	if len(results) != 1 || results["laptop"] == 0 {
 		t.Errorf("responses = %v, want only laptop", results)
 	}
 	finish()
 	if events := i.Events("renewed", 0); len(events) > 0 {
 		t.Errorf("the session was replaced: %+v", events)
 	}
-	t.Log(i.Events("reconnecting", 0), i.Events("warning", 0))
 	i.Interrupt(t)
 	if out := u.mustTrivet(t, "intercept", "list"); strings.Contains(out, "web") {
 		t.Errorf("the command could not remove its intercept:\n%s", out)

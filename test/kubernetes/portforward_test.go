@@ -37,7 +37,6 @@ func TestPortForwardFailover(t *testing.T) {
 		kubectl(t, "-n", kubetest.Namespace, "delete", "pod", pod, "--now")
 		finish()
 		must(t, checkBody(t.Context(), url, "laptop"))
-		t.Log(i.Events("resumed", 0))
 	})
 
 	t.Run("API server paused and restarted", func(t *testing.T) {
@@ -51,7 +50,6 @@ func TestPortForwardFailover(t *testing.T) {
 		})
 		i.Await(t, timeout, "connected", mark)
 		awaitBody(t, url, "laptop")
-		t.Log(i.Events("reconnecting", mark))
 	})
 	if events := i.Events("renewed", 0); len(events) > 0 {
 		t.Errorf("the session was replaced: %+v", events)

@@ -141,19 +141,27 @@ func (c *Cluster) requestCertificate(ctx context.Context, in *Installation, role
 	if err := c.client.Load().Create(ctx, kube.SigningRequests, "", csr); err != nil {
 		return certificate{}, err
 	}
-	var backoff retry.Backoff
-	for {
+	chain, err := c.awaitChain(ctx, in, csr)
+	return certificate{User: csr.Spec.Username, Chain: chain, Key: key}, err
+}
+
+// awaitChain watches csr, through failures of the API server, until it is answered.
+func (c *Cluster) awaitChain(ctx context.Context, in *Installation, csr *certificatesv1.CertificateSigningRequest) ([]byte, error) {
+	var outage error
+	for backoff := new(retry.Backoff); ; {
 		chain, err := c.watchRequest(ctx, csr)
-		if chain != nil || err != nil && ctx.Err() == nil && errs.Reason(err) != kube.ReasonUnavailable {
-			return certificate{User: csr.Spec.Username, Chain: chain, Key: key}, err
+		switch {
+		case len(chain) > 0:
+			return chain, err
+		case ctx.Err() != nil:
+		case err == nil || errs.Reason(err) == kube.ReasonUnavailable:
+			outage = err
+		default:
+			return nil, err
 		}
-		if backoff.Wait(ctx) == nil {
-			continue
+		if backoff.Wait(ctx) != nil {
+			return nil, cmp.Or(outage, notReady(in.Namespace, "the login request "+csr.Name+" was not answered"))
 		}
-		if err == nil {
-			err = notReady(in.Namespace, "the login request "+csr.Name+" was not answered")
-		}
-		return certificate{}, err
 	}
 }
 

@@ -18,8 +18,6 @@ import (
 	"trivet/internal/kube/portforward"
 )
 
-const installHint = "install it with `helm install`, or select another cluster with --kube-context"
-
 // An Installation describes the servers in a cluster. It is immutable.
 type Installation struct {
 	Namespace string
@@ -81,7 +79,8 @@ func (c *Cluster) findNamespace(ctx context.Context) (string, error) {
 	namespace := role.Annotations[kube.NamespaceAnnotation]
 	switch {
 	case apierrors.IsNotFound(err), err == nil && namespace == "":
-		return "", errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not installed in %s", c).WithHint(installHint)
+		return "", errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not installed in %s", c).
+			WithHint("install it with `helm install`, or select another cluster with --kube-context")
 	case apierrors.IsForbidden(err):
 		// The permission is part of the installation, so the two cases look the same.
 		return "", errs.New(codes.PermissionDenied, kube.ReasonForbidden, "trivet is not installed in %s, or you may not log in: %w", c, err).

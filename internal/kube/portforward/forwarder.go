@@ -149,7 +149,7 @@ func (f *Forwarder) open(ctx context.Context, target Target) (*tunnel, error) {
 	t, err := openTunnel(ctx, client.Config(), url, upgradeSPDY)
 	if err == nil {
 		f.useSPDY.Store(true)
-	} else if apierrors.IsForbidden(refusal) || apierrors.IsUnauthorized(refusal) {
+	} else if (apierrors.IsForbidden(refusal) || apierrors.IsUnauthorized(refusal)) && !apierrors.IsNotFound(err) {
 		err = refusal // a proxy may have refused SPDY for another reason
 	}
 	return t, err
