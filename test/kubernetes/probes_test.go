@@ -121,8 +121,8 @@ func TestProbesOfReplacedContainer(t *testing.T) {
 	t.Parallel()
 	ns := newNamespace(t)
 	pod := ns.deployProbed(t, "web",
-		probedContainer("app", appCommand, `httpGet: {port: 8443, scheme: HTTPS}`, `grpc: {port: 8080}`),
-		probedContainer("nginx", nginxCommand, `tcpSocket: {port: 8080}`, `httpGet: {port: 8000}`))
+		probedContainer("nginx", nginxCommand, `tcpSocket: {port: 8080}`, `httpGet: {port: 8000}`),
+		probedContainer("app", appCommand, `httpGet: {port: 8443, scheme: HTTPS}`, `grpc: {port: 8080}`))
 	alice, url := ns.newDeveloper(t, "alice"), "http://"+ns.serviceAddress(t, "web", 80)
 	local := alice.startLocal(t, "laptop")
 	i := alice.intercept(t, "web", "-w", "web", "-p", local.port, "--replace")

@@ -155,6 +155,7 @@ type agentActor struct {
 	existingNotes map[forward.Port]string // review text about existing connections
 	polling       map[string]bool         // intercepts whose existence is being checked
 	replaced      replacement
+	listeners     map[uint16]string     // container by undeclared port; "" if none listens
 	pauses        map[string]pausePorts // by container to pause
 	disconnected  time.Time             // when the manager was lost, or zero
 	native        map[forward.Port]*nativePort
@@ -349,7 +350,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 	if !a.hasSnapshot || (a.pod == nil && a.attachErr == nil) {
 		return // needs a snapshot and an attach result
 	}
-	p := decide(a.cfg.Pod, a.serving, a.intercepts)
+	p := decide(a.cfg.Pod, a.serving, a.locateContainers())
 	a.markAway(p)
 	a.markSharedAway(p)
 	a.pollMissingIntercepts(ctx)

@@ -95,6 +95,11 @@ func decide(pod *workload.Pod, before map[forward.Port]string, snapshot []*manag
 			continue
 		}
 		t, port, err := resolveTarget(pod, info)
+		if t.Replace && waiting {
+			if cause := probes.CheckReplace(findContainer(pod, t.Container)); cause != nil {
+				err = rejectf("cannot replace container %q: %v; intercept it without --replace", t.Container, cause)
+			}
+		}
 		switch s := (served{Target: t, Waiting: waiting}); {
 		case err != nil:
 		case sharesPort(info.GetSpec()):
@@ -173,9 +178,6 @@ func resolveTarget(pod *workload.Pod, info *manager.InterceptInfo) (forward.Targ
 		return forward.Target{}, forward.Port{}, rejectf("%v", err)
 	}
 	if spec.GetReplace() {
-		if err := probes.CheckReplace(findContainer(pod, container)); err != nil {
-			return forward.Target{}, forward.Port{}, rejectf("%v", err)
-		}
 		mode = existing.Kill // they would hang
 	}
 	owner := info.GetClientSession().GetSessionId()

@@ -234,7 +234,7 @@ func TestDecideResolvesTarget(t *testing.T) {
 	p := decide(testPod(), nil, []*manager.InterceptInfo{info})
 	want := forward.Target{
 		Intercept: "session:name", Client: "session", Container: "sidecar",
-		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true, Existing: existing.Keep,
+		Addr: netip.MustParseAddrPort("127.0.0.1:3000"), Replace: true, Existing: existing.Kill,
 		Latency: 2 * time.Second,
 	}
 	if got := p.Ports[tcpPort(7070)].Target; got != want {

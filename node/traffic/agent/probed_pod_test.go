@@ -33,6 +33,7 @@ const appConfig = `server { listen 8080; listen [::]:8080; listen 8081; return 2
 
 const sidecarConfig = `
 upstream pool { server 127.0.0.1:8080; keepalive 1; }
+upstream both { server 127.0.0.1:8080; server [::1]:8080; }
 server {
 	listen 8000;
 	location / { proxy_pass http://127.0.0.1:8080; }
@@ -42,6 +43,7 @@ server {
 	location /rewritten { proxy_pass http://127.0.0.1:8080/other; }
 	location /pooled { proxy_pass http://pool; proxy_http_version 1.1; proxy_set_header Connection ""; }
 	location /anonymous { proxy_pass http://127.0.0.1:8080; proxy_set_header User-Agent ""; }
+	location /both { proxy_pass http://both; }
 	location /admin { proxy_pass http://127.0.0.1:8081; }
 	location /own { return 200 sidecar; }
 }`
@@ -55,6 +57,7 @@ type probedPod struct {
 	node, net *netnstest.Namespace
 	end       netnstest.End
 	app       *exec.Cmd
+	laptop    *httptest.Server
 	// kubelet, curl and exec are the commands that send a request as the kubelet, as another
 	// process on the node, and as an exec probe in the sidecar.
 	kubelet, curl, exec []string
@@ -92,9 +95,9 @@ func newProbedPod(t *testing.T, backend string, o probedOptions) *probedPod {
 	p.exec = []string{"--target", strconv.Itoa(sidecar.Process.Pid), "--net", "--pid", "sh", "-c", `curl "$@" || exit`, "sh"}
 	wait.Until(t, "nginx listens", func() bool { return p.fetch(p.curl, "POD:8000/") == "app" })
 
-	laptop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "laptop") }))
-	t.Cleanup(laptop.Close)
-	p.client = startNativeClient(t, laptop.Listener.Addr().String())
+	p.laptop = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "laptop") }))
+	t.Cleanup(p.laptop.Close)
+	p.client = startNativeClient(t, p.laptop.Listener.Addr().String())
 	p.fixture = newFixture(t, fixtureOptions{
 		forwarder: forward.Config{Carriers: p.client.node, MaxOpen: o.maxOpen},
 		replace:   o.replace,

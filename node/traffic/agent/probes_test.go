@@ -101,6 +101,11 @@ func TestForwardedProbeReachesApplication(t *testing.T) {
 		p.awaitWarning("requests for /anonymous are not intercepted")
 		p.expect("laptop", p.curl, "POD:8000/anonymous", "-d", "body")
 		p.expect("laptop", p.curl, "POD:8080/anonymous")
+
+		// nginx stops using the servers of a group after they have reset a connection.
+		p.laptop.Close()
+		p.expect(curlFailed, p.curl, "POD:8000/both")
+		p.expect("app", p.kubelet, "POD:8000/both")
 	})
 }
 
@@ -164,6 +169,16 @@ func TestNodeAnswersProbesOfReplacedContainer(t *testing.T) {
 		p.expect("app", p.kubelet, "POD:8000/pooled")
 		p.expect(refused, p.kubelet, "POD:8443/")
 	})
+}
+
+func TestReplaceFindsContainerOfUndeclaredPort(t *testing.T) {
+	t.Parallel()
+	pauser := new(fakePauser)
+	p := newProbedPod(t, steal.NameSkLookup, probedOptions{replace: pauser.replace})
+	p.activate(native, withReplace, func(i *manager.InterceptInfo) { i.Spec.ContainerName, i.Spec.ContainerPort = "sidecar", 7000 })
+	p.awaitWarning("neither declares the port nor listens")
+	p.activate(native, withReplace, func(i *manager.InterceptInfo) { i.Spec.ContainerName, i.Spec.ContainerPort = "sidecar", 8081 })
+	wait.Until(t, "the pause request", pauser.requested("uid-0: app"))
 }
 
 func TestReplaceRefusedForExecProbe(t *testing.T) {

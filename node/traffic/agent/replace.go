@@ -10,8 +10,8 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
-	"trivet/node/workload"
 )
 
 // managerGrace is how long containers stay paused without a manager, which would
@@ -33,6 +33,7 @@ var (
 	errPauseAborted = errors.New("agent stopped while pausing the container")
 	errNoRuntime    = errors.New("it is not run by containerd")
 	errNoManager    = errors.New("the node has lost the manager")
+	errNoListener   = errors.New("it neither declares the port nor listens on it")
 	errStarting     = errors.New("it is still starting")
 )
 
@@ -43,13 +44,13 @@ func (a *agentActor) planPauses(ctx *actor.Ctx[Msg], p plan) {
 		if !s.Replace || s.Away {
 			continue
 		}
-		ports, err := a.preparePause(s)
+		ports, err := a.preparePause(port, s)
 		if err == nil {
 			next[s.Container] = ports
 		}
 		s.NotPaused = err
 		p.Ports[port] = s
-		if errors.Is(err, errStarting) {
+		if errors.Is(err, errStarting) || errors.Is(err, errNoListener) {
 			a.retryArming(ctx)
 		}
 		for _, number := range ports.answered {
@@ -66,7 +67,7 @@ func (a *agentActor) planPauses(ctx *actor.Ctx[Msg], p plan) {
 
 // preparePause returns the ports of the container that s replaces, or the reason why it
 // must keep running.
-func (a *agentActor) preparePause(s served) (ports pausePorts, err error) {
+func (a *agentActor) preparePause(port forward.Port, s served) (ports pausePorts, err error) {
 	c := findContainer(a.cfg.Pod, s.Container)
 	switch ports, known := a.pauses[c.Name]; {
 	case a.cfg.Replace == nil || c.IsBare():
@@ -75,6 +76,13 @@ func (a *agentActor) preparePause(s served) (ports pausePorts, err error) {
 		return pausePorts{}, errNoManager
 	case known:
 		return ports, nil
+	}
+	if name, undeclared := a.listeners[port.Number]; undeclared && name == "" {
+		return ports, errNoListener
+	}
+	// A rollout can add an exec probe to a container that is already replaced.
+	if err := probes.CheckReplace(c); err != nil {
+		return ports, err
 	}
 	if err := a.pod.Probes.CheckPause(); err != nil {
 		return ports, fmt.Errorf("its probes cannot be recognized: %w", err)
@@ -87,13 +95,6 @@ func (a *agentActor) preparePause(s served) (ports pausePorts, err error) {
 		return ports, errStarting
 	}
 	return ports, nil
-}
-
-func findContainer(pod *workload.Pod, name string) workload.Container {
-	if i := slices.IndexFunc(pod.Containers, func(c workload.Container) bool { return c.Name == name }); i >= 0 {
-		return pod.Containers[i]
-	}
-	return workload.Container{Name: name}
 }
 
 // pauseReplaced pauses the containers that planPauses chose and resumes the others. A

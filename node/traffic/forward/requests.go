@@ -109,6 +109,9 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 	if rules.plain != nil && d.To != rules.plain {
 		r.pod.missed.add(rules.plain.Target, reasonOwnerAway, false, 1)
 	}
+	// A sidecar takes a reset for a dead application and then fails its probes too, so a
+	// failure of the client must affect only this request.
+	d.Diverted = d.To == rules.plain && r.pod.Probes.MayCarryProbes(r.caller, r.dst)
 	metrics.unmatchedRequests.Inc()
 	return d
 }

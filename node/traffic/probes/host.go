@@ -85,8 +85,8 @@ func hasPrivatePIDs(pod *workload.Pod) (private, known bool) {
 	return false, false
 }
 
-// listeningPorts returns the TCP ports on which a container's processes listen.
-func listeningPorts(pod *workload.Pod, c workload.Container) (ports []uint16, err error) {
+// ListeningPorts returns the TCP ports on which a container's processes listen.
+func ListeningPorts(pod *workload.Pod, c workload.Container) (ports []uint16, err error) {
 	if c.PID() == 0 || !pod.Net.Known() {
 		return nil, nil
 	}

@@ -12,8 +12,7 @@ import (
 func CheckReplace(c workload.Container) error {
 	probes := c.Spec.GetProbes()
 	if i := slices.IndexFunc(probes, isExec); i >= 0 {
-		return fmt.Errorf("cannot replace container %q: its %s probe is an exec probe, which fails in a paused container; "+
-			"intercept it without --replace", c.Name, probes[i].GetPurpose())
+		return fmt.Errorf("its %s probe is an exec probe, which fails in a paused container", probes[i].GetPurpose())
 	}
 	return nil
 }
@@ -34,7 +33,7 @@ func (g *Guard) CheckPause() error {
 // ReplacedPorts returns the TCP ports on which c listens, and those on which the node must
 // answer probes while c is paused.
 func (g *Guard) ReplacedPorts(c workload.Container) (listening, answered []uint16, err error) {
-	if listening, err = listeningPorts(g.pod, c); err != nil {
+	if listening, err = ListeningPorts(g.pod, c); err != nil {
 		return nil, nil, err
 	}
 	for _, p := range c.Spec.GetProbes() {
