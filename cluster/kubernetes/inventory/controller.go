@@ -51,8 +51,7 @@ func (o *object) setController(from runtime.Object) {
 			return c.Type == batchv1.JobFailed && c.Status == corev1.ConditionTrue
 		})
 	case *batchv1.CronJob:
-		job := &c.Spec.JobTemplate.Spec
-		template, o.desired, settled = &job.Template, int32(len(c.Status.Active))*replicas(job.Parallelism), true
+		template, settled = &c.Spec.JobTemplate.Spec.Template, true
 	default:
 		r, err := decodeRollout(c)
 		template, o.desired = &r.Spec.Template, replicas(r.Spec.Replicas)

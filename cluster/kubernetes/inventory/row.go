@@ -30,6 +30,9 @@ func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
 	}
 	k := &commandv1.KubernetesWorkload{Uid: o.uid, State: o.state, DesiredReplicas: o.desired}
 	row := &commandv1.WorkloadRow{Namespace: w.namespace, Name: name, Kind: w.kind, Kubernetes: k}
+	if w.kind == catalog.CronJob {
+		k.DesiredReplicas = int32(len(pods)) // its status omits the Jobs that were started by hand
+	}
 	if o.templateFrom != nil {
 		o = cmp.Or(g.objects[*o.templateFrom], o)
 	}

@@ -102,7 +102,7 @@ fallback, warning, failed, removed, started or exited.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`")
+	f.StringVarP(&o.workload, "workload", "w", "", "Workload `name`, or KIND/NAME such as deploy/web or svc/web")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	f.StringArrayVarP(&o.ports, "port", "p", nil, "Port mapping as `LOCAL[:REMOTE]` (repeatable)")
 	o.filter.addFlags(f)

@@ -15,14 +15,17 @@ import (
 
 // workloadView is the output form of a workload.
 type workloadView struct {
-	Name          string     `json:"name"`
-	Namespace     string     `json:"namespace"`
-	Kind          string     `json:"kind,omitempty"`
-	Pods          uint32     `json:"pods"`
-	Agents        uint32     `json:"agents"`
-	Ports         []portView `json:"ports"`
-	Nodes         []string   `json:"nodes"`
-	InterceptedBy []string   `json:"interceptedBy"`
+	Name          string            `json:"name"`
+	Namespace     string            `json:"namespace"`
+	Kind          string            `json:"kind,omitempty"`
+	Pods          uint32            `json:"pods"`
+	Ready         uint32            `json:"ready"`
+	Desired       uint32            `json:"desired"`
+	Agents        uint32            `json:"agents"`
+	Ports         []portView        `json:"ports"`
+	ServicePorts  []servicePortView `json:"servicePorts,omitempty"`
+	Nodes         []string          `json:"nodes"`
+	InterceptedBy []string          `json:"interceptedBy"`
 }
 
 type portView struct {
@@ -43,14 +46,28 @@ func (p portView) String() string {
 	return text
 }
 
+type servicePortView struct {
+	Service string `json:"service"`
+	portView
+	Target string `json:"target"`
+}
+
+func (p servicePortView) String() string {
+	return p.Service + "/" + p.portView.String() + "->" + p.Target
+}
+
 func viewWorkload(w *operatorv1.Workload) workloadView {
 	v := workloadView{
 		Name: w.GetName(), Namespace: w.GetNamespace(), Kind: w.GetKind(), Pods: w.GetPods(), Agents: w.GetAgents(),
 		Nodes: append([]string{}, w.GetNodes()...), InterceptedBy: append([]string{}, w.GetInterceptedBy()...),
-		Ports: []portView{},
+		Ports: []portView{}, Ready: w.GetReady(), Desired: w.GetDesired(),
 	}
 	for _, p := range w.GetPorts() {
 		v.Ports = append(v.Ports, portView{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol(), Container: p.GetContainer()})
+	}
+	for _, p := range w.GetServicePorts() {
+		port := portView{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol()}
+		v.ServicePorts = append(v.ServicePorts, servicePortView{p.GetService(), port, p.GetTarget()})
 	}
 	return v
 }
@@ -77,7 +94,9 @@ Lists all namespaces unless --namespace is set.`,
 				{Name: "NAME", Value: func(w workloadView) string { return w.Name }},
 				{Name: "NAMESPACE", Value: func(w workloadView) string { return w.Namespace }},
 				{Name: "KIND", Value: func(w workloadView) string { return w.Kind }},
+				{Name: "READY", Value: func(w workloadView) string { return fmt.Sprintf("%d/%d", w.Ready, w.Desired) }},
 				{Name: "PORTS", Value: func(w workloadView) string { return portsText(w.Ports) }},
+				{Name: "SERVICES", Value: func(w workloadView) string { return portsText(w.ServicePorts) }},
 				{Name: "AGENTS", Value: func(w workloadView) string { return fmt.Sprintf("%d/%d", w.Agents, w.Pods) }},
 				{Name: "INTERCEPTED BY", Value: func(w workloadView) string { return strings.Join(w.InterceptedBy, ",") }},
 				{Name: "NODES", Wide: true, Value: func(w workloadView) string { return strings.Join(w.Nodes, ",") }},
@@ -88,7 +107,7 @@ Lists all namespaces unless --namespace is set.`,
 	return workload
 }
 
-func portsText(ports []portView) string {
+func portsText[P fmt.Stringer](ports []P) string {
 	text := make([]string, len(ports))
 	for i, p := range ports {
 		text[i] = p.String()
@@ -100,6 +119,6 @@ func newWatchCmd(a *cli.App) *cobra.Command {
 	return cli.NewWatchCommand(a, "workloads", "workloads", func(c *operatorv1.Change) (any, string, bool) {
 		w := c.GetWorkload()
 		v := viewWorkload(w)
-		return v, cli.JoinFields(v.Name+"."+v.Namespace, v.Kind, fmt.Sprintf("pods=%d", v.Pods)), a.InNamespace(v.Namespace)
+		return v, cli.JoinFields(v.Name+"."+v.Namespace, v.Kind, fmt.Sprintf("pods=%d ready=%d", v.Pods, v.Ready)), a.InNamespace(v.Namespace)
 	})
 }

@@ -1,0 +1,281 @@
+package inventory
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/prototext"
+
+	"google.golang.org/protobuf/proto"
+	corev1 "k8s.io/api/core/v1"
+	"sigs.k8s.io/yaml"
+
+	"trivet/cluster/catalog"
+	"trivet/cluster/health"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/wait"
+)
+
+func TestFind(t *testing.T) {
+	fx := newFixture(t)
+	// Pods arrive before their owners, as they may from separate watches.
+	for name, metadata := range map[string]string{
+		"a":      ownedBy("apps/v1", "ReplicaSet", "db-1") + "labels: {app: db, tier: a}",
+		"b":      ownedBy("apps/v1", "StatefulSet", "db") + "labels: {app: db}",
+		"c":      ownedBy("batch/v1", "Job", "cron-1"),
+		"d":      ownedBy("apps/v1", "DaemonSet", "logs.v2"),
+		"e":      ownedBy("apps.kruise.io/v1", "StatefulSet", "kruise"),
+		"f":      ownedBy("cnpg.io/v1", "Cluster", "pg"),
+		"forged": strings.Replace(ownedBy("apps/v1", "StatefulSet", "db"), "StatefulSet-db", "other", 1),
+		"odd":    ownedBy("x/v1", "X", "db:deployment"),
+		"loop":   ownedBy("/v1", "Pod", "loop"),
+		"static": ownedBy("v1", "Node", "n1"),
+	} {
+		fx.put("Pod", name, metadata, running("10.0.0.1", ""))
+	}
+	fx.put("Pod", "done", ownedBy("batch/v1", "Job", "cron-1"), "spec: {nodeName: n1}, status: {phase: Succeeded}")
+	fx.put("Pod", "unscheduled", ownedBy("batch/v1", "Job", "cron-1"), "")
+	fx.put("ReplicaSet", "db-1", ownedBy("apps/v1", "Deployment", "db"), "")
+	fx.put("Deployment", "db", ownedBy("x/v1", "Operator", "op"), "")
+	fx.put("StatefulSet", "db", "", "")
+	fx.put("DaemonSet", "logs.v2", "", "")
+	fx.put("Job", "cron-1", ownedBy("batch/v1", "CronJob", "cron"), "")
+	fx.put("CronJob", "cron", "", "")
+	fx.put("Job", "migrate", "", "spec: {template: {metadata: {labels: {app: db, tier: a, job: m}}}}")
+	for name, selector := range map[string]string{"one": "app: db, tier: a", "both": "app: db", "idle": "job: m", "none": "app: x", "manual": ""} {
+		fx.put("Service", name, "", "spec: {selector: {"+selector+"}}")
+	}
+	for ref, want := range map[string]string{
+		"deploy/db":           "Deployment db:deployment a",
+		"Deployments.apps/db": "Deployment db:deployment a",
+		"svc/one":             "Deployment db:deployment a",
+		"sts/db":              "StatefulSet db:statefulset b",
+		"db:statefulset":      "StatefulSet db:statefulset b",
+		"cj/cron":             "CronJob cron c",
+		"logs.v2":             "DaemonSet logs.v2 d",
+		"kruise":              "StatefulSet.apps.kruise.io kruise e",
+		"cluster/pg":          "Cluster pg f",
+		"odd":                 "Pod odd odd",
+		"loop":                "Pod loop loop",
+		"po/static":           "Pod static static",
+		"svc/idle":            "Job migrate",
+		"db":                  `name "db" matches 2 workloads: deployment/db, statefulset/db`,
+		"svc/both":            "service/both selects 2 workloads: deployment/db, statefulset/db",
+		"svc/manual":          `service/manual in namespace "shop" has no selector`,
+		"svc/none":            `service/none in namespace "shop" selects no workload: no pod or template has the labels app=x`,
+		"rs/db-1":             "replicaset/db-1 is part of the workload deployment/db",
+		"ds/db":               `workload "daemonset/db" not found in namespace "shop"`,
+		"deploy/":             `invalid workload "deploy/"`,
+	} {
+		if target, err := fx.inv.Find("shop", ref); err != nil {
+			fx.expect(ref, errs.From(err).Message, want)
+		} else {
+			fx.expect(ref, describe(target.Workload), want)
+		}
+	}
+	fx.expect("other namespace", fx.inv.List("other"), "[]")
+}
+
+func TestServicesAndRoutes(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Deployment", "unrelated", "", "")
+	fx.put("Deployment", "base", "", "spec: {template: {metadata: {labels: {app: web}}, spec: {containers: [{name: app}]}}}")
+	fx.put("Rollout", "web", "", "spec: {replicas: 3, workloadRef: {kind: Deployment, name: base}}, status: {phase: Degraded}")
+	fx.put("Service", "front", "", "spec: {selector: {app: web}, clusterIPs: [10.96.0.5], ports: [{name: web, port: 80, protocol: TCP, targetPort: http}]}")
+	fx.put("Service", "headless", "", "spec: {selector: {app: web}, clusterIPs: [None]}")
+	changes := fx.inv.Watch(catalog.Topic{Namespace: "shop"})
+	defer changes.Close()
+	fx.put("Ingress", "in", "", `status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}, spec: {tls: [{hosts: ["*.shop.test"]}],
+		defaultBackend: {service: {name: front, port: {number: 80}}},
+		rules: [{host: bare.test}, {host: a.shop.test, http: {paths: [{path: /api, backend: {service: {name: front, port: {name: web}}}}]}}]}`)
+	keys, all := changes.Take()
+	if all || !slices.Contains(keys, catalog.Key{Namespace: "shop", Name: "web"}) || strings.Contains(fmt.Sprint(keys), "unrelated") {
+		t.Errorf("the Ingress changed %v (all: %v), want only the workloads behind it", keys, all)
+	}
+	expectProto(t, fx.find("web").GetKubernetes(), `uid: "Rollout-web" state: FAILURE desired_replicas: 3 containers {name: "app"}
+		services {name: "front" uid: "Service-front" ips: "\x0a\x60\x00\x05" ports {name: "web" port: 80 protocol: "TCP" target: "http"}
+			routes {type: "Ingress" name: "in" hosts: "a.shop.test" paths: "/api" tls: true port_name: "web" port: 80 addresses: "192.0.2.1"}
+			routes {type: "Ingress" name: "in" paths: "/" port_name: "web" port: 80 addresses: "192.0.2.1"}}
+		services {name: "headless" uid: "Service-headless"}`)
+
+	fx.put("Pod", "p", ownedBy("x/v1", "X", "x")+"labels: {app: web}", running("10.0.0.1", ""))
+	for key := range fx.inv.graph.objects {
+		fx.inv.update(key, nil)
+	}
+	fx.expect("emptied graph", fx.inv.graph, fmt.Sprint(newGraph()))
+}
+
+func expectProto(t *testing.T, got proto.Message, text string) {
+	t.Helper()
+	want := got.ProtoReflect().New().Interface()
+	if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v\nwant %v (%v)", got, want, err)
+	}
+}
+
+func TestPodSpec(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Pod", "p", "", `spec: {nodeName: n1, volumes: [{name: host, hostPath: {path: /}}],
+		initContainers: [{name: init}, {name: traffic-agent, restartPolicy: Always, startupProbe: {grpc: {port: 9, service: s}}}],
+		containers: [{name: app, ports: [{name: tls, containerPort: 8443}], volumeMounts: [{name: host, mountPath: mnt/}],
+			startupProbe: {tcpSocket: {port: missing}}, readinessProbe: {exec: {command: [check]}},
+			livenessProbe: {httpGet: {scheme: HTTPS, port: tls, path: live, httpHeaders: [{name: A, value: b}]}}}]}`)
+	pod, spec := fx.find("p").GetPods()[0], new(nodev1.PodSpec)
+	fx.must(proto.Unmarshal(pod.GetSpec(), spec))
+	expectProto(t, spec, `containers {name: "app" volumes {path: "/mnt" host_path: true}
+			probes {kind: KIND_HTTPS purpose: "liveness" port: 8443 path: "/live" headers {key: "A" value: "b"}}
+			probes {kind: KIND_EXEC purpose: "readiness" command: "check"}}
+		containers {name: "traffic-agent" probes {kind: KIND_GRPC purpose: "startup" port: 9 path: "s"}}`)
+	fx.expect("sidecar", pod.GetSidecar(), "true")
+	fx.expect("phase", pod.GetPhase(), "POD_PHASE_PENDING")
+}
+
+func TestAddresses(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Node", "n1", "", "spec: {podCIDRs: [10.244.0.0/25]}")
+	fx.put("Pod", "v6", "", running("fd00::1", ""))
+	fx.put("Pod", "host", "", running("192.168.0.1", "hostNetwork: true"))
+	fx.put("Service", "web", "", "spec: {selector: {app: web}, clusterIPs: [10.96.0.5], ports: [{port: 80}]}")
+	fx.put("Service", "manual", "", "spec: {clusterIPs: [10.96.0.6], ports: [{port: 80}]}")
+	fx.expect("inferred network", fx.inv.Network(), "{[fd00::/64] [10.96.0.0/24] k8s.test 10.96.0.10}")
+	fx.put("ServiceCIDR", "c", "", "spec: {cidrs: [10.96.0.0/12]}")
+	fx.put("Pod", "old", `deletionTimestamp: "2020-01-01T00:00:00Z"`, running("10.244.0.2", ""))
+	fx.put("Pod", "new", "labels: {app: web}", running("10.244.0.2", ""))
+	fx.expect("declared network", fx.inv.Network(), "{[10.244.0.0/25 fd00::/64] [10.96.0.0/12] k8s.test 10.96.0.10}")
+	for addr, want := range map[string]string{
+		"10.244.0.2:1": "[shop/new]", "[fd00::1]:1": "[shop/v6]", "10.96.0.5:80": "[shop/new]",
+		"10.96.0.5:22": "[]", "10.96.0.6:80": "[]", "192.168.0.1:10250": "[]",
+	} {
+		fx.expect(addr, fx.inv.OwnersOf(netip.MustParseAddrPort(addr)), want)
+	}
+}
+
+func TestMirror(t *testing.T) {
+	fx, now := newFixture(t), time.Now()
+	stored := func() (rows []string) {
+		fx.mirror.leading = false // a new leader checks every row
+		fx.mirror.sweep(t.Context(), now)
+		for row := range fx.Root().Workloads {
+			rows = append(rows, describe(row))
+		}
+		return rows
+	}
+	fx.put("StatefulSet", "db", "", "")
+	fx.expect("unused", stored(), "[]")
+	session := fx.hold("db")
+	fx.put("Pod", "db-0", ownedBy("apps/v1", "StatefulSet", "db"), running("10.0.0.1", ""))
+	fx.put("Deployment", "db", "", "")
+	fx.hold("deploy/db")
+	const both = "[StatefulSet db db-0 Deployment db:deployment]"
+	fx.expect("in use", stored(), both)
+
+	fx.put("Node", "exists", "", "")
+	for _, name := range []string{"exists", "connected", "deleted"} {
+		fx.propose(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: name}}}})
+	}
+	synced := fx.inv.graph
+	fx.inv.graph = newGraph()
+	fx.inv.setProblem(catalog.Pod, errLoading)
+	fx.expect("with an unsynced cache", stored(), both)
+	fx.expect("nodes with an unsynced cache", fx.Root().Len(fsm.TableNodes), "3")
+	fx.inv.graph = synced
+	fx.inv.setProblem(catalog.Pod, nil)
+
+	fx.propose(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: session}}})
+	fx.expect("lingering", stored(), both)
+	if _, ok := fx.Root().Node("deleted"); ok || fx.Root().Len(fsm.TableNodes) != 2 {
+		t.Errorf("nodes = %v, want all but the deleted one", slices.Collect(fx.Root().Nodes))
+	}
+	now = now.Add(linger)
+	fx.expect("released", stored(), "[Deployment db:deployment]")
+	fx.expect("keys", fx.inv.List(""), "[shop/db:deployment shop/db:statefulset]")
+}
+
+func TestMirrorSplitsLargeWorkload(t *testing.T) {
+	fx := newFixture(t)
+	const pods = 20
+	for i := range pods {
+		fx.put("Pod", fmt.Sprint("p", i), ownedBy("x/v1", "X", "big"),
+			"spec: {nodeName: n1, containers: [{name: app, livenessProbe: {exec: {command: ["+strings.Repeat("x", 50<<10)+"]}}}]}")
+	}
+	fx.hold("big")
+	for range 4 {
+		fx.mirror.sweep(t.Context(), time.Now())
+	}
+	row, _ := fx.Root().Workload("shop", "big")
+	fx.expect("stored pods", len(row.GetPods()), fmt.Sprint(pods))
+}
+
+// TestRun pages through an API server that has no optional resource and at first forbids one rule.
+func TestRun(t *testing.T) {
+	var granted atomic.Bool
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s := sources[slices.IndexFunc(sources, func(s source) bool { return strings.HasSuffix(r.URL.Path, "/"+s.resource.Resource) })]
+		w.Header().Set("Content-Type", "application/json")
+		switch {
+		case s.optional:
+			w.WriteHeader(http.StatusNotFound)
+		case r.FormValue("watch") == "":
+			page := r.FormValue("continue")
+			_, _ = fmt.Fprintf(w, `{"apiVersion": %q, "kind": "%sList", "metadata": {"continue": %q}, "items": [{"metadata": {"namespace": "shop", "name": "x%s"}}]}`,
+				s.resource.GroupVersion(), s.kind, map[string]string{"": "2"}[page], page)
+		case s.kind == catalog.Job && !granted.Load():
+			w.WriteHeader(http.StatusForbidden)
+		default:
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		}
+	}))
+	t.Cleanup(api.Close)
+	fx := newUnsynced(t, api.URL)
+	_, err := fx.inv.Find("shop", "x")
+	fx.expect("reason before the first list", errs.Reason(err), kube.ReasonUnavailable)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() { fx.inv.Run(t.Context()) })
+
+	const rule = `{apiGroups: ["batch"], resources: [jobs], verbs: [watch]}`
+	wait.Until(t, "requests and health name the rule", func() bool {
+		_, err := fx.inv.Resolve(t.Context(), "shop", "job/x")
+		c := fx.inv.Check()
+		return strings.Contains(fmt.Sprint(err), rule) && c.Level == health.Warning && strings.Contains(c.Message, rule)
+	})
+	granted.Store(true)
+	wait.Until(t, "the inventory recovers", func() bool { return fx.inv.Check().Level == health.OK })
+	fx.expect("both pages", []string{describe(fx.find("job/x")), describe(fx.find("job/x2"))}, "[Job x Job x2]")
+}
+
+// BenchmarkPodChange applies a pod event and rebuilds its workload, with 30,000 pods in one namespace.
+func BenchmarkPodChange(b *testing.B) {
+	fx := newFixture(b)
+	var pod corev1.Pod
+	fx.must(yaml.Unmarshal([]byte("{metadata: {namespace: shop, "+ownedBy("x/v1", "X", "x")+"}, "+running("", "")+"}"), &pod))
+	update := func(i int) string {
+		app := fmt.Sprint("app-", i/10)
+		pod.Name, pod.OwnerReferences[0].Name, pod.Labels = fmt.Sprint("pod-", i), app, map[string]string{"app": app}
+		pod.Spec.NodeName, pod.Status.PodIPs[0].IP = fmt.Sprint("node-", i%1000), fmt.Sprintf("10.0.%d.%d", i/256, i%256)
+		o := trim(catalog.Pod, &pod)
+		fx.inv.update(o.id, o)
+		return app
+	}
+	for i := range 30_000 {
+		if app := update(i); i%10 == 0 {
+			fx.put("Service", app, "", "spec: {selector: {app: "+app+"}}")
+		}
+	}
+	for i := 0; b.Loop(); i++ {
+		fx.find(update(i % 30_000))
+	}
+}

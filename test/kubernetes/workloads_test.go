@@ -1,0 +1,157 @@
+package kubernetes
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"trivet/test/harness"
+	"trivet/test/kubetest"
+	"trivet/test/wait"
+)
+
+// listedWorkload is an item of "trivet workload list".
+type listedWorkload struct {
+	Name, Kind     string
+	Ready, Desired int
+}
+
+// awaitWorkloads waits until the namespace has exactly the given "KIND/NAME READY/DESIRED".
+func (ns namespace) awaitWorkloads(t *testing.T, u *user, want ...string) {
+	t.Helper()
+	slices.Sort(want)
+	wait.For(t, timeout, "the workloads are listed", func() error {
+		var list struct{ Items []listedWorkload }
+		r := u.trivet(t, "workload", "list", "-n", ns.name, "-o", "json")
+		if err := json.Unmarshal([]byte(r.Out), &list); err != nil || r.Code != 0 {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		var got []string
+		for _, w := range list.Items {
+			got = append(got, fmt.Sprintf("%s/%s %d/%d", w.Kind, w.Name, w.Ready, w.Desired))
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			return fmt.Errorf("got %q, want %q", got, want)
+		}
+		return nil
+	})
+}
+
+// checkFailure returns an error unless a CLI command fails with want in its message.
+func (u *user) checkFailure(t *testing.T, want string, args ...string) error {
+	t.Helper()
+	if r := u.trivet(t, args...); r.Code == 0 || !strings.Contains(r.Err, want) {
+		return fmt.Errorf("trivet %q: exit %d, %s; want a failure with %q", args, r.Code, r.Err, want)
+	}
+	return nil
+}
+
+// controllerManifest returns a controller whose pods have the label app and declare no port.
+func controllerManifest(apiVersion, kind, name, app, fields string) string {
+	return fmt.Sprintf(`
+---
+apiVersion: %s
+kind: %s
+metadata: {name: %s}
+spec: {selector: {matchLabels: {app: %[4]s}}, template: {metadata: {labels: {app: %[4]s}},
+  spec: {terminationGracePeriodSeconds: 1, containers: [{name: app, image: $IMAGE, command: [sample]}]}}, %s}
+`, apiVersion, kind, name, app, fields)
+}
+
+func serviceManifest(name, app, target string) string {
+	return fmt.Sprintf(`
+---
+apiVersion: v1
+kind: Service
+metadata: {name: %s}
+spec: {selector: {app: %s}, ports: [{name: public, port: 80, targetPort: %s}]}
+`, name, app, target)
+}
+
+func TestWorkloadKinds(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	dev := ns.newDeveloper(t, "alice")
+	long := "api.v2-" + strings.Repeat("x", 56)
+	ns.apply(t, controllerManifest("apps/v1", "Deployment", long, "long", "")+serviceManifest("long", "long", "8080")+
+		controllerManifest("apps/v1", "Deployment", "db", "a", "")+serviceManifest("a", "a", "8080")+
+		controllerManifest("apps/v1", "StatefulSet", "db", "b", "serviceName: b")+serviceManifest("b", "b", "8080")+
+		controllerManifest("apps/v1", "ReplicaSet", "idle", "idle", "replicas: 0")+serviceManifest("lost", "lost", "8080"))
+	ns.kubectl(t, "create", "cronjob", "cron", "--image", kubetest.Toolbox, "--schedule", "0 0 29 2 *", "--", "sample")
+	ns.kubectl(t, "create", "job", "run-1", "--from", "cronjob/cron")
+	ns.kubectl(t, "wait", "pods", "--all", "--for", "condition=Ready", "--timeout", timeout.String())
+	ns.awaitWorkloads(t, dev, "Deployment/"+long+" 1/1", "Deployment/db 1/1", "StatefulSet/db 1/1", "ReplicaSet/idle 0/0", "CronJob/cron 1/1")
+
+	for ref, want := range map[string]string{
+		"db": "deployment/db, statefulset/db", "svc/lost": "selects no workload", "job/run-1": "use cronjob/cron",
+	} {
+		must(t, dev.checkFailure(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
+		must(t, dev.checkFailure(t, want, "port-forward", ref, laptopPort()+":8080"))
+	}
+	forwarded := laptopPort()
+	harness.Launch(t, dev.command(t, "trivet", "port-forward", "svc/b", forwarded+":80"))
+	laptop := &http.Client{Transport: &http.Transport{DialContext: cluster.Dialer(kubetest.Laptop), DisableKeepAlives: true}}
+	wait.For(t, timeout, "the Service's port is forwarded", func() error {
+		_, err := get(t.Context(), laptop, "http://127.0.0.1:"+forwarded)
+		return err
+	})
+
+	for _, c := range []struct{ service, ref, port string }{{"a", "deploy/db", ":80"}, {"b", "svc/b", ":public"}, {"long", long, ""}} {
+		url := "http://" + ns.serviceAddress(t, c.service, 80)
+		awaitBody(t, url, "app")
+		dev.intercept(t, c.service, "-w", c.ref, "-p", dev.startLocal(t, c.service).port+c.port)
+		must(t, checkBody(t.Context(), url, c.service))
+	}
+}
+
+func TestWorkloadComesAndGoes(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	dev := ns.newDeveloper(t, "alice")
+	local := dev.startLocal(t, "laptop")
+	ns.apply(t, deployment("web", 0, "containers: ["+sampleContainer+"]")+serviceManifest("named", "web", "http"))
+	i := dev.startIntercept(t, "web", "-w", "svc/named", "-p", local.port)
+	if e := i.Await(t, timeout, "no-agent", 0); !strings.Contains(e.Message, "no replicas") {
+		t.Errorf("message = %q, want it to mention the replicas", e.Message)
+	}
+	url := "http://" + ns.serviceAddress(t, "named", 80)
+	ns.kubectl(t, "scale", "deployment/web", "--replicas=1")
+	awaitBody(t, url, "laptop")
+
+	ns.kubectl(t, "delete", "deployment/web", "--cascade=foreground")
+	ns.awaitWorkloads(t, dev)
+	// The intercept resumes, and follows the port's name to its new number.
+	ns.apply(t, deployment("web", 1, `containers: [{name: app, image: $IMAGE, command: [sample, -listen, ":8081"], ports: [{name: http, containerPort: 8081}]}]`))
+	awaitBody(t, url, "laptop")
+}
+
+func TestWorkloadRolloutCRD(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	dev := ns.newDeveloper(t, "alice")
+	ns.apply(t, `
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: rollouts.argoproj.io}
+spec:
+  group: argoproj.io
+  scope: Namespaced
+  names: {kind: Rollout, plural: rollouts}
+  versions: [{name: v1alpha1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
+`)
+	t.Cleanup(func() { kubectl(t, "delete", "crd", "rollouts.argoproj.io") })
+	kubectl(t, "wait", "crd/rollouts.argoproj.io", "--for", "condition=Established")
+	ns.apply(t, controllerManifest("argoproj.io/v1alpha1", "Rollout", "web", "web", "")+serviceManifest("web", "web", "8080"))
+	// The test stands in for Argo's controller.
+	uid := ns.kubectl(t, "get", "rollouts.argoproj.io/web", "-o", "jsonpath={.metadata.uid}")
+	ns.apply(t, controllerManifest("apps/v1", "ReplicaSet",
+		"web-1, ownerReferences: [{apiVersion: argoproj.io/v1alpha1, kind: Rollout, name: web, controller: true, uid: "+uid+"}]", "web", ""))
+	url := "http://" + ns.serviceAddress(t, "web", 80)
+	awaitBody(t, url, "app")
+	ns.awaitWorkloads(t, dev, "Rollout/web 1/1")
+	dev.intercept(t, "web", "-w", "ro/web", "-p", dev.startLocal(t, "laptop").port)
+	must(t, checkBody(t.Context(), url, "laptop"))
+}
