@@ -32,6 +32,8 @@ type carrierSet struct {
 	// have streams.
 	nodes   map[string]*carrierNode // guarded by mu
 	retired []*carrierNode          // guarded by mu
+	// problems is the manager's latest list of warnings.
+	problems []*carrierv1.Problem // guarded by mu
 	// closing tracks the retired nodes that are being closed.
 	closing sync.WaitGroup
 	// resumes and longestPause accumulate the next EventResumed.
@@ -88,6 +90,7 @@ func (c *carrierSet) update(resp *carrierv1.GetRelayTicketsResponse) {
 	session := c.s.ID()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.problems = resp.GetProblems()
 	listed := make(map[string]bool)
 	for _, peer := range resp.GetNodes() {
 		listed[peer.GetNode()] = true

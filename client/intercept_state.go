@@ -187,7 +187,7 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 	it.active = it.active && same
 	it.broadcast()
 	it.s.mu.Unlock()
-	if same {
+	if same && (disposition != manager.InterceptDispositionType_NO_AGENT || before.GetMessage() == info.GetMessage()) {
 		return
 	}
 	it.s.carriers.requestRefresh() // nodes approve only after the client has connected

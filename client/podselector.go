@@ -86,12 +86,12 @@ func (s *podSelector) run() {
 func (s *podSelector) selectPod() probeResult {
 	candidates, err := s.listCandidates()
 	best := probeResult{podRoute: podRoute{err: err}}
-	for i, pod := range candidates {
+	for _, pod := range candidates {
 		r := s.probePod(pod)
 		if r.listening() {
 			return r
 		}
-		if i == 0 || best.err != nil {
+		if best.pod == nil {
 			best = r
 		}
 	}
@@ -102,8 +102,8 @@ func (s *podSelector) selectPod() probeResult {
 func (s *podSelector) listCandidates() ([]*carrierv1.GrantedPod, error) {
 	s.forward.mu.Lock()
 	defer s.forward.mu.Unlock()
-	if p := s.forward.problem; len(s.forward.pods) == 0 {
-		return nil, errs.New(codes.Code(p.GetCode()), p.GetReason(), "%s", p.GetMessage()).WithHint("%s", p.GetHint())
+	if len(s.forward.pods) == 0 {
+		return nil, problemError(s.forward.problem)
 	}
 	var list, others []*carrierv1.GrantedPod
 	for _, pod := range s.forward.pods {

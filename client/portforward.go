@@ -24,7 +24,8 @@ const podWaitTimeout = 15 * time.Second
 
 // PortForwardOptions configures a [PortForward].
 type PortForwardOptions struct {
-	// Workload is required. Namespace defaults to that of the pool's context.
+	// Workload is required, in the syntax of [InterceptSpec].
+	// Namespace defaults to that of the pool's context.
 	Namespace, Workload string
 	// Ports lists the TCP ports that may be dialed, as numbers or names. For a
 	// Service, they are the ports of the Service.

@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 const (
@@ -32,6 +33,8 @@ type nodeStatus struct {
 	// connecting is non-nil while a node is within connectGrace, and is closed when
 	// that node's state changes.
 	connecting <-chan struct{}
+	// settling is set while a pod is within connectGrace of needing an agent.
+	settling bool
 	// err describes one of the nodes without a carrier, if any.
 	err *errs.Error
 }
@@ -55,9 +58,10 @@ func (s *Session) checkReadiness() {
 func (s *Session) monitorReadiness(ctx context.Context) {
 	ticker := time.NewTicker(readinessInterval)
 	defer ticker.Stop()
-	outages := map[string]outage{}
+	outages, problems := map[string]outage{}, map[string]outage{}
 	for {
 		status := s.checkNodes(outages)
+		status.settling = s.checkProblems(problems)
 		cutOff := false
 		for _, it := range s.listIntercepts() {
 			if it.leaseExpired() {
@@ -107,6 +111,32 @@ func (s *Session) checkNodes(outages map[string]outage) (status nodeStatus) {
 	return status
 }
 
+// checkProblems emits each of the manager's warnings once, and reports whether it is still
+// waiting for one to pass. known is keyed by message.
+func (s *Session) checkProblems(known map[string]outage) (settling bool) {
+	s.carriers.mu.Lock()
+	problems := s.carriers.problems
+	s.carriers.mu.Unlock()
+	maps.DeleteFunc(known, func(message string, _ outage) bool {
+		return !slices.ContainsFunc(problems, func(p *carrierv1.Problem) bool { return p.GetMessage() == message })
+	})
+	for _, p := range problems {
+		err, o := problemError(p), cmp.Or(known[p.GetMessage()], outage{since: time.Now()})
+		if err.Code == codes.Unavailable && time.Since(o.since) < connectGrace {
+			settling = true
+		} else if !o.reported {
+			o.reported = true
+			s.emit(Event{Kind: EventWarning, Message: err.Message, Hint: err.Hint, Err: err})
+		}
+		known[p.GetMessage()] = o
+	}
+	return settling
+}
+
+func problemError(p *carrierv1.Problem) *errs.Error {
+	return errs.New(codes.Code(p.GetCode()), p.GetReason(), "%s", p.GetMessage()).WithHint("%s", p.GetHint())
+}
+
 // currentNodes returns the carrier clients of the current nodes by name.
 func (c *carrierSet) currentNodes() map[string]*nodeCarrier {
 	c.mu.Lock()
@@ -125,7 +155,7 @@ func (it *Intercept) updateReadiness(status nodeStatus) (cutOff bool) {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	it.nodeErr = status.err
-	if it.ended || it.info.GetDisposition() != manager.InterceptDispositionType_ACTIVE || status.connecting != nil {
+	if it.ended || it.info.GetDisposition() != manager.InterceptDispositionType_ACTIVE || status.connecting != nil || status.settling && !it.active {
 		return false
 	}
 	if active := status.ready > 0; active != it.active {

@@ -28,8 +28,8 @@ type InterceptSpec struct {
 	LocalHost string
 	// LocalPort is the port of the local process.
 	LocalPort int
-	// Port is the name or number of the workload's port. It may be empty if the
-	// workload has only one.
+	// Port is the name or number of a Service port, or else of a container port. It may
+	// be empty if the workload's Services expose one port, or it declares only one.
 	Port string
 	// ExtraPorts lists additional pod ports to intercept.
 	ExtraPorts []PortMapping

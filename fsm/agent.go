@@ -199,13 +199,16 @@ func (v verdict) ok() bool { return v.disposition == manager.InterceptDispositio
 // verdict for a mechanism. The Telepresence contract prescribes the messages.
 func (r *Root) agentCheck(namespace, workload string) func(mechanism string) verdict {
 	var first *manager.AgentInfo
+	var firstRole string
 	consistent := true
 	for session := range r.AgentsOf(namespace, workload) {
+		role, _ := roleOf(session.GetIdentity())
 		if first == nil {
-			first = session.GetAgent()
+			first, firstRole = session.GetAgent(), role
 			continue
 		}
-		if !agentsCompatible(first, session.GetAgent()) {
+		// Nodes differ in version during an upgrade, and one must not disable the others.
+		if (role != roleNode || firstRole != roleNode) && !agentsCompatible(first, session.GetAgent()) {
 			consistent = false
 			break
 		}

@@ -81,7 +81,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return workloadNotFound(spec.GetNamespace(), spec.GetAgent())
 	case resolveErr != nil:
 		return withHint(reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonPortUnresolved, "%v", resolveErr),
-			"specify a port number, or the name of a Service or container port; append /TCP or /UDP if it is ambiguous")
+			"specify a port number, or a name that the workload declares; append /TCP or /UDP if it is ambiguous")
 	}
 	ports, res := t.planChildren(session, workload, resolved)
 	if res != nil {

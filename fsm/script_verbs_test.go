@@ -59,6 +59,9 @@ func newInterpreter(t *testing.T) *interpreter {
 		"put-node":       command(in.putNode),
 		"remove-node":    command(in.removeNode),
 		"report":         command(in.report),
+		"hold-workload":  command(in.holdWorkload),
+		"sync-workload":  command(in.syncWorkload),
+		"drop-workload":  command(in.dropWorkload),
 		"ensure-agent":   command(in.ensureAgent),
 		"uninstall":      command(in.uninstall),
 		"remove-server":  command(in.removeServer),
@@ -595,6 +598,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits", "record",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "presence", "upgrade-probe",
+		"hold-workload", "sync-workload", "drop-workload",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {
 		t.Errorf("%d operations, %d verbs, %d appliers", ops.Len(), len(names), len(appliers))

@@ -155,3 +155,27 @@ spec:
 	dev.intercept(t, "web", "-w", "ro/web", "-p", dev.startLocal(t, "laptop").port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 }
+
+// One pod of a workload with an unknown kind of controller runs where trivet does not.
+func TestWorkloadPodWithoutNode(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	dev := ns.newDeveloper(t, "alice")
+	local := dev.startLocal(t, "laptop")
+	uid := ns.kubectl(t, "create", "configmap", "web", "-o", "jsonpath={.metadata.uid}")
+	const pod = `---
+{apiVersion: v1, kind: Pod, spec: {nodeName: %s, terminationGracePeriodSeconds: 0, containers: [` + sampleContainer + `]},
+ metadata: {name: on-%[1]s, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: web, controller: true, uid: %s}]}}`
+	ns.apply(t, fmt.Sprintf(pod, kubetest.Node1, uid))
+	ns.kubectl(t, "wait", "pods", "--all", "--for", "condition=Ready", "--timeout", timeout.String())
+	ns.apply(t, fmt.Sprintf(pod, "ghost", uid))
+	ns.kubectl(t, "patch", "pod/on-ghost", "--subresource=status", "-p",
+		`{"status": {"containerStatuses": [{"name": "app", "state": {"running": {}}}]}}`)
+	ns.awaitWorkloads(t, dev, "ConfigMap/web 1/2")
+	r := dev.trivet(t, "intercept", "create", "web", "-w", "web", "-p", local.port+":8088", "--", "true")
+	for _, want := range []string{"pod on-ghost on node ghost has no trivet agent", "does not declare port 8088/TCP"} {
+		if r.Code != 0 || !strings.Contains(r.Err, want) {
+			t.Errorf("exit %d, %s; want success and the warning %q", r.Code, r.Err, want)
+		}
+	}
+}

@@ -98,7 +98,13 @@ func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.Ge
 	if err != nil {
 		return nil, err
 	}
-	return m.mintTunnelTickets(root, interceptedNodes(root, session.GetId()), session), nil
+	nodes := interceptedNodes(root, session.GetId())
+	resp := m.mintTunnelTickets(root, nodes[:min(len(nodes), maxNodes)], session)
+	if resp.Problems = listProblems(root, session.GetId()); len(nodes) > maxNodes {
+		resp.Problems = append(resp.Problems, toProblem(errs.New(codes.ResourceExhausted, "TOO_LARGE",
+			"a session reaches at most %d nodes; traffic on the others goes to the application", maxNodes)))
+	}
+	return resp, nil
 }
 
 // mintTunnelTickets returns a client's tickets and grants for nodes. session may be nil.
@@ -185,5 +191,5 @@ func interceptedNodes(root *fsm.Root, session string) []string {
 		}
 	}
 	slices.Sort(out)
-	return out[:min(len(out), maxNodes)]
+	return out
 }

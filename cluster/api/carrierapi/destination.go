@@ -62,8 +62,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 // because a rollout may bring it back.
 func (d destination) toResponse() *carrierv1.WatchPodGrantsResponse {
 	if d.err != nil {
-		e := errs.From(d.err)
-		return &carrierv1.WatchPodGrantsResponse{Problem: &carrierv1.Problem{Code: uint32(e.Code), Reason: e.Reason, Message: e.Message, Hint: e.Hint}}
+		return &carrierv1.WatchPodGrantsResponse{Problem: toProblem(errs.From(d.err))}
 	}
 	return proto.CloneOf(&carrierv1.WatchPodGrantsResponse{Pods: d.pods})
 }

@@ -3,6 +3,7 @@ package managerapi
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -271,8 +272,17 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 	if err := s.requireUnlessOperator(ctx, sess, sess.GetClient().GetNamespace(), req.GetAgents()...); err != nil {
 		return nil, err
 	}
+	// A Kubernetes workload that is not in use has no row and no agents.
+	names := slices.DeleteFunc(slices.Clone(req.GetAgents()), func(name string) bool {
+		w, _ := s.cfg.Catalog.Get(sess.GetClient().GetNamespace(), name)
+		_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
+		return w != nil && !stored
+	})
+	if len(names) == 0 && len(req.GetAgents()) > 0 {
+		return new(emptypb.Empty), nil
+	}
 	_, err = s.proposeFor(ctx, sess, &commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: &commandv1.UninstallAgents{
-		SessionId: sess.GetId(), Namespace: sess.GetClient().GetNamespace(), Names: req.GetAgents(),
+		SessionId: sess.GetId(), Namespace: sess.GetClient().GetNamespace(), Names: names,
 	}}})
 	if err != nil {
 		return nil, err

@@ -21,7 +21,8 @@ func (s *Service) addLease(row *commandv1.InterceptRow, info *manager.InterceptI
 	}
 }
 
-// An agentSet summarizes agents and their pods. It changes when one comes or goes.
+// An agentSet summarizes agents and their pods. It changes when an agent comes or goes,
+// or a workload changes.
 type agentSet struct {
 	count          int
 	newestRevision uint64
@@ -36,7 +37,7 @@ func nativeAgents(root *fsm.Root, session *commandv1.SessionRow) (set agentSet) 
 	for row := range root.InterceptsOf(session.GetId()) {
 		if spec := row.GetSpec(); interceptmd.IsNative(spec) && row.GetParent() == "" {
 			workload, _ := root.Workload(spec.GetNamespace(), spec.GetAgent())
-			set.count += len(workload.GetPods())
+			set = agentSet{set.count + len(workload.GetPods()), max(set.newestRevision, workload.GetModifyRevision())}
 			for agent := range root.AgentsOf(spec.GetNamespace(), spec.GetAgent()) {
 				set = agentSet{set.count + 1, max(set.newestRevision, agent.GetCreateRevision())}
 			}

@@ -22,7 +22,7 @@ const (
 	// and deleted nodes.
 	sweepInterval = time.Second
 	// linger keeps the agents of an unused workload for a client that is about to return.
-	linger = 5 * time.Minute
+	linger = time.Minute
 	// maxDiffBytes keeps a command well below the size limit of a log entry.
 	maxDiffBytes = 256 << 10
 	// maxProposals is the number of concurrent commands, which Raft commits together.

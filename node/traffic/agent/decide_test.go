@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"trivet/internal/existing"
+	"trivet/internal/interceptmd"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -136,6 +137,30 @@ func TestDecideServesOneInterceptPerPort(t *testing.T) {
 	}
 }
 
+func TestFindPort(t *testing.T) {
+	t.Parallel()
+	pod := testPod()
+	pod.Containers[1].Ports[0].Name = "admin"
+	for _, c := range []struct {
+		container, name string
+		number          int32
+		wantContainer   string
+		want            uint16
+	}{
+		{"", "", 1234, "app", 1234},
+		{"", "", 7070, "sidecar", 7070},
+		{"app", "", 7070, "app", 7070},
+		{"", "admin", 8080, "sidecar", 7070},
+		{"", "missing", 8080, "app", 8080},
+	} {
+		info := intercept("a", waiting, func(s *manager.InterceptSpec) { s.ContainerName, s.ContainerPort = c.container, c.number })
+		interceptmd.SetPortName(info, c.name)
+		if container, port, err := findPort(pod, info, steal.TCP); container != c.wantContainer || port != tcpPort(c.want) || err != nil {
+			t.Errorf("%+v: got %s, %v, %v", c, container, port, err)
+		}
+	}
+}
+
 func TestDecideRejectsUnsupportedSpecs(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {
@@ -145,21 +170,8 @@ func TestDecideRejectsUnsupportedSpecs(t *testing.T) {
 		"unknown container": {
 			func(s *manager.InterceptSpec) { s.ContainerName = "nope" }, `No match for container "nope"`,
 		},
-		"unknown port": {
-			func(s *manager.InterceptSpec) { s.ContainerPort = 1234 }, `container "app" of pod echo-0 has no port 1234/TCP`,
-		},
-		"port of another container": {
-			func(s *manager.InterceptSpec) { s.ContainerPort = 7070 }, `container "app" of pod echo-0 has no port 7070/TCP`,
-		},
-		"no such port anywhere": {
-			func(s *manager.InterceptSpec) { s.ContainerName, s.ContainerPort = "", 1234 },
-			"no container of pod echo-0 has port 1234/TCP",
-		},
-		"UDP-only port": {
-			func(s *manager.InterceptSpec) { s.ContainerPort = 53 }, `container "app" of pod echo-0 has no port 53/TCP`,
-		},
-		"TCP-only port": {
-			func(s *manager.InterceptSpec) { s.Protocol = "UDP" }, `container "app" of pod echo-0 has no port 8080/UDP`,
+		"port out of range": {
+			func(s *manager.InterceptSpec) { s.ContainerPort = 70000 }, "container port 70000 is not between 1 and 65535",
 		},
 		"neither TCP nor UDP": {
 			func(s *manager.InterceptSpec) { s.Protocol = "SCTP" }, "unsupported protocol SCTP: must be TCP or UDP",

@@ -184,7 +184,10 @@ type GetRelayTicketsResponse struct {
 	// The shortest lifetime of the tickets, grants and keys, in nanoseconds.
 	ValidFor int64 `protobuf:"varint,4,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
 	// If the caller is a node, the secret ticket with which it offers the service.
-	Ticket        []byte `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Ticket []byte `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	// Warnings about the session's intercepts. Those with the code UNAVAILABLE are
+	// normal for a moment.
+	Problems      []*Problem `protobuf:"bytes,10,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,6 +253,13 @@ func (x *GetRelayTicketsResponse) GetValidFor() int64 {
 func (x *GetRelayTicketsResponse) GetTicket() []byte {
 	if x != nil {
 		return x.Ticket
+	}
+	return nil
+}
+
+func (x *GetRelayTicketsResponse) GetProblems() []*Problem {
+	if x != nil {
+		return x.Problems
 	}
 	return nil
 }
@@ -1214,7 +1224,7 @@ func (x *WatchPodGrantsResponse) GetProblem() *Problem {
 	return nil
 }
 
-// Problem is an error that does not end its stream.
+// Problem is an error that does not fail its RPC.
 type Problem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The gRPC status code.
@@ -1536,14 +1546,16 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"session_id\x18\x02 \x01(\tR\tsessionId\x12\x14\n" +
 	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12\x18\n" +
 	"\apurpose\x18\x05 \x01(\tR\apurpose\x127\n" +
-	"\bworkload\x18\x06 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"\xce\x01\n" +
+	"\bworkload\x18\x06 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\"\x86\x02\n" +
 	"\x17GetRelayTicketsResponse\x120\n" +
 	"\x06relays\x18\x01 \x03(\v2\x18.trivet.carrier.v1.RelayR\x06relays\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.trivet.carrier.v1.PeerR\x05nodes\x12\x1d\n" +
 	"\n" +
 	"grant_keys\x18\x03 \x03(\fR\tgrantKeys\x12\x1b\n" +
 	"\tvalid_for\x18\x04 \x01(\x03R\bvalidFor\x12\x16\n" +
-	"\x06ticket\x18\x05 \x01(\fR\x06ticket\"9\n" +
+	"\x06ticket\x18\x05 \x01(\fR\x06ticket\x126\n" +
+	"\bproblems\x18\n" +
+	" \x03(\v2\x1a.trivet.carrier.v1.ProblemR\bproblems\"9\n" +
 	"\x05Relay\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"~\n" +
@@ -1682,23 +1694,24 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	4,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	11, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	10, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	9,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	13, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	12, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	8,  // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
-	14, // 10: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	18, // 11: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	17, // 12: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	22, // 13: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	20, // 14: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	14, // 15: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	17, // 4: trivet.carrier.v1.GetRelayTicketsResponse.problems:type_name -> trivet.carrier.v1.Problem
+	11, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	10, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	9,  // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	13, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	12, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	8,  // 10: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
+	14, // 11: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	18, // 12: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	17, // 13: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	22, // 14: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	20, // 15: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	14, // 16: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }

@@ -35,10 +35,11 @@ func Populate(fx *Fixture) {
 		}
 		f.Workloads = []*operatorv1.Workload{
 			{
-				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Agents: 1, Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
-				Ports: []*operatorv1.Port{{Name: "http", Port: 80, Protocol: "TCP", Container: "web"}, {Port: 53, Protocol: "UDP"}},
+				Namespace: "shop", Name: "web", Kind: "process", Pods: 2, Ready: 2, Desired: 3, Agents: 1, Nodes: []string{"n1"}, InterceptedBy: []string{"alice@laptop"},
+				Ports:        []*operatorv1.Port{{Name: "http", Port: 80, Protocol: "TCP", Container: "web"}, {Port: 53, Protocol: "UDP"}},
+				ServicePorts: []*operatorv1.ServicePort{{Service: "front", Name: "web", Port: 8080, Protocol: "TCP", Target: "http"}},
 			},
-			{Namespace: "other", Name: "db", Kind: "process", Pods: 1, Ports: []*operatorv1.Port{{Port: 5432}}},
+			{Namespace: "other", Name: "db", Kind: "process", Pods: 1, Ready: 1, Desired: 1, Ports: []*operatorv1.Port{{Port: 5432}}},
 		}
 		f.Processes = []*processv1.ListResponse{
 			{Node: "n1", Containers: []*deployer.ProcessInfo{{

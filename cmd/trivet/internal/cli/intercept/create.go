@@ -17,6 +17,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/existing"
 	"trivet/internal/render"
+	"trivet/proto/telepresence/manager"
 )
 
 const (
@@ -47,7 +48,8 @@ func newCreateCmd(a *cli.App) *cobra.Command {
 		Long: `Intercept a workload.
 
 New connections to the workload's port REMOTE are forwarded to 127.0.0.1:LOCAL.
-REMOTE is a port name or number, and is optional if the workload has one port.
+REMOTE is the name or number of a Service port or a container port. It is
+optional if the workload exposes one port.
 Repeat --port to intercept several ports.
 
 With --http-header, --http-path, --http-method or --key, only matching HTTP and
@@ -223,7 +225,7 @@ func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.
 	report.created(intercept)
 	defer report.start(ctx, session)()
 
-	if err := intercept.WaitActive(startCtx); err != nil {
+	if err := waitActive(ctx, startCtx, a, intercept); err != nil {
 		return err
 	}
 	if len(command) > 0 {
@@ -235,6 +237,16 @@ func runIntercept(ctx context.Context, a *cli.App, o createOptions, spec client.
 	case <-intercept.Done():
 		return interceptError(intercept)
 	}
+}
+
+// waitActive waits for i until startCtx is done. Without --timeout, it keeps waiting for a
+// workload that has no agent, such as one without replicas.
+func waitActive(ctx, startCtx context.Context, a *cli.App, i *client.Intercept) error {
+	err := i.WaitActive(startCtx)
+	if err != nil && a.Flags.Timeout == 0 && i.Info().GetDisposition() == manager.InterceptDispositionType_NO_AGENT {
+		return i.WaitActive(ctx)
+	}
+	return err
 }
 
 // interceptError returns the error that ended i, or nil if its lease expired.

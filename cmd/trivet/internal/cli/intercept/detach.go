@@ -3,6 +3,7 @@ package intercept
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -47,7 +48,7 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 	if err != nil {
 		return fmt.Errorf("locate trivet executable: %w", err)
 	}
-	child := exec.Command(exe, detachedArgs(a.Args)...)
+	child := exec.Command(exe, append(detachedArgs(a.Args), "--timeout", cmp.Or(a.Flags.Timeout, activeTimeout).String())...)
 	child.Stdout, child.Stderr = log, log
 	child.SysProcAttr = detachedProcAttr()
 	if err := child.Start(); err != nil {

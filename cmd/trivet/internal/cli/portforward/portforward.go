@@ -26,6 +26,9 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Forward local ports to a workload",
 		Long: `Forward local TCP ports to a pod of a workload until interrupted.
 
+WORKLOAD is a name, or KIND/NAME such as deploy/web. With svc/NAME, REMOTE is a
+port of that Service.
+
 REMOTE is a port number or the name of a container port. LOCAL defaults to the
 same number. For ":REMOTE" and for a name alone, a free local port is chosen.
 
@@ -33,7 +36,7 @@ Open connections survive the loss of a server. When the pod is restarted or
 replaced, new connections go to its successor.`,
 		Example: `  trivet port-forward postgres 5432
   trivet port-forward -n shop checkout 8080:http :9090
-  trivet port-forward --address 0.0.0.0 web 8888:80`,
+  trivet port-forward --address 0.0.0.0 svc/web 8888:80`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) < 2 {
 				return cli.Usagef("port-forward requires a workload and at least one port").WithHint("for example: trivet port-forward web 8080:80")

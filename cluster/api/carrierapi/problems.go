@@ -1,0 +1,71 @@
+package carrierapi
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/fsm"
+	"trivet/internal/errs"
+	"trivet/proto/telepresence/manager"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// listProblems returns the ways in which a session's intercepts differ from what their
+// owner is likely to expect.
+func listProblems(root *fsm.Root, session string) (out []*carrierv1.Problem) {
+	for row := range root.InterceptsOf(session) {
+		spec := row.GetSpec()
+		if w, ok := root.Workload(spec.GetNamespace(), spec.GetAgent()); ok {
+			for _, e := range []*errs.Error{checkPort(w, spec), checkService(w, spec), checkAgents(root, w)} {
+				if e != nil {
+					out = append(out, toProblem(e))
+				}
+			}
+		}
+	}
+	return out
+}
+
+func toProblem(e *errs.Error) *carrierv1.Problem {
+	return &carrierv1.Problem{Code: uint32(e.Code), Reason: e.Reason, Message: e.Message, Hint: e.Hint}
+}
+
+// checkPort reports a port number that may be a typo.
+func checkPort(w *commandv1.WorkloadRow, spec *manager.InterceptSpec) *errs.Error {
+	ports := fsm.ListPorts(w)
+	if len(ports) == 0 || spec.GetContainerPort() == 0 || spec.GetServicePortName() != "" || spec.GetServiceUid() != "" && spec.GetServicePort() != 0 {
+		return nil
+	}
+	for _, p := range ports {
+		if p.Port.GetPort() == spec.GetContainerPort() && strings.EqualFold(cmp.Or(p.Port.GetProtocol(), "TCP"), spec.GetProtocol()) {
+			return nil
+		}
+	}
+	return errs.New(codes.InvalidArgument, "PORT_UNDECLARED", "workload %s does not declare port %d/%s; it is intercepted anyway",
+		w.GetName(), spec.GetContainerPort(), spec.GetProtocol()).WithHint("if no traffic arrives, check the ports in `trivet workload list`")
+}
+
+func checkService(w *commandv1.WorkloadRow, spec *manager.InterceptSpec) *errs.Error {
+	unselected := func(p *commandv1.Pod) bool { return !slices.Contains(p.GetServices(), spec.GetServiceName()) }
+	if w.GetKubernetes() == nil || spec.GetServiceUid() == "" || !slices.ContainsFunc(w.GetPods(), unselected) {
+		return nil
+	}
+	return errs.New(codes.FailedPrecondition, "SERVICE_PARTIAL", "svc/%s does not select every pod of workload %s, but all of them are intercepted",
+		spec.GetServiceName(), w.GetName()).WithHint("see the pods that it selects with `kubectl describe service %s`", spec.GetServiceName())
+}
+
+// checkAgents reports a running pod that no node serves, such as one in a container
+// runtime that its node does not know.
+func checkAgents(root *fsm.Root, w *commandv1.WorkloadRow) *errs.Error {
+	for _, pod := range w.GetPods() {
+		if _, ok := root.AgentOfPod(pod.GetUid()); w.GetKubernetes() != nil && fsm.ExpectsAgent(pod) && (!ok || pod.GetSidecar()) {
+			return errs.New(codes.Unavailable, "AGENT_NOT_READY", "pod %s on node %s has no trivet agent; its traffic goes to the application",
+				pod.GetName(), pod.GetNode()).WithHint("check that a trivet node runs there with `trivet node list`")
+		}
+	}
+	return nil
+}
