@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -177,5 +178,41 @@ func TestWorkloadPodWithoutNode(t *testing.T) {
 		if r.Code != 0 || !strings.Contains(r.Err, want) {
 			t.Errorf("exit %d, %s; want success and the warning %q", r.Code, r.Err, want)
 		}
+	}
+}
+
+// The test is not parallel, because it takes a permission from the servers.
+func TestWorkloadsWithoutPermission(t *testing.T) {
+	ns := newNamespace(t)
+	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "alice")
+	dev.intercept(t, "web", "-w", "web", "-p", dev.startLocal(t, "laptop").port)
+
+	rules := kubectl(t, "get", "clusterrole/trivet-server", "-o", "jsonpath={.rules}")
+	setRules := func(rules string) { kubectl(t, "patch", "clusterrole/trivet-server", "-p", `{"rules": `+rules+`}`) }
+	setRules(strings.ReplaceAll(rules, `"services"`, `"none"`))
+	defer func() {
+		setRules(rules)
+		awaitWorkloadCheck(t, 0)
+	}()
+	awaitWorkloadCheck(t, 1)
+	const rule = "resources: [services], verbs: [list]"
+	must(t, dev.checkFailure(t, rule, "intercept", "create", "other", "-w", "web", "-p", "9000:9000"))
+	if r := newAdmin(t).trivet(t, "doctor"); !strings.Contains(r.Out, rule) {
+		t.Errorf("doctor does not name the rule:\n%s%s", r.Out, r.Err)
+	}
+	must(t, checkBody(t.Context(), url, "laptop"))
+}
+
+// awaitWorkloadCheck waits until the health check of every server has the given severity.
+func awaitWorkloadCheck(t *testing.T, severity int) {
+	t.Helper()
+	for _, pod := range installation.pods(t, serverSelector) {
+		wait.For(t, timeout, "the health check changes on "+pod.Name, func() error {
+			body, err := get(t.Context(), caller(), "http://"+net.JoinHostPort(pod.Status.PodIP, "7401")+"/metrics")
+			if want := fmt.Sprintf(`{check="workloads"} %d`, severity); err == nil && !strings.Contains(body, want) {
+				return fmt.Errorf("the metrics lack %s", want)
+			}
+			return err
+		})
 	}
 }

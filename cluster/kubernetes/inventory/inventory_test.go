@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -13,7 +14,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/encoding/prototext"
-
 	"google.golang.org/protobuf/proto"
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
@@ -220,11 +220,13 @@ func TestMirrorSplitsLargeWorkload(t *testing.T) {
 
 // TestRun pages through an API server that has no optional resource and at first forbids one rule.
 func TestRun(t *testing.T) {
-	var granted atomic.Bool
+	var granted, hung atomic.Bool
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s := sources[slices.IndexFunc(sources, func(s source) bool { return strings.HasSuffix(r.URL.Path, "/"+s.resource.Resource) })]
 		w.Header().Set("Content-Type", "application/json")
 		switch {
+		case hung.Load():
+			<-r.Context().Done()
 		case s.optional:
 			w.WriteHeader(http.StatusNotFound)
 		case r.FormValue("watch") == "":
@@ -254,7 +256,16 @@ func TestRun(t *testing.T) {
 	})
 	granted.Store(true)
 	wait.Until(t, "the inventory recovers", func() bool { return fx.inv.Check().Level == health.OK })
-	fx.expect("both pages", []string{describe(fx.find("job/x")), describe(fx.find("job/x2"))}, "[Job x Job x2]")
+	fx.expect("both pages", []string{describe(fx.find("job/x")), describe(fx.find("job/x2"))}, "[Job x:job Job x2:job]")
+
+	hung.Store(true)
+	wait.For(t, time.Minute, "a hung API server is noticed", func() error {
+		if err := fx.inv.Ready(t.Context()); errs.Reason(err) != kube.ReasonUnavailable {
+			return errors.Join(errors.New("not reported as unavailable"), err)
+		}
+		return nil
+	})
+	fx.find("job/x")
 }
 
 // BenchmarkPodChange applies a pod event and rebuilds its workload, with 30,000 pods in one namespace.
