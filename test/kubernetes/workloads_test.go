@@ -41,8 +41,8 @@ func (ns namespace) awaitWorkloads(t *testing.T, u *user, want ...string) {
 	})
 }
 
-// checkFailure returns an error unless a CLI command fails with want in its message.
-func (u *user) checkFailure(t *testing.T, want string, args ...string) error {
+// checkRefused returns an error unless a CLI command fails with want in its message.
+func (u *user) checkRefused(t *testing.T, want string, args ...string) error {
 	t.Helper()
 	if r := u.trivet(t, args...); r.Code == 0 || !strings.Contains(r.Err, want) {
 		return fmt.Errorf("trivet %q: exit %d, %s; want a failure with %q", args, r.Code, r.Err, want)
@@ -89,8 +89,8 @@ func TestWorkloadKinds(t *testing.T) {
 	for ref, want := range map[string]string{
 		"db": "deployment/db, statefulset/db", "svc/lost": "selects no workload", "job/run-1": "use cronjob/cron",
 	} {
-		must(t, dev.checkFailure(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
-		must(t, dev.checkFailure(t, want, "port-forward", ref, laptopPort()+":8080"))
+		must(t, dev.checkRefused(t, want, "intercept", "create", "refused", "-w", ref, "-p", "9000:8080"))
+		must(t, dev.checkRefused(t, want, "port-forward", ref, laptopPort()+":8080"))
 	}
 	forwarded := laptopPort()
 	harness.Launch(t, dev.command(t, "trivet", "port-forward", "svc/b", forwarded+":80"))
@@ -196,7 +196,7 @@ func TestWorkloadsWithoutPermission(t *testing.T) {
 	}()
 	awaitWorkloadCheck(t, 1)
 	const rule = "resources: [services], verbs: [list]"
-	must(t, dev.checkFailure(t, rule, "intercept", "create", "other", "-w", "web", "-p", "9000:9000"))
+	must(t, dev.checkRefused(t, rule, "intercept", "create", "other", "-w", "web", "-p", "9000:9000"))
 	if r := newAdmin(t).trivet(t, "doctor"); !strings.Contains(r.Out, rule) {
 		t.Errorf("doctor does not name the rule:\n%s%s", r.Out, r.Err)
 	}
