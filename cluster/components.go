@@ -114,7 +114,8 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = leader.New(leader.Config{
-		Server: s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
+		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
+		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
 	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Logger: s.log}
 	s.watch = deathwatch.New(deathwatch.Config{

@@ -56,7 +56,6 @@ func TestReplacingEveryServerKeepsBundles(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, 3, replaceLost)
 	_, raw := f.pushModule(f.Leader(), "1.0.0")
-	id := f.Leader().Server.Root().Meta().GetClusterId()
 	for _, m := range f.Servers {
 		f.wipe(m)
 		wait.Until(t, "the replacement is ready", m.Server.Ready)
@@ -66,9 +65,6 @@ func TestReplacingEveryServerKeepsBundles(t *testing.T) {
 		if got := voters(t, m); len(got) != 3 || !got[m.Server.ID()] {
 			t.Fatalf("%s is ready with voters %v", m.Name, got)
 		}
-	}
-	if got := f.Leader().Server.Root().Meta().GetClusterId(); got != id {
-		t.Errorf("cluster ID = %s, want %s", got, id)
 	}
 }
 

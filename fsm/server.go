@@ -24,6 +24,7 @@ func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
 	}
 	t.work.meta.ClusterId = op.GetClusterId()
 	t.work.meta.DedupeKey = op.GetDedupeKey()
+	t.work.meta.RestoreEpoch = max(t.work.meta.GetRestoreEpoch(), op.GetRestoreEpoch())
 	t.events = append(t.events, Event{
 		Revision: t.revision(), Table: TableMeta, Key: metaKey, Op: Put, New: edit(t.work.meta),
 	})

@@ -7,7 +7,9 @@ import (
 
 	"trivet/internal/enroll"
 	"trivet/internal/errs"
+	"trivet/internal/pki"
 	"trivet/internal/retry"
+	"trivet/node/control"
 )
 
 // enrollServiceAccount makes sure that a node on Kubernetes has credentials. It retries
@@ -19,11 +21,17 @@ func (c *Config) enrollServiceAccount(ctx context.Context, logger *slog.Logger) 
 		err := c.ServiceAccount.Enroll(attempt, c.Credentials, enroll.Request{Name: c.Name, Servers: c.Servers})
 		cancel()
 		if err == nil {
-			return nil
+			break
 		}
 		logger.Warn("failed to enroll; retrying", "err", err, "hint", errs.From(err).Hint)
 		if backoff.Wait(ctx) != nil {
 			return err
 		}
 	}
+	creds, err := pki.LoadCredentials(c.Credentials)
+	if err != nil {
+		return err
+	}
+	// An earlier installation may have had another name.
+	return control.DiscardForeignState(c.StateDir, creds.ID.Cluster)
 }

@@ -44,7 +44,7 @@ type Meta struct {
 	Revision uint64 `json:"revision"`
 	Index    uint64 `json:"index"`
 	Term     uint64 `json:"term"`
-	// RestoreEpoch is the number of earlier restores of the cluster.
+	// RestoreEpoch increases with each restore of the cluster.
 	RestoreEpoch   uint64 `json:"restoreEpoch"`
 	CommandVersion uint32 `json:"commandVersion"`
 	Schema         uint32 `json:"schema"`

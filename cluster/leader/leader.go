@@ -46,6 +46,9 @@ type Config struct {
 	View    *presence.View
 	Limits  actors.Limits
 	Logger  *slog.Logger
+	// Supersede starts the restore epoch of a new cluster at the Unix time, not at zero.
+	// Nodes that have state from an earlier cluster then follow this one.
+	Supersede bool
 }
 
 // A Runner starts and stops the leader's actors as leadership changes.
@@ -204,9 +207,13 @@ func (r *Runner) initCluster(ctx context.Context) error {
 		return fmt.Errorf("generate deduplication key: %w", err)
 	}
 	id := r.cfg.Server.Cluster
+	op := &commandv1.InitCluster{ClusterId: id, DedupeKey: key}
+	if r.cfg.Supersede {
+		op.RestoreEpoch = uint64(time.Now().Unix())
+	}
 	results, err := r.cfg.Raft.Propose(ctx, []*commandv1.Command{{
 		Version: fsm.CommandVersion, ExpectedTerm: r.term,
-		Op: &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{ClusterId: id, DedupeKey: key}},
+		Op: &commandv1.Command_InitCluster{InitCluster: op},
 	}})
 	if err != nil {
 		return err

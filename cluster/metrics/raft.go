@@ -64,7 +64,7 @@ func State(machine *fsm.Machine, monitor *integrity.Monitor) prometheus.Collecto
 	return collector(func(e emitter) {
 		root := machine.Root()
 		e.gauge("fsm_revision", "Revision of the state machine.", float64(root.Revision()))
-		e.gauge("fsm_restore_epoch", "Number of snapshot restores.", float64(root.Meta().GetRestoreEpoch()))
+		e.gauge("fsm_restore_epoch", "Increases with each snapshot restore.", float64(root.Meta().GetRestoreEpoch()))
 		for _, t := range countedTables {
 			e.labeledGauge("fsm_objects", "Rows by kind.", "kind", t.String(), float64(root.Len(t)))
 		}

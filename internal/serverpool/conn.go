@@ -97,6 +97,7 @@ func (c *Conn) Invoke(ctx context.Context, method string, args, reply any, opts 
 	opts = append(slices.Clip(opts), grpc.Header(&header))
 	err := c.cc.Invoke(c.pool.addMetadata(ctx), method, args, reply, opts...)
 	c.pool.revision.observe(header)
+	c.pool.revision.observeError(err)
 	return c.translateError(ctx, err)
 }
 
@@ -153,6 +154,7 @@ type clientStream struct {
 
 func (s *clientStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
+	s.conn.pool.revision.observeError(err)
 	if errs.Code(err) == codes.Canceled {
 		return s.conn.translateError(s.ctx, err)
 	}

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	"google.golang.org/grpc/metadata"
+
+	"trivet/internal/errs"
 )
 
 // RevisionKey is the metadata key for a decimal revision of the replicated
@@ -28,6 +30,14 @@ func (t *revisionTracker) observe(header metadata.MD) {
 		for old := t.highest.Load(); revision > old && !t.highest.CompareAndSwap(old, revision); {
 			old = t.highest.Load()
 		}
+	}
+}
+
+// observeError forgets a revision that the leader does not have. The cluster was
+// recovered or replaced, and would otherwise reject every later request too.
+func (t *revisionTracker) observeError(err error) {
+	if err != nil && errs.Reason(err) == "REVISION_AHEAD" {
+		t.highest.Store(0)
 	}
 }
 

@@ -76,6 +76,15 @@ func OpenFenceStore(dir string, metrics *Metrics) (*FenceStore, error) {
 	return s, nil
 }
 
+// DiscardForeignState deletes the desired state in dir unless it is from cluster.
+func DiscardForeignState(dir, cluster string) error {
+	s, err := OpenFenceStore(dir, nil)
+	if err != nil || s.last == nil || s.last.GetFence().GetClusterId() == cluster {
+		return err
+	}
+	return os.Remove(s.path)
+}
+
 // Last returns the newest accepted state, or nil. The caller must not modify it.
 func (s *FenceStore) Last() *nodev1.DesiredState {
 	s.mu.Lock()

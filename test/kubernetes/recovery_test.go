@@ -80,7 +80,7 @@ func awaitUnready(t *testing.T, server, message string) {
 func testTwoLostVolumes(t *testing.T) {
 	must(t, cluster.AddVolumes(t.Context()))
 	admin, developer := newAdmin(t), newUser(t, "alice", "default")
-	id := awaitHealthy(t, admin)
+	epoch := awaitHealthy(t, admin)
 	developer.mustTrivet(t, "doctor")
 	loseVolumes(t, 1, 2)
 	awaitUnready(t, "traffic-manager-1", "no quorum")
@@ -97,8 +97,8 @@ func testTwoLostVolumes(t *testing.T) {
 	guide, err := os.ReadFile("../../docs/kubernetes/install.md")
 	must(t, err)
 	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile("survivor=[^`]*").FindString(string(guide)))
-	if got := awaitHealthy(t, admin); got != id {
-		t.Errorf("cluster ID = %s, want %s", got, id)
+	if got := awaitHealthy(t, admin); got != epoch {
+		t.Errorf("epoch = %d, want %d", got, epoch)
 	}
 }
 
@@ -129,14 +129,14 @@ func testReinstall(t *testing.T) {
 	admin := newAdmin(t)
 	values := filepath.Join(admin.home, "values.yaml")
 	must(t, os.WriteFile(values, []byte(helmRelease(t, "get values", "-o", "yaml")), 0o600))
-	id := awaitHealthy(t, admin)
-	for _, deleted := range []string{"pods", "pods,secrets", "pods,pvc", "pods,pvc,secrets"} {
+	epoch := awaitHealthy(t, admin)
+	for i, deleted := range []string{"pods", "pods,secrets", "pods,pvc", "pods,pvc,secrets"} {
 		helmRelease(t, "uninstall")
 		installation.kubectl(t, "delete", deleted, "--all")
-		helmRelease(t, "install", cluster.Chart(), "--values", values)
-		previous := id
-		if id = awaitHealthy(t, admin); (id != previous) != strings.Contains(deleted, "pvc") {
-			t.Errorf("after deleting %s, the cluster ID went from %s to %s", deleted, previous, id)
+		helmRelease(t, "install", cluster.Chart(), "--values", values, "--set", fmt.Sprint("clusterName=name-", i))
+		previous := epoch
+		if epoch = awaitHealthy(t, admin); (epoch != previous) != strings.Contains(deleted, "pvc") {
+			t.Errorf("after deleting %s, the epoch went from %d to %d", deleted, previous, epoch)
 		}
 		installation.kubectl(t, "get", "secret", "trivet-ca")
 	}

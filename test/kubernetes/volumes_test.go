@@ -19,8 +19,9 @@ func loseVolumes(t *testing.T, ordinals ...int) {
 	installation.kubectl(t, append(append([]string{"delete"}, claims...), pods...)...)
 }
 
-// awaitHealthy waits until doctor passes and returns the cluster's ID.
-func awaitHealthy(t *testing.T, admin *user) string {
+// awaitHealthy waits until doctor passes and returns the restore epoch, which differs
+// between clusters.
+func awaitHealthy(t *testing.T, admin *user) uint64 {
 	t.Helper()
 	awaitTrivet(t)
 	wait.For(t, timeout, "doctor passes", func() error {
@@ -29,19 +30,19 @@ func awaitHealthy(t *testing.T, admin *user) string {
 		}
 		return nil
 	})
-	return harness.JSON[struct{ ClusterID string }](t, admin.trivet(t, "status", "-o", "json")).ClusterID
+	return harness.JSON[struct{ RestoreEpoch uint64 }](t, admin.trivet(t, "operator", "raft", "info", "-o", "json")).RestoreEpoch
 }
 
 // testReplacement loses the volumes of the given servers in turn.
 func testReplacement(t *testing.T, ordinals ...int) {
 	setup(t)
 	admin := newAdmin(t)
-	id := awaitHealthy(t, admin)
+	epoch := awaitHealthy(t, admin)
 	admin.mustTrivet(t, "module", "push", "exec-snoop")
 	for _, n := range ordinals {
 		loseVolumes(t, n)
-		if got := awaitHealthy(t, admin); got != id {
-			t.Fatalf("cluster ID = %s, want %s", got, id)
+		if got := awaitHealthy(t, admin); got != epoch {
+			t.Fatalf("epoch = %d, want %d", got, epoch)
 		}
 	}
 	type finding struct{ Check, Level string }

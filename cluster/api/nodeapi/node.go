@@ -119,18 +119,23 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	return new(nodev1.AdmitClientResponse), nil
 }
 
-// catchUpTimeout waits until this server has applied the node's highest fence.
+// catchUp waits until this server has applied the node's highest fence.
 func (s *Service) catchUp(ctx context.Context, highest *nodev1.Fence) error {
 	if highest == nil {
 		return nil
 	}
-	meta := s.cfg.Core.Root().Meta()
+	root := s.cfg.Core.Root()
+	meta := root.Meta()
 	if id := meta.GetClusterId(); highest.GetClusterId() != "" && id != "" && highest.GetClusterId() != id {
 		return errs.New(codes.FailedPrecondition, "FOREIGN_CLUSTER", "node belongs to cluster %q, not %q", highest.GetClusterId(), id).
 			WithHint("to move the node to this cluster, remove its state directory")
 	}
 	if highest.GetRestoreEpoch() < meta.GetRestoreEpoch() {
 		// Revisions from before a restore are not comparable.
+		return nil
+	}
+	if highest.GetRestoreEpoch() == meta.GetRestoreEpoch() && highest.GetTerm() < root.Position().Term {
+		// The fence is older, even if recovery from a lost quorum discarded its revision.
 		return nil
 	}
 	wctx, cancel := context.WithTimeout(ctx, catchUpTimeout)

@@ -15,7 +15,7 @@ metadata:
 rules:
   # Workloads, Services and subnets.
   - apiGroups: [""]
-    resources: [namespaces, nodes, pods, services]
+    resources: [nodes, pods, services]
     verbs: [list, watch]
   - apiGroups: [apps]
     resources: [daemonsets, deployments, replicasets, statefulsets]

@@ -966,7 +966,9 @@ type InitCluster struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// 32 random bytes that key the payload hashes in the dedupe table.
-	DedupeKey     []byte `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
+	DedupeKey []byte `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
+	// The initial value of MetaRow.restore_epoch.
+	RestoreEpoch  uint64 `protobuf:"varint,3,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1013,6 +1015,13 @@ func (x *InitCluster) GetDedupeKey() []byte {
 		return x.DedupeKey
 	}
 	return nil
+}
+
+func (x *InitCluster) GetRestoreEpoch() uint64 {
+	if x != nil {
+		return x.RestoreEpoch
+	}
+	return 0
 }
 
 // PutServer registers a server process. It drops the stored results of the
@@ -3411,12 +3420,13 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x06writer\x18\x01 \x01(\tR\x06writer\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06lowest\x18\x03 \x01(\x04R\x06lowest\x12%\n" +
-	"\x0epayload_digest\x18\x04 \x01(\fR\rpayloadDigest\"K\n" +
+	"\x0epayload_digest\x18\x04 \x01(\fR\rpayloadDigest\"p\n" +
 	"\vInitCluster\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
 	"\n" +
-	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\"\x8b\x01\n" +
+	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\x12#\n" +
+	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\"\x8b\x01\n" +
 	"\tPutServer\x124\n" +
 	"\x06server\x18\x01 \x01(\v2\x1c.trivet.command.v1.ServerRowR\x06server\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
