@@ -7,16 +7,19 @@ import (
 
 	"trivet/cluster/api/managerapi"
 	"trivet/cluster/authz"
+	"trivet/cluster/kubernetes/rbac"
+	"trivet/cluster/metrics"
 )
 
 // Compat configures the optional plaintext port for stock Telepresence and
 // Tricorder peers, which have no certificates.
 type Compat struct {
-	Listen     string   `json:"listen,omitempty" doc:"address of the plaintext port for peers without certificates; empty disables it"`
-	Clients    bool     `json:"clients,omitempty" doc:"accept stock Telepresence clients"`
-	Agents     bool     `json:"agents,omitempty" doc:"accept stock Telepresence agents"`
-	Modules    bool     `json:"modules,omitempty" doc:"accept stock Tricorder agents"`
-	Namespaces []string `json:"namespaces,omitempty" doc:"namespaces that compat peers may access; '*' allows all"`
+	Listen       string   `json:"listen,omitempty" doc:"address of the plaintext port for peers without certificates; empty disables it"`
+	Clients      bool     `json:"clients,omitempty" doc:"accept stock Telepresence clients"`
+	Agents       bool     `json:"agents,omitempty" doc:"accept stock Telepresence agents"`
+	Modules      bool     `json:"modules,omitempty" doc:"accept stock Tricorder agents"`
+	Namespaces   []string `json:"namespaces,omitempty" doc:"namespaces that compat peers may access; '*' allows all"`
+	RequireToken bool     `json:"requireToken,omitempty" doc:"reject clients that send no Kubernetes bearer token"`
 }
 
 func (c Compat) validate(k *Kubernetes) []error {
@@ -36,6 +39,9 @@ func (c Compat) validate(k *Kubernetes) []error {
 	}
 	if k != nil && c.confinement().Allows(k.Namespace) {
 		addf(`namespaces must not contain "*" or trivet's own namespace %q`, k.Namespace)
+	}
+	if k == nil && c.RequireToken {
+		addf("requireToken needs Kubernetes")
 	}
 	return problems
 }
@@ -65,4 +71,14 @@ func (s *Server) managerEndpoint() managerapi.Endpoint {
 		e.Host, e.PodIP = compatService+"."+k.Namespace, k.PodIP
 	}
 	return e
+}
+
+func (s *Server) newCompatGuard(svc *services) *authz.CompatGuard {
+	g := authz.NewCompatGuard(s.cfg.Compat.confinement(), s.local.Identity.Cluster, s.log)
+	if k := s.cfg.Kubernetes; k != nil {
+		tokens := rbac.NewTokens(k.Client)
+		svc.metrics.MustRegister(metrics.Tokens(tokens))
+		g.ReviewToken, g.RequireToken = tokens.Review, s.cfg.Compat.RequireToken
+	}
+	return g
 }

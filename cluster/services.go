@@ -86,7 +86,8 @@ func (s *Server) wireServices() (err error) {
 	svc.manager = managerapi.New(managerapi.Config{
 		Catalog: s.catalog, Access: svc.access, NodeConnected: s.isNodeConnected,
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
-		Environment: s.sealer.InterceptEnvironment, Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
+		Environment: s.sealer.InterceptEnvironment, ContainerEnvironments: s.sealer.ContainerEnvironments,
+		Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
 		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
 		Resolver: dns.NewResolver(cfg.DNS), Shedding: s.ports.Disconnecting, Stopping: s.stopping, Logger: s.log,
 	})
@@ -168,7 +169,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Gatherer: svc.metrics,
 	}
 	if c := s.cfg.Compat.confinement(); c != nil {
-		h.CompatGuard = authz.NewCompatGuard(c, s.local.Identity.Cluster, s.log)
+		h.CompatGuard = s.newCompatGuard(svc)
 		s.log.Warn("compat port accepts unauthenticated peers", "listen", s.ports.Compat.Addr().String(),
 			"clients", c.Clients, "agents", c.Agents, "modules", c.Modules, "namespaces", c.Namespaces)
 	}

@@ -214,7 +214,7 @@ func (t *tx) workloadsToUninstall(op *commandv1.UninstallAgents) (rows []*comman
 	for _, name := range op.GetNames() {
 		row, ok := t.work.Workload(op.GetNamespace(), name)
 		switch {
-		case !ok && t.hasAgents(op.GetNamespace(), name):
+		case !ok && t.hasAgents(op.GetNamespace(), name), slices.ContainsFunc(row.GetPods(), (*commandv1.Pod).GetSidecar):
 			return nil, withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonAgentElsewhere,
 				"the agents of workload %s.%s are not run by a node", name, op.GetNamespace()),
 				"nothing was changed: remove the sidecar agents from their pods")

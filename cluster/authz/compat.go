@@ -5,15 +5,19 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	authenticationv1 "k8s.io/api/authentication/v1"
 
 	"trivet/internal/errs"
+	"trivet/internal/kube"
 	"trivet/internal/pki"
 )
 
@@ -95,6 +99,10 @@ type CompatGuard struct {
 	// Cluster is the trust domain of the identities it assigns.
 	Cluster string
 	Logger  *slog.Logger
+	// ReviewToken is set on Kubernetes and returns the owner of a bearer token. Clients
+	// without one must then use a port-forward, or are rejected if RequireToken is set.
+	ReviewToken  func(ctx context.Context, token string) (authenticationv1.UserInfo, error)
+	RequireToken bool
 
 	methods map[string]bool
 	denials denialCounter
@@ -147,7 +155,7 @@ func (g *CompatGuard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamSer
 }
 
 // authorize checks method and returns a context with an identity derived from the
-// caller's IP address.
+// caller's bearer token or IP address.
 func (g *CompatGuard) authorize(ctx context.Context, method string) (context.Context, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -166,8 +174,56 @@ func (g *CompatGuard) authorize(ctx context.Context, method string) (context.Con
 		return nil, errs.New(codes.Unimplemented, ReasonCompat, "%s is not served without a certificate", method).
 			WithHint("use the main port with a certificate")
 	}
-	return context.WithValue(WithCaller(ctx, id), confinedKey{}, g.Confinement), nil
+	ctx = context.WithValue(WithCaller(ctx, id), confinedKey{}, g.Confinement)
+	if g.ReviewToken == nil {
+		return ctx, nil
+	}
+	ctx, err = g.authenticate(ctx, host, method)
+	if err != nil && g.denials.add(errs.Reason(err)) && g.Logger != nil {
+		g.Logger.Warn("RPC denied on compat port", "identity", id.String(), "rpc", method, "err", err)
+	}
+	return ctx, err
 }
+
+// authenticate replaces the caller with the Kubernetes user, if the RPC has a token.
+func (g *CompatGuard) authenticate(ctx context.Context, host, method string) (context.Context, error) {
+	header := metadata.ValueFromIncomingContext(ctx, "authorization")
+	if len(header) == 0 {
+		// IsLoopback would also admit 127.0.0.6, from which Istio forwards other pods.
+		forwarded := host == "127.0.0.1" || host == "::1"
+		if !forwarded || g.RequireToken {
+			ctx = context.WithValue(ctx, noClientKey{}, true)
+		}
+		if !MayBeClient(ctx) && slices.Contains(compatClients, path.Base(method)) {
+			return nil, g.tokenRequired()
+		}
+		return ctx, nil
+	}
+	fields := strings.Fields(header[0])
+	if len(header) > 1 || len(fields) != 2 || !strings.EqualFold(fields[0], "bearer") {
+		return nil, errs.New(codes.Unauthenticated, ReasonNoIdentity, "the authorization header is not one bearer token")
+	}
+	user, err := g.ReviewToken(ctx, fields[1])
+	if err != nil {
+		return nil, err
+	}
+	id := pki.ID{Cluster: g.Cluster, Role: pki.RoleClient, Name: pki.KubernetesName(user.Username)}
+	return WithUser(WithCaller(ctx, id), kube.NewUser(user)), nil
+}
+
+// tokenRequired has the remedy in its message, because stock clients show no hints.
+func (g *CompatGuard) tokenRequired() error {
+	if g.RequireToken {
+		return errs.New(codes.Unauthenticated, ReasonNoIdentity, "a Kubernetes bearer token is required; use a client that sends one, or the trivet CLI")
+	}
+	return errs.New(codes.Unauthenticated, ReasonNoIdentity, "a client without a Kubernetes bearer token must connect through a port-forward")
+}
+
+type noClientKey struct{}
+
+// MayBeClient reports whether a caller on the compat port may use a client's session.
+// Sidecars learn the session IDs of their clients, so the ID alone is not enough.
+func MayBeClient(ctx context.Context) bool { return ctx.Value(noClientKey{}) == nil }
 
 // ReasonCompat means that the RPC is not available on the compat port.
 const ReasonCompat = "COMPAT_NOT_SERVED"

@@ -41,6 +41,9 @@ type Authority interface {
 	OwnersOf(addr netip.AddrPort) []Placement
 }
 
+// SidecarContainer is the container name of a stock Telepresence agent.
+const SidecarContainer = "traffic-agent"
+
 // A Key identifies a workload. Name may be an [fsm.QualifiedName].
 type Key struct{ Namespace, Name string }
 

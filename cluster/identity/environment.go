@@ -145,6 +145,20 @@ func (s *Sealer) InterceptEnvironment(row *commandv1.InterceptRow) (map[string]s
 	return envs[""], err
 }
 
+// ContainerEnvironments decrypts the environments of an agent's pod, by container name.
+// The caller must authorize access to them.
+func (s *Sealer) ContainerEnvironments(agent *commandv1.SessionRow) (map[string]map[string]string, error) {
+	out := make(map[string]map[string]string)
+	if len(agent.GetSealedEnvironments()) == 0 {
+		return out, nil
+	}
+	envs, err := s.open(agentContext(agent.GetAgent()), agent.GetSealedEnvironments())
+	for name := range agent.GetAgent().GetContainers() {
+		out[name] = envs["/"+name]
+	}
+	return out, err
+}
+
 func (s *Sealer) open(context string, sealed []byte) (environments, error) {
 	plain, err := s.Ring().Open(context, sealed)
 	if err != nil {

@@ -26,3 +26,10 @@ func Access(a *access.Authorizer) prometheus.Collector {
 		e.gauge("access_audit_cache_entries", "Recurring actions whose audit records are merged.", float64(audited))
 	})
 }
+
+// Tokens exports the cache of bearer tokens on the compat port.
+func Tokens(t *rbac.Tokens) prometheus.Collector {
+	return collector(func(e emitter) {
+		e.gauge("kubernetes_token_cache_entries", "Cached reviews of stock clients' bearer tokens.", float64(t.Cached()))
+	})
+}

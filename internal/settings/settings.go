@@ -14,7 +14,7 @@ import (
 
 // Keys that configure the Telepresence API.
 const (
-	// KeyClientConfig holds the YAML that GetClientConfig returns verbatim.
+	// KeyClientConfig holds the YAML that GetClientConfig returns.
 	KeyClientConfig = "telepresence/client.yaml"
 	// KeyClusterInfo describes the network to clients; see [Network].
 	KeyClusterInfo = "telepresence/cluster.yaml"

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -20,11 +21,17 @@ import (
 // baseClient holds the session state and user operations common to all clients.
 type baseClient struct {
 	*peer
+	config atomic.Pointer[clientConfig]
 
 	mu         sync.Mutex
 	session    *manager.SessionInfo     // guarded by mu; nil while disconnected
 	manager    managersvc.ManagerClient // guarded by mu
 	intercepts []*manager.InterceptInfo // guarded by mu
+}
+
+// clientConfig is the part of the manager's client configuration that is simulated.
+type clientConfig struct {
+	Cluster struct{ MappedNamespaces []string }
 }
 
 // ErrNoSession is returned when the client is not connected.
@@ -127,16 +134,17 @@ func (c *baseClient) Remove(ctx context.Context, name string) error {
 }
 
 // fetchConfig makes the calls that a stock client makes after it arrives.
-func fetchConfig(ctx context.Context, m managersvc.ManagerClient, s *manager.SessionInfo) error {
+func (c *baseClient) fetchConfig(ctx context.Context, m managersvc.ManagerClient, s *manager.SessionInfo) error {
 	if _, err := m.GetKnownWorkloadKinds(ctx, s); err != nil && code(err) != codes.Unimplemented {
 		return fmt.Errorf("GetKnownWorkloadKinds: %w", err)
 	}
 	// The stock client only logs an RPC error, but null zeroes its timeouts.
 	if cfg, err := m.GetClientConfig(ctx, new(emptypb.Empty)); err == nil {
-		var mapping map[string]any
+		var mapping *clientConfig
 		if yaml.Unmarshal(cfg.GetConfigYaml(), &mapping) != nil || mapping == nil {
 			return fmt.Errorf("client configuration %q is not a mapping", cfg.GetConfigYaml())
 		}
+		c.config.Store(mapping)
 	}
 	return nil
 }
@@ -169,7 +177,7 @@ func (c *baseClient) openSession(ctx context.Context, m managersvc.ManagerClient
 		}
 		c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
 	}
-	return s, fetchConfig(ctx, m, s)
+	return s, c.fetchConfig(ctx, m, s)
 }
 
 // DialOut opens the tunnel of an outbound connection.

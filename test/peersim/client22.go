@@ -157,10 +157,12 @@ func (c *Client22) dialHandler(via Tunneler) func(*manager.DialRequest) error {
 // Network returns the latest cluster information.
 func (c *Client22) Network() *manager.ClusterInfo { return c.network.Load() }
 
-// Lists reports whether "list" would show the workload.
+// Lists reports whether "list" would show the workload to a user who may not list
+// namespaces.
 func (c *Client22) Lists(workload string) bool {
 	_, ok := c.workloads.Load(workload)
-	return ok
+	config := c.config.Load()
+	return ok && config != nil && slices.Contains(config.Cluster.MappedNamespaces, c.cfg.Info.GetNamespace())
 }
 
 // Intercept creates an intercept, waits until it is ACTIVE and connects to its pod.

@@ -121,7 +121,7 @@ func (c *ModernClient) connect(m managersvc.ManagerClient, s *manager.SessionInf
 	}
 	c.add(Event{Kind: Arrived, Session: s.GetSessionId()})
 	c.setSession(s, m)
-	return s, fetchConfig(ctx, m, s)
+	return s, c.fetchConfig(ctx, m, s)
 }
 
 // runSession runs the watches and keepalives until a keepalive fails.

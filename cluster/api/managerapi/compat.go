@@ -1,9 +1,13 @@
 package managerapi
 
 import (
+	"cmp"
 	"context"
+	"net"
+	"slices"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 
 	"trivet/cluster/access"
 	"trivet/cluster/authz"
@@ -38,18 +42,29 @@ func actingIdentity(ctx context.Context, row *commandv1.SessionRow) string {
 }
 
 // ownsConfined reports whether a caller without a certificate owns the session.
-// Client session IDs are unguessable, so knowing one is sufficient. Agent session
-// IDs derive from the pod, so the source address must match too.
+// The session ID of a client without a token is its only credential. For Kubernetes
+// users, and for agents, whose IDs derive from the pod, the identity must match too.
 func ownsConfined(ctx context.Context, row *commandv1.SessionRow) bool {
-	return row.GetCompat() && (row.GetKind() == commandv1.SessionKind_SESSION_KIND_CLIENT || row.GetIdentity() == authz.Caller(ctx).String())
+	if isStockClient(row) && row.GetUser() == "" {
+		return authz.User(ctx) == "" && authz.MayBeClient(ctx)
+	}
+	return row.GetCompat() && row.GetIdentity() == authz.Caller(ctx).String()
 }
 
-// authorizeCompatAgent admits an agent without a certificate only for workloads
-// that no node reports. Those have trusted agents, and one mismatched agent would
-// disable them all.
+// authorizeCompatAgent admits an agent without a certificate for the sidecar pod that
+// it connects from or, outside Kubernetes, for a workload that no node reports. Other
+// workloads have trusted agents, and one mismatched agent would disable them all.
 func (s *Service) authorizeCompatAgent(ctx context.Context, info *manager.AgentInfo) error {
 	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return err
+	}
+	if row, _ := s.cfg.Catalog.Get(info.GetNamespace(), info.GetName()); isSidecarOf(ctx, row, info) {
+		return nil
+	}
+	if s.authority != nil {
+		// The agent retries, in case its pod is too new to be known.
+		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s is not a traffic-agent sidecar of workload %s.%s",
+			authz.Caller(ctx).Name, info.GetName(), info.GetNamespace()).WithHint("the agent must connect from its pod's own address")
 	}
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
@@ -60,4 +75,20 @@ func (s *Service) authorizeCompatAgent(ctx context.Context, info *manager.AgentI
 			info.GetName(), info.GetNamespace()).WithHint("agents without a certificate are for workloads that no node reports")
 	}
 	return nil
+}
+
+// isSidecarOf reports whether info describes a sidecar pod of workload, and the caller
+// has that pod's address.
+func isSidecarOf(ctx context.Context, workload *commandv1.WorkloadRow, info *manager.AgentInfo) bool {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return false
+	}
+	source, _, err := net.SplitHostPort(p.Addr.String())
+	return err == nil && slices.ContainsFunc(workload.GetPods(), func(pod *commandv1.Pod) bool {
+		has := func(ip string) bool { return ip == pod.GetIp() || slices.Contains(pod.GetIps(), ip) }
+		// Legacy agents send no UID.
+		return pod.GetSidecar() && !pod.GetHostNetwork() && has(source) && has(info.GetPodIp()) &&
+			pod.GetName() == info.GetPodName() && pod.GetUid() == cmp.Or(info.GetPodUid(), pod.GetUid())
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster/access"
+	"trivet/cluster/authz"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/settings"
@@ -26,16 +27,38 @@ func (s *Service) GetClientConfig(ctx context.Context, _ *emptypb.Empty) (*manag
 		return nil, err
 	}
 	row, _ := root.Config(settings.KeyClientConfig)
-	var mapping map[string]any
-	if err := yaml.Unmarshal(row.GetValue(), &mapping); err != nil {
+	var managed []string
+	if c := authz.Confined(ctx); c != nil && !c.AllowsAll() {
+		managed = c.Namespaces
+	}
+	text, err := completeClientConfig(row.GetValue(), managed)
+	if err != nil {
 		return nil, errs.New(codes.FailedPrecondition, "CLIENT_CONFIG_INVALID", "%s is not a YAML mapping: %w", settings.KeyClientConfig, err).
 			WithHint("correct it with `trivet operator config set %s @FILE`", settings.KeyClientConfig)
 	}
-	if mapping == nil {
-		// Stock clients decode an empty document as null, which zeroes their defaults.
-		return &manager.CLIConfig{ConfigYaml: []byte("{}\n")}, nil
+	return &manager.CLIConfig{ConfigYaml: text}, nil
+}
+
+// completeClientConfig returns text as a mapping, because an empty document zeroes a
+// stock client's defaults. It defaults cluster.mappedNamespaces to managed, without
+// which a user who may not list namespaces sees no workloads.
+func completeClientConfig(text []byte, managed []string) ([]byte, error) {
+	var config map[string]any
+	if err := yaml.Unmarshal(text, &config); err != nil {
+		return nil, err
 	}
-	return &manager.CLIConfig{ConfigYaml: row.GetValue()}, nil
+	if config == nil {
+		config, text = make(map[string]any), []byte("{}\n")
+	}
+	cluster, ok := config["cluster"].(map[string]any)
+	if len(managed) == 0 || cluster["mappedNamespaces"] != nil {
+		return text, nil
+	}
+	if !ok {
+		cluster = make(map[string]any)
+	}
+	cluster["mappedNamespaces"], config["cluster"] = managed, cluster
+	return yaml.Marshal(config)
 }
 
 // GetTelepresenceAPI reports that agents serve no REST API.

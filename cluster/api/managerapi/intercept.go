@@ -68,7 +68,7 @@ func (s *Service) PrepareIntercept(ctx context.Context, req *manager.CreateInter
 		return refuse("%s; %s", res.GetMessage(), res.GetHint())
 	}
 	if c := root.CheckConflict(resolved, sess.GetId(), time.Now().UnixNano()); c != nil {
-		if sess.GetCompat() && c.Displaceable() {
+		if c.With.GetCompat() && c.Displaceable() {
 			return refuse("%s; %s", c.Message(), c.Hint())
 		}
 		return refuse("%s", c.Message())
@@ -257,7 +257,9 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 		return nil, errs.New(codes.Internal, "AGENT_NOT_READY", "failed to ensure agent for workload %s: no agents became active", req.GetName()).
 			WithHint("check that the workload's node is connected with `trivet node list`")
 	}
-	s.podFeeds.await(ctx, sess.GetId(), agentPods(out.GetAgents()))
+	if isStockClient(sess) {
+		return s.ensuredForIngest(ctx, sess, root.AgentsOf(ns, w.GetName()))
+	}
 	return out, nil
 }
 

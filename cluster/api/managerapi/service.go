@@ -55,6 +55,8 @@ type Config struct {
 	Outbound *compat.Dialer
 	// Environment decrypts an intercept's environment.
 	Environment func(*commandv1.InterceptRow) (map[string]string, error)
+	// ContainerEnvironments decrypts an agent's environments, by container name.
+	ContainerEnvironments func(*commandv1.SessionRow) (map[string]map[string]string, error)
 	// Digest returns a hash of at least 6 bytes, keyed identically on all servers.
 	Digest func([]byte) []byte
 	// Names queries agents, and Resolver is the fallback.

@@ -183,7 +183,12 @@ func (s *Service) WatchAgentsNS(req *manager.AgentsRequest, stream grpc.ServerSt
 }
 
 func (s *Service) agentSnapshots(row *commandv1.SessionRow, in namespaces, stream grpc.ServerStreamingServer[manager.AgentInfoSnapshot]) error {
-	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo], at encoded.State) error {
+	if isStockClient(row) {
+		return s.streamForIngest(row, in, stream, func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo]) error {
+			return stream.Send(&manager.AgentInfoSnapshot{Agents: byKey(all)})
+		})
+	}
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, publicInfo), func(_ delta[*manager.AgentInfo], all sentItems[*manager.AgentInfo], at encoded.State) error {
 		return s.sendShared(stream, "agents "+in.String(), at, func() proto.Message { return &manager.AgentInfoSnapshot{Agents: byKey(all)} })
 	})
 }
@@ -198,30 +203,35 @@ func (s *Service) WatchAgentsDelta(info *manager.SessionInfo, stream grpc.Server
 	if err != nil {
 		return err
 	}
-	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in), func(d delta[*manager.AgentInfo], _ sentItems[*manager.AgentInfo], _ encoded.State) error {
+	if isStockClient(row) {
+		return s.streamForIngest(row, in, stream, func(d delta[*manager.AgentInfo], _ sentItems[*manager.AgentInfo]) error {
+			return stream.Send(&manager.AgentInfoDelta{Upserts: d.upserts, Removals: d.removals})
+		})
+	}
+	return streamItems(s, stream, row.GetId(), coalesceDelay, agentItems(in, publicInfo), func(d delta[*manager.AgentInfo], _ sentItems[*manager.AgentInfo], _ encoded.State) error {
 		return stream.Send(&manager.AgentInfoDelta{Upserts: d.upserts, Removals: d.removals})
 	})
 }
 
-func agentItems(in namespaces) watchSource[*manager.AgentInfo] {
+func agentItems[V proto.Message](in namespaces, convert func(*commandv1.SessionRow) V) watchSource[V] {
 	visible := func(row *commandv1.SessionRow) bool { return isAgentIn(row, in) }
-	return watchSource[*manager.AgentInfo]{
+	return watchSource[V]{
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			if e.Table == fsm.TableSessions && eitherRow(e, visible) {
 				key(e.Key)
 			}
 		},
-		item: func(root *fsm.Root, id string) (*manager.AgentInfo, bool) {
+		item: func(root *fsm.Root, id string) (v V, ok bool) {
 			row, ok := root.Session(id)
 			if !ok || !visible(row) {
-				return nil, false
+				return v, false
 			}
-			return withoutEnvironment(row.GetAgent()), true
+			return convert(row), true
 		},
-		all: func(root *fsm.Root, yield func(string, *manager.AgentInfo)) {
+		all: func(root *fsm.Root, yield func(string, V)) {
 			for row := range root.Sessions {
 				if visible(row) {
-					yield(row.GetId(), withoutEnvironment(row.GetAgent()))
+					yield(row.GetId(), convert(row))
 				}
 			}
 		},
@@ -236,15 +246,17 @@ func isAgentIn(row *commandv1.SessionRow, in namespaces) bool {
 func agentsOf(root *fsm.Root, ns, name string) *manager.AgentInfoSnapshot {
 	out := new(manager.AgentInfoSnapshot)
 	for row := range root.AgentsOf(ns, name) {
-		out.Agents = append(out.Agents, withoutEnvironment(row.GetAgent()))
+		out.Agents = append(out.Agents, publicInfo(row))
 	}
-	slices.SortStableFunc(out.Agents, func(a, b *manager.AgentInfo) int { return strings.Compare(a.GetPodName(), b.GetPodName()) })
+	slices.SortStableFunc(out.Agents, byPodName)
 	return out
 }
 
-// withoutEnvironment strips the environments, which only an intercept's owner may
-// see.
-func withoutEnvironment(a *manager.AgentInfo) *manager.AgentInfo {
+func byPodName(a, b *manager.AgentInfo) int { return strings.Compare(a.GetPodName(), b.GetPodName()) }
+
+// publicInfo returns an agent's description without its environments.
+func publicInfo(row *commandv1.SessionRow) *manager.AgentInfo {
+	a := row.GetAgent()
 	secret := len(a.GetEnvironment()) > 0
 	for _, c := range a.GetContainers() {
 		secret = secret || len(c.GetEnvironment()) > 0

@@ -88,7 +88,7 @@ func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*ma
 		},
 		item: func(root *fsm.Root, key string) (*manager.WorkloadInfo, bool) {
 			ns, name, _ := strings.Cut(key, "\x00")
-			row, ok := s.cfg.Catalog.Get(ns, name)
+			row, ok := s.findListed(root, ns, name)
 			if !ok || !in.has(ns) {
 				return nil, false
 			}
@@ -100,8 +100,32 @@ func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*ma
 					yield(workloadKey(row.GetNamespace(), row.GetName()), workloadInfo(root, row))
 				}
 			}
+			if s.authority != nil {
+				return
+			}
+			for agent := range root.Sessions {
+				if a := agent.GetAgent(); isAgentIn(agent, in) {
+					if _, reported := root.Workload(a.GetNamespace(), a.GetName()); !reported {
+						row, _ := s.findListed(root, a.GetNamespace(), a.GetName())
+						yield(workloadKey(a.GetNamespace(), a.GetName()), workloadInfo(root, row))
+					}
+				}
+			}
 		},
 	}
+}
+
+// findListed returns a workload of the catalog or, outside Kubernetes, one that is known
+// only by its sidecar agents.
+func (s *Service) findListed(root *fsm.Root, ns, name string) (*commandv1.WorkloadRow, bool) {
+	if row, ok := s.cfg.Catalog.Get(ns, name); ok || s.authority != nil {
+		return row, ok
+	}
+	row := &commandv1.WorkloadRow{Namespace: ns, Name: name}
+	for a := range root.AgentsOf(ns, name) {
+		row.Kind, row.Pods = a.GetAgent().GetKind(), append(row.Pods, &commandv1.Pod{Name: a.GetAgent().GetPodName()})
+	}
+	return row, len(row.GetPods()) > 0
 }
 
 var workloadKinds = map[string]manager.WorkloadInfo_Kind{

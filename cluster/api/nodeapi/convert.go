@@ -1,6 +1,7 @@
 package nodeapi
 
 import (
+	"trivet/cluster/catalog"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -25,6 +26,7 @@ func toStoredPod(pod *nodev1.Pod) *commandv1.Pod {
 			container.Ports = append(container.Ports, &commandv1.ContainerPort{Name: p.GetName(), Port: p.GetPort(), Protocol: p.GetProtocol()})
 		}
 		stored.Containers = append(stored.Containers, container)
+		stored.Sidecar = stored.GetSidecar() || c.GetName() == catalog.SidecarContainer
 	}
 	return stored
 }

@@ -17,9 +17,6 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// sidecarName is the container name of a stock Telepresence agent.
-const sidecarName = "traffic-agent"
-
 // The kinds that the inventory watches in addition to those of package catalog.
 const (
 	kindIngress     = "Ingress"

@@ -12,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
 
+	"trivet/cluster/catalog"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -39,7 +40,7 @@ func (o *object) setPod(p *corev1.Pod) {
 	}
 	statuses := slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses)
 	for _, c := range o.containers {
-		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == sidecarName
+		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == catalog.SidecarContainer
 		for _, s := range statuses {
 			if s.Name == c.GetName() && s.State.Running != nil {
 				c.Id = s.ContainerID

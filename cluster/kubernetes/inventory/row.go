@@ -58,7 +58,7 @@ func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
 // port name wins.
 func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Container) {
 	for _, c := range containers {
-		if c.GetName() == sidecarName {
+		if c.GetName() == catalog.SidecarContainer {
 			continue // its ports stand in for the application's
 		}
 		i := slices.IndexFunc(k.GetContainers(), func(have *commandv1.Container) bool { return have.GetName() == c.GetName() })
