@@ -93,5 +93,12 @@ metrics:
     labels: {}
 
 telepresence:
-  # The namespaces that stock Telepresence clients may use.
+  # The namespaces that stock Telepresence clients may use. Clients without a token
+  # bypass RBAC there, and every member of login.groups can be one: see docs/peers.md.
   namespaces: []
+  # Rejects clients that send no Kubernetes token, such as Telepresence 2.22.
+  requireToken: false
+  # Accepts stock traffic-agent sidecars, which opens port 8081 to the pod network.
+  sidecarAgents: false
+  # The port on an intercepted pod's loopback address that clients forward to.
+  agentPort: 29900

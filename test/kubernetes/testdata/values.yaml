@@ -3,3 +3,4 @@ modules:
   allowUnsigned: true
 telepresence:
   namespaces: [stock]
+  sidecarAgents: true

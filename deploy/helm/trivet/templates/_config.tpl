@@ -13,6 +13,14 @@ raftMultiplier: {{ .Values.server.raftMultiplier }}
 kubernetes:
   namespace: {{ .Release.Namespace | quote }}
   clusterName: {{ .Values.clusterName | quote }}
+{{- if .Values.telepresence.namespaces }}
+compat:
+  listen: {{ ternary ":8081" "127.0.0.1:8081" .Values.telepresence.sidecarAgents | quote }}
+  clients: true
+  agents: {{ .Values.telepresence.sidecarAgents }}
+  requireToken: {{ .Values.telepresence.requireToken }}
+  namespaces: {{ toJson .Values.telepresence.namespaces }}
+{{- end }}
 modules:
   allowUnsigned: {{ .Values.modules.allowUnsigned }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
@@ -35,6 +43,11 @@ steal: {{ .Values.node.steal }}
 containerd:
   address: /run/containerd/{{ base .Values.node.containerdSocket }}
   namespaces: [k8s.io]
+{{- if .Values.telepresence.namespaces }}
+compat:
+  agentPort: {{ .Values.telepresence.agentPort }}
+  namespaces: {{ toJson .Values.telepresence.namespaces }}
+{{- end }}
 modules:
   {{- if .Values.modules.allowUnsigned }}
   enabled: true

@@ -60,6 +60,16 @@ rules:
       - traffic-manager-{{ . }}
       {{- end }}
     verbs: [get, create]
+  {{- if .Values.telepresence.namespaces }}
+  # Stock Telepresence clients find the servers through their Service.
+  - apiGroups: [""]
+    resources: [services]
+    resourceNames: [traffic-manager]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list]
+  {{- end }}
 {{- range $kind := list "ClusterRole" "Role" }}
 {{- if $groups }}
 ---

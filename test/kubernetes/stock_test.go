@@ -1,0 +1,252 @@
+package kubernetes
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/tools/clientcmd"
+
+	"trivet/internal/kube"
+	"trivet/internal/kube/portforward"
+	"trivet/proto/telepresence/manager"
+	"trivet/test/harness"
+	"trivet/test/kubetest"
+	"trivet/test/peersim"
+	"trivet/test/wait"
+)
+
+// A stockUser runs simulated Telepresence clients with a user's permissions.
+type stockUser struct {
+	forwarder *portforward.Forwarder
+	manager   *corev1.Pod
+}
+
+// newStockUser finds the manager as the stock client does.
+func newStockUser(t *testing.T, u *user) stockUser {
+	t.Helper()
+	config, err := clientcmd.BuildConfigFromFlags("", u.kubeconfig)
+	must(t, err)
+	config.Dial = cluster.Dialer(kubetest.Laptop)
+	api, err := kube.NewClient(config)
+	must(t, err)
+	var svc corev1.Service
+	must(t, api.Get(t.Context(), kube.Services, kubetest.Namespace, "traffic-manager", &svc))
+	if p := svc.Spec.Ports[0]; p.Name != "api" || p.Port != 8081 {
+		t.Fatalf("Service port = %v, want api and 8081", p)
+	}
+	var pods corev1.PodList
+	selector := metav1.FormatLabelSelector(&metav1.LabelSelector{MatchLabels: svc.Spec.Selector})
+	must(t, api.REST(kube.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&pods))
+	s := stockUser{portforward.New(func() *kube.Client { return api }), &pods.Items[0]}
+	t.Cleanup(s.forwarder.Close)
+	return s
+}
+
+func plaintext(dial func(context.Context, string) (net.Conn, error)) peersim.Dialer {
+	return func(context.Context) (grpc.ClientConnInterface, func(), error) {
+		cc, err := grpc.NewClient("passthrough:///peer", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		return cc, func() { _ = cc.Close() }, err
+	}
+}
+
+func (s stockUser) forward(namespace, pod string, port int32) peersim.Dialer {
+	return plaintext(func(ctx context.Context, _ string) (net.Conn, error) {
+		return s.forwarder.Dial(ctx, portforward.Target{Namespace: namespace, Pod: pod, Port: fmt.Sprint(port)})
+	})
+}
+
+func (s stockUser) config() peersim.Client22Config {
+	return peersim.Client22Config{
+		Dial: s.forward(kubetest.Namespace, s.manager.Name, 8081),
+		Info: &manager.ClientInfo{Name: "alice@laptop", InstallId: "i", Product: "telepresence", Version: "v2.22.4", Namespace: "stock"},
+		Agents: func(p *manager.AgentPodInfo) peersim.Dialer {
+			return s.forward(p.GetNamespace(), p.GetPodName(), p.GetApiPort())
+		},
+		Target: func(ctx context.Context, to peersim.Conn) (io.ReadWriteCloser, error) {
+			return cluster.Dialer(kubetest.Laptop)(ctx, "tcp", to.To.String())
+		},
+	}
+}
+
+func connectStock(ctx context.Context, t *testing.T, cfg peersim.Client22Config) *peersim.Client22 {
+	t.Helper()
+	c, err := peersim.Connect22(ctx, cfg)
+	must(t, err)
+	t.Cleanup(c.Close)
+	return c
+}
+
+func wantStockError(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("error = %v, want %q", err, text)
+	}
+}
+
+// getThroughTunnel fetches / from an address in the cluster.
+func getThroughTunnel(ctx context.Context, c *peersim.Client22, address string) (string, error) {
+	tunnel, err := c.DialOut(ctx, peersim.Conn{Protocol: peersim.TCP, From: netip.MustParseAddrPort("10.201.0.2:40000"), To: netip.MustParseAddrPort(address)})
+	if err != nil {
+		return "", err
+	}
+	defer tunnel.Close()
+	if _, err := io.WriteString(tunnel, "GET / HTTP/1.0\r\n\r\n"); err != nil {
+		return "", err
+	}
+	response, err := tunnel.RecvData()
+	return string(response), err
+}
+
+// stockWorkloads has a Service that is named unlike its workload, and a pod whose
+// traffic-agent container relays a simulated agent, so that it has the pod's address.
+var stockWorkloads = deployment("shop", 2, `containers: [{name: app, image: $IMAGE, command: [sample], env: [{name: COLOR, value: blue}],
+ports: [{containerPort: 8080}, {name: metrics, containerPort: 29900}]}]`) +
+	deployment("side", 1, `containers: [`+sampleContainer+`,
+{name: traffic-agent, image: $IMAGE, command: [busybox, nc, -ll, -p, "7000", -e, busybox, nc, traffic-manager.trivet, "8081"]}]`)
+
+func TestStockClient(t *testing.T) {
+	t.Parallel()
+	ns := createNamespace(t, metav1.ObjectMeta{Name: "stock"})
+	ns.apply(t, strings.Replace(stockWorkloads, "{name: shop}", "{name: front}", 1))
+	alice := newUser(t, "alice@stock", ns.name)
+	ns.kubectl(t, "create", "rolebinding", "alice", "--clusterrole=trivet-telepresence", "--user", alice.name)
+	ns.awaitRollout(t, "deployment")
+	front := ns.serviceAddress(t, "front", 80)
+	awaitBody(t, "http://"+front, "app")
+	localPort, err := strconv.Atoi(alice.startLocal(t, "local").port)
+	must(t, err)
+	spec := func(workload, port string) *manager.InterceptSpec {
+		return &manager.InterceptSpec{
+			Name: workload, Client: "alice@laptop", Agent: workload, Mechanism: "tcp", PortIdentifier: port,
+			TargetHost: "127.0.0.1", TargetPort: int32(localPort), DialTimeout: int64(timeout),
+		}
+	}
+	ctx, stock := harness.Deadline(t, 2*timeout), newStockUser(t, alice)
+	c := connectStock(ctx, t, stock.config())
+	m, session, err := c.Manager()
+	must(t, err)
+
+	t.Run("network", func(t *testing.T) {
+		if n := c.Network(); net.IP(n.GetManagerPodIp()).String() != stock.manager.Status.PodIP || n.GetManagerPodPort() != 8081 || n.GetServiceSubnet() == nil {
+			t.Errorf("cluster info = %v, want %s:8081 and a Service subnet", n, stock.manager.Status.PodIP)
+		}
+		for _, name := range []string{"front.", "front.stock.", "front.stock.svc.", "front.stock.svc.cluster.local."} {
+			got, err := m.LookupDNS(ctx, &manager.DNSRequest{Session: session, Name: name, Type: 1})
+			if !bytes.HasSuffix(got.GetRrs(), netip.MustParseAddrPort(front).Addr().AsSlice()) {
+				t.Errorf("LookupDNS(%s) = %v, %v; want the address of %s", name, got, err, front)
+			}
+		}
+		if got, err := getThroughTunnel(ctx, c, front); !strings.HasSuffix(got, "app") {
+			t.Errorf("response from the ClusterIP = %q, %v", got, err)
+		}
+		if got, err := getThroughTunnel(ctx, c, net.JoinHostPort(stock.manager.Status.PodIP, "7401")); err == nil {
+			t.Errorf("reached trivet's own namespace: %q", got)
+		}
+	})
+
+	t.Run("uninstall", func(t *testing.T) {
+		_, err := m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"shop"}})
+		must(t, err)
+		_, err = m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"side"}})
+		wantStockError(t, err, "not run by a node")
+	})
+
+	t.Run("ingest", func(t *testing.T) {
+		agent, err := c.Ingest(ctx, "shop")
+		must(t, err)
+		if env := agent.GetContainers()["app"].GetEnvironment(); env["COLOR"] != "blue" || agent.GetApiPort() != 29901 {
+			t.Errorf("agent = %v, want COLOR=blue and the first undeclared port", agent)
+		}
+		_, err = get(ctx, caller(), "http://"+net.JoinHostPort(agent.GetPodIp(), "29901"))
+		wantStockError(t, err, "connection refused")
+	})
+
+	t.Run("intercept", func(t *testing.T) {
+		for _, port := range []string{"web", "80", ""} {
+			got, err := c.Intercept(ctx, spec("shop", port))
+			must(t, err)
+			if s := got.GetSpec(); s.GetServiceName() != "front" || s.GetServicePort() != 80 || s.GetContainerPort() != 8080 || got.GetEnvironment()["COLOR"] != "blue" {
+				t.Errorf("intercept of port %q = %v", port, got)
+			}
+			awaitBody(t, "http://"+front, "local")
+			must(t, c.Remove(ctx, "shop"))
+			awaitBody(t, "http://"+front, "app")
+		}
+	})
+
+	t.Run("bearer token", func(t *testing.T) {
+		_, err := peersim.Connect22(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer forged"), stock.config())
+		wantStockError(t, err, "rejected the bearer token")
+
+		ns.apply(t, `{apiVersion: rbac.authorization.k8s.io/v1, kind: Role, metadata: {name: connect},
+  rules: [{apiGroups: [trivet.dev], resources: [workloads], verbs: [connect]}]}`)
+		ns.kubectl(t, "create", "rolebinding", "connect", "--role=connect", "--serviceaccount=stock:default")
+		asRobot := metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+ns.kubectl(t, "create", "token", "default"))
+		robot := connectStock(asRobot, t, stock.config())
+		_, err = robot.Intercept(asRobot, spec("shop", "web"))
+		wantStockError(t, err, "verbs: [steal]")
+		_, err = robot.Ingest(asRobot, "shop")
+		wantStockError(t, err, "verbs: [env]")
+		_, err = m.Remain(ctx, &manager.RemainRequest{Session: robot.Session()})
+		wantStockError(t, err, "not found")
+
+		ns.kubectl(t, "create", "rolebinding", "robot", "--clusterrole=trivet-telepresence", "--serviceaccount=stock:default")
+		wait.For(t, timeout, "the binding applies", func() error {
+			_, err := robot.Intercept(asRobot, spec("shop", "web"))
+			return err
+		})
+		awaitBody(t, "http://"+front, "local")
+		audit := newAdmin(t).mustTrivet(t, "audit", "list")
+		for _, want := range []string{"compat:127.0.0.1:alice@laptop", "k8s:system:serviceaccount:stock:default"} {
+			if !strings.Contains(audit, want) {
+				t.Errorf("the audit log lacks %s:\n%s", want, audit)
+			}
+		}
+	})
+
+	t.Run("sidecar", func(t *testing.T) {
+		pod := ns.pods(t, "app=side")[0]
+		info := &manager.AgentInfo{
+			Name: "side", Namespace: ns.name, Kind: "Deployment", PodName: pod.Name, PodUid: string(pod.UID), PodIp: pod.Status.PodIP,
+			Product: "telepresence", Version: "v2.22.4", Mechanisms: []*manager.AgentInfo_Mechanism{{Name: "tcp", Product: "telepresence", Version: "v2.22.4"}},
+		}
+		_, err := m.ArriveAsAgent(ctx, info)
+		wantStockError(t, err, "is not a traffic-agent sidecar")
+		fromPod := stock.config()
+		fromPod.Dial = stock.forward(ns.name, pod.Name, 7000)
+		_, err = peersim.Connect22(ctx, fromPod)
+		wantStockError(t, err, "port-forward")
+
+		agent := peersim.StartLegacyAgent(ctx, peersim.LegacyAgentConfig{Dial: fromPod.Dial, Info: info, MountPoint: "/sidecar"})
+		defer agent.Close()
+		viaManager := stock.config()
+		viaManager.Agents = nil
+		got, err := connectStock(ctx, t, viaManager).Intercept(ctx, spec("side", "web"))
+		if err != nil || got.GetMountPoint() != "/sidecar" || !c.Lists("side") {
+			t.Errorf("Intercept() = %v, %v; want a listed workload that its sidecar serves: %v", got, err, agent.Since(0))
+		}
+	})
+}
+
+func TestStockClientsAreOffByDefault(t *testing.T) {
+	t.Parallel()
+	setup(t)
+	manifests := run(t, kubetest.Laptop, "helm", "template", cluster.Chart(), "-n", kubetest.Namespace)
+	for _, text := range []string{"compat:", "port: 8081", "trivet-telepresence"} {
+		if strings.Contains(manifests, text) {
+			t.Errorf("the default manifests contain %q", text)
+		}
+	}
+}
