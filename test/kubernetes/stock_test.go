@@ -159,8 +159,6 @@ func TestStockClient(t *testing.T) {
 	t.Run("uninstall", func(t *testing.T) {
 		_, err := m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"shop"}})
 		must(t, err)
-		_, err = m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"side"}})
-		wantStockError(t, err, "not run by a node")
 	})
 
 	t.Run("ingest", func(t *testing.T) {
@@ -237,6 +235,8 @@ func TestStockClient(t *testing.T) {
 		if err != nil || got.GetMountPoint() != "/sidecar" || !c.Lists("side") {
 			t.Errorf("Intercept() = %v, %v; want a listed workload that its sidecar serves: %v", got, err, agent.Since(0))
 		}
+		_, err = m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"side"}})
+		wantStockError(t, err, "not run by a node")
 	})
 }
 
