@@ -45,6 +45,9 @@ type Config struct {
 	Serve func(conn net.Conn, relay string)
 	// OnGrantKeys, if set, receives the keys that verify session grants.
 	OnGrantKeys func(keys [][]byte)
+	// Start, if not nil, delays connecting to relays until it is closed. Tickets are
+	// fetched regardless.
+	Start <-chan struct{}
 	// Dial connects to a relay. The default dials TCP.
 	Dial   dialer.Func
 	Logger *slog.Logger
@@ -138,6 +141,12 @@ func (c *client) updateDialers(ctx context.Context, relays []*carrierv1.Relay) {
 
 // dialLoop dials address whenever a server that it may lead to lacks idle connections.
 func (c *client) dialLoop(ctx context.Context, address string) {
+	if c.Start != nil {
+		select {
+		case <-c.Start:
+		case <-ctx.Done():
+		}
+	}
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	for ctx.Err() == nil {
 		var redial <-chan time.Time

@@ -6,12 +6,16 @@ import (
 	"time"
 
 	"trivet/internal/actor"
+	"trivet/internal/retry"
 	"trivet/node/traffic/agent"
 )
 
 const (
 	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
+	// retireOverlap keeps a retired process renewing nftables leases until its successor
+	// has attached to the pods.
+	retireOverlap = time.Second
 	// drainedGrace replaces the shutdown grace period once connections have had theirs.
 	drainedGrace = time.Second
 	// syncTimeout is how long a connected process waits for its agents' first
@@ -162,6 +166,7 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 		p.cfg.Native.Retire()
 	}
 
+	_ = retry.Sleep(ctx, retireOverlap)
 	drainCtx, cancel := context.WithTimeout(ctx, p.cfg.Handover.DrainTimeout)
 	defer cancel()
 	drained := make(chan error, 1)

@@ -204,9 +204,7 @@ func (p *process) spawnNative() error {
 	})
 	p.cfg.Native.SetHandler(func(ctx context.Context, st *carrier.Stream) { p.forwarder.ServeStream(ctx, st, ports.Serve) })
 	return spawnLoops(p.system, "native", ports.Run, func(ctx context.Context) {
-		if p.waitServing(ctx) {
-			p.cfg.Native.Run(ctx)
-		}
+		p.cfg.Native.Run(ctx, p.waitServing)
 	})
 }
 

@@ -85,6 +85,8 @@ type Cluster struct {
 	// executable, by default that of [Binary].
 	Node       *Process
 	NodeBinary string
+	// Rollouts makes each node that [Cluster.StartNode] starts take over from the last.
+	Rollouts bool
 	// Pod and DownstreamNS are the network namespaces of the application and its
 	// callers.
 	Pod, DownstreamNS *netnstest.Namespace
@@ -294,6 +296,9 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 	}
 	if c.NodeServers != nil {
 		conf["servers"] = c.NodeServers
+	}
+	if c.Rollouts {
+		conf["instance"] = fmt.Sprint("pod-", c.nodeStarts)
 	}
 	if c.Modules {
 		conf["modules"] = map[string]any{"enabled": true, "allowUnsigned": true}

@@ -112,6 +112,42 @@ func TestConnectionsSurviveNodeUpgrades(t *testing.T) {
 	c.WantSameState(t)
 }
 
+// TestConnectionsResumeAfterRollouts checks that the connections of terminating node
+// daemons can still move to another path, which only the newest daemon listens on.
+func TestConnectionsResumeAfterRollouts(t *testing.T) {
+	c := harness.StartServers(t)
+	c.Rollouts = true
+	c.StartAppAndNode(t)
+	c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)}).Await(t, waitTimeout, "active", 0)
+	c.AwaitDirect(t)
+	prober := startEchoProber(c.V4, c.V6)
+	defer func() { _ = prober.stop() }()
+	draining := map[*harness.Process]*harness.EchoConns{}
+	for range 2 {
+		old := c.Node
+		draining[old] = harness.StartEchoConns(t, 4, c.V4, c.V6)
+		draining[old].AwaitProgress(t, waitTimeout)
+		c.StartNode(t, 0)
+		if err := old.Signal(syscall.SIGTERM); err != nil {
+			t.Fatal(err)
+		}
+		prober.awaitProgress(t)
+	}
+	if err := prober.stop(); err != nil {
+		t.Errorf("new connection during the rollouts: %v", err)
+	}
+	harness.BlockPort(t, c.DirectAddr)
+	for old, conns := range draining {
+		conns.AwaitProgress(t, 2*waitTimeout)
+		if err := conns.Finish(harness.Deadline(t, waitTimeout)); err != nil {
+			t.Error(err)
+		}
+		if code, err := old.Wait(harness.Deadline(t, waitTimeout)); code != 0 || err != nil {
+			t.Errorf("drained daemon: exit %d, %v", code, err)
+		}
+	}
+}
+
 // installBinary replaces the file at path with a fresh copy of trivet.
 func installBinary(t *testing.T, path string) {
 	t.Helper()

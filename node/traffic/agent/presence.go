@@ -11,7 +11,7 @@ import (
 
 // handoverGrace is how long after a handover connections are held for clients that
 // have not yet connected to this process.
-const handoverGrace = 3 * time.Second
+const handoverGrace = forward.DefaultHoldTimeout
 
 // A nativePort is a port intercepted by trivet's own client. While that client is away,
 // the backend leaves the port's connections to the application but counts them.

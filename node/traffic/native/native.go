@@ -111,25 +111,33 @@ func (n *Native) SetDirect(d *Direct) string {
 	return d.Address
 }
 
-// Run accepts carriers until Retire is called, and returns when ctx is done.
-// Carriers stay open until Close.
-func (n *Native) Run(ctx context.Context) {
+// Run accepts carriers from the time that waitServing returns true until Retire is
+// called, and returns when ctx is done. Carriers stay open until Close. It fetches relay
+// tickets in advance, so that a handover does not depend on the manager.
+func (n *Native) Run(ctx context.Context, waitServing func(context.Context) bool) {
 	defer n.acceptLoops.Wait()
 	acceptCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(n.acceptCtx, cancel)()
-	if d := n.direct; d != nil {
-		n.acceptLoops.Go(func() { n.acceptLoop(acceptCtx, d) })
-	}
-	n.runRelayClient(acceptCtx, idleConnsPerRelay)
-	n.runRelayClient(ctx, 0) // keep the grant keys fresh for resuming streams
+	serving := make(chan struct{})
+	n.acceptLoops.Go(func() {
+		if !waitServing(acceptCtx) {
+			return
+		}
+		close(serving)
+		if d := n.direct; d != nil {
+			n.acceptLoop(acceptCtx, d)
+		}
+	})
+	n.runRelayClient(acceptCtx, idleConnsPerRelay, serving)
+	n.runRelayClient(ctx, 0, nil) // keep the grant keys fresh for resuming streams
 }
 
 // runRelayClient keeps idle connections at the relays and refreshes the grant keys
 // until ctx is done.
-func (n *Native) runRelayClient(ctx context.Context, idleConns int) {
+func (n *Native) runRelayClient(ctx context.Context, idleConns int, start <-chan struct{}) {
 	relayclient.Run(ctx, relayclient.Config{
-		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: idleConns, Pool: n.cfg.Pool,
+		Service: carrierv1.Service_SERVICE_TUNNEL, IdleConns: idleConns, Start: start, Pool: n.cfg.Pool,
 		OnGrantKeys: n.setGrantKeys, Serve: n.serveRelayed, Logger: n.cfg.Logger, Dial: n.cfg.Dial,
 	})
 }
