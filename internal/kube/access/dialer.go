@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,17 @@ type Dialer struct {
 	other     dialer.Dialer
 	// downAt is when the API server was last unreachable.
 	downAt atomic.Pointer[time.Time]
+	// failures maps each server's portforward.Target to its latest failure.
+	failures sync.Map
+}
+
+// redialInterval is how long a failed dial answers for further ones to the same pod. Pools
+// and carriers retry several times a second, which is too often for a shared API server.
+const redialInterval = time.Second
+
+type failure struct {
+	at  time.Time
+	err error
 }
 
 // NewDialer returns a Dialer that passes addresses other than the servers' to other. The
@@ -68,10 +80,16 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	if !ok {
 		return d.other.Dial(ctx, address)
 	}
+	if last, ok := d.failures.Load(target); ok && time.Since(last.(failure).at) < redialInterval {
+		return nil, last.(failure).err
+	}
 	conn, err := d.forward(ctx, target)
 	if errs.Reason(err) == kube.ReasonUnauthorized && ctx.Err() == nil {
 		d.cluster.reload()
-		return d.forward(ctx, target)
+		conn, err = d.forward(ctx, target)
+	}
+	if err != nil && ctx.Err() == nil {
+		d.failures.Store(target, failure{time.Now(), err})
 	}
 	return conn, err
 }

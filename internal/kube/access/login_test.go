@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -20,6 +21,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/pki"
+	"trivet/test/wait"
 )
 
 // fakeAPI is an API server with a signer, for the states that take long to produce on a
@@ -186,4 +188,14 @@ func TestDialLogsInAgain(t *testing.T) {
 	if in := d.Installation(); in.Namespace != "tools" || string(d.Source.Credentials().RootPEM()) != in.CA {
 		t.Errorf("after reinstalling: namespace = %s, want tools and its CA", in.Namespace)
 	}
+}
+
+func TestFailedDialsArePaced(t *testing.T) {
+	d := newFakeAPI(t).mustLogin().NewDialer(dialer.TCP{})
+	defer d.Close()
+	wait.Until(t, "two dials share one failure", func() bool {
+		_, first := d.Dial(t.Context(), "server-0:7400")
+		_, second := d.Dial(t.Context(), "server-0.svc:7400")
+		return first != nil && errors.Is(second, first)
+	})
 }
