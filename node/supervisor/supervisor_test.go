@@ -245,8 +245,12 @@ func (r *fixture) awaitNewPID(old string) string {
 
 func TestCrashedProcessIsReplaced(t *testing.T) {
 	t.Parallel()
-	r := start(t, nil, "crash", "crash", "beat")
+	var down atomic.Int32
+	r := start(t, func(o *options) { o.OnTrafficDown = func() { down.Add(1) } }, "crash", "crash", "beat")
 	r.awaitReady()
+	if got := down.Load(); got != 2 {
+		t.Errorf("OnTrafficDown was called %d times, want 2", got)
+	}
 	if got := r.restarts("exit"); got != 2 {
 		t.Errorf("unexpected restart count %v", got)
 	}

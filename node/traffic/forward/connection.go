@@ -143,7 +143,7 @@ func (c *connection) fallBack(ctx context.Context, cause reason) (outcome, reaso
 	if c.released {
 		c.released = !c.pod.Acquire()
 	}
-	replaced := c.to != nil && c.to.isReplacing()
+	replaced := c.to != nil && c.to.Replace
 	if c.to != nil {
 		c.pod.missed.add(c.to.Target, cause, replaced, 1)
 	}

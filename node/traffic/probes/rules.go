@@ -24,6 +24,9 @@ var toolAgents = []string{"Wget", "curl/", "Python-urllib/", "python-requests/"}
 // offlineCommands are programs that do not use the network.
 var offlineCommands = []string{"cat", "echo", "grep", "ls", "pgrep", "pidof", "stat", "test", "true"}
 
+// maxCommandURLs bounds the rules that one exec probe adds.
+const maxCommandURLs = 16
+
 // urlPattern finds the port and path of local URLs in a command line.
 var urlPattern = regexp.MustCompile(`(?:https?://[^\s/:'"\[]+|localhost|127\.0\.0\.1|\[::1\])(?::([^\s/'"]+))?(/[^\s'"|&;)]*)`)
 
@@ -134,7 +137,7 @@ func requestPath(target string) string {
 // commandPaths returns the paths, except "/", that command requests from other ports
 // than port.
 func commandPaths(command []string, port uint16) (paths []string) {
-	for _, m := range urlPattern.FindAllStringSubmatch(strings.Join(command, " "), -1) {
+	for _, m := range urlPattern.FindAllStringSubmatch(strings.Join(command, " "), maxCommandURLs) {
 		if p := requestPath(m[2]); p != "/" && m[1] != strconv.Itoa(int(port)) {
 			paths = append(paths, p)
 		}
