@@ -102,6 +102,8 @@ func (s InterceptSpec) Validate() error {
 	case !userAgentPattern.MatchString(s.ProbeUserAgent):
 		return bad("intercept %q: invalid probe User-Agent %q", s.Name, s.ProbeUserAgent).
 			WithHint("use up to 100 printable ASCII characters, for example kube-probe/")
+	case s.Replace && (s.Wiretap || s.Filter.isSet()):
+		return bad("intercept %q: filters and wiretaps need the application, so they cannot replace its container", s.Name)
 	case s.Lease < 0:
 		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}

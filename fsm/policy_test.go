@@ -143,3 +143,20 @@ func TestWithheld(t *testing.T) {
 		}
 	}
 }
+
+func TestRequiredFilterMustBeSelective(t *testing.T) {
+	t.Parallel()
+	m := New(Options{})
+	policy := &commandv1.PolicyRow{Name: "shared", AllowSteal: true, RequireFilter: true}
+	put := &commandv1.Command{Version: CommandVersion, Time: epoch, Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{Policy: policy}}}
+	if _, err := m.Apply(Position{Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{put}}); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]string{"/cart/*": "", "/*": ReasonPolicyDenied} {
+		spec := interceptSpec("session", "one", "web", 80)
+		spec.PathFilters = []string{path}
+		if _, res := m.Root().CheckPolicy("spiffe://c/client/alice", spec); res.GetReason() != want {
+			t.Errorf("path %s: reason = %q, want %q", path, res.GetReason(), want)
+		}
+	}
+}

@@ -76,6 +76,14 @@ var conflictCases = []testCase{
 	{"header and path", conflict(header("x-user", "alice"), paths("/a"), false)},
 	{"different header values", conflict(header("x-user", "alice"), header("x-user", "bob"), false)},
 	{"header names are case-insensitive", conflict(header("x-user", "alice"), header("X-User", "alice"), true)},
+	{"header expression", conflict(header("x-user", "alice"), header("x-user", "^al.*"), true)},
+	{"invalid filter", withPair(func(f *pair) {
+		req := &manager.CreateInterceptRequest{Session: f.sess, InterceptSpec: header("x-user", "a(").applyTo(f.spec("one", f.info.GetName()))}
+		_, err := f.clientAs(f.user("alice")).CreateIntercept(f.ctx, req)
+		if f.wantCode(err, codes.InvalidArgument); err != nil && !strings.Contains(err.Error(), "position 2") {
+			f.Errorf("error = %v, want the position", err)
+		}
+	})},
 	{"header subset", conflict(header("x-user", "alice"), header("x-user", "alice", "x-env", "test"), true)},
 	{"disjoint headers", conflict(header("x-user", "alice"), header("x-env", "test"), false)},
 	{"same header, different paths", conflict(header("a", "b").withPaths("/a"), header("a", "b").withPaths("/b"), false)},

@@ -1,0 +1,94 @@
+package agent
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"trivet/proto/telepresence/manager"
+	"trivet/test/fakemanager"
+	"trivet/tunnel/compat"
+)
+
+// startNamedServer serves HTTP/1 and h2c, and responds with name and the request's body.
+func startNamedServer(t *testing.T, name string) string {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		_, _ = io.WriteString(w, name+string(body))
+	}))
+	s.Config.Protocols = new(http.Protocols)
+	s.Config.Protocols.SetHTTP1(true)
+	s.Config.Protocols.SetUnencryptedHTTP2(true)
+	s.Start()
+	t.Cleanup(s.Close)
+	return s.Listener.Addr().String()
+}
+
+func TestFilterOfStockClient(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app")})
+	var refuse atomic.Bool
+	owner := fakemanager.ForwardTo(startNamedServer(t, "laptop"))
+	r.manager.OnTunnel(func(s *fakemanager.Server, info compat.StreamInfo, client string, stream compat.Stream) error {
+		if refuse.Load() {
+			return status.Error(codes.Unimplemented, "refused")
+		}
+		return owner(s, info, client, stream)
+	})
+	r.activate(func(i *manager.InterceptInfo) { i.Spec.PathFilters = []string{":path-prefix:/mine"} })
+	body := strings.Repeat("x", 1<<20)
+	for _, h2c := range []bool{false, true} {
+		transport := &http.Transport{Protocols: new(http.Protocols)}
+		transport.Protocols.SetHTTP1(!h2c)
+		transport.Protocols.SetUnencryptedHTTP2(h2c)
+		conn, err := transport.NewClientConn(t.Context(), "http", r.proxyAddr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		// The first request falls back, which must not affect later ones.
+		for n, step := range [][2]string{{"/mine", "app"}, {"/mine", "laptop"}, {"/other", "app"}, {"/mine/2", "laptop"}} {
+			refuse.Store(n == 0)
+			resp, err := (&http.Client{Transport: conn}).Post("http://shop"+step[0], "", strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(resp.Body)
+			if resp.Body.Close(); string(got) != step[1]+body {
+				t.Errorf("h2c %v, request %d: got %.40q, %v; want %s", h2c, n, got, err, step[1])
+			}
+		}
+	}
+}
+
+func TestWiretapCopiesConnections(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, fixtureOptions{})
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	r.manager.OnTunnel(fakemanager.ForwardTo(ln.Addr().String()))
+	r.activate(func(i *manager.InterceptInfo) { i.Spec.Wiretap = true })
+	c := r.dial()
+	tap, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tap.Close()
+	_, _ = io.WriteString(tap, "discarded")
+	expectGreeting(t, c, "app")
+	expectEcho(t, c, "hello")
+	c.Close()
+	if got, err := io.ReadAll(tap); strings.TrimSpace(string(got)) != "hello" || err != nil {
+		t.Errorf("copy = %q, %v; want hello", got, err)
+	}
+}
