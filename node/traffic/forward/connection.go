@@ -143,7 +143,8 @@ func (c *connection) fallBack(ctx context.Context, cause reason) (outcome, reaso
 	if c.released {
 		c.released = !c.pod.Acquire()
 	}
-	replaced := c.to != nil && c.to.Replace
+	// A wiretap keeps the port armed while the owner is away and the application runs.
+	replaced := c.to != nil && c.to.Replace && (c.to.isReplacing() || len(c.pod.Routes.rulesOf(c.port()).connTaps) == 0)
 	if c.to != nil {
 		c.pod.missed.add(c.to.Target, cause, replaced, 1)
 	}
