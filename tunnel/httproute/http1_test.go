@@ -271,9 +271,9 @@ func BenchmarkHTTP1(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		_, _ = app.Write(response)
-		_, _ = io.ReadFull(caller, response)
+		_, _ = io.ReadFull(caller.TCPConn, response)
 		_, _ = caller.Write(request)
-		if _, err := io.ReadFull(app, request); err != nil {
+		if _, err := io.ReadFull(app.TCPConn, request); err != nil {
 			b.Fatal(err)
 		}
 	}
