@@ -95,7 +95,7 @@ func (fx *fixture) propose(cmd *commandv1.Command) *commandv1.Result {
 
 // hold uses a workload in a new session and returns the session's ID.
 func (fx *fixture) hold(ref string) string {
-	info := &manager.ClientInfo{Name: "alice", InstallId: "i", Product: "trivet", Version: "1.0.0"}
+	info := &manager.ClientInfo{Name: "alice", InstallId: "i", Product: "trivet", Version: "2.30.0"}
 	session := fx.propose(&commandv1.Command{Op: &commandv1.Command_ArriveClient{ArriveClient: &commandv1.ArriveClient{Info: info}}}).GetSession().GetId()
 	fx.must(fx.inv.Hold(fx.t.Context(), session, fx.find(ref)))
 	return session
