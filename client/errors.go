@@ -132,6 +132,10 @@ const (
 	ReasonStockAgent = "STOCK_AGENT"
 	// ReasonRemoved means that the intercept was removed.
 	ReasonRemoved = "INTERCEPT_REMOVED"
+	// ReasonRevoked means that the user lost access to an intercepted workload.
+	ReasonRevoked = "INTERCEPT_REVOKED"
+	// ReasonDenied means that the user is on the deny list.
+	ReasonDenied = "IDENTITY_DENIED"
 	// ReasonLeaseExpired means that the intercept's lease has ended.
 	ReasonLeaseExpired = "LEASE_EXPIRED"
 	// ReasonNoListener means that no process is listening on the local port.

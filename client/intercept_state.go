@@ -2,11 +2,13 @@ package client
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/interceptmd"
 	"trivet/internal/serverpool"
 	"trivet/proto/telepresence/manager"
 )
@@ -187,6 +189,14 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 	it.active = it.active && same
 	it.broadcast()
 	it.s.mu.Unlock()
+	if note := info.GetMetadata()[interceptmd.KeyEnvironmentNote]; note != "" && it.recordWarning(note) {
+		it.s.emit(Event{Kind: EventWarning, Intercept: it.spec.Name, Message: "the workload's environment is not available: " + note})
+	}
+	if interceptmd.IsRevoked(info) {
+		message, hint, _ := strings.Cut(info.GetMessage(), "; ")
+		it.fail(errs.New(codes.PermissionDenied, ReasonRevoked, "intercept %q: %s", it.spec.Name, message).WithHint("%s", hint))
+		return
+	}
 	if same && (disposition != manager.InterceptDispositionType_NO_AGENT || before.GetMessage() == info.GetMessage()) {
 		return
 	}

@@ -36,6 +36,11 @@ func (s *Session) run(ctx context.Context) {
 	}
 	report := func(conn *serverpool.Conn, err error) {
 		e := errs.From(err)
+		if e.Reason == ReasonDenied {
+			for _, it := range s.listIntercepts() {
+				it.fail(e)
+			}
+		}
 		switch {
 		case conn == nil:
 			if !outageReported {

@@ -45,3 +45,5 @@ func (s *Server) Members() *membership.Admin    { return membership.NewAdmin(s.d
 func (s *Server) Replica() *replica.Replica     { return s.replica }
 func (s *Server) Root() *fsm.Root               { return s.machine.Root() }
 func (s *Server) State() *fsm.Snapshot          { return s.machine.Snapshot() }
+
+func (s *Server) AcceptsDials(session string) bool { return len(s.view.DialServers(session)) > 0 }

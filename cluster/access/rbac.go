@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -16,10 +17,19 @@ const concurrency = 16
 
 type recheckKey struct{}
 
-// WithRecheck marks the checks made with ctx as concerning access that is in use. They do
+// withRecheck marks the checks made with ctx as concerning access that is in use. They do
 // not queue behind new requests.
-func WithRecheck(ctx context.Context) context.Context {
+func withRecheck(ctx context.Context) context.Context {
 	return context.WithValue(ctx, recheckKey{}, true)
+}
+
+// nodeRecheckTimeout keeps a slow API server from delaying other revocations. A review
+// that takes longer is cached for the node's next call.
+const nodeRecheckTimeout = 500 * time.Millisecond
+
+// WithNodeRecheck returns the context for checks that a node repeats periodically.
+func WithNodeRecheck(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(withRecheck(ctx), nodeRecheckTimeout)
 }
 
 func (a *Authorizer) review(ctx context.Context, user kube.User, rule kube.Rule) (bool, error) {

@@ -91,7 +91,7 @@ func Open(cfg Config) (*Ports, error) {
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch, pki.ALPNEnroll}, Roles: pki.Roles(),
 		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
-	}), portmux.Options{MaxConns: p.maxConns, Identify: p.connectionQuota, OnReject: func(r portmux.Rejection) {
+	}), portmux.Options{MaxConns: p.maxConns, Identify: p.connectionQuota, Expiry: loginExpiry, OnReject: func(r portmux.Rejection) {
 		cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
 	}})
 	if cfg.Compat != "" {
@@ -121,6 +121,15 @@ func (p *Ports) connectionQuota(state tls.ConnectionState) (name string, limit i
 		return id.String(), 0
 	}
 	return id.String(), max(p.cfg.Quotas.Connections, 0)
+}
+
+// loginExpiry makes a Kubernetes user reconnect with a new login, so that an open
+// connection does not preserve a revoked credential or group.
+func loginExpiry(state tls.ConnectionState) time.Time {
+	if id, err := pki.PeerID(state); err != nil || !id.IsKubernetes() {
+		return time.Time{}
+	}
+	return state.PeerCertificates[0].NotAfter
 }
 
 // Crowded reports whether the main port is close to its connection limit.

@@ -299,7 +299,9 @@ func (m *Mux) trackIdentity(c *conn, state tls.ConnectionState) bool {
 		m.byIdentity[name] = make(map[*conn]bool)
 	}
 	m.byIdentity[name][c] = true
+	stopExpiry := m.scheduleExpiry(c, state)
 	c.onClose = func() {
+		stopExpiry()
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if delete(m.byIdentity[name], c); len(m.byIdentity[name]) == 0 {
@@ -307,6 +309,16 @@ func (m *Mux) trackIdentity(c *conn, state tls.ConnectionState) bool {
 		}
 	}
 	return true
+}
+
+// scheduleExpiry closes the socket of c at Options.Expiry. Its reader then closes c.
+func (m *Mux) scheduleExpiry(c *conn, state tls.ConnectionState) (stop func() bool) {
+	if m.opts.Expiry != nil {
+		if at := m.opts.Expiry(state); !at.IsZero() {
+			return time.AfterFunc(time.Until(at), func() { _ = c.Conn.Close() }).Stop
+		}
+	}
+	return func() bool { return false }
 }
 
 // Disconnect closes all connections for which Options.Identify returned name, and

@@ -8,6 +8,8 @@ import (
 
 	"trivet/internal/serverpool"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
+	"trivet/tunnel/streamrpc"
 )
 
 // listenerIdleConns is the number of idle connections per relay for [Listen].
@@ -18,7 +20,7 @@ const listenerIdleConns = 2
 // the listener is closed or ctx is done.
 func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) net.Listener {
 	ctx, cancel := context.WithCancel(ctx)
-	l := &listener{conns: make(chan net.Conn), closed: make(chan struct{})}
+	l := &listener{manager: carriersvc.NewCarriersClient(pool), conns: make(chan net.Conn), closed: make(chan struct{})}
 	l.close = sync.OnceFunc(func() {
 		close(l.closed)
 		cancel()
@@ -37,10 +39,13 @@ func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logg
 	return l
 }
 
+var _ streamrpc.Gatekeeper = (*listener)(nil)
+
 type listener struct {
-	conns  chan net.Conn
-	closed chan struct{}
-	close  func()
+	manager carriersvc.CarriersClient
+	conns   chan net.Conn
+	closed  chan struct{}
+	close   func()
 }
 
 func (l *listener) Accept() (net.Conn, error) {

@@ -140,7 +140,7 @@ func (s *Set) Report() []*nodev1.Workload {
 }
 
 func (p *Pod) report() *nodev1.Pod {
-	r := &nodev1.Pod{Name: p.Name, Uid: p.UID, Ip: p.IP.String()}
+	r := &nodev1.Pod{Name: p.Name, Uid: p.UID, Ip: p.IP.String(), HostNetwork: p.Net.Host}
 	for _, c := range p.Containers {
 		rc := &nodev1.Container{Name: c.Name, Id: c.ID()}
 		for _, port := range c.Ports {

@@ -34,18 +34,37 @@ const (
 type listener struct {
 	net.Listener
 	node    *carrier.Node
-	streams chan *carrier.Stream
+	streams chan *servedStream
 	wg      sync.WaitGroup
 
 	done chan struct{} // closed once err is set
 	err  error
 }
 
+// A Gatekeeper is a listener that decides which authenticated users may have streams.
+type Gatekeeper interface {
+	// Admit returns an error to refuse a stream.
+	Admit(context.Context, carrier.Peer) error
+	// Monitor returns an error when the user loses access, or nil when ctx is done.
+	Monitor(context.Context, carrier.Peer) error
+}
+
+// A servedStream reports when the gRPC server closes it.
+type servedStream struct {
+	*carrier.Stream
+	closed func()
+}
+
+func (s *servedStream) Close() error {
+	s.closed()
+	return s.Stream.Close()
+}
+
 // NewListener serves carriers on inner, from users with one of roles, and returns a
 // listener for their streams. Closing it closes inner and resets all streams. The
-// gRPC server must use [Credentials].
+// gRPC server must use [Credentials]. inner may be a [Gatekeeper].
 func NewListener(inner net.Listener, certs *pki.Source, roles []pki.Role, logger *slog.Logger) net.Listener {
-	l := &listener{Listener: inner, streams: make(chan *carrier.Stream), done: make(chan struct{})}
+	l := &listener{Listener: inner, streams: make(chan *servedStream), done: make(chan struct{})}
 	l.node = carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
 		TLS:    pki.ServerConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: roles}),
 		Handle: l.handleStream, Budget: &flow.Budget{Bytes: windowBudget}, Logger: logger,
@@ -76,10 +95,24 @@ func (l *listener) handleStream(ctx context.Context, st *carrier.Stream) {
 		st.Reset(errs.New(codes.Unimplemented, tunnel.ReasonRejected, "this service accepts only gRPC streams"))
 		return
 	}
+	gate, gated := l.Listener.(Gatekeeper)
+	if gated {
+		if err := gate.Admit(ctx, st.Peer()); err != nil {
+			st.Reset(err)
+			return
+		}
+	}
+	ctx, closed := context.WithCancel(ctx)
+	defer closed()
 	select {
-	case l.streams <- st:
+	case l.streams <- &servedStream{st, closed}:
 	case <-ctx.Done():
 		st.Reset(nil)
+	}
+	if gated {
+		if err := gate.Monitor(ctx, st.Peer()); err != nil {
+			st.Reset(err)
+		}
 	}
 }
 

@@ -145,17 +145,13 @@ func (s *Service) mintPodGrants(caller string, d destination) (*carrierv1.WatchP
 	return resp, nil
 }
 
-// recheckTimeout keeps a slow API server from delaying other revocations. A review that
-// takes longer is cached for the node's next call.
-const recheckTimeout = 500 * time.Millisecond
-
 // CheckPodAccess reports which users still have their access. Only a definite denial
 // ends it.
 func (s *Service) CheckPodAccess(ctx context.Context, req *carrierv1.CheckPodAccessRequest) (*carrierv1.CheckPodAccessResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(access.WithRecheck(ctx), recheckTimeout)
+	ctx, cancel := access.WithNodeRecheck(ctx)
 	defer cancel()
 	resp := &carrierv1.CheckPodAccessResponse{Allowed: make([]bool, len(req.GetAccesses()))}
 	var checks errgroup.Group

@@ -33,11 +33,19 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	switch {
 	case err != nil:
 		return err
+	case agent == nil && req.GetRecheck():
+		// The agent is between sessions, as during an upgrade of its node.
+		return errs.New(codes.Aborted, "NOT_YOUR_POD", "pod %q has no agent", req.GetPodUid())
 	case agent.GetIdentity() != authz.Caller(ctx).String():
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s has no agent for pod %q", authz.Caller(ctx), req.GetPodUid())
 	}
 	if req.GetRecheck() {
-		return s.admit(access.WithRecheck(ctx), client, agent, req)
+		ctx, cancel := access.WithNodeRecheck(ctx)
+		defer cancel()
+		if err := s.admit(ctx, client, agent, req); access.IsDenied(err) {
+			return err
+		}
+		return nil
 	}
 	if err := s.admit(ctx, client, agent, req); !access.IsDenied(err) {
 		return err

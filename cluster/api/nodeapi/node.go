@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/engine"
 	"trivet/cluster/presence"
@@ -47,6 +48,7 @@ type Core interface {
 // Config configures a [Service].
 type Config struct {
 	Core     Core
+	Access   *access.Authorizer
 	Registry *presence.Registry
 	// IgnoreWorkloads discards the workloads that nodes report. It is set on Kubernetes.
 	IgnoreWorkloads bool
@@ -89,6 +91,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 	if err := s.catchUp(ctx, hello.GetHighest()); err != nil {
 		return err
 	}
+	s.restartOnScopeChange(ctx, caller.String())
 	if _, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{
 		Node: &commandv1.NodeRow{
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
@@ -172,6 +175,7 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 	if len(workloads) > maxWorkloads || pods > maxPods {
 		return errs.New(codes.InvalidArgument, "TOO_LARGE", "report has %d workloads and %d pods; the limits are %d and %d", len(workloads), pods, maxWorkloads, maxPods)
 	}
+	s.logOutOfScope(caller.String(), workloads)
 	_, err := s.cfg.Core.Propose(ctx, caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{
 		ReportWorkloads: &commandv1.ReportWorkloads{Node: caller.Name, Workloads: toStoredWorkloads(workloads)},
 	}})

@@ -24,7 +24,7 @@ var staticPodUID = regexp.MustCompile(`^[0-9a-f]{32}$`)
 func (o *object) setPod(p *corev1.Pod) {
 	o.labels, o.containers, o.desired = flatten(p.Labels), toContainers(&p.Spec), 1
 	o.pod = &commandv1.Pod{
-		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName,
+		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName, HostNetwork: p.Spec.HostNetwork,
 		Phase: phaseOf(p), Containers: o.containers, Spec: encodeSpec(&p.Spec),
 	}
 	o.state = stateOf(isReady(o), false)

@@ -133,9 +133,9 @@ func (r *Reviewer) review(ctx context.Context, l *lane, user kube.User, rule kub
 	for key, values := range info.Extra {
 		review.Spec.Extra[key] = authorizationv1.ExtraValue(values)
 	}
-	d := decision{at: r.now(), generation: r.bindings.generation.Load()}
+	d := decision{generation: r.bindings.generation.Load()}
 	err = r.client.Create(ctx, kube.SubjectAccessReviews, "", review)
-	d.allowed = review.Status.Allowed
+	d.allowed, d.at = review.Status.Allowed, r.now()
 	return d, err
 }
 

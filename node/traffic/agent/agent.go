@@ -79,6 +79,8 @@ type Agent struct {
 	yielded atomic.Bool
 	// withdrawn is set once the agent serves only its established connections.
 	withdrawn atomic.Bool
+	// watchLost is when the watch of intercepts ended, or nil while it is open.
+	watchLost atomic.Pointer[time.Time]
 }
 
 // Spawn starts an agent.
@@ -190,7 +192,7 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	}
 	self := ctx.Self()
 	sessions := &sessionLoop{
-		pod: a.cfg.Pod, version: a.cfg.Version, pool: a.cfg.Pool, logger: a.cfg.Logger, metrics: a.cfg.Metrics,
+		watchLost: &a.watchLost, pod: a.cfg.Pod, version: a.cfg.Version, pool: a.cfg.Pool, logger: a.cfg.Logger, metrics: a.cfg.Metrics,
 		apiPort: a.cfg.servicePort(), forwarder: a.cfg.Forwarder,
 		id:   a.session,
 		push: func(ctx context.Context, m Msg) error { return self.Push(ctx, m) },
@@ -263,7 +265,7 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 
 // scheduleTick keeps ticks coming while there is anything to check.
 func (a *agentActor) scheduleTick(ctx *actor.Ctx[Msg]) {
-	if !a.ticking && len(a.leases)+len(a.native)+len(a.shared) > 0 {
+	if !a.ticking && len(a.intercepts)+len(a.leases)+len(a.native)+len(a.shared) > 0 {
 		a.ticking = true
 		ctx.After(tickInterval, tick{})
 	}

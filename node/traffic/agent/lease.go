@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"trivet/internal/interceptmd"
+	"trivet/internal/ticket"
 	"trivet/proto/telepresence/manager"
 )
 
 // recordLeases notes the leases in the latest snapshot. It keeps those of unlisted
-// intercepts that may still have connections.
+// intercepts that may still have connections. A revocation ends the lease at once.
 func (a *agentActor) recordLeases() {
 	for id := range a.leases {
 		if !a.hasIntercept(id) {
@@ -18,7 +19,9 @@ func (a *agentActor) recordLeases() {
 	}
 	for _, info := range a.intercepts {
 		delete(a.leases, info.GetId())
-		if end, ok := interceptmd.LeaseEnd(info); ok {
+		if interceptmd.IsRevoked(info) {
+			a.leases[info.GetId()] = time.Time{}
+		} else if end, ok := interceptmd.LeaseEnd(info); ok {
 			a.leases[info.GetId()] = end
 		}
 	}
@@ -27,12 +30,19 @@ func (a *agentActor) recordLeases() {
 // expireLeases drops the intercepts whose lease has ended, and reports whether there
 // were any. The manager removes them too, but only while it has a quorum.
 func (a *agentActor) expireLeases() (expired bool) {
+	if a.isCutOff() {
+		for _, id := range a.pod.Routes.Intercepts() {
+			a.leases[id] = time.Time{}
+		}
+	}
 	for id, end := range a.leases {
 		if time.Now().Before(end) {
 			continue
 		}
 		expired = true
-		a.cfg.Logger.Info("intercept lease expired", "intercept", id)
+		if a.hasIntercept(id) {
+			a.cfg.Logger.Info("intercept lease ended", "intercept", id)
+		}
 		delete(a.leases, id)
 		a.intercepts = slices.DeleteFunc(a.intercepts, func(info *manager.InterceptInfo) bool { return info.GetId() == id })
 		if a.pod != nil {
@@ -40,6 +50,13 @@ func (a *agentActor) expireLeases() (expired bool) {
 		}
 	}
 	return expired
+}
+
+// isCutOff reports whether the agent has been without the manager for so long that it may
+// have missed a revocation.
+func (a *agentActor) isCutOff() bool {
+	lost := a.watchLost.Load()
+	return a.pod != nil && lost != nil && time.Since(*lost) > ticket.AccessLease && !a.withdrawn.Load() && !a.yielded.Load()
 }
 
 // hasIntercept reports whether the pod has served an intercept that has not yet ended.

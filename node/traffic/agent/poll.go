@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/actor"
+	"trivet/internal/interceptmd"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 )
@@ -32,8 +33,8 @@ func (a *agentActor) pollMissingIntercepts(ctx *actor.Ctx[Msg]) {
 		ctx.Go("poll "+id, func(ctx context.Context) Msg {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
-			_, err := managersvc.NewManagerClient(pool).GetIntercept(ctx, &manager.GetInterceptRequest{Name: id})
-			return pollResult{id, status.Code(err) == codes.NotFound}
+			info, err := managersvc.NewManagerClient(pool).GetIntercept(ctx, &manager.GetInterceptRequest{Name: id})
+			return pollResult{id, status.Code(err) == codes.NotFound || interceptmd.IsRevoked(info)}
 		})
 	}
 }

@@ -43,11 +43,12 @@ var errStreamEnded = status.Error(codes.NotFound, "session stream closed by serv
 
 // A sessionLoop maintains an agent's session with the manager.
 type sessionLoop struct {
-	pod     *workload.Pod
-	version string
-	pool    *serverpool.Pool
-	logger  *slog.Logger
-	metrics *Metrics
+	watchLost *atomic.Pointer[time.Time]
+	pod       *workload.Pod
+	version   string
+	pool      *serverpool.Pool
+	logger    *slog.Logger
+	metrics   *Metrics
 	// apiPort is the port of the agent service, or 0.
 	apiPort   uint16
 	forwarder *forward.Forwarder
@@ -189,11 +190,13 @@ func (k *sessionLoop) watchIntercepts(
 	if err != nil {
 		return err
 	}
+	defer func() { k.watchLost.CompareAndSwap(nil, new(time.Now())) }()
 	for {
 		snap, err := stream.Recv()
 		if err != nil {
 			return streamErr(err)
 		}
+		k.watchLost.Store(nil)
 		if onFirst != nil {
 			onFirst()
 			onFirst = nil

@@ -18,7 +18,7 @@ const (
 	// renewInterval bounds the delay before a denial or a policy change takes effect.
 	renewInterval = time.Second
 	// leaseDuration is how long connections stay open while the manager is unreachable.
-	leaseDuration = 10 * time.Minute
+	leaseDuration = ticket.AccessLease
 	// idleRetention keeps a revoked lease until all grants that predate it have expired.
 	idleRetention = 2 * ticket.TTL
 	// maxLeaseStreams leaves room for other users under the node's limit.

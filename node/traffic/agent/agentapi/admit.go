@@ -36,19 +36,20 @@ type Admitter struct {
 
 	mu       sync.Mutex
 	admitted map[string]time.Time // guarded by mu; last admission by session
+	holds    map[use]*hold        // guarded by mu
 }
 
 // NewAdmitter returns an Admitter for the pod with the given UID.
 func NewAdmitter(pool *serverpool.Pool, pod string) *Admitter {
 	return &Admitter{
 		pod: pod, pool: pool, unknownLimiter: rate.NewLimiter(unknownSessionRate, unknownSessionBurst),
-		admitted: make(map[string]time.Time),
+		admitted: make(map[string]time.Time), holds: make(map[use]*hold),
 	}
 }
 
-// Admit returns an error unless session may use the agent and, if destination
-// (IP:PORT) is not empty, connect to it from the pod.
-func (a *Admitter) Admit(ctx context.Context, session, destination string) error {
+// Admit returns an error unless the manager allows req. It fills in the pod.
+func (a *Admitter) Admit(ctx context.Context, req *nodev1.AdmitClientRequest) error {
+	session := req.GetSessionId()
 	if session == "" || len(session) > compat.MaxSessionID {
 		return errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).WithHint("send the session that ArriveAsClient returned")
 	}
@@ -57,7 +58,7 @@ func (a *Admitter) Admit(ctx context.Context, session, destination string) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
-	req := &nodev1.AdmitClientRequest{SessionId: session, PodUid: a.pod, Destination: destination}
+	req.PodUid = a.pod
 	_, err := nodesvc.NewNodeControlClient(a.pool).AdmitClient(ctx, req)
 	if err == nil {
 		a.recordAdmission(session)

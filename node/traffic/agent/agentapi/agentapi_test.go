@@ -421,3 +421,35 @@ func TestPendingDialsExpire(t *testing.T) {
 		}
 	})
 }
+
+func TestRevocationEndsStreams(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	s := r.openTunnel(connID(t, ln.Addr().String()))
+	if err := compat.WaitDialOK(r.ctx, s); err != nil {
+		t.Fatal(err)
+	}
+	r.manager.OnAdmit(func(req *nodev1.AdmitClientRequest) error {
+		if req.GetRecheck() || len(req.GetResolved()) > 0 {
+			return status.Error(codes.PermissionDenied, "revoked")
+		}
+		return nil
+	})
+	conn, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := conn.Read(make([]byte, 1)); err == nil || r.ctx.Err() != nil {
+		t.Errorf("the connection stayed open: %v", err)
+	}
+	got, err := r.agent.Lookup(r.ctx, &manager.LookupRequest{Session: &manager.SessionInfo{SessionId: "s"}, Name: "localhost."})
+	if err != nil || len(got.GetIps()) > 0 {
+		t.Errorf("Lookup() of a hidden address = %v, %v; want no addresses", got, err)
+	}
+}

@@ -19,6 +19,7 @@ import (
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/compat"
 )
@@ -44,8 +45,6 @@ const (
 	pingIdle, pingTimeout = 30 * time.Second, 10 * time.Second
 	// minPing is lenient because stock clients choose their own ping interval.
 	minPing = time.Second
-	// readmitInterval is how often an open dial stream is authorized again.
-	readmitInterval = 30 * time.Second
 	// lookupTimeout bounds a name lookup.
 	lookupTimeout = 4 * time.Second
 )
@@ -129,8 +128,9 @@ func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo
 
 // WatchDial streams dial requests to a client.
 func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DialRequest]) error {
-	ctx, id := stream.Context(), client.GetSessionId()
-	if err := s.cfg.Clients.Admit(ctx, id, ""); err != nil {
+	id := client.GetSessionId()
+	ctx, err := s.cfg.Clients.Hold(stream.Context(), id, "")
+	if err != nil {
 		return err
 	}
 	d, err := s.dials.addStream(id)
@@ -142,23 +142,17 @@ func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStrea
 	if err := stream.SendHeader(nil); err != nil {
 		return err
 	}
-	readmit := time.NewTicker(readmitInterval)
-	defer readmit.Stop()
 	for {
 		select {
 		case req := <-d.requests:
 			if err := stream.Send(req); err != nil {
 				return err
 			}
-		case <-readmit.C:
-			switch err := s.cfg.Clients.Admit(ctx, id, ""); errs.Code(err) {
-			case codes.NotFound:
-				return nil // like the manager, close cleanly when the session ends
-			case codes.PermissionDenied, codes.FailedPrecondition:
+		case <-ctx.Done():
+			if err := context.Cause(ctx); errs.Code(err) != codes.NotFound {
 				return err
 			}
-		case <-ctx.Done():
-			return ctx.Err()
+			return nil // like the manager, close cleanly when the session ends
 		case <-s.stopping:
 			return errStopping()
 		}
@@ -183,8 +177,8 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	case requested:
 		return errs.New(codes.DeadlineExceeded, tunnel.ReasonCanceled, "dial request for connection %s expired", info.ConnID)
 	}
-	ctx := stream.Context()
-	if err := s.cfg.Clients.Admit(ctx, info.SessionID, info.ConnID.Destination().String()); err != nil {
+	ctx, err := s.cfg.Clients.Hold(stream.Context(), info.SessionID, info.ConnID.Destination().String())
+	if err != nil {
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
 	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Network.DialContext)
@@ -192,7 +186,8 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 
 // Lookup resolves a name as the pod would. An unknown name yields no addresses.
 func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*manager.LookupResponse, error) {
-	if err := s.cfg.Clients.Admit(ctx, req.GetSession().GetSessionId(), ""); err != nil {
+	admission := &nodev1.AdmitClientRequest{SessionId: req.GetSession().GetSessionId()}
+	if err := s.cfg.Clients.Admit(ctx, admission); err != nil {
 		return nil, err
 	}
 	name := req.GetName()
@@ -212,6 +207,11 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	out := new(manager.LookupResponse)
 	for _, ip := range ips {
 		out.Ips = append(out.Ips, ip.AsSlice())
+		admission.Resolved = append(admission.Resolved, ip.String())
 	}
-	return out, nil
+	// A name in a namespace that the client cannot list must look like an unknown one.
+	if err = s.cfg.Clients.Admit(ctx, admission); isRefusal(err) {
+		return new(manager.LookupResponse), nil
+	}
+	return out, err
 }

@@ -1,0 +1,41 @@
+package nodeapi
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/access"
+	"trivet/internal/errs"
+	nodev1 "trivet/proto/trivet/node/v1"
+)
+
+// restartOnScopeChange ends a node's stream when its scope changes, so that it reports the
+// pods that were ignored before.
+func (s *Service) restartOnScopeChange(ctx context.Context, identity string) {
+	before, _ := s.cfg.Core.Root().Identity(identity)
+	s.cfg.Access.Hold(ctx, func(context.Context) error {
+		if now, _ := s.cfg.Core.Root().Identity(identity); !proto.Equal(now.GetScope(), before.GetScope()) {
+			return errs.New(codes.Aborted, access.ReasonChanged, "the restrictions of %s changed", identity).WithHint("reconnect")
+		}
+		return nil
+	})
+}
+
+// logOutOfScope reports the pods that the state machine will ignore.
+func (s *Service) logOutOfScope(identity string, workloads []*nodev1.Workload) {
+	root, count, example := s.cfg.Core.Root(), 0, ""
+	for _, w := range workloads {
+		for _, pod := range w.GetPods() {
+			if !root.MayHost(identity, w.GetNamespace(), pod.GetIp()) {
+				count++
+				example = fmt.Sprintf("%.63s/%.253s at %.45s", w.GetNamespace(), pod.GetName(), pod.GetIp())
+			}
+		}
+	}
+	if count > 0 {
+		s.cfg.Logger.Warn("ignoring pods outside the node's restrictions", "identity", identity, "pods", count, "example", example)
+	}
+}

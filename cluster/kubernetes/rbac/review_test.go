@@ -1,0 +1,68 @@
+package rbac
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	authenticationv1 "k8s.io/api/authentication/v1"
+	authorizationv1 "k8s.io/api/authorization/v1"
+	"k8s.io/client-go/rest"
+
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+)
+
+func TestReviewCache(t *testing.T) {
+	var reviews atomic.Int32
+	var forbidden atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		reviews.Add(1)
+		var review authorizationv1.SubjectAccessReview
+		if err := json.NewDecoder(req.Body).Decode(&review); err != nil || forbidden.Load() {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
+		s := review.Spec
+		review.Status.Allowed = fmt.Sprintln(s.User, s.UID, s.Groups, s.Extra) == "alice 7 [dev] map[scope:[full]]\n"
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(review)
+	}))
+	defer server.Close()
+	client, err := kube.NewClient(&rest.Config{Host: server.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, now := New(client), time.Now()
+	r.now = func() time.Time { return now }
+	check := func(scope string, want bool, wantReviews int32) error {
+		t.Helper()
+		user := kube.NewUser(authenticationv1.UserInfo{
+			Username: "alice", UID: "7", Groups: []string{"dev"}, Extra: map[string]authenticationv1.ExtraValue{"scope": {scope}},
+		})
+		got, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", "a", "web"))
+		if n := reviews.Swap(0); got != want || n != wantReviews {
+			t.Errorf("Check(%s) = %v, %v after %d reviews; want %v after %d", scope, got, err, n, want, wantReviews)
+		}
+		return err
+	}
+	err = errors.Join(check("full", true, 1), check("full", true, 0), check("read", false, 1), check("read", false, 0))
+	r.bindings.generation.Add(1)
+	if err := errors.Join(err, check("read", false, 1)); err != nil {
+		t.Fatal(err)
+	}
+
+	// A rule that the server itself lacks is not a denial of the user.
+	now = now.Add(allowTTL)
+	forbidden.Store(true)
+	if err := check("full", false, 1); errs.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "subjectaccessreviews") {
+		t.Errorf("Check() = %v, want FailedPrecondition with the server's rule", err)
+	}
+}

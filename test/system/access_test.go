@@ -1,0 +1,54 @@
+package system
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"trivet/internal/render"
+	"trivet/test/harness"
+)
+
+// The client is stopped during each revocation, so the node must enforce it.
+func TestRevocationClosesConnections(t *testing.T) {
+	c := harness.Start(t)
+	local := httptest.NewServer(http.NotFoundHandler())
+	defer local.Close()
+	for _, step := range []struct{ revoke, cause string }{
+		{"policy set dev --allow copy", `policy "dev" does not allow "steal"`},
+		{"identity deny client/" + harness.ClientContext + " --reason stolen", "stolen"},
+	} {
+		i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--path", "direct"}})
+		conn := openConn(t, c.V4)
+		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
+		resp, readErr := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err := errors.Join(err, readErr, i.Signal(syscall.SIGSTOP)); err != nil || resp.StatusCode != http.StatusNotFound {
+			t.Fatalf("request to the local process: %v, %v", resp, err)
+		}
+		start := time.Now()
+		c.MustRun(t, strings.Fields(step.revoke)...)
+		// A stopped client would lose its streams anyway, but much later.
+		_ = conn.SetReadDeadline(time.Now().Add(15 * time.Second))
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("Read() after %q = %v, want ECONNRESET", step.revoke, err)
+		}
+		t.Logf("%s: connection reset after %s", step.revoke, time.Since(start))
+		if err := i.Signal(syscall.SIGCONT); err != nil {
+			t.Fatal(err)
+		}
+		if code, err := i.Wait(harness.Deadline(t, waitTimeout)); err != nil || code != render.ExitDenied {
+			t.Errorf("exit %d, %v; want %d\n%s", code, err, render.ExitDenied, i.Stderr())
+		}
+		if e := i.Events("failed", 0); len(e) == 0 || !strings.Contains(e[0].Message, step.cause) {
+			t.Errorf("the owner was told %+v, want %q", e, step.cause)
+		}
+		c.MustRun(t, "policy", "allow", "dev", "steal")
+	}
+}
