@@ -25,7 +25,7 @@ func (a *Authorizer) Require(ctx context.Context, sub Subject, req Request) erro
 	if err := a.Check(ctx, sub, req); !IsDenied(err) {
 		return err
 	}
-	a.CatchUp(ctx)
+	a.catchUp(ctx)
 	err := a.Check(ctx, sub, req)
 	if IsDenied(err) {
 		a.Audit(ctx, sub, &commandv1.RecordAudit{Action: "access." + string(req.Verb), Subject: req.target(), DenialReason: errs.Reason(err)})
@@ -33,8 +33,8 @@ func (a *Authorizer) Require(ctx context.Context, sub Subject, req Request) erro
 	return err
 }
 
-// CatchUp waits briefly for the local state to include all committed changes.
-func (a *Authorizer) CatchUp(ctx context.Context) {
+// catchUp waits briefly for the local state to include all committed changes.
+func (a *Authorizer) catchUp(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	_, _ = a.cfg.Core.Read(ctx, engine.Linearizable, 0) // without a leader, the local state decides

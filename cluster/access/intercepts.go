@@ -12,6 +12,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/existing"
 	"trivet/internal/kube"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -19,11 +20,14 @@ import (
 
 // InterceptRequests returns the permissions that an intercept needs.
 func InterceptRequests(spec *manager.InterceptSpec) []Request {
-	verb := Steal
+	var reqs []Request
 	if spec.GetWiretap() {
-		verb = Copy
+		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetAgent(), Copy})
 	}
-	reqs := []Request{{spec.GetNamespace(), spec.GetAgent(), verb}}
+	// A copy must not disturb the application's connections.
+	if mode, _ := existing.FromMetadata(spec.GetMetadata()); !spec.GetWiretap() || spec.GetReplace() || mode != existing.Keep {
+		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetAgent(), Steal})
+	}
 	if spec.GetReplace() {
 		reqs = append(reqs, Request{spec.GetNamespace(), spec.GetAgent(), Replace})
 	}
@@ -53,9 +57,7 @@ func (a *Authorizer) CheckIntercept(ctx context.Context, sub Subject, row *comma
 // recheckIntercepts revokes the intercepts that are no longer allowed. round bounds the
 // checks, and ctx the writes.
 func (a *Authorizer) recheckIntercepts(ctx, round context.Context) {
-	// The first pass makes the decisions that need not wait for the API server.
-	immediate, cancel := context.WithCancel(round)
-	cancel()
+	immediate := withoutWaiting(round)
 	var writes, reviews errgroup.Group
 	writes.SetLimit(concurrency)
 	reviews.SetLimit(concurrency)

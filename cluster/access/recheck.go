@@ -28,7 +28,8 @@ func (a *Authorizer) Run(ctx context.Context) {
 	defer a.startRound() // interrupts checks in progress
 	wg.Go(func() {
 		for round := range a.rounds(ctx) {
-			if a.cfg.IsLeader() {
+			if a.cfg.IsLeader() && a.cfg.Core.Root().Len(fsm.TableIntercepts) > 0 {
+				a.catchUp(ctx) // a new leader may still be applying the log
 				a.recheckIntercepts(ctx, round)
 			}
 		}
@@ -91,13 +92,25 @@ func (a *Authorizer) Hold(ctx context.Context, check func(context.Context) error
 	stream := ctx.Value(streamKey{}).(*heldStream)
 	go func() {
 		for round := range a.rounds(ctx) {
-			if err := check(round); IsDenied(err) || errs.Reason(err) == ReasonChanged {
+			err := check(withoutWaiting(round))
+			if !IsDenied(err) && a.cfg.RBAC != nil {
+				err = check(round)
+			}
+			if IsDenied(err) || errs.Reason(err) == ReasonChanged {
 				a.endedStreams.Add(1)
 				stream.cancel(revocation{err})
 				return
 			}
 		}
 	}()
+}
+
+// withoutWaiting returns a context for a first pass that makes only the decisions that do
+// not have to wait for the API server.
+func withoutWaiting(round context.Context) context.Context {
+	ctx, cancel := context.WithCancel(round)
+	cancel()
+	return ctx
 }
 
 // Stats returns the number of revocations by kind, and the number of actions whose audit

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/harness"
 	"trivet/test/wait"
 )
@@ -43,6 +44,10 @@ func (c *stack) awaitBackend(backend, when string) {
 // until the test ends.
 func (c *stack) startIntercept(text string) {
 	c.t.Helper()
+	policy := &operatorv1.Policy{Name: "developers", Namespaces: []string{"default"}, AllowSteal: true, AllowEnv: true}
+	if _, err := c.all.PutPolicy(harness.Deadline(c.t, rpcTimeout), &operatorv1.PutPolicyRequest{Policy: policy}); err != nil {
+		c.t.Fatal(err)
+	}
 	ln := c.listen()
 	local := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, text) }))
 	local.Listener.Close()

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/devenv"
 	"trivet/internal/render"
 	"trivet/test/harness"
 )
@@ -23,9 +24,10 @@ func TestRevocationClosesConnections(t *testing.T) {
 	defer local.Close()
 	for _, step := range []struct{ revoke, cause string }{
 		{"policy set dev --allow copy", `policy "dev" does not allow "steal"`},
-		{"identity deny client/" + harness.ClientContext + " --reason stolen", "stolen"},
+		{"identity deny client/" + devenv.UserName() + " --reason stolen", "stolen"},
 	} {
-		i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--path", "direct"}})
+		i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: local.Listener.Addr().(*net.TCPAddr).Port, Args: []string{"--path", "direct"}})
+		i.Await(t, waitTimeout, "active", 0)
 		conn := openConn(t, c.V4)
 		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n")
 		resp, readErr := http.ReadResponse(bufio.NewReader(conn), nil)

@@ -151,18 +151,35 @@ func (s *Service) CheckPodAccess(ctx context.Context, req *carrierv1.CheckPodAcc
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
+	root := s.cfg.Core.Root()
+	allowed := s.recheckAll(ctx, req.GetAccesses())
+	if slices.Contains(allowed, false) {
+		// A server that is catching up may not have the policies yet.
+		latest, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
+		if err != nil {
+			return nil, err
+		}
+		if latest != root {
+			allowed = s.recheckAll(ctx, req.GetAccesses())
+		}
+	}
+	return &carrierv1.CheckPodAccessResponse{Allowed: allowed}, nil
+}
+
+func (s *Service) recheckAll(ctx context.Context, accesses []*carrierv1.PodAccess) []bool {
 	ctx, cancel := access.WithNodeRecheck(ctx)
 	defer cancel()
-	resp := &carrierv1.CheckPodAccessResponse{Allowed: make([]bool, len(req.GetAccesses()))}
+	allowed := make([]bool, len(accesses))
 	var checks errgroup.Group
 	checks.SetLimit(maxRechecks)
-	for i, a := range req.GetAccesses() {
+	for i, a := range accesses {
 		checks.Go(func() error {
-			resp.Allowed[i] = !access.IsDenied(s.recheck(ctx, a))
+			allowed[i] = !access.IsDenied(s.recheck(ctx, a))
 			return nil
 		})
 	}
-	return resp, checks.Wait()
+	_ = checks.Wait() // the checks return no errors
+	return allowed
 }
 
 func (s *Service) recheck(ctx context.Context, a *carrierv1.PodAccess) error {

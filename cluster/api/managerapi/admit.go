@@ -9,6 +9,7 @@ import (
 	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/egress"
+	"trivet/cluster/engine"
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -39,19 +40,30 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	case agent.GetIdentity() != authz.Caller(ctx).String():
 		return errs.New(codes.PermissionDenied, "NOT_YOUR_POD", "%s has no agent for pod %q", authz.Caller(ctx), req.GetPodUid())
 	}
+	admit := s.admit
 	if req.GetRecheck() {
-		ctx, cancel := access.WithNodeRecheck(ctx)
-		defer cancel()
-		if err := s.admit(ctx, client, agent, req); access.IsDenied(err) {
-			return err
-		}
-		return nil
+		admit = s.readmit
 	}
-	if err := s.admit(ctx, client, agent, req); !access.IsDenied(err) {
+	if err := admit(ctx, client, agent, req); !access.IsDenied(err) {
 		return err
 	}
-	s.cfg.Access.CatchUp(ctx)
-	return s.admit(ctx, client, agent, req)
+	// The local state may be stale; confirm before denying.
+	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
+		return err
+	}
+	return admit(ctx, client, agent, req)
+}
+
+// readmit is like admit, but returns only definite denials.
+func (s *Service) readmit(ctx context.Context, client, agent *commandv1.SessionRow, req *nodev1.AdmitClientRequest) error {
+	ctx, cancel := access.WithNodeRecheck(ctx)
+	defer cancel()
+	err := s.admit(ctx, client, agent, req)
+	// A server that just started knows no destinations.
+	if !access.IsDenied(err) || errs.Reason(err) == reasonNotAllowed && s.cfg.Catalog.Ready(ctx) != nil {
+		return nil
+	}
+	return err
 }
 
 func (s *Service) admit(ctx context.Context, client, agent *commandv1.SessionRow, req *nodev1.AdmitClientRequest) error {

@@ -50,9 +50,11 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
 }
 
+const reasonNotAllowed = "OUTBOUND_NOT_ALLOWED"
+
 // notAllowed is the same for a foreign pod and an unused address.
 func notAllowed(to netip.AddrPort) error {
-	return errs.New(codes.PermissionDenied, "OUTBOUND_NOT_ALLOWED", "outbound connections to %s are not allowed", to).
+	return errs.New(codes.PermissionDenied, reasonNotAllowed, "outbound connections to %s are not allowed", to).
 		WithHint("a pod or Service requires the verb connect in its namespace, and a configured subnet requires it in all; see docs/peers.md")
 }
 

@@ -90,6 +90,9 @@ Lists all namespaces unless --namespace is set.`,
 			if err != nil {
 				return err
 			}
+			if len(rows) == 0 && a.Flags.Namespace == "" {
+				a.Printer().Notef("Only namespaces that you may access are listed. Use --namespace to check one.")
+			}
 			return render.List(a.Printer(), cli.Map(rows, viewWorkload), revision, "workloads", []render.Column[workloadView]{
 				{Name: "NAME", Value: func(w workloadView) string { return w.Name }},
 				{Name: "NAMESPACE", Value: func(w workloadView) string { return w.Namespace }},
