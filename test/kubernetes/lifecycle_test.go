@@ -128,7 +128,7 @@ func (l *lifecycle) upgrade(t *testing.T) {
 	checkReplacement, checkRecording, finishForwarded := l.startReplacement(t), l.startRecording(t), l.startForwardedDownload(t)
 	finish, stop := startDownload(t, l.url, "laptop"), startLoad(t, l.url)
 	run(t, kubetest.Laptop, "helm", "upgrade", "trivet", cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "image.tag=next")
-	awaitTrivet(t)
+	awaitUpgrade(t, "next")
 	finish()
 	finishForwarded()
 	wait.For(t, timeout, "only the new pods remain", func() error {

@@ -17,6 +17,21 @@ import (
 // tickingPod writes to its log whenever it is not paused.
 const tickingPod = `containers: [{name: app, image: $IMAGE, command: [sh, -c, "sample & while sleep 0.2; do echo tick; done"]}]`
 
+// awaitUpgrade waits until all pods that are not terminating are ready and run the tag.
+// awaitTrivet would also wait for the old node pods to drain.
+func awaitUpgrade(t *testing.T, tag string) {
+	kubectl(t, "-n", kubetest.Namespace, "rollout", "status", "statefulset", "--timeout", (2 * timeout).String())
+	wait.For(t, timeout, "the new node pods have taken over", func() error {
+		for _, pod := range (namespace{kubetest.Namespace}).pods(t, "app.kubernetes.io/component=node") {
+			image, status := pod.Spec.Containers[0].Image, pod.Status.ContainerStatuses
+			if !strings.HasSuffix(image, ":"+tag) || len(status) == 0 || !status[0].Ready {
+				return fmt.Errorf("pod %s with image %s is outdated or unready", pod.Name, image)
+			}
+		}
+		return nil
+	})
+}
+
 // startReplacement replaces a container. The returned function checks that it has not
 // run since.
 func (l *lifecycle) startReplacement(t *testing.T) (check func()) {

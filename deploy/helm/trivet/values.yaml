@@ -48,6 +48,7 @@ node:
   # auto, sk_lookup or nftables.
   steal: auto
   # How long a replaced pod keeps its open connections. It exits after the last one.
+  # "helm upgrade --wait" waits for that too, so its timeout must be longer.
   drainSeconds: 3600
   # The number or percentage of nodes that are upgraded at a time.
   maxSurge: 10%

@@ -163,6 +163,7 @@ type agentActor struct {
 	native        map[forward.Port]*nativePort
 	shared        map[string]*sharedState // by intercept ID
 	leases        map[string]time.Time    // end by intercept ID
+	keptArmed     bool                    // the previous process was still stealing when it yielded
 	graceEnd      time.Time               // no client counts as away before this
 	starting      bool                    // the pod has been without an agent until now
 	ticking       bool                    // a tick is scheduled
@@ -380,7 +381,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 		case err == nil:
 			a.serving[port] = s.Intercept
 			// Connections made while the owner was away bypass the intercept too.
-			if before[port] != s.Intercept || !wasArmed[port] {
+			if (before[port] != s.Intercept || !wasArmed[port]) && !a.isContinued(s.Waiting) {
 				a.existingNotes[port] = a.handleExisting(ctx, forward.Rule{Target: s.Target, Port: port})
 			}
 			// Approve a replacement only once the container is paused.

@@ -85,6 +85,7 @@ func (a *agentActor) disarmInherited(p plan) {
 		}
 	}
 	keys, err := a.pod.Backend.ArmedKeys()
+	a.keptArmed = len(keys) > 0
 	errs := []error{err}
 	for _, k := range keys {
 		if !wanted[k] {

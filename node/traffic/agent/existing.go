@@ -36,6 +36,12 @@ func listExisting(pod *forward.Pod, r forward.Rule) ([]steal.ExistingConn, error
 	return conns, err
 }
 
+// isContinued reports whether an intercept has just been handed over without a gap. The
+// previous process has then dealt with its existing connections.
+func (a *agentActor) isContinued(waiting bool) bool {
+	return !waiting && a.keptArmed && time.Now().Before(a.graceEnd)
+}
+
 // handleExisting applies an intercept's policy to the application's established
 // connections and returns a note for the review.
 func (a *agentActor) handleExisting(ctx *actor.Ctx[Msg], r forward.Rule) string {

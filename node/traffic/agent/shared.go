@@ -133,8 +133,7 @@ func (a *agentActor) reviewShared(ctx *actor.Ctx[Msg], p plan, failed map[forwar
 func (a *agentActor) startShared(ctx *actor.Ctx[Msg], s shared) *sharedState {
 	state := &sharedState{rule: s.Rule}
 	state.passed, _ = countPassed(a.cfg.Pod, a.pod.Backend, s.Port) // not all backends count
-	// After a handover, the previous process has already dealt with existing connections.
-	if s.Waiting || !time.Now().Before(a.graceEnd) {
+	if !a.isContinued(s.Waiting) {
 		state.existingNote = a.handleExisting(ctx, s.Rule)
 	}
 	return state

@@ -26,7 +26,7 @@ const (
 	// resumeAllTimeout limits resuming all containers at shutdown.
 	resumeAllTimeout = 5 * time.Second
 	// inheritGrace is the time that agents have to claim the previous Source's pauses.
-	inheritGrace = 3 * time.Second
+	inheritGrace = 5 * time.Second
 )
 
 // pauseRequest lists the containers of a pod that should be paused.
