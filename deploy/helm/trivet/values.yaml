@@ -66,12 +66,12 @@ login:
   # The groups that may log in. Logging in gives access to no namespace.
   groups: [system:authenticated]
 
-# Nodes run modules only if one of these is set.
 modules:
-  # The public keys of trusted signers by name:
+  # Lets operators run eBPF modules on the nodes, which amounts to root there.
+  enabled: true
+  # The public keys of trusted signers by name. If there are any, modules must be signed:
   # --set-file modules.trustedKeys.release=release.pub
   trustedKeys: {}
-  allowUnsigned: false
 
 debug:
   # Serves "trivet debug" on each node.

@@ -22,7 +22,7 @@ compat:
   namespaces: {{ toJson .Values.telepresence.namespaces }}
 {{- end }}
 modules:
-  allowUnsigned: {{ .Values.modules.allowUnsigned }}
+  allowUnsigned: {{ empty .Values.modules.trustedKeys }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
 log: {{ toJson .Values.log }}
 {{- end }}
@@ -49,13 +49,9 @@ compat:
   namespaces: {{ toJson .Values.telepresence.namespaces }}
 {{- end }}
 modules:
-  {{- if .Values.modules.allowUnsigned }}
-  enabled: true
-  allowUnsigned: true
-  {{- else }}
-  enabled: {{ not (empty .Values.modules.trustedKeys) }}
+  enabled: {{ .Values.modules.enabled }}
+  allowUnsigned: {{ empty .Values.modules.trustedKeys }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
-  {{- end }}
 debug:
   enabled: {{ .Values.debug.enabled }}
   allowOperators: {{ .Values.debug.allowOperators }}
