@@ -124,6 +124,7 @@ var table = map[string][]pki.Role{
 	// Narrowed per service by serviceRoles.
 	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
 	carrierSvc + "WatchPodGrants":  roles(pki.RoleClient, pki.RoleOperator),
+	carrierSvc + "AdmitPodStream":  roles(pki.RoleNode),
 	carrierSvc + "CheckPodAccess":  roles(pki.RoleNode),
 
 	moduleSvc + "Push":     roles(pki.RoleOperator),

@@ -15,6 +15,7 @@ import (
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
+	v1 "trivet/proto/trivet/node/v1"
 	unsafe "unsafe"
 )
 
@@ -576,6 +577,7 @@ type Open struct {
 	//	*Open_PodPort
 	//	*Open_Grpc
 	//	*Open_Warning
+	//	*Open_Pod
 	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -663,6 +665,15 @@ func (x *Open) GetWarning() *Warning {
 	return nil
 }
 
+func (x *Open) GetPod() *PodStream {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Pod); ok {
+			return x.Pod
+		}
+	}
+	return nil
+}
+
 type isOpen_Target interface {
 	isOpen_Target()
 }
@@ -692,6 +703,11 @@ type Open_Warning struct {
 	Warning *Warning `protobuf:"bytes,5,opt,name=warning,proto3,oneof"`
 }
 
+type Open_Pod struct {
+	// Another use of a pod. Only clients send it.
+	Pod *PodStream `protobuf:"bytes,6,opt,name=pod,proto3,oneof"`
+}
+
 func (*Open_Inbound) isOpen_Target() {}
 
 func (*Open_Missed) isOpen_Target() {}
@@ -701,6 +717,8 @@ func (*Open_PodPort) isOpen_Target() {}
 func (*Open_Grpc) isOpen_Target() {}
 
 func (*Open_Warning) isOpen_Target() {}
+
+func (*Open_Pod) isOpen_Target() {}
 
 // Warning reports a limitation of an intercept.
 type Warning struct {
@@ -1059,6 +1077,393 @@ func (x *PodPort) GetDryRun() bool {
 	return false
 }
 
+// PodStream asks the node to act in a pod.
+type PodStream struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod grant, which selects the pod.
+	Grant []byte `protobuf:"bytes,1,opt,name=grant,proto3" json:"grant,omitempty"`
+	// Without an action, the node accepts the stream if it has the pod.
+	//
+	// Types that are valid to be assigned to Action:
+	//
+	//	*PodStream_Dial
+	//	*PodStream_Lookup
+	//	*PodStream_Environment
+	//	*PodStream_Volumes
+	//	*PodStream_Files
+	Action        isPodStream_Action `protobuf_oneof:"action"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodStream) Reset() {
+	*x = PodStream{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodStream) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodStream) ProtoMessage() {}
+
+func (x *PodStream) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodStream.ProtoReflect.Descriptor instead.
+func (*PodStream) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *PodStream) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
+	}
+	return nil
+}
+
+func (x *PodStream) GetAction() isPodStream_Action {
+	if x != nil {
+		return x.Action
+	}
+	return nil
+}
+
+func (x *PodStream) GetDial() *PodDial {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_Dial); ok {
+			return x.Dial
+		}
+	}
+	return nil
+}
+
+func (x *PodStream) GetLookup() *PodLookup {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_Lookup); ok {
+			return x.Lookup
+		}
+	}
+	return nil
+}
+
+func (x *PodStream) GetEnvironment() *PodContainer {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_Environment); ok {
+			return x.Environment
+		}
+	}
+	return nil
+}
+
+func (x *PodStream) GetVolumes() *PodContainer {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_Volumes); ok {
+			return x.Volumes
+		}
+	}
+	return nil
+}
+
+func (x *PodStream) GetFiles() *PodContainer {
+	if x != nil {
+		if x, ok := x.Action.(*PodStream_Files); ok {
+			return x.Files
+		}
+	}
+	return nil
+}
+
+type isPodStream_Action interface {
+	isPodStream_Action()
+}
+
+type PodStream_Dial struct {
+	// Requires the verb connect.
+	Dial *PodDial `protobuf:"bytes,2,opt,name=dial,proto3,oneof"`
+}
+
+type PodStream_Lookup struct {
+	// Requires the verb connect.
+	Lookup *PodLookup `protobuf:"bytes,3,opt,name=lookup,proto3,oneof"`
+}
+
+type PodStream_Environment struct {
+	// Requires the verb env.
+	Environment *PodContainer `protobuf:"bytes,4,opt,name=environment,proto3,oneof"`
+}
+
+type PodStream_Volumes struct {
+	// Lists volumes. Requires the verb files.
+	Volumes *PodContainer `protobuf:"bytes,5,opt,name=volumes,proto3,oneof"`
+}
+
+type PodStream_Files struct {
+	// Starts an SFTP session. Requires the verb files.
+	Files *PodContainer `protobuf:"bytes,6,opt,name=files,proto3,oneof"`
+}
+
+func (*PodStream_Dial) isPodStream_Action() {}
+
+func (*PodStream_Lookup) isPodStream_Action() {}
+
+func (*PodStream_Environment) isPodStream_Action() {}
+
+func (*PodStream_Volumes) isPodStream_Action() {}
+
+func (*PodStream_Files) isPodStream_Action() {}
+
+// PodDial connects from a pod. The node accepts the stream once it is connected.
+type PodDial struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IP:PORT. A loopback address stands for the pod itself.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// Selects UDP. Each datagram is prefixed with its length in two bytes.
+	Udp           bool `protobuf:"varint,2,opt,name=udp,proto3" json:"udp,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodDial) Reset() {
+	*x = PodDial{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodDial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodDial) ProtoMessage() {}
+
+func (x *PodDial) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodDial.ProtoReflect.Descriptor instead.
+func (*PodDial) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PodDial) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *PodDial) GetUdp() bool {
+	if x != nil {
+		return x.Udp
+	}
+	return false
+}
+
+// PodLookup resolves a name with a pod's hosts file, search list and name servers.
+// The node writes one DNS message and closes the stream.
+type PodLookup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name, with a trailing dot.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The DNS record type.
+	Type uint32 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	// Whether names outside the cluster's domain are resolved too.
+	External      bool `protobuf:"varint,3,opt,name=external,proto3" json:"external,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodLookup) Reset() {
+	*x = PodLookup{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodLookup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodLookup) ProtoMessage() {}
+
+func (x *PodLookup) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodLookup.ProtoReflect.Descriptor instead.
+func (*PodLookup) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *PodLookup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PodLookup) GetType() uint32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *PodLookup) GetExternal() bool {
+	if x != nil {
+		return x.External
+	}
+	return false
+}
+
+// PodContainer selects a container. For environment and volumes, the node writes one
+// ContainerInfo and closes the stream.
+type PodContainer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The container's name. Empty selects the default.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodContainer) Reset() {
+	*x = PodContainer{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodContainer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodContainer) ProtoMessage() {}
+
+func (x *PodContainer) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodContainer.ProtoReflect.Descriptor instead.
+func (*PodContainer) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *PodContainer) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// ContainerInfo describes a container.
+type ContainerInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The container's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The variables as NAME=VALUE, which need not be UTF-8.
+	Environment [][]byte `protobuf:"bytes,2,rep,name=environment,proto3" json:"environment,omitempty"`
+	// The mounted volumes.
+	Volumes []*v1.VolumeMount `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// One line for each omission.
+	Warnings      []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContainerInfo) Reset() {
+	*x = ContainerInfo{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContainerInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContainerInfo) ProtoMessage() {}
+
+func (x *ContainerInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContainerInfo.ProtoReflect.Descriptor instead.
+func (*ContainerInfo) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ContainerInfo) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ContainerInfo) GetEnvironment() [][]byte {
+	if x != nil {
+		return x.Environment
+	}
+	return nil
+}
+
+func (x *ContainerInfo) GetVolumes() []*v1.VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ContainerInfo) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // Workload identifies a workload.
 type Workload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1072,7 +1477,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1489,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1502,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -1119,15 +1524,18 @@ type WatchPodGrantsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The workload to connect to. Required.
 	Workload *Workload `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
-	// The ports to grant, as numbers or names. Between 1 and 32 are required.
-	Ports         []string `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The ports to grant, as numbers or names. At most 32.
+	Ports []string `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Instead of ports, the verbs to grant for PodStream: connect, env or files. The
+	// caller must hold at least one.
+	Verbs         []string `protobuf:"bytes,3,rep,name=verbs,proto3" json:"verbs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1139,7 +1547,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1152,7 +1560,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -1169,20 +1577,33 @@ func (x *WatchPodGrantsRequest) GetPorts() []string {
 	return nil
 }
 
+func (x *WatchPodGrantsRequest) GetVerbs() []string {
+	if x != nil {
+		return x.Verbs
+	}
+	return nil
+}
+
 // WatchPodGrantsResponse replaces all earlier responses.
 type WatchPodGrantsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Up to 64 of the workload's pods. Empty while it has none.
 	Pods []*GrantedPod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
 	// Why there are no pods.
-	Problem       *Problem `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problem *Problem `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The requested verbs that the grants lack, with the causes.
+	Denied map[string]*Problem `protobuf:"bytes,3,rep,name=denied,proto3" json:"denied,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// For the verb connect, the cluster's address ranges in CIDR notation.
+	Subnets []string `protobuf:"bytes,4,rep,name=subnets,proto3" json:"subnets,omitempty"`
+	// Exceptions to subnets.
+	ExcludedSubnets []string `protobuf:"bytes,5,rep,name=excluded_subnets,json=excludedSubnets,proto3" json:"excluded_subnets,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1615,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1628,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -1220,6 +1641,27 @@ func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
 func (x *WatchPodGrantsResponse) GetProblem() *Problem {
 	if x != nil {
 		return x.Problem
+	}
+	return nil
+}
+
+func (x *WatchPodGrantsResponse) GetDenied() map[string]*Problem {
+	if x != nil {
+		return x.Denied
+	}
+	return nil
+}
+
+func (x *WatchPodGrantsResponse) GetSubnets() []string {
+	if x != nil {
+		return x.Subnets
+	}
+	return nil
+}
+
+func (x *WatchPodGrantsResponse) GetExcludedSubnets() []string {
+	if x != nil {
+		return x.ExcludedSubnets
 	}
 	return nil
 }
@@ -1241,7 +1683,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1695,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1708,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -1316,7 +1758,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1770,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1783,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -1390,7 +1832,7 @@ type CheckPodAccessRequest struct {
 
 func (x *CheckPodAccessRequest) Reset() {
 	*x = CheckPodAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1844,7 @@ func (x *CheckPodAccessRequest) String() string {
 func (*CheckPodAccessRequest) ProtoMessage() {}
 
 func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1857,7 @@ func (x *CheckPodAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CheckPodAccessRequest) GetAccesses() []*PodAccess {
@@ -1433,14 +1875,16 @@ type PodAccess struct {
 	// The pod's workload. If unset, the user's role is checked instead.
 	Workload *Workload `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
 	// The attributes in the certificate of a Kubernetes user.
-	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// The verb in use on the workload.
+	Verb          string `protobuf:"bytes,4,opt,name=verb,proto3" json:"verb,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PodAccess) Reset() {
 	*x = PodAccess{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1896,7 @@ func (x *PodAccess) String() string {
 func (*PodAccess) ProtoMessage() {}
 
 func (x *PodAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1909,7 @@ func (x *PodAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodAccess.ProtoReflect.Descriptor instead.
 func (*PodAccess) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PodAccess) GetClient() string {
@@ -1489,6 +1933,13 @@ func (x *PodAccess) GetUser() string {
 	return ""
 }
 
+func (x *PodAccess) GetVerb() string {
+	if x != nil {
+		return x.Verb
+	}
+	return ""
+}
+
 // CheckPodAccessResponse is the response of CheckPodAccess.
 type CheckPodAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1500,7 +1951,7 @@ type CheckPodAccessResponse struct {
 
 func (x *CheckPodAccessResponse) Reset() {
 	*x = CheckPodAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +1963,7 @@ func (x *CheckPodAccessResponse) String() string {
 func (*CheckPodAccessResponse) ProtoMessage() {}
 
 func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +1976,7 @@ func (x *CheckPodAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPodAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckPodAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CheckPodAccessResponse) GetAllowed() []bool {
@@ -1535,11 +1986,167 @@ func (x *CheckPodAccessResponse) GetAllowed() []bool {
 	return nil
 }
 
+// AdmitPodStreamRequest is the request of AdmitPodStream.
+type AdmitPodStreamRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The client's request.
+	Stream *PodStream `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
+	// The attributes in the certificate of a Kubernetes user.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// For a lookup, the fully qualified names that it may reveal.
+	Names         []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdmitPodStreamRequest) Reset() {
+	*x = AdmitPodStreamRequest{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdmitPodStreamRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdmitPodStreamRequest) ProtoMessage() {}
+
+func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
+func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *AdmitPodStreamRequest) GetStream() *PodStream {
+	if x != nil {
+		return x.Stream
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AdmitPodStreamRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+// AdmitPodStreamResponse holds the information that a node needs to serve a stream.
+type AdmitPodStreamResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For a dial, the workload on which the user must keep the verb connect. Empty
+	// fields mean all. Unset if the verb on the pod's own workload is enough.
+	Destination *Workload `protobuf:"bytes,1,opt,name=destination,proto3" json:"destination,omitempty"`
+	// For a lookup, those of the names that the user may see.
+	Names []string `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	// For a lookup without Kubernetes, the addresses of the workload with that name.
+	Addresses []string `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// For a container on Kubernetes, the specification of its pod.
+	Spec *v1.PodSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	// For an environment, the names of the variables that never leave a pod.
+	ExcludedVariables []string `protobuf:"bytes,5,rep,name=excluded_variables,json=excludedVariables,proto3" json:"excluded_variables,omitempty"`
+	// For an environment, the patterns of the variables that a policy withholds.
+	WithheldVariables []string `protobuf:"bytes,6,rep,name=withheld_variables,json=withheldVariables,proto3" json:"withheld_variables,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *AdmitPodStreamResponse) Reset() {
+	*x = AdmitPodStreamResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdmitPodStreamResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdmitPodStreamResponse) ProtoMessage() {}
+
+func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
+func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *AdmitPodStreamResponse) GetDestination() *Workload {
+	if x != nil {
+		return x.Destination
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetSpec() *v1.PodSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetExcludedVariables() []string {
+	if x != nil {
+		return x.ExcludedVariables
+	}
+	return nil
+}
+
+func (x *AdmitPodStreamResponse) GetWithheldVariables() []string {
+	if x != nil {
+		return x.WithheldVariables
+	}
+	return nil
+}
+
 var File_trivet_carrier_v1_carrier_proto protoreflect.FileDescriptor
 
 const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\"\xd6\x01\n" +
+	"\x1ftrivet/carrier/v1/carrier.proto\x12\x11trivet.carrier.v1\x1a\x19trivet/node/v1/node.proto\"\xd6\x01\n" +
 	"\x16GetRelayTicketsRequest\x124\n" +
 	"\aservice\x18\x01 \x01(\x0e2\x1a.trivet.carrier.v1.ServiceR\aservice\x12\x1d\n" +
 	"\n" +
@@ -1581,13 +2188,14 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
 	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
 	"\vmax_streams\x18\x04 \x01(\rR\n" +
-	"maxStreams\"\x9d\x02\n" +
+	"maxStreams\"\xcf\x02\n" +
 	"\x04Open\x126\n" +
 	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainbound\x123\n" +
 	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missed\x127\n" +
 	"\bpod_port\x18\x03 \x01(\v2\x1a.trivet.carrier.v1.PodPortH\x00R\apodPort\x12-\n" +
 	"\x04grpc\x18\x04 \x01(\v2\x17.trivet.carrier.v1.GrpcH\x00R\x04grpc\x126\n" +
-	"\awarning\x18\x05 \x01(\v2\x1a.trivet.carrier.v1.WarningH\x00R\awarningB\b\n" +
+	"\awarning\x18\x05 \x01(\v2\x1a.trivet.carrier.v1.WarningH\x00R\awarning\x120\n" +
+	"\x03pod\x18\x06 \x01(\v2\x1c.trivet.carrier.v1.PodStreamH\x00R\x03podB\b\n" +
 	"\x06target\"U\n" +
 	"\aWarning\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x18\n" +
@@ -1609,16 +2217,45 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aPodPort\x12\x14\n" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"<\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\xd0\x02\n" +
+	"\tPodStream\x12\x14\n" +
+	"\x05grant\x18\x01 \x01(\fR\x05grant\x120\n" +
+	"\x04dial\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.PodDialH\x00R\x04dial\x126\n" +
+	"\x06lookup\x18\x03 \x01(\v2\x1c.trivet.carrier.v1.PodLookupH\x00R\x06lookup\x12C\n" +
+	"\venvironment\x18\x04 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\venvironment\x12;\n" +
+	"\avolumes\x18\x05 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\avolumes\x127\n" +
+	"\x05files\x18\x06 \x01(\v2\x1f.trivet.carrier.v1.PodContainerH\x00R\x05filesB\b\n" +
+	"\x06action\"5\n" +
+	"\aPodDial\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
+	"\x03udp\x18\x02 \x01(\bR\x03udp\"O\n" +
+	"\tPodLookup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\rR\x04type\x12\x1a\n" +
+	"\bexternal\x18\x03 \x01(\bR\bexternal\"\"\n" +
+	"\fPodContainer\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x98\x01\n" +
+	"\rContainerInfo\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
+	"\venvironment\x18\x02 \x03(\fR\venvironment\x125\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1b.trivet.node.v1.VolumeMountR\avolumes\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"<\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"f\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"|\n" +
 	"\x15WatchPodGrantsRequest\x127\n" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
-	"\x05ports\x18\x02 \x03(\tR\x05ports\"\x81\x01\n" +
+	"\x05ports\x18\x02 \x03(\tR\x05ports\x12\x14\n" +
+	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\xec\x02\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\x124\n" +
-	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\"c\n" +
+	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\x12M\n" +
+	"\x06denied\x18\x03 \x03(\v25.trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntryR\x06denied\x12\x18\n" +
+	"\asubnets\x18\x04 \x03(\tR\asubnets\x12)\n" +
+	"\x10excluded_subnets\x18\x05 \x03(\tR\x0fexcludedSubnets\x1aU\n" +
+	"\vDeniedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"c\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -1636,13 +2273,25 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Q\n" +
 	"\x15CheckPodAccessRequest\x128\n" +
-	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"p\n" +
+	"\baccesses\x18\x01 \x03(\v2\x1c.trivet.carrier.v1.PodAccessR\baccesses\"\x84\x01\n" +
 	"\tPodAccess\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x127\n" +
 	"\bworkload\x18\x02 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\"2\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x12\n" +
+	"\x04verb\x18\x04 \x01(\tR\x04verb\"2\n" +
 	"\x16CheckPodAccessResponse\x12\x18\n" +
-	"\aallowed\x18\x01 \x03(\bR\aallowed*p\n" +
+	"\aallowed\x18\x01 \x03(\bR\aallowed\"w\n" +
+	"\x15AdmitPodStreamRequest\x124\n" +
+	"\x06stream\x18\x01 \x01(\v2\x1c.trivet.carrier.v1.PodStreamR\x06stream\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\"\x96\x02\n" +
+	"\x16AdmitPodStreamResponse\x12=\n" +
+	"\vdestination\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\vdestination\x12\x14\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\x12\x1c\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\x12+\n" +
+	"\x04spec\x18\x04 \x01(\v2\x17.trivet.node.v1.PodSpecR\x04spec\x12-\n" +
+	"\x12excluded_variables\x18\x05 \x03(\tR\x11excludedVariables\x12-\n" +
+	"\x12withheld_variables\x18\x06 \x03(\tR\x11withheldVariables*p\n" +
 	"\aService\x12\x17\n" +
 	"\x13SERVICE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSERVICE_TUNNEL\x10\x01\x12\x11\n" +
@@ -1663,7 +2312,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -1679,39 +2328,61 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
 	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
 	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
-	(*Workload)(nil),                // 14: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 15: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 16: trivet.carrier.v1.WatchPodGrantsResponse
-	(*Problem)(nil),                 // 17: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 18: trivet.carrier.v1.GrantedPod
-	(*CheckPodAccessRequest)(nil),   // 19: trivet.carrier.v1.CheckPodAccessRequest
-	(*PodAccess)(nil),               // 20: trivet.carrier.v1.PodAccess
-	(*CheckPodAccessResponse)(nil),  // 21: trivet.carrier.v1.CheckPodAccessResponse
-	nil,                             // 22: trivet.carrier.v1.GrantedPod.PortsEntry
+	(*PodStream)(nil),               // 14: trivet.carrier.v1.PodStream
+	(*PodDial)(nil),                 // 15: trivet.carrier.v1.PodDial
+	(*PodLookup)(nil),               // 16: trivet.carrier.v1.PodLookup
+	(*PodContainer)(nil),            // 17: trivet.carrier.v1.PodContainer
+	(*ContainerInfo)(nil),           // 18: trivet.carrier.v1.ContainerInfo
+	(*Workload)(nil),                // 19: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 20: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 21: trivet.carrier.v1.WatchPodGrantsResponse
+	(*Problem)(nil),                 // 22: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 23: trivet.carrier.v1.GrantedPod
+	(*CheckPodAccessRequest)(nil),   // 24: trivet.carrier.v1.CheckPodAccessRequest
+	(*PodAccess)(nil),               // 25: trivet.carrier.v1.PodAccess
+	(*CheckPodAccessResponse)(nil),  // 26: trivet.carrier.v1.CheckPodAccessResponse
+	(*AdmitPodStreamRequest)(nil),   // 27: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 28: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 29: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 30: trivet.carrier.v1.GrantedPod.PortsEntry
+	(*v1.VolumeMount)(nil),          // 31: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 32: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	14, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	19, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
 	4,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	17, // 4: trivet.carrier.v1.GetRelayTicketsResponse.problems:type_name -> trivet.carrier.v1.Problem
+	22, // 4: trivet.carrier.v1.GetRelayTicketsResponse.problems:type_name -> trivet.carrier.v1.Problem
 	11, // 5: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
 	10, // 6: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
 	9,  // 7: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
 	13, // 8: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
 	12, // 9: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
 	8,  // 10: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
-	14, // 11: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	18, // 12: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	17, // 13: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	22, // 14: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	20, // 15: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
-	14, // 16: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	14, // 11: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
+	15, // 12: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
+	16, // 13: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
+	17, // 14: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
+	17, // 15: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
+	17, // 16: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
+	31, // 17: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	19, // 18: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	23, // 19: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	22, // 20: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	29, // 21: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	30, // 22: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	25, // 23: trivet.carrier.v1.CheckPodAccessRequest.accesses:type_name -> trivet.carrier.v1.PodAccess
+	19, // 24: trivet.carrier.v1.PodAccess.workload:type_name -> trivet.carrier.v1.Workload
+	14, // 25: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	19, // 26: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	32, // 27: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	22, // 28: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -1725,6 +2396,14 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*Open_PodPort)(nil),
 		(*Open_Grpc)(nil),
 		(*Open_Warning)(nil),
+		(*Open_Pod)(nil),
+	}
+	file_trivet_carrier_v1_carrier_proto_msgTypes[13].OneofWrappers = []any{
+		(*PodStream_Dial)(nil),
+		(*PodStream_Lookup)(nil),
+		(*PodStream_Environment)(nil),
+		(*PodStream_Volumes)(nil),
+		(*PodStream_Files)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1732,7 +2411,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Carriers_GetRelayTickets_FullMethodName = "/trivet.carrier.v1.Carriers/GetRelayTickets"
 	Carriers_WatchPodGrants_FullMethodName  = "/trivet.carrier.v1.Carriers/WatchPodGrants"
+	Carriers_AdmitPodStream_FullMethodName  = "/trivet.carrier.v1.Carriers/AdmitPodStream"
 	Carriers_CheckPodAccess_FullMethodName  = "/trivet.carrier.v1.Carriers/CheckPodAccess"
 )
 
@@ -45,6 +46,9 @@ type CarriersClient interface {
 	//
 	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
 	WatchPodGrants(ctx context.Context, in *v1.WatchPodGrantsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchPodGrantsResponse], error)
+	// AdmitPodStream authorizes and audits a stream that a client has opened to the
+	// calling node. It fails with PERMISSION_DENIED if the node must reject it.
+	AdmitPodStream(ctx context.Context, in *v1.AdmitPodStreamRequest, opts ...grpc.CallOption) (*v1.AdmitPodStreamResponse, error)
 	// CheckPodAccess tells a node whether users may keep their connections to pods.
 	CheckPodAccess(ctx context.Context, in *v1.CheckPodAccessRequest, opts ...grpc.CallOption) (*v1.CheckPodAccessResponse, error)
 }
@@ -86,6 +90,16 @@ func (c *carriersClient) WatchPodGrants(ctx context.Context, in *v1.WatchPodGran
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Carriers_WatchPodGrantsClient = grpc.ServerStreamingClient[v1.WatchPodGrantsResponse]
 
+func (c *carriersClient) AdmitPodStream(ctx context.Context, in *v1.AdmitPodStreamRequest, opts ...grpc.CallOption) (*v1.AdmitPodStreamResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.AdmitPodStreamResponse)
+	err := c.cc.Invoke(ctx, Carriers_AdmitPodStream_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *carriersClient) CheckPodAccess(ctx context.Context, in *v1.CheckPodAccessRequest, opts ...grpc.CallOption) (*v1.CheckPodAccessResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.CheckPodAccessResponse)
@@ -116,6 +130,9 @@ type CarriersServer interface {
 	//
 	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
 	WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error
+	// AdmitPodStream authorizes and audits a stream that a client has opened to the
+	// calling node. It fails with PERMISSION_DENIED if the node must reject it.
+	AdmitPodStream(context.Context, *v1.AdmitPodStreamRequest) (*v1.AdmitPodStreamResponse, error)
 	// CheckPodAccess tells a node whether users may keep their connections to pods.
 	CheckPodAccess(context.Context, *v1.CheckPodAccessRequest) (*v1.CheckPodAccessResponse, error)
 	mustEmbedUnimplementedCarriersServer()
@@ -133,6 +150,9 @@ func (UnimplementedCarriersServer) GetRelayTickets(context.Context, *v1.GetRelay
 }
 func (UnimplementedCarriersServer) WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchPodGrants not implemented")
+}
+func (UnimplementedCarriersServer) AdmitPodStream(context.Context, *v1.AdmitPodStreamRequest) (*v1.AdmitPodStreamResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdmitPodStream not implemented")
 }
 func (UnimplementedCarriersServer) CheckPodAccess(context.Context, *v1.CheckPodAccessRequest) (*v1.CheckPodAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckPodAccess not implemented")
@@ -187,6 +207,24 @@ func _Carriers_WatchPodGrants_Handler(srv interface{}, stream grpc.ServerStream)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Carriers_WatchPodGrantsServer = grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]
 
+func _Carriers_AdmitPodStream_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.AdmitPodStreamRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CarriersServer).AdmitPodStream(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Carriers_AdmitPodStream_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CarriersServer).AdmitPodStream(ctx, req.(*v1.AdmitPodStreamRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Carriers_CheckPodAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.CheckPodAccessRequest)
 	if err := dec(in); err != nil {
@@ -215,6 +253,10 @@ var Carriers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetRelayTickets",
 			Handler:    _Carriers_GetRelayTickets_Handler,
+		},
+		{
+			MethodName: "AdmitPodStream",
+			Handler:    _Carriers_AdmitPodStream_Handler,
 		},
 		{
 			MethodName: "CheckPodAccess",
