@@ -113,8 +113,9 @@ func getThroughTunnel(ctx context.Context, c *peersim.Client22, address string) 
 // traffic-agent container relays a simulated agent, so that it has the pod's address.
 var stockWorkloads = deployment("shop", 2, `containers: [{name: app, image: $IMAGE, command: [sample], env: [{name: COLOR, value: blue}],
 ports: [{containerPort: 8080}, {name: metrics, containerPort: 29900}]}]`) +
-	deployment("side", 1, `containers: [`+sampleContainer+`,
-{name: traffic-agent, image: $IMAGE, command: [busybox, nc, -ll, -p, "7000", -e, busybox, nc, traffic-manager.trivet, "8081"]}]`)
+	deployment("side", 1, `containers: [{name: app, image: $IMAGE, command: [sample], ports: [{name: tm-http, containerPort: 8080}]},
+{name: traffic-agent, image: $IMAGE, ports: [{name: http, containerPort: 9900}],
+command: [busybox, nc, -ll, -p, "7000", -e, busybox, nc, traffic-manager.trivet, "8081"]}]`)
 
 func TestStockClient(t *testing.T) {
 	t.Parallel()
@@ -231,8 +232,8 @@ func TestStockClient(t *testing.T) {
 		defer agent.Close()
 		viaManager := stock.config()
 		viaManager.Agents = nil
-		got, err := connectStock(ctx, t, viaManager).Intercept(ctx, spec("side", "web"))
-		if err != nil || got.GetMountPoint() != "/sidecar" || !c.Lists("side") {
+		got, err := connectStock(ctx, t, viaManager).Intercept(ctx, spec("side", "http"))
+		if err != nil || got.GetMountPoint() != "/sidecar" || got.GetSpec().GetContainerPort() != 8080 || !c.Lists("side") {
 			t.Errorf("Intercept() = %v, %v; want a listed workload that its sidecar serves: %v", got, err, agent.Since(0))
 		}
 		_, err = m.UninstallAgents(ctx, &manager.UninstallAgentsRequest{SessionInfo: session, Agents: []string{"side"}})

@@ -67,6 +67,7 @@ func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Co
 		}
 		merged := k.GetContainers()[i]
 		for _, p := range c.GetPorts() {
+			p = restorePortName(p, containers)
 			if !slices.ContainsFunc(merged.GetPorts(), func(have *commandv1.ContainerPort) bool {
 				return have.GetProtocol() == p.GetProtocol() && have.GetName() == p.GetName() && (p.GetName() != "" || have.GetPort() == p.GetPort())
 			}) {
@@ -74,6 +75,19 @@ func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Co
 			}
 		}
 	}
+}
+
+// restorePortName undoes the renaming by which a stock agent takes over a named port:
+// the application's port gets the prefix "tm-" and is cut to 15 characters.
+func restorePortName(port *commandv1.ContainerPort, containers []*commandv1.Container) *commandv1.ContainerPort {
+	for _, c := range containers {
+		for _, p := range c.GetPorts() {
+			if c.GetName() == catalog.SidecarContainer && port.GetName() == fmt.Sprintf("tm-%.12s", p.GetName()) {
+				return &commandv1.ContainerPort{Name: p.GetName(), Port: port.GetPort(), Protocol: port.GetProtocol()}
+			}
+		}
+	}
+	return port
 }
 
 func (g *graph) assembleService(o *object) *commandv1.Service {
