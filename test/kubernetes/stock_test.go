@@ -19,7 +19,6 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"trivet/internal/kube"
-	"trivet/internal/kube/portforward"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/harness"
 	"trivet/test/kubetest"
@@ -29,8 +28,9 @@ import (
 
 // A stockUser runs simulated Telepresence clients with a user's permissions.
 type stockUser struct {
-	forwarder *portforward.Forwarder
-	manager   *corev1.Pod
+	t       *testing.T
+	user    *user
+	manager *corev1.Pod
 }
 
 // newStockUser finds the manager as the stock client does.
@@ -49,22 +49,26 @@ func newStockUser(t *testing.T, u *user) stockUser {
 	var pods corev1.PodList
 	selector := metav1.FormatLabelSelector(&metav1.LabelSelector{MatchLabels: svc.Spec.Selector})
 	must(t, api.REST(kube.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Param("labelSelector", selector).Do(t.Context()).Into(&pods))
-	s := stockUser{portforward.New(func() *kube.Client { return api }), &pods.Items[0]}
-	t.Cleanup(s.forwarder.Close)
-	return s
+	return stockUser{t, u, &pods.Items[0]}
 }
 
-func plaintext(dial func(context.Context, string) (net.Conn, error)) peersim.Dialer {
+// forward returns a Dialer that runs one port-forward on the laptop for each connection.
+func (s stockUser) forward(namespace, pod string, port int32) peersim.Dialer {
 	return func(context.Context) (grpc.ClientConnInterface, func(), error) {
-		cc, err := grpc.NewClient("passthrough:///peer", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		local := laptopPort()
+		cmd := cluster.Command(s.t.Context(), kubetest.Laptop,
+			"kubectl", "--kubeconfig", s.user.kubeconfig, "-n", namespace, "port-forward", pod, fmt.Sprint(local, ":", port))
+		harness.Launch(s.t, harness.Command{Name: "kubectl", Path: cmd.Path, Args: cmd.Args[1:]})
+		dial := func(ctx context.Context, address string) (conn net.Conn, err error) {
+			err = wait.Poll(ctx, func() (err error) {
+				conn, err = cluster.Dialer(kubetest.Laptop)(ctx, "tcp", address)
+				return err
+			})
+			return conn, err
+		}
+		cc, err := grpc.NewClient("passthrough:///127.0.0.1:"+local, grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
 		return cc, func() { _ = cc.Close() }, err
 	}
-}
-
-func (s stockUser) forward(namespace, pod string, port int32) peersim.Dialer {
-	return plaintext(func(ctx context.Context, _ string) (net.Conn, error) {
-		return s.forwarder.Dial(ctx, portforward.Target{Namespace: namespace, Pod: pod, Port: fmt.Sprint(port)})
-	})
 }
 
 func (s stockUser) config() peersim.Client22Config {
