@@ -36,12 +36,16 @@ func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
 		return err
 	}
 	fmt.Fprintf(b.Progress, "connecting %d nodes\n", b.Nodes)
-	nodes, err := kubesim.ConnectNodes(ctx, b.cluster, b.Nodes)
+	var status struct{ Leader string }
+	if err := b.query(ctx, &status, "status"); err != nil {
+		return err
+	}
+	nodes, err := kubesim.ConnectNodes(ctx, b.cluster, b.Nodes, status.Leader)
 	if err != nil {
 		return err
 	}
 	defer nodes.Close()
-	b.res.Note("%d simulated nodes with control streams, %d pods; the intercepted workload runs on two real nodes", b.Nodes, b.Pods)
+	b.res.Note("%d simulated nodes with control, module and relay connections, %d pods; the intercepted workload runs on two real nodes", b.Nodes, b.Pods)
 	if err := b.measureLeader(ctx, objects); err != nil {
 		return err
 	}
@@ -134,6 +138,11 @@ func (b *kubernetesBench) sampleIntercepts(ctx context.Context, leader int) erro
 		fmt.Fprintf(b.Progress, "intercept %d of %d: %.0f ms, leader at %.0f MiB\n", i+1, b.Intercepts, ms, memory[i])
 	}
 	cores := (cpuTime(last) - cpuTime(first)).Seconds() / time.Since(start).Seconds()
+	descriptors, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", leader))
+	if err != nil {
+		return err
+	}
+	b.res.Add("large cluster", "leader descriptors", "count", []float64{float64(len(descriptors))})
 	b.addLimit("large cluster: leader CPU, cores", b.res.Add("large cluster", "leader CPU", "cores", []float64{cores}).Median, 1)
 	b.addLimit("large cluster: leader RSS, maximum MiB", b.res.Add("large cluster", "leader RSS", "MiB", memory).Max, 1024)
 	b.res.Add("large cluster", "command to first request", "ms", latencies)

@@ -3,6 +3,7 @@ package kubesim
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -17,6 +18,10 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/pki"
 	"trivet/internal/serverpool"
+	"trivet/node/relayclient"
+	"trivet/proto/tricorder/deployer"
+	"trivet/proto/tricorder/deployersvc"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/kubetest"
@@ -24,13 +29,22 @@ import (
 
 const connectTimeout = time.Minute
 
-// Nodes simulates node daemons. Each has a certificate, a connection with health checks
-// and a control stream. They run no agents or modules, and do not connect to the relays.
+// idleConns is the number of connections that a real node keeps at each relay.
+var idleConns = map[carrierv1.Service]int{
+	carrierv1.Service_SERVICE_TUNNEL: 4, carrierv1.Service_SERVICE_DEBUG: 2,
+	carrierv1.Service_SERVICE_ROWS: 2, carrierv1.Service_SERVICE_INSPECT: 2,
+}
+
+// Nodes simulates idle node daemons. Each has a certificate, a control stream, a module
+// stream and idle relay connections. The latter go only to the leader, because those to
+// all servers would exceed the descriptor limit of one process.
 type Nodes struct {
-	ca          *pki.CA
-	servers     []string
-	dialer      dialer.Func
-	disconnects atomic.Int64
+	leader        string // pod name
+	leaderAddress string
+	ca            *pki.CA
+	servers       []string
+	dialer        dialer.Func
+	disconnects   atomic.Int64
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -39,14 +53,14 @@ type Nodes struct {
 
 // ConnectNodes starts count nodes, spread over the servers, and returns once each has
 // received its desired state. The caller must close the result.
-func ConnectNodes(ctx context.Context, cluster *kubetest.Cluster, count int) (_ *Nodes, err error) {
-	n := &Nodes{dialer: func(ctx context.Context, address string) (net.Conn, error) {
+func ConnectNodes(ctx context.Context, cluster *kubetest.Cluster, count int, leader string) (_ *Nodes, err error) {
+	n := &Nodes{leader: leader, dialer: func(ctx context.Context, address string) (net.Conn, error) {
 		return cluster.Dialer(kubetest.Node1)(ctx, "tcp", address)
 	}}
 	if n.ca, err = cluster.IssuingCA(ctx); err != nil {
 		return nil, err
 	}
-	if n.servers, err = resolveServers(ctx, cluster.Admin); err != nil {
+	if err := n.resolveServers(ctx, cluster.Admin); err != nil {
 		return nil, err
 	}
 	n.ctx, n.cancel = context.WithCancel(ctx)
@@ -58,23 +72,26 @@ func ConnectNodes(ctx context.Context, cluster *kubetest.Cluster, count int) (_ 
 	return n, nil
 }
 
-// resolveServers returns the addresses of the servers' pods.
-func resolveServers(ctx context.Context, client *kube.Client) ([]string, error) {
+// resolveServers finds the addresses of the servers' pods.
+func (n *Nodes) resolveServers(ctx context.Context, client *kube.Client) error {
 	var published corev1.ConfigMap
 	if err := client.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published); err != nil {
-		return nil, err
+		return err
 	}
-	servers := strings.Fields(published.Data[kube.KeyServers])
-	for i, server := range servers {
+	for server := range strings.FieldsSeq(published.Data[kube.KeyServers]) {
 		host, port, _ := net.SplitHostPort(server)
 		name, _, _ := strings.Cut(host, ".")
 		var pod corev1.Pod
 		if err := client.Get(ctx, kube.Pods, kubetest.Namespace, name, &pod); err != nil {
-			return nil, err
+			return err
 		}
-		servers[i] = net.JoinHostPort(pod.Status.PodIP, port)
+		address := net.JoinHostPort(pod.Status.PodIP, port)
+		n.servers = append(n.servers, address)
+		if name == n.leader {
+			n.leaderAddress = address
+		}
 	}
-	return servers, nil
+	return nil
 }
 
 func (n *Nodes) connect(ctx context.Context, i int) error {
@@ -103,6 +120,7 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 	})
 	select {
 	case <-synced:
+		n.startServices(pool, name)
 		return nil
 	case <-time.After(connectTimeout):
 		return fmt.Errorf("node %s did not connect; last error: %v", name, lastErr.Load())
@@ -111,12 +129,45 @@ func (n *Nodes) connect(ctx context.Context, i int) error {
 	}
 }
 
+// startServices holds a node's module stream and its idle relay connections.
+func (n *Nodes) startServices(pool *serverpool.Pool, name string) {
+	n.wg.Go(func() {
+		pool.RunStream(n.ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
+			stream, err := deployersvc.NewModuleDeployerClient(conn).DeployModule(ctx)
+			if err == nil {
+				err = stream.Send(&deployer.DeployModuleResp{Agent: &deployer.Agent{Id: name, NodeName: name}})
+			}
+			for err == nil {
+				_, err = stream.Recv()
+			}
+			return err
+		})
+	})
+	for service, count := range idleConns {
+		n.wg.Go(func() {
+			relayclient.Run(n.ctx, relayclient.Config{
+				Service: service, IdleConns: count, Pool: pool, Dial: n.dialLeader, Logger: slog.New(slog.DiscardHandler),
+				Serve: func(conn net.Conn, _ string) { _ = conn.Close() },
+			})
+		})
+	}
+}
+
+// dialLeader connects to the leader's advertised address, and blocks for any other.
+func (n *Nodes) dialLeader(ctx context.Context, address string) (net.Conn, error) {
+	if strings.HasPrefix(address, n.leader+".") {
+		return n.dialer(ctx, n.leaderAddress)
+	}
+	<-n.ctx.Done()
+	return nil, n.ctx.Err()
+}
+
 func holdStream(ctx context.Context, conn *serverpool.Conn, name string, onState func()) error {
 	stream, err := nodesvc.NewNodeControlClient(conn).Sync(ctx)
 	if err != nil {
 		return err
 	}
-	hello := &nodev1.NodeHello{Name: name, BootId: name, Version: build.Version}
+	hello := &nodev1.NodeHello{Name: name, BootId: name, Version: build.Version, Modules: true, Debug: true}
 	_ = stream.Send(&nodev1.NodeReport{Hello: hello, Workloads: new(nodev1.Workloads)}) // Recv returns the error
 	for {
 		if _, err := stream.Recv(); err != nil {
