@@ -135,7 +135,8 @@ func (f *Forwarder) open(ctx context.Context, target Target) (*tunnel, error) {
 	client := f.client()
 	url := client.REST(kube.Pods).Get().Namespace(target.Namespace).Resource("pods").Name(target.Pod).SubResource("portforward").URL().String()
 	var refusal error
-	if !f.useSPDY.Load() {
+	// client-go's WebSocket transport ignores a custom dialer.
+	if !f.useSPDY.Load() && client.Config().Dial == nil {
 		t, err := openTunnel(ctx, client.Config(), url, upgradeWebSocket)
 		if refusal = refusalCause(err); refusal == nil {
 			return t, err

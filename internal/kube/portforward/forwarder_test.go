@@ -167,3 +167,18 @@ func TestCancelInterruptsUpgrade(t *testing.T) {
 		t.Errorf("error = %v, want context.Canceled", err)
 	}
 }
+
+func TestCustomDialerIsUsed(t *testing.T) {
+	want := errors.New("custom dialer")
+	client, err := kube.NewClient(&rest.Config{
+		Host: "http://127.0.0.1:1", Dial: func(context.Context, string, string) (net.Conn, error) { return nil, want },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := New(func() *kube.Client { return client })
+	defer f.Close()
+	if _, err := f.Dial(t.Context(), echo); !errors.Is(err, want) {
+		t.Errorf("Dial() = %v, want %v", err, want)
+	}
+}

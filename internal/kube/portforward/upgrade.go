@@ -81,7 +81,7 @@ func upgradeSPDY(ctx context.Context, config *rest.Config, url string) (io.ReadW
 	if err != nil {
 		return nil, err
 	}
-	base := &http.Transport{TLSClientConfig: tlsConfig, Proxy: config.Proxy, Protocols: new(http.Protocols)}
+	base := &http.Transport{TLSClientConfig: tlsConfig, Proxy: config.Proxy, DialContext: config.Dial, Protocols: new(http.Protocols)}
 	base.Protocols.SetHTTP1(true)
 	if base.Proxy == nil {
 		base.Proxy = utilnet.NewProxierWithNoProxyCIDR(http.ProxyFromEnvironment)
