@@ -48,8 +48,8 @@ node:
   # auto, sk_lookup or nftables.
   steal: auto
   # How long a replaced pod keeps its open connections. It exits after the last one.
-  # "helm upgrade --wait" waits for that too, so its timeout must be longer.
-  drainSeconds: 3600
+  # "helm upgrade --wait" waits for that too, so its timeout (5m by default) must be longer.
+  drainSeconds: 180
   # The number or percentage of nodes that are upgraded at a time.
   maxSurge: 10%
   resources:
