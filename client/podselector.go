@@ -26,10 +26,10 @@ const (
 	flushTimeout = 2 * time.Second
 )
 
-// A podSelector keeps a PortForward routed to a working pod, and owns its carriers. It
+// A podSelector keeps a Pod routed to a working pod, and owns its carriers. It
 // is used by one goroutine.
 type podSelector struct {
-	forward  *PortForward
+	owner    *Pod
 	budget   flow.Budget
 	carriers map[string]*nodeCarrier // by node name
 	reported map[string]PortStatus   // by port
@@ -48,32 +48,32 @@ type probeResult struct {
 
 func (r probeResult) listening() bool { return slices.Contains(r.portErrs, nil) }
 
-func newPodSelector(f *PortForward) *podSelector {
-	return &podSelector{forward: f, budget: flow.Budget{Bytes: windowMemory}, carriers: map[string]*nodeCarrier{}, reported: map[string]PortStatus{}}
+func newPodSelector(p *Pod) *podSelector {
+	return &podSelector{owner: p, budget: flow.Budget{Bytes: windowMemory}, carriers: map[string]*nodeCarrier{}, reported: map[string]PortStatus{}}
 }
 
-// run updates the route until the PortForward ends.
+// run updates the route until the Pod ends.
 func (s *podSelector) run() {
-	f := s.forward
+	p := s.owner
 	defer s.closeCarriers(func(string) bool { return true })
 	var tick <-chan time.Time // nil until the pods are known
 	for ; ; tick = time.After(podProbeInterval) {
 		select {
-		case <-f.podsChanged:
+		case <-p.podsChanged:
 		case <-tick:
-		case <-f.Done():
+		case <-p.Done():
 			return
 		}
 		r := s.selectPod()
 		// Errors in the request are final only at the start. Later, a rollout may fix them.
 		if s.selected == "" && (errs.Reason(r.err) == ReasonWorkloadNotFound || errs.Code(r.err) == codes.InvalidArgument || errs.Reason(r.err) == ReasonPortNotForwardable) {
-			f.stop(r.err)
+			p.stop(r.err)
 		}
-		if f.Err() != nil {
+		if p.Err() != nil {
 			return
 		}
 		s.selected = cmp.Or(r.pod.GetUid(), s.selected)
-		f.setRoute(r.podRoute)
+		p.setRoute(r.podRoute)
 		s.report(r)
 		if r.listening() {
 			s.closeCarriers(func(node string) bool { return node != r.pod.GetNode() && s.carriers[node].Stats().Streams == 0 })
@@ -100,13 +100,12 @@ func (s *podSelector) selectPod() probeResult {
 
 // listCandidates returns the selected pod, if it still exists, and some alternatives.
 func (s *podSelector) listCandidates() ([]*carrierv1.GrantedPod, error) {
-	s.forward.mu.Lock()
-	defer s.forward.mu.Unlock()
-	if len(s.forward.pods) == 0 {
-		return nil, problemError(s.forward.problem)
+	grants := s.owner.currentGrants()
+	if len(grants.GetPods()) == 0 {
+		return nil, problemError(grants.GetProblem())
 	}
 	var list, others []*carrierv1.GrantedPod
-	for _, pod := range s.forward.pods {
+	for _, pod := range grants.GetPods() {
 		if pod.GetUid() == s.selected {
 			list = append(list, pod)
 		} else {
@@ -122,13 +121,13 @@ func (s *podSelector) listCandidates() ([]*carrierv1.GrantedPod, error) {
 
 // probePod asks the pod's node about every port. The application sees no connection.
 func (s *podSelector) probePod(pod *carrierv1.GrantedPod) probeResult {
-	ctx, cancel := context.WithTimeout(s.forward.ctx, podProbeTimeout)
+	ctx, cancel := context.WithTimeout(s.owner.ctx, podProbeTimeout)
 	defer cancel()
 	c, err := s.connect(ctx, pod.GetNode())
 	if err != nil {
 		return probeResult{podRoute: podRoute{err: err}}
 	}
-	ports := s.forward.opts.Ports
+	ports := s.ports()
 	portErrs := make([]error, len(ports))
 	var wg sync.WaitGroup
 	for i, port := range ports {
@@ -143,8 +142,20 @@ func (s *podSelector) probePod(pod *carrierv1.GrantedPod) probeResult {
 	return probeResult{podRoute{pod: pod, carrier: c}, portErrs}
 }
 
+// ports returns the ports to probe. The empty port stands for the pod itself.
+func (s *podSelector) ports() []string {
+	if len(s.owner.verbs) > 0 {
+		return []string{""}
+	}
+	return s.owner.opts.Ports
+}
+
 func probePort(ctx context.Context, c *nodeCarrier, pod *carrierv1.GrantedPod, port string) error {
-	st, err := c.Open(ctx, podPortRequest(pod, port, true))
+	req := podPortRequest(pod, port, true)
+	if port == "" {
+		req = podStreamRequest(pod, nil)
+	}
+	st, err := c.Open(ctx, req)
 	if err == nil {
 		defer st.Close()
 		err = st.WaitAccepted(ctx)
@@ -158,8 +169,8 @@ func probePort(ctx context.Context, c *nodeCarrier, pod *carrierv1.GrantedPod, p
 
 // report calls OnStatus for the ports whose status has changed.
 func (s *podSelector) report(r probeResult) {
-	opts := &s.forward.opts
-	for i, port := range opts.Ports {
+	opts := &s.owner.opts
+	for i, port := range s.ports() {
 		status := PortStatus{Port: port, Pod: r.pod.GetName(), Node: r.pod.GetNode(), Err: r.err}
 		if r.err == nil {
 			status.Err = r.portErrs[i]
@@ -177,9 +188,9 @@ func (s *podSelector) connect(ctx context.Context, node string) (*nodeCarrier, e
 	if c := s.carriers[node]; c != nil {
 		return c, nil
 	}
-	f := s.forward
-	r := f.pool.newRouter(routerConfig{path: f.opts.Path, request: func() *carrierv1.GetRelayTicketsRequest {
-		return &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, Workload: f.workload(), Nodes: []string{node}}
+	p := s.owner
+	r := p.pool.newRouter(routerConfig{path: p.opts.Path, request: func() *carrierv1.GetRelayTicketsRequest {
+		return &carrierv1.GetRelayTicketsRequest{Service: carrierv1.Service_SERVICE_TUNNEL, Workload: p.workload(), Nodes: []string{node}}
 	}})
 	resp, err := r.fetch(ctx)
 	if err != nil {
@@ -197,7 +208,7 @@ func (s *podSelector) closeCarriers(match func(node string) bool) {
 			continue
 		}
 		delete(s.carriers, node)
-		s.forward.wg.Go(func() {
+		s.owner.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 			defer cancel()
 			_ = c.Flush(ctx) // on failure, the pod sees a reset

@@ -3,18 +3,14 @@ package client
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )
@@ -50,64 +46,27 @@ type PortStatus struct {
 // A PortForward connects to ports of a workload from inside one of its pods, and
 // switches pods when that one is replaced or fails. Connections survive the loss of a
 // server. It is safe for concurrent use.
-type PortForward struct {
-	pool *Pool
-	opts PortForwardOptions
-	ctx  context.Context
-	stop context.CancelCauseFunc
-	wg   sync.WaitGroup
-	// podsChanged wakes the podSelector.
-	podsChanged chan struct{}
-
-	mu      sync.Mutex
-	pods    []*carrierv1.GrantedPod // guarded by mu
-	problem *carrierv1.Problem      // guarded by mu; why there are no pods
-	route   *podRoute               // guarded by mu
-}
-
-// A podRoute is the immutable destination of new connections.
-type podRoute struct {
-	// pod and carrier are nil if no pod is reachable, and err is the cause.
-	pod     *carrierv1.GrantedPod
-	carrier *nodeCarrier
-	err     error
-	// ctx is canceled when the route is replaced or the PortForward ends.
-	ctx    context.Context
-	cancel context.CancelFunc
-}
+type PortForward struct{ pod *Pod }
 
 // PortForward returns a PortForward once it has reached a pod, which need not be
 // listening yet. ctx bounds only that wait. The manager checks its policies and records
 // the access in its audit log. The caller must close the result before the pool.
 func (p *Pool) PortForward(ctx context.Context, opts PortForwardOptions) (*PortForward, error) {
-	opts.Namespace = cmp.Or(opts.Namespace, p.namespace)
-	if opts.Path = cmp.Or(opts.Path, PathAuto); !slices.Contains(Paths(), opts.Path) {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid path %q: must be one of %v", opts.Path, Paths())
-	}
-	opts.Ports = slices.Clone(opts.Ports)
-	f := &PortForward{pool: p, opts: opts, podsChanged: make(chan struct{}, 1)}
-	f.ctx, f.stop = context.WithCancelCause(context.WithoutCancel(ctx))
-	f.setRoute(podRoute{err: errs.New(codes.Unavailable, ReasonNoAnswer, "timed out connecting to workload %s/%s", opts.Namespace, opts.Workload)})
-	f.wg.Go(func() { f.stop(p.RunStream(f.ctx, f.watchPods, nil)) })
-	f.wg.Go(newPodSelector(f).run)
-	if _, err := f.waitForRoute(ctx); err != nil {
-		f.Close()
+	pod, err := p.openPod(ctx, opts, nil)
+	if err != nil {
 		return nil, err
 	}
-	return f, nil
+	return &PortForward{pod}, nil
 }
 
 // Close resets all open connections and waits for the background work to finish.
-func (f *PortForward) Close() {
-	f.stop(net.ErrClosed)
-	f.wg.Wait()
-}
+func (f *PortForward) Close() { f.pod.Close() }
 
 // Done returns a channel that is closed by Close, or when access is revoked.
-func (f *PortForward) Done() <-chan struct{} { return f.ctx.Done() }
+func (f *PortForward) Done() <-chan struct{} { return f.pod.Done() }
 
 // Err returns why Done is closed, or nil if it is not.
-func (f *PortForward) Err() error { return context.Cause(f.ctx) }
+func (f *PortForward) Err() error { return f.pod.Err() }
 
 // Dial opens a connection to one of the configured ports, waiting while no pod is
 // reachable. It does not wait for the node's response: if the pod refuses the
@@ -138,78 +97,12 @@ func (f *PortForward) Proxy(ctx context.Context, conn net.Conn, port string) err
 }
 
 func (f *PortForward) openStream(ctx context.Context, port string) (*carrier.Stream, error) {
-	if !slices.Contains(f.opts.Ports, port) {
-		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "port %q is not one of the forwarded ports %v", port, f.opts.Ports)
+	if !slices.Contains(f.pod.opts.Ports, port) {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "port %q is not one of the forwarded ports %v", port, f.pod.opts.Ports)
 	}
-	for {
-		r, err := f.waitForRoute(ctx)
-		if err != nil {
-			return nil, err
-		}
-		openCtx, cancel := context.WithCancel(ctx)
-		stop := context.AfterFunc(r.ctx, cancel)
-		st, err := r.carrier.Open(openCtx, podPortRequest(r.pod, port, false))
-		stop()
-		cancel()
-		if err == nil || r.ctx.Err() == nil {
-			return st, err
-		}
-	}
+	return f.pod.open(ctx, func(pod *carrierv1.GrantedPod) *carrierv1.Open { return podPortRequest(pod, port, false) })
 }
 
 func podPortRequest(pod *carrierv1.GrantedPod, port string, dryRun bool) *carrierv1.Open {
 	return &carrierv1.Open{Target: &carrierv1.Open_PodPort{PodPort: &carrierv1.PodPort{Grant: pod.GetGrant(), Port: cmp.Or(pod.GetPorts()[port], port), DryRun: dryRun}}}
-}
-
-// waitForRoute returns a route that leads to a pod.
-func (f *PortForward) waitForRoute(ctx context.Context) (*podRoute, error) {
-	for f.Err() == nil {
-		f.mu.Lock()
-		r := f.route
-		f.mu.Unlock()
-		if r.pod != nil {
-			return r, nil
-		}
-		select {
-		case <-r.ctx.Done():
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w (%w)", r.err, ctx.Err())
-		}
-	}
-	return nil, f.Err()
-}
-
-func (f *PortForward) setRoute(r podRoute) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.route != nil {
-		f.route.cancel()
-	}
-	r.ctx, r.cancel = context.WithCancel(f.ctx)
-	f.route = &r
-}
-
-func (f *PortForward) workload() *carrierv1.Workload {
-	return &carrierv1.Workload{Namespace: f.opts.Namespace, Name: f.opts.Workload}
-}
-
-// watchPods receives pods and their grants from one server.
-func (f *PortForward) watchPods(ctx context.Context, conn grpc.ClientConnInterface) error {
-	stream, err := carriersvc.NewCarriersClient(conn).WatchPodGrants(ctx, &carrierv1.WatchPodGrantsRequest{Workload: f.workload(), Ports: f.opts.Ports})
-	if err != nil {
-		return err
-	}
-	for {
-		resp, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		f.mu.Lock()
-		f.pods, f.problem = resp.GetPods(), resp.GetProblem()
-		f.mu.Unlock()
-		select {
-		case f.podsChanged <- struct{}{}:
-		default:
-		}
-	}
 }

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"net"
+	"net/netip"
 	"os"
 
 	"trivet/cluster/api/nodeapi"
@@ -32,6 +34,15 @@ func (s *Server) wireCatalog(svc *services) error {
 	s.health.Add(inv.Check)
 	svc.metrics.MustRegister(metrics.Catalog(&inv.Hub), metrics.Inventory(inv.Counts))
 	return nil
+}
+
+// findAPIService returns the address at which pods reach the Kubernetes API server, or
+// the zero value.
+func (s *Server) findAPIService() (addr netip.AddrPort) {
+	if s.cfg.Kubernetes != nil {
+		addr, _ = netip.ParseAddrPort(net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")))
+	}
+	return addr
 }
 
 func (s *Server) isNodeConnected(node string) bool {

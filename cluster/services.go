@@ -136,7 +136,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Access: svc.access, IgnoreWorkloads: s.cfg.Kubernetes != nil,
 	})
 	carriers := carrierapi.New(carrierapi.Config{
-		Catalog: s.catalog, Access: svc.access,
+		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network, APIServer: s.findAPIService(),
 		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
 		Stopping: s.stopping,
 	})

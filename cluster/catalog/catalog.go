@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 
+	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -78,6 +79,17 @@ func SubnetOf(ip netip.Addr) netip.Prefix {
 		return netip.PrefixFrom(ip, 24).Masked()
 	}
 	return netip.PrefixFrom(ip, 64).Masked()
+}
+
+// Addresses returns the addresses of a workload's running pods.
+func Addresses(c Catalog, namespace, name string) (ips []netip.Addr) {
+	row, _ := c.Get(namespace, name)
+	for _, pod := range row.GetPods() {
+		if ip, err := netip.ParseAddr(pod.GetIp()); err == nil && fsm.ExpectsAgent(pod) {
+			ips = append(ips, ip.Unmap())
+		}
+	}
+	return ips
 }
 
 // Replicas returns the number of ready pods that a workload has and should have.

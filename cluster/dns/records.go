@@ -2,7 +2,6 @@ package dns
 
 import (
 	"encoding/hex"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -35,23 +34,6 @@ func toRecords(name string, addrs []netip.Addr) []dns.RR {
 		}
 	}
 	return records
-}
-
-func toAddrs(records []dns.RR) []netip.Addr {
-	var addrs []netip.Addr
-	for _, rr := range records {
-		var ip net.IP
-		switch rr := rr.(type) {
-		case *dns.A:
-			ip = rr.A
-		case *dns.AAAA:
-			ip = rr.AAAA
-		}
-		if addr, ok := netip.AddrFromSlice(ip); ok {
-			addrs = append(addrs, addr.Unmap())
-		}
-	}
-	return addrs
 }
 
 // parseReverse returns the address that an in-addr.arpa or ip6.arpa name encodes.

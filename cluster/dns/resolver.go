@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 	"google.golang.org/grpc/codes"
 
+	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 )
@@ -74,7 +75,7 @@ func (r *Resolver) Query(ctx context.Context, scope Scope, name string, qtype ui
 // Addresses returns the IP addresses of name, or none if it is unknown.
 func (r *Resolver) Addresses(ctx context.Context, scope Scope, name string) ([]netip.Addr, error) {
 	records, err := r.search(ctx, scope, name, dns.TypeA)
-	return toAddrs(records), err
+	return dnsutil.Addresses(records), err
 }
 
 // search returns the records of the first candidate for name that has any, or else
@@ -83,7 +84,7 @@ func (r *Resolver) search(ctx context.Context, scope Scope, name string, qtype u
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	var firstErr error
-	for _, candidate := range slices.DeleteFunc(scope.candidates(name), scope.hides) {
+	for _, candidate := range slices.DeleteFunc(scope.candidates(name), scope.Hides) {
 		if firstErr != nil && candidate != name {
 			continue // the cluster domain is failing; leave time for the name itself
 		}
@@ -96,7 +97,7 @@ func (r *Resolver) search(ctx context.Context, scope Scope, name string, qtype u
 	// Outside Kubernetes, no name server knows the workloads. After a timeout, a
 	// Service of the same name may exist.
 	if (qtype == dns.TypeA || qtype == dns.TypeAAAA) && !isTimeout(firstErr) {
-		if addrs := scope.workloadAddrs(name); len(addrs) > 0 {
+		if addrs := scope.WorkloadAddrs(name); len(addrs) > 0 {
 			return toRecords(name, addrs), nil
 		}
 	}
@@ -143,7 +144,7 @@ func (r *Resolver) lookupAddrs(ctx context.Context, name string) ([]netip.Addr, 
 	if err := cmp.Or(err4, err6); err != nil {
 		return nil, err
 	}
-	addrs := toAddrs(append(v4, v6...))
+	addrs := dnsutil.Addresses(append(v4, v6...))
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return slices.Compact(addrs), nil
 }

@@ -35,9 +35,9 @@ func (s Scope) candidates(name string) []string {
 	return append(names, name+"svc."+s.Domain, name+s.Domain, name)
 }
 
-// workloadAddrs returns the pod addresses for a name of the form
+// WorkloadAddrs returns the pod addresses for a name of the form
 // WORKLOAD[.NAMESPACE[.svc][.DOMAIN]].
-func (s Scope) workloadAddrs(name string) []netip.Addr {
+func (s Scope) WorkloadAddrs(name string) []netip.Addr {
 	if s.Workload == nil {
 		return nil
 	}
@@ -55,8 +55,8 @@ func (s Scope) workloadAddrs(name string) []netip.Addr {
 	return s.Workload(parts[1], parts[0])
 }
 
-// hides reports whether name is that of a Service or pod in an invisible namespace.
-func (s Scope) hides(name string) bool {
+// Hides reports whether name is that of a Service or pod in an invisible namespace.
+func (s Scope) Hides(name string) bool {
 	if s.Visible == nil {
 		return false
 	}
@@ -74,9 +74,9 @@ func (s Scope) hides(name string) bool {
 func (s Scope) hidesRecord(rr dns.RR) bool {
 	switch rr := rr.(type) {
 	case *dns.PTR:
-		return s.hides(rr.Ptr)
+		return s.Hides(rr.Ptr)
 	case *dns.SRV:
-		return s.hides(rr.Target)
+		return s.Hides(rr.Target)
 	}
 	return false
 }
@@ -84,6 +84,6 @@ func (s Scope) hidesRecord(rr dns.RR) bool {
 // MayDelegate reports whether a pod can resolve name without revealing a hidden one.
 func (s Scope) MayDelegate(name string) bool {
 	// A single label can only name a Service in the pod's own namespace.
-	return strings.Count(name, ".") == 1 || !slices.ContainsFunc(s.candidates(name), s.hides) &&
+	return strings.Count(name, ".") == 1 || !slices.ContainsFunc(s.candidates(name), s.Hides) &&
 		(!strings.HasSuffix(strings.ToLower(name), ".arpa.") || s.Visible == nil || s.Visible(""))
 }

@@ -42,13 +42,8 @@ func (w Workload) String() string { return w.Namespace + "/" + w.Name }
 // Choose authorizes a connection and selects its dialer.
 func (p *Pods) Choose(req Request) Route {
 	ip := req.To.Addr()
-	if req.Network.NoOutbound || req.To.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
+	if isBlocked(req.Network, req.To) {
 		return Route{}
-	}
-	for _, never := range req.Network.NeverProxy {
-		if never.Contains(ip) {
-			return Route{}
-		}
 	}
 	pods := p.findOwners(req.To)
 	if slices.ContainsFunc(pods, isHost) {
@@ -110,17 +105,17 @@ func (p *Pods) Namespaces(ip netip.Addr) (names []string) {
 
 // routed reports whether clients are configured to route ip to the cluster.
 func routed(n settings.Network, ip netip.Addr) bool {
-	if ip == n.DNSAddress {
-		return true
-	}
-	for _, list := range [][]netip.Prefix{n.ServiceSubnets, n.PodSubnets, n.AlsoProxy} {
-		for _, p := range list {
-			if p.Contains(ip) {
-				return true
-			}
-		}
-	}
-	return false
+	return ip == n.DNSAddress || contains(n.ServiceSubnets, ip) || contains(n.PodSubnets, ip) || contains(n.AlsoProxy, ip)
+}
+
+func contains(subnets []netip.Prefix, ip netip.Addr) bool {
+	return slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// isBlocked reports whether a destination is closed to all clients.
+func isBlocked(n settings.Network, to netip.AddrPort) bool {
+	ip := to.Addr()
+	return n.NoOutbound || to.Port() == 0 || !ip.IsValid() || ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" || contains(n.NeverProxy, ip)
 }
 
 // interceptedAgents yields the agents of the workloads that the client intercepts.

@@ -34,6 +34,9 @@ type Network struct {
 	AlsoProxy        []netip.Prefix `json:"alsoProxy,omitempty"`
 	NeverProxy       []netip.Prefix `json:"neverProxy,omitempty"`
 	AllowConflicting []netip.Prefix `json:"allowConflicting,omitempty"`
+	// PodEgress lists addresses outside all namespaces that a user with the verb connect
+	// on a workload may reach from its pods.
+	PodEgress []netip.Prefix `json:"podEgress,omitempty"`
 	// NoOutbound rejects all connections from clients into the cluster.
 	NoOutbound bool `json:"noOutbound,omitempty"`
 	// ClusterDomain is the DNS domain of the cluster, "cluster.local" by default.
@@ -56,7 +59,7 @@ func ParseNetwork(text []byte) (Network, error) {
 		return Network{}, errs.New(codes.InvalidArgument, "BAD_CONFIG", "%s: %w", KeyClusterInfo, err).
 			WithHint("the value is YAML; docs/peers.md lists its keys")
 	}
-	for _, list := range [][]netip.Prefix{n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting} {
+	for _, list := range [][]netip.Prefix{n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress} {
 		for _, p := range list {
 			if !p.IsValid() || p != p.Masked() {
 				return Network{}, errs.New(codes.InvalidArgument, "BAD_CONFIG", "%s: invalid subnet %s: host bits are set", KeyClusterInfo, p).

@@ -10,6 +10,7 @@ import (
 type Keys struct {
 	grantRoots [][]byte
 	relay      [][]byte
+	seal       [][]byte
 }
 
 // Derive derives ticket keys from the cluster's random 32-byte keys. The first key
@@ -18,6 +19,7 @@ func Derive(cluster ...[]byte) Keys {
 	var k Keys
 	for _, root := range cluster {
 		k.grantRoots = append(k.grantRoots, derive(root, "trivet ticket grant"))
+		k.seal = append(k.seal, derive(root, "trivet ticket seal"))
 		k.relay = append(k.relay, derive(root, "trivet ticket relay"))
 	}
 	return k

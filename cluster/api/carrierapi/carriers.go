@@ -2,6 +2,7 @@ package carrierapi
 
 import (
 	"context"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -10,10 +11,12 @@ import (
 	"trivet/cluster/access"
 	"trivet/cluster/authz"
 	"trivet/cluster/catalog"
+	"trivet/cluster/egress"
 	"trivet/cluster/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
+	"trivet/internal/settings"
 	"trivet/internal/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -48,6 +51,10 @@ type Config struct {
 	Core    Core
 	Catalog catalog.Catalog
 	Access  *access.Authorizer
+	// Network returns the network configuration.
+	Network func() settings.Network
+	// APIServer is the address at which pods reach the Kubernetes API server, if any.
+	APIServer netip.AddrPort
 	// Keys returns the ticket keys in effect at now.
 	Keys func(now time.Time) ticket.Keys
 	// Relays returns all servers, starting with this one.
@@ -61,11 +68,15 @@ type Config struct {
 // Service implements trivet.carrier.v1.Carriers.
 type Service struct {
 	carriersvc.UnimplementedCarriersServer
-	cfg Config
+	cfg  Config
+	pods *egress.Pods
 }
 
 // New returns a Service.
-func New(cfg Config) *Service { return &Service{cfg: cfg} }
+func New(cfg Config) *Service {
+	authority, _ := cfg.Catalog.(catalog.Authority)
+	return &Service{cfg: cfg, pods: egress.NewPods(cfg.Core, authority)}
+}
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.
 func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
@@ -84,7 +95,7 @@ func (s *Service) GetRelayTickets(ctx context.Context, req *carrierv1.GetRelayTi
 }
 
 // tunnelTickets issues tickets for carriers. A client reaches only the nodes that
-// serve its intercepts or a workload that it may connect to.
+// serve its intercepts or a workload that it may use.
 func (s *Service) tunnelTickets(ctx context.Context, m minter, req *carrierv1.GetRelayTicketsRequest) (*carrierv1.GetRelayTicketsResponse, error) {
 	if m.caller.Role == pki.RoleNode {
 		resp := m.newOffer()

@@ -1,6 +1,7 @@
 package carrierapi
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"regexp"
@@ -33,35 +34,40 @@ const (
 	maxRechecks = 64
 )
 
+// podVerbs are the verbs that a pod grant can carry.
+var podVerbs = []string{string(access.Connect), string(access.Env), string(access.Files)}
+
 // portPattern matches a port number or name.
 var portPattern = regexp.MustCompile(`^[\w.-]{1,63}$`)
 
-// WatchPodGrants streams pod grants for as long as the caller may connect to the workload.
+// WatchPodGrants streams pod grants for as long as the caller may use the workload.
 func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchPodGrantsResponse]) error {
 	ctx, w := stream.Context(), req.GetWorkload()
 	caller := authz.Caller(ctx).String()
 	if err := s.admitWatch(ctx, caller, req); err != nil {
 		return err
 	}
-	sub := access.Caller(ctx)
-	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, s.findDestination(w, nil)) })
+	sub, verbs := access.Caller(ctx), listVerbs(req)
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, s.findDestination(w, nil), verbs) })
 	renew := time.NewTicker(ticket.TTL / 6)
 	defer renew.Stop()
 	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: w.GetNamespace()})
 	defer changes.Close()
+	subnets := s.cfg.Catalog.Watch(catalog.Topic{Network: true})
+	defer subnets.Close()
 	var allowed *carrierv1.Workload
 	var sent *carrierv1.WatchPodGrantsResponse
 	d := s.findDestination(w, req.GetPorts())
 	for due := true; ; {
 		// A Service can move to another workload.
 		if !proto.Equal(d.workload, allowed) {
-			if err := s.checkDestination(ctx, sub, d); err != nil {
+			if err := s.checkDestination(ctx, sub, d, verbs); err != nil {
 				return err
 			}
 			allowed = d.workload
 		}
 		if next := d.toResponse(); due || !proto.Equal(next, sent) {
-			resp, err := s.mintPodGrants(caller, d)
+			resp, err := s.mintPodGrants(ctx, sub, d, req.GetVerbs())
 			if err != nil {
 				return err
 			}
@@ -74,6 +80,9 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 		case <-changes.Changed():
 			changes.Take()
 			d = s.findDestination(w, req.GetPorts())
+		case <-subnets.Changed():
+			subnets.Take()
+			due = slices.Contains(req.GetVerbs(), string(access.Connect)) && s.cfg.HasLeader()
 		case <-renew.C:
 			due = true
 		case <-ctx.Done():
@@ -84,12 +93,25 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	}
 }
 
-// admitWatch validates, authorizes and audits req.
-func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.WatchPodGrantsRequest) error {
+// listVerbs returns the verbs of which req requires one.
+func listVerbs(req *carrierv1.WatchPodGrantsRequest) []string {
+	if len(req.GetVerbs()) == 0 {
+		return []string{string(access.Connect)}
+	}
+	return req.GetVerbs()
+}
+
+func validateWatch(req *carrierv1.WatchPodGrantsRequest) error {
 	w, ports := req.GetWorkload(), req.GetPorts()
 	subject := w.GetNamespace() + "/" + w.GetName()
 	if w.GetNamespace() == "" || w.GetName() == "" || len(subject) > ticket.MaxString {
 		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid workload %.100q", subject)
+	}
+	if verbs := req.GetVerbs(); len(verbs) > 0 {
+		if len(ports) > 0 || len(verbs) > len(podVerbs) || slices.ContainsFunc(verbs, func(v string) bool { return !slices.Contains(podVerbs, v) }) {
+			return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "request either ports or some of the verbs %v", podVerbs)
+		}
+		return nil
 	}
 	if n := len(ports); n == 0 || n > maxGrantedPorts {
 		return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "%d ports requested; must be 1 to %d", n, maxGrantedPorts)
@@ -99,6 +121,16 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 			return errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid port %.100q", port)
 		}
 	}
+	return nil
+}
+
+// admitWatch validates and authorizes req, and audits a port-forward.
+func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.WatchPodGrantsRequest) error {
+	if err := validateWatch(req); err != nil {
+		return err
+	}
+	w, ports := req.GetWorkload(), req.GetPorts()
+	subject := w.GetNamespace() + "/" + w.GetName()
 	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
 		return err
 	}
@@ -115,7 +147,7 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 			return err
 		}
 	}
-	if err := s.cfg.Access.Require(ctx, sub, connectTo(s.findDestination(w, nil).workload)); err != nil {
+	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
 		return err
 	}
 	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
@@ -124,25 +156,48 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	return nil
 }
 
-// mintPodGrants returns grants for the pods of d.
-func (s *Service) mintPodGrants(caller string, d destination) (*carrierv1.WatchPodGrantsResponse, error) {
+// mintPodGrants returns grants for the pods of d, with those of verbs that sub holds.
+func (s *Service) mintPodGrants(ctx context.Context, sub access.Subject, d destination, verbs []string) (*carrierv1.WatchPodGrantsResponse, error) {
 	if err := s.checkLeader(); err != nil {
 		return nil, err
 	}
 	now, w := time.Now(), d.workload
 	keys := s.cfg.Keys(now)
 	resp := d.toResponse()
+	held := s.describeVerbs(ctx, sub, w, verbs, resp)
 	for _, pod := range resp.GetPods() {
-		grant := ticket.MintPodGrant(keys.GrantKeys(pod.GetNode())[0], ticket.PodGrant{
-			Node: pod.GetNode(), Client: caller, Namespace: w.GetNamespace(), Workload: w.GetName(), PodUID: pod.GetUid(),
-			Ports: slices.Sorted(maps.Values(pod.GetPorts())), Expires: now.Add(ticket.TTL + ticket.ClockSkew),
-		})
+		g := ticket.PodGrant{
+			Node: pod.GetNode(), Client: sub.Identity, Namespace: w.GetNamespace(), Workload: w.GetName(), PodUID: pod.GetUid(),
+			Ports: slices.Sorted(maps.Values(pod.GetPorts())), Verbs: held, Expires: now.Add(ticket.TTL + ticket.ClockSkew),
+		}
+		if len(held) > 0 {
+			g.Seal = keys.Seal(g, string(sub.User))
+		}
+		grant := ticket.MintPodGrant(keys.GrantKeys(pod.GetNode())[0], g)
 		if grant == nil {
 			return nil, errs.New(codes.InvalidArgument, "TOO_LARGE", "grant for pod %s is too large", pod.GetName()).WithHint("forward fewer ports")
 		}
 		pod.Grant = grant
 	}
 	return resp, nil
+}
+
+// describeVerbs adds the denials and the subnets to resp and returns the remaining verbs.
+// An undecided verb remains, because AdmitPodStream checks each use.
+func (s *Service) describeVerbs(ctx context.Context, sub access.Subject, w *carrierv1.Workload, verbs []string, resp *carrierv1.WatchPodGrantsResponse) (held []string) {
+	resp.Denied = make(map[string]*carrierv1.Problem)
+	for _, verb := range verbs {
+		if err := s.cfg.Access.Check(ctx, sub, toRequest(w, verb)); access.IsDenied(err) {
+			resp.Denied[verb] = toProblem(errs.From(err))
+		} else {
+			held = append(held, verb)
+		}
+	}
+	if slices.Contains(verbs, string(access.Connect)) {
+		n := s.cfg.Network()
+		resp.Subnets, resp.ExcludedSubnets = toStrings(append(s.listSubnets(n), n.AlsoProxy...)), toStrings(n.NeverProxy)
+	}
+	return held
 }
 
 // CheckPodAccess reports which users still have their access. Only a definite denial
@@ -187,7 +242,7 @@ func (s *Service) recheck(ctx context.Context, a *carrierv1.PodAccess) error {
 	if a.GetWorkload() == nil {
 		return s.cfg.Access.CheckRole(ctx, sub)
 	}
-	return s.cfg.Access.Check(ctx, sub, connectTo(a.GetWorkload()))
+	return s.cfg.Access.Check(ctx, sub, toRequest(a.GetWorkload(), a.GetVerb()))
 }
 
 // workloadTickets issues tickets for a carrier to one node of a workload. Their grant
@@ -198,7 +253,7 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "tickets requested for %d nodes; must be 1", len(nodes))
 	}
 	d := s.findDestination(w, nil)
-	if err := s.checkDestination(ctx, access.Caller(ctx), d); err != nil {
+	if err := s.checkDestination(ctx, access.Caller(ctx), d, podVerbs); err != nil {
 		return nil, err
 	}
 	if !slices.ContainsFunc(d.pods, func(p *carrierv1.GrantedPod) bool { return p.GetNode() == nodes[0] }) {
@@ -207,15 +262,27 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 	return m.mintTunnelTickets(root, nodes, nil), nil
 }
 
-// checkDestination returns an error unless sub may connect to d. The error names the
+// checkDestination returns an error unless sub has one of verbs on d. The error names the
 // workload behind a Service only if sub may list the namespace.
-func (s *Service) checkDestination(ctx context.Context, sub access.Subject, d destination) error {
+func (s *Service) checkDestination(ctx context.Context, sub access.Subject, d destination, verbs []string) error {
 	if err := s.cfg.Access.Check(ctx, sub, access.Request{Namespace: d.workload.GetNamespace(), Verb: access.List}); err != nil {
 		return err
 	}
-	return s.cfg.Access.Check(ctx, sub, connectTo(d.workload))
+	return checkAny(ctx, s.cfg.Access.Check, sub, d.workload, verbs)
 }
 
-func connectTo(w *carrierv1.Workload) access.Request {
-	return access.Request{Namespace: w.GetNamespace(), Workload: w.GetName(), Verb: access.Connect}
+// checkAny returns the first result of check that is not a denial, or else the first denial.
+func checkAny(ctx context.Context, check func(context.Context, access.Subject, access.Request) error, sub access.Subject, w *carrierv1.Workload, verbs []string) (denial error) {
+	for _, verb := range verbs {
+		err := check(ctx, sub, toRequest(w, verb))
+		if !access.IsDenied(err) {
+			return err
+		}
+		denial = cmp.Or(denial, err)
+	}
+	return denial
+}
+
+func toRequest(w *carrierv1.Workload, verb string) access.Request {
+	return access.Request{Namespace: w.GetNamespace(), Workload: w.GetName(), Verb: access.Verb(verb)}
 }

@@ -42,6 +42,9 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 	})
 }
 
+// Network returns the current network configuration.
+func (s *Service) Network() settings.Network { return s.network(s.cfg.Core.Root()) }
+
 // network returns the network configuration. An invalid one is logged and ignored.
 func (s *Service) network(root *fsm.Root) settings.Network {
 	row, _ := root.Config(settings.KeyClusterInfo)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/access"
+	"trivet/cluster/catalog"
 	"trivet/cluster/dns"
 	"trivet/cluster/engine"
 	"trivet/fsm"
@@ -202,17 +203,11 @@ func (s *Service) scope(ctx context.Context, root *fsm.Root, sess *commandv1.Ses
 	visible, err := s.cfg.Access.Visible(ctx, subjectOf(ctx, sess))
 	return dns.Scope{
 		Namespace: sess.GetClient().GetNamespace(), Domain: s.network(root).Domain(), Visible: visible,
-		Workload: func(namespace, name string) (ips []netip.Addr) {
+		Workload: func(namespace, name string) []netip.Addr {
 			if !visible(namespace) {
 				return nil
 			}
-			row, _ := s.cfg.Catalog.Get(namespace, name)
-			for _, pod := range row.GetPods() {
-				if ip, err := netip.ParseAddr(pod.GetIp()); err == nil && fsm.ExpectsAgent(pod) {
-					ips = append(ips, ip.Unmap())
-				}
-			}
-			return ips
+			return catalog.Addresses(s.cfg.Catalog, namespace, name)
 		},
 	}, err
 }

@@ -31,8 +31,8 @@ var (
 	errTooMany = errs.New(codes.ResourceExhausted, carrier.ReasonFull, "limit of %d connections per user and workload reached", maxLeaseStreams)
 )
 
-// An access is one user's use of one workload.
-type access struct{ client, user, namespace, workload string }
+// An access is one user's use of a verb on one workload.
+type access struct{ client, user, namespace, workload, verb string }
 
 // A resetter is the part of a stream that a lease needs.
 type resetter interface{ Reset(cause error) }
@@ -70,7 +70,7 @@ func (t *leaseTable) acquire(a access, st resetter, now time.Time) (release func
 		t.leases[a] = l
 	case l.revoked:
 		return nil, errRevoked
-	case len(l.streams) >= maxLeaseStreams:
+	case !l.streams[st] && len(l.streams) >= maxLeaseStreams:
 		return nil, errTooMany
 	}
 	l.streams[st], l.renewed, l.lastUsed = true, now, now
@@ -126,7 +126,7 @@ func (s *Server) renewLeases(ctx context.Context, accesses []access) {
 	req := new(carrierv1.CheckPodAccessRequest)
 	for _, a := range accesses {
 		req.Accesses = append(req.Accesses, &carrierv1.PodAccess{
-			Client: a.client, User: a.user, Workload: &carrierv1.Workload{Namespace: a.namespace, Name: a.workload},
+			Client: a.client, User: a.user, Verb: a.verb, Workload: &carrierv1.Workload{Namespace: a.namespace, Name: a.workload},
 		})
 	}
 	resp, err := s.cfg.Manager.CheckPodAccess(ctx, req)

@@ -1,7 +1,8 @@
-// Package portforward connects the streams that clients open to the ports of pods.
+// Package portforward serves the streams that clients open to pods.
 //
 // Each stream carries a pod grant, in which the manager names the user, the node, the
-// pod and the ports. The node chooses the address, so a client reaches nothing else.
+// pod, and ports or verbs. For a port, the node chooses the address, so a client reaches
+// nothing else. For a verb, the node asks the manager to admit each stream.
 // Because connections outlive their grants, the node also keeps asking the manager
 // whether their users still have access.
 package portforward
@@ -9,6 +10,7 @@ package portforward
 import (
 	"context"
 	"log/slog"
+	"net"
 	"slices"
 	"time"
 
@@ -80,28 +82,31 @@ func New(cfg Config) *Server {
 // Serve connects st to its pod and copies data until either side closes or ctx is
 // done. It takes ownership of st.
 func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
-	err := s.serve(ctx, st)
+	serve := s.servePort
+	if st.Request().GetPod() != nil {
+		serve = s.servePod
+	}
+	err := serve(ctx, st)
 	if err == nil {
 		return
 	}
 	if errs.Code(err) == codes.PermissionDenied {
 		s.outcomes.WithLabelValues(outcomeDenied).Inc()
-	} else if !st.Request().GetPodPort().GetDryRun() {
+	} else if req := st.Request(); req.GetPodPort() != nil && !req.GetPodPort().GetDryRun() || req.GetPod().GetDial() != nil {
 		s.outcomes.WithLabelValues(outcomeFailed).Inc()
 	}
 	s.cfg.Logger.Debug("rejected port-forward connection", "user", st.Peer().ID.String(), "err", err)
 	st.Reset(err)
 }
 
-// serve returns an error only if it has not accepted st.
-func (s *Server) serve(ctx context.Context, st *carrier.Stream) error {
+// servePort returns an error only if it has not accepted st.
+func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 	req := st.Request().GetPodPort()
 	pod, err := s.authorize(req, st.Peer().ID)
 	if err != nil {
 		return err
 	}
-	user := pki.Attributes(st.Peer().TLS.PeerCertificates[0])
-	release, err := s.leases.acquire(access{st.Peer().ID.String(), user, pod.Namespace, pod.Workload}, st, time.Now())
+	release, err := s.acquireLease(st, pod.Namespace, pod.Workload, carrier.VerbConnect)
 	if err != nil {
 		return err
 	}
@@ -123,23 +128,39 @@ func (s *Server) serve(ctx context.Context, st *carrier.Stream) error {
 		return err
 	}
 	to.close() // saves a descriptor per connection
+	s.splice(ctx, st, conn)
+	return nil
+}
+
+// acquireLease ties st to a verb of its user until release is called.
+func (s *Server) acquireLease(st *carrier.Stream, namespace, name, verb string) (release func(), err error) {
+	return s.leases.acquire(access{st.Peer().ID.String(), userOf(st), namespace, name, verb}, st, time.Now())
+}
+
+func userOf(st *carrier.Stream) string { return pki.Attributes(st.Peer().TLS.PeerCertificates[0]) }
+
+func (s *Server) splice(ctx context.Context, st *carrier.Stream, conn net.Conn) {
 	s.outcomes.WithLabelValues(outcomeConnected).Inc()
 	s.open.Inc()
 	defer s.open.Dec()
 	_ = carrier.Splice(ctx, st, conn) // both peers see the failure
-	return nil
 }
 
 // authorize returns the pod that req lets client connect to.
 func (s *Server) authorize(req *carrierv1.PodPort, client pki.ID) (*workload.Pod, error) {
-	g, err := ticket.VerifyPodGrant(s.cfg.GrantKeys(), req.GetGrant(), time.Now())
+	return s.findPod(req.GetGrant(), client, "port "+req.GetPort(), func(g ticket.PodGrant) bool { return slices.Contains(g.Ports, req.GetPort()) })
+}
+
+// findPod returns the pod of a grant that is valid for client and permits the named use.
+func (s *Server) findPod(grant []byte, client pki.ID, use string, permits func(ticket.PodGrant) bool) (*workload.Pod, error) {
+	g, err := ticket.VerifyPodGrant(s.cfg.GrantKeys(), grant, time.Now())
 	switch {
 	case err != nil:
 		return nil, errs.New(codes.PermissionDenied, carrier.ReasonGrant, "invalid pod grant: %w", err)
 	case g.Client != client.String() || g.Node != s.cfg.Node:
 		return nil, errs.New(codes.PermissionDenied, carrier.ReasonGrant, "pod grant was issued to %s for node %s", g.Client, g.Node)
-	case !slices.Contains(g.Ports, req.GetPort()):
-		return nil, errs.New(codes.PermissionDenied, carrier.ReasonGrant, "pod grant does not include port %q", req.GetPort())
+	case !permits(g):
+		return nil, errs.New(codes.PermissionDenied, carrier.ReasonGrant, "pod grant does not include %s", use)
 	}
 	pod := s.cfg.Workloads().Pod(g.Namespace, g.Workload, g.PodUID)
 	if pod == nil {

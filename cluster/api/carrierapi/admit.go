@@ -1,0 +1,158 @@
+package carrierapi
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/access"
+	"trivet/cluster/authz"
+	"trivet/cluster/catalog"
+	"trivet/cluster/dns"
+	"trivet/cluster/egress"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	"trivet/internal/settings"
+	"trivet/internal/ticket"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/tunnel/carrier"
+)
+
+// AdmitPodStream decides a stream that a client has opened to the calling node.
+func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStreamRequest) (*carrierv1.AdmitPodStreamResponse, error) {
+	if err := s.checkLeader(); err != nil {
+		return nil, err
+	}
+	now, stream, node := time.Now(), req.GetStream(), authz.Caller(ctx).Name
+	keys, verb := s.cfg.Keys(now), carrier.VerbOf(stream)
+	g, err := ticket.VerifyPodGrant(keys.GrantKeys(node), stream.GetGrant(), now)
+	if err != nil || g.Node != node || !keys.VerifySeal(g, req.GetUser()) || !slices.Contains(g.Verbs, verb) {
+		return nil, errs.New(codes.PermissionDenied, carrier.ReasonGrant, "invalid pod grant")
+	}
+	sub := access.Subject{Identity: g.Client, User: kube.User(req.GetUser())}
+	if err := s.cfg.Access.Require(ctx, sub, access.Request{Namespace: g.Namespace, Workload: g.Workload, Verb: access.Verb(verb)}); err != nil {
+		return nil, err
+	}
+	switch {
+	case stream.GetDial() != nil:
+		return s.admitDial(ctx, sub, g, stream.GetDial())
+	case stream.GetLookup() != nil:
+		return s.admitLookup(ctx, sub, g, stream.GetLookup(), req.GetNames())
+	}
+	return s.admitContainer(ctx, sub, g, verb)
+}
+
+func (s *Service) admitDial(ctx context.Context, sub access.Subject, g ticket.PodGrant, dial *carrierv1.PodDial) (*carrierv1.AdmitPodStreamResponse, error) {
+	to, err := netip.ParseAddrPort(dial.GetAddress())
+	if err != nil || to.Addr().Zone() != "" {
+		return nil, errs.New(codes.InvalidArgument, "INVALID_ARGUMENT", "invalid address %.100q", dial.GetAddress())
+	}
+	from, n := egress.Workload{Namespace: g.Namespace, Name: g.Workload}, s.cfg.Network()
+	if len(s.pods.Namespaces(to.Addr())) == 0 && !to.Addr().IsLoopback() {
+		// Only a current catalog can tell that an address has no owner.
+		if err := s.cfg.Catalog.Ready(ctx); err != nil {
+			return nil, err
+		}
+	}
+	anyOf, owned := s.pods.Requirements(egress.PodRequest{From: from, To: to, Network: n, Subnets: s.listSubnets(n), APIServer: s.cfg.APIServer})
+	// Addresses share a subject by subnet, so that a scan does not flood the log.
+	record := &commandv1.RecordAudit{Action: "workload.connect", Subject: catalog.SubnetOf(to.Addr()).String(), Detail: fmt.Sprintf("to %s from %s", to, from)}
+	for _, w := range anyOf {
+		if owned || to.Addr().IsLoopback() {
+			record.Subject = w.String()
+		}
+		resp := &carrierv1.AdmitPodStreamResponse{Destination: &carrierv1.Workload{Namespace: w.Namespace, Name: w.Name}}
+		if err := s.cfg.Access.Check(ctx, sub, toRequest(resp.GetDestination(), string(access.Connect))); access.IsDenied(err) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if !owned && w == from {
+			resp.Destination = nil
+		}
+		s.cfg.Access.Audit(ctx, sub, record)
+		return resp, nil
+	}
+	// The error is the same for a foreign pod and an unused address.
+	record.DenialReason = "OUTBOUND_NOT_ALLOWED"
+	s.cfg.Access.Audit(ctx, sub, record)
+	return nil, errs.New(codes.PermissionDenied, record.GetDenialReason(), "outbound connections to %s are not allowed", to)
+}
+
+// listSubnets returns the configured ranges of pods and Services, or else the discovered ones.
+func (s *Service) listSubnets(n settings.Network) []netip.Prefix {
+	found := s.cfg.Catalog.Network()
+	if len(n.PodSubnets) > 0 {
+		found.PodSubnets = n.PodSubnets
+	}
+	if len(n.ServiceSubnets) > 0 {
+		found.ServiceSubnets = n.ServiceSubnets
+	}
+	return slices.Concat(found.PodSubnets, found.ServiceSubnets)
+}
+
+func (s *Service) admitLookup(ctx context.Context, sub access.Subject, g ticket.PodGrant, lookup *carrierv1.PodLookup, names []string) (*carrierv1.AdmitPodStreamResponse, error) {
+	visible, err := s.cfg.Access.Visible(ctx, sub)
+	if err != nil {
+		return nil, err
+	}
+	scope := dns.Scope{
+		Namespace: g.Namespace, Domain: s.cfg.Network().Domain(),
+		Visible: func(namespace string) bool { return namespace == g.Namespace || visible(namespace) },
+	}
+	if _, kubernetes := s.cfg.Catalog.(catalog.Authority); !kubernetes {
+		scope.Workload = func(namespace, name string) []netip.Addr {
+			if !scope.Visible(namespace) {
+				return nil
+			}
+			return catalog.Addresses(s.cfg.Catalog, namespace, name)
+		}
+	}
+	resp := &carrierv1.AdmitPodStreamResponse{Addresses: toStrings(scope.WorkloadAddrs(lookup.GetName()))}
+	for _, name := range names {
+		lower := strings.ToLower(name)
+		inScope := lookup.GetExternal() || strings.HasSuffix(lower, "."+scope.Domain)
+		if inScope && !scope.Hides(name) || lower == "kubernetes.default.svc."+scope.Domain {
+			resp.Names = append(resp.Names, name)
+		}
+	}
+	return resp, nil
+}
+
+// admitContainer audits access to the environment or the files of a container.
+func (s *Service) admitContainer(ctx context.Context, sub access.Subject, g ticket.PodGrant, verb string) (*carrierv1.AdmitPodStreamResponse, error) {
+	placements := s.cfg.Catalog.PodsOn(g.Node)
+	i := slices.IndexFunc(placements, func(p catalog.Placement) bool { return p.Pod.GetUid() == g.PodUID })
+	if i < 0 {
+		return nil, cmp.Or[error](s.cfg.Catalog.Ready(ctx), errs.New(codes.NotFound, "POD_NOT_FOUND", "the pod is no longer on node %s", g.Node))
+	}
+	pod, resp := placements[i].Pod, new(carrierv1.AdmitPodStreamResponse)
+	if len(pod.GetSpec()) > 0 {
+		resp.Spec = new(nodev1.PodSpec)
+		if err := proto.Unmarshal(pod.GetSpec(), resp.GetSpec()); err != nil {
+			return nil, fmt.Errorf("decode the specification of pod %s: %w", pod.GetName(), err)
+		}
+	}
+	root := s.cfg.Core.Root()
+	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
+	resp.ExcludedVariables = settings.Excluded(excluded.GetValue())
+	resp.WithheldVariables = root.PolicyFor(sub.Identity, g.Namespace, g.Workload).GetWithheldEnvironment()
+	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload." + verb, Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
+	return resp, nil
+}
+
+func toStrings[T fmt.Stringer](values []T) (out []string) {
+	for _, v := range values {
+		out = append(out, v.String())
+	}
+	return out
+}

@@ -1,0 +1,97 @@
+package dnsutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/miekg/dns"
+)
+
+const (
+	// ttlSeconds is the default TTL of CoreDNS for Services.
+	ttlSeconds = 5
+	// attemptTimeout leaves time for a second attempt before a stub resolver gives up.
+	attemptTimeout = 1500 * time.Millisecond
+	// udpSize is the EDNS buffer size that avoids fragmentation (DNS Flag Day 2020).
+	udpSize = 1232
+)
+
+// NameError returns an NXDOMAIN response.
+func NameError() *dns.Msg { return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}} }
+
+// AddressResponse returns a successful response with those of ips that match qtype.
+func AddressResponse(name string, qtype uint16, ips []netip.Addr) *dns.Msg {
+	msg, header := new(dns.Msg), dns.RR_Header{Name: name, Rrtype: qtype, Class: dns.ClassINET, Ttl: ttlSeconds}
+	for _, ip := range ips {
+		switch ip = ip.Unmap(); {
+		case qtype == dns.TypeA && ip.Is4():
+			msg.Answer = append(msg.Answer, &dns.A{Hdr: header, A: ip.AsSlice()})
+		case qtype == dns.TypeAAAA && ip.Is6():
+			msg.Answer = append(msg.Answer, &dns.AAAA{Hdr: header, AAAA: ip.AsSlice()})
+		}
+	}
+	return msg
+}
+
+// Addresses returns the addresses in the A and AAAA records among records.
+func Addresses(records []dns.RR) []netip.Addr {
+	var addrs []netip.Addr
+	for _, rr := range records {
+		var ip net.IP
+		switch rr := rr.(type) {
+		case *dns.A:
+			ip = rr.A
+		case *dns.AAAA:
+			ip = rr.AAAA
+		}
+		if addr, ok := netip.AddrFromSlice(ip); ok {
+			addrs = append(addrs, addr.Unmap())
+		}
+	}
+	return addrs
+}
+
+// A DialFunc is like [net.Dialer.DialContext]. For UDP it must return a [net.PacketConn].
+type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
+
+// Exchange returns the first response with the code NOERROR or NXDOMAIN from servers,
+// which are IP addresses. It tries each twice, and repeats a truncated query over TCP.
+func Exchange(ctx context.Context, dial DialFunc, servers []string, name string, qtype uint16) (*dns.Msg, error) {
+	if _, ok := dns.IsDomainName(name); !ok {
+		return NameError(), nil // a search domain made it too long
+	}
+	query := new(dns.Msg).SetQuestion(name, qtype).SetEdns0(udpSize, false)
+	lastErr := errors.New("no name server is configured")
+	for _, server := range slices.Repeat(servers, 2) {
+		resp, err := exchangeOnce(ctx, dial, "udp", server, query)
+		if resp != nil && resp.Truncated {
+			resp, err = exchangeOnce(ctx, dial, "tcp", server, query)
+		}
+		switch {
+		case err != nil:
+			lastErr = err
+		case resp.Rcode == dns.RcodeSuccess, resp.Rcode == dns.RcodeNameError:
+			return resp, nil
+		default:
+			lastErr = fmt.Errorf("name server %s answered %s", server, dns.RcodeToString[resp.Rcode])
+		}
+	}
+	return nil, lastErr
+}
+
+func exchangeOnce(ctx context.Context, dial DialFunc, network, server string, query *dns.Msg) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	conn, err := dial(ctx, network, net.JoinHostPort(server, "53"))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	resp, _, err := new(dns.Client).ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: conn})
+	return resp, err
+}
