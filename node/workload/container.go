@@ -2,6 +2,7 @@ package workload
 
 import (
 	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,6 +42,18 @@ func (c Container) ID() string { return c.process.ID() }
 
 // IsBare reports whether c is a process that no container runtime manages.
 func (c Container) IsBare() bool { return strings.HasPrefix(c.ID(), bareScheme) }
+
+// Volumes returns the container's volumes, which have clean absolute paths. The caller
+// must not modify them.
+func (c Container) Volumes() (volumes []*nodev1.VolumeMount) {
+	if c.Spec != nil {
+		return c.Spec.GetVolumes()
+	}
+	for _, name := range c.Mounts {
+		volumes = append(volumes, &nodev1.VolumeMount{Path: path.Join("/", name)})
+	}
+	return volumes
+}
 
 func (c Container) equal(o Container) bool {
 	return c.Name == o.Name && slices.Equal(c.Ports, o.Ports) && slices.Equal(c.Mounts, o.Mounts) && maps.Equal(c.env, o.env) &&

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -67,10 +68,11 @@ type filePod struct {
 }
 
 type fileContainer struct {
-	Name  string            `json:"name"`
-	Env   map[string]string `json:"env"`
-	PID   int               `json:"pid"`
-	Ports []filePort        `json:"ports"`
+	Name    string            `json:"name"`
+	Env     map[string]string `json:"env"`
+	PID     int               `json:"pid"`
+	Ports   []filePort        `json:"ports"`
+	Volumes []string          `json:"volumes"`
 }
 
 type filePort struct {
@@ -232,6 +234,15 @@ func (p *parser) parseContainer(path string, fc fileContainer, hasNetns bool) Co
 	p.checkFormat(path+".name", namePattern, fc.Name, "a valid name (lowercase letters, digits and dashes)")
 	if fc.PID < 0 {
 		p.errorf(path+".pid", "%d is not a process id", fc.PID)
+	}
+	c.Mounts = fc.Volumes
+	if len(fc.Volumes) > 0 && fc.PID == 0 {
+		p.errorf(path+".volumes", "the container needs a pid")
+	}
+	for _, name := range fc.Volumes {
+		if !filepath.IsAbs(name) || filepath.Clean(name) == "/" {
+			p.errorf(path+".volumes", "%q is not an absolute path below /", name)
+		}
 	}
 	for name := range fc.Env {
 		if name == "" || strings.ContainsAny(name, "=\x00") {

@@ -1,0 +1,201 @@
+package volumes
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/node/workload"
+)
+
+const (
+	// maxDepth bounds the descriptors that one lookup holds.
+	maxDepth = 128
+	// maxAttempts bounds the retries of a lookup that races with a rename.
+	maxAttempts = 16
+)
+
+// errNotRunning differs from ENOENT so that clients keep their copies during a restart.
+var errNotRunning = errors.New("the container is not running")
+
+// kernelFileSystems have regular files that reveal processes, or whose reads block or
+// have side effects.
+var kernelFileSystems = []uint32{
+	unix.PROC_SUPER_MAGIC, unix.SYSFS_MAGIC, unix.DEBUGFS_MAGIC, unix.TRACEFS_MAGIC, unix.SECURITYFS_MAGIC,
+	unix.CGROUP_SUPER_MAGIC, unix.CGROUP2_SUPER_MAGIC, unix.BPF_FS_MAGIC, unix.NSFS_MAGIC, unix.DEVPTS_SUPER_MAGIC,
+	unix.EFIVARFS_MAGIC, unix.PSTOREFS_MAGIC, unix.SELINUX_MAGIC, unix.BINFMTFS_MAGIC,
+}
+
+// A ref is an O_PATH descriptor, which pins a file without opening it.
+type ref struct {
+	fd   int
+	stat unix.Statx_t
+}
+
+// A fileID identifies a file on one mount. Btrfs subvolumes differ only in device.
+type fileID struct{ mount, device, inode uint64 }
+
+func openRef(dir int, name string, resolve uint64) (*ref, error) {
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve}
+	fd, err := unix.Openat2(dir, name, how)
+	for n := 0; n < maxAttempts && (errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR)); n++ {
+		fd, err = unix.Openat2(dir, name, how)
+	}
+	if err != nil {
+		return nil, err
+	}
+	f := &ref{fd: fd}
+	// Cached attributes keep a dead network volume from blocking requests for others.
+	err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &f.stat)
+	if err == nil && f.stat.Mask&unix.STATX_MNT_ID == 0 {
+		err = unix.ENOSYS
+	}
+	if err != nil {
+		f.close()
+		return nil, err
+	}
+	return f, nil
+}
+
+func (f *ref) close()           { _ = unix.Close(f.fd) }
+func (f *ref) procPath() string { return "/proc/self/fd/" + strconv.Itoa(f.fd) }
+func (f *ref) isDir() bool      { return f.stat.Mode&unix.S_IFMT == unix.S_IFDIR }
+func (f *ref) isRegular() bool  { return f.stat.Mode&unix.S_IFMT == unix.S_IFREG }
+
+func (f *ref) id() fileID {
+	return fileID{f.stat.Mnt_id, unix.Mkdev(f.stat.Dev_major, f.stat.Dev_minor), f.stat.Ino}
+}
+
+// A root is a container's file system for the duration of one request.
+type root struct {
+	*ref
+	user    user
+	volumes map[fileID]bool
+}
+
+func openRoot(c workload.Container) (*root, error) {
+	proc := "/proc/" + strconv.Itoa(c.PID())
+	top, err := openRef(unix.AT_FDCWD, proc+"/root", 0)
+	switch {
+	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESRCH):
+		return nil, errNotRunning
+	case errors.Is(err, unix.ENOSYS):
+		return nil, errors.New("serving volumes requires Linux 5.8 on the node")
+	case err != nil:
+		return nil, fmt.Errorf("open the container's root: %w", err)
+	}
+	r := &root{ref: top, volumes: map[fileID]bool{}}
+	if r.user, err = readUser(proc); err != nil {
+		r.close()
+		return nil, errNotRunning
+	}
+	for _, v := range c.Volumes() {
+		r.addVolume(v.GetPath(), c.IsBare())
+	}
+	return r, nil
+}
+
+// addVolume records the file at name, unless a link could have substituted another
+// directory for the volume.
+func (r *root) addVolume(name string, bare bool) {
+	resolve := uint64(unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS)
+	if bare {
+		resolve |= unix.RESOLVE_NO_SYMLINKS
+	}
+	f, err := openRef(r.fd, name, resolve)
+	if err != nil {
+		return // requests for this volume fail
+	}
+	defer f.close()
+	if bare || f.stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && f.stat.Mnt_id != r.stat.Mnt_id {
+		r.volumes[f.id()] = true
+	}
+}
+
+// resolve returns the file at name if it may be served. The caller must close it.
+func (r *root) resolve(name string) (*ref, error) {
+	for range maxAttempts {
+		f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+		if err != nil {
+			return nil, err
+		}
+		if err = r.check(f); err == nil {
+			return f, nil
+		}
+		f.close()
+		if !errors.Is(err, unix.EAGAIN) {
+			return nil, err
+		}
+	}
+	return nil, unix.EAGAIN
+}
+
+func (r *root) check(f *ref) error {
+	if !f.isDir() && !f.isRegular() || !r.user.may(f, unix.R_OK) {
+		return unix.EACCES
+	}
+	var fs unix.Statfs_t
+	if err := unix.Fstatfs(f.fd, &fs); err != nil {
+		return err
+	}
+	switch {
+	case slices.Contains(kernelFileSystems, uint32(fs.Type)):
+		return unix.EACCES
+	case r.volumes[f.id()]:
+		return nil // a subPath mount has no valid path once its source is deleted
+	}
+	return r.checkAncestors(f)
+}
+
+// checkAncestors verifies that f is below a volume, in directories that the user can
+// search. It returns EAGAIN if f has moved.
+func (r *root) checkAncestors(f *ref) error {
+	top, err := os.Readlink(r.procPath())
+	if err != nil {
+		return err
+	}
+	name, err := os.Readlink(f.procPath())
+	if err != nil {
+		return err
+	}
+	if strings.Count(name, "/") > maxDepth {
+		return unix.ENAMETOOLONG
+	}
+	at, inside := r.ref, false
+	for part := range strings.FieldsFuncSeq(strings.TrimPrefix(name, top), func(c rune) bool { return c == '/' }) {
+		inside = inside || r.volumes[at.id()] && at.stat.Mnt_id == f.stat.Mnt_id
+		if inside && !r.user.may(at, unix.X_OK) {
+			return unix.EACCES
+		}
+		if at, err = openRef(at.fd, part, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS); err != nil {
+			return unix.EAGAIN
+		}
+		defer at.close()
+	}
+	switch {
+	case at.id() != f.id():
+		return unix.EAGAIN
+	case !inside:
+		return unix.EACCES
+	}
+	return nil
+}
+
+// passesThrough reports whether name or one of its prefixes resolves to dir.
+func (r *root) passesThrough(name string, dir *ref) bool {
+	for ; name != "/"; name = path.Dir(name) {
+		if f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS); err == nil {
+			f.close()
+			if f.id() == dir.id() {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,115 @@
+package volumes
+
+import (
+	"context"
+	"io"
+	"sync"
+
+	"github.com/pkg/sftp"
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/node/workload"
+)
+
+const (
+	// Each owner gets a part of the node's limits. The CLI uses a session per volume.
+	maxOwnerSessions, maxSessions = 128, 1024
+	maxOwnerHandles, maxHandles   = 1024, 8192
+	// maxRead is the largest read that sshfs requests, in bytes. It takes a shorter
+	// response for the end of the file.
+	maxRead = 64 << 10
+)
+
+// An Export describes the files of a session.
+type Export struct {
+	// Owner is the key under which sessions share limits.
+	Owner string
+	// Containers maps an absolute directory, or "" for the root, to the container whose
+	// volumes appear below it. No directory may contain another.
+	Containers map[string]workload.Container
+	// Annotate lists refused files as symbolic links instead of omitting them, and adds
+	// an extended attribute that changes whenever a file does.
+	Annotate bool
+}
+
+// A Server serves the SFTP sessions of a node. It is safe for concurrent use.
+type Server struct{ sessions, handles *quota }
+
+// NewServer returns a Server and registers its metrics.
+func NewServer(reg prometheus.Registerer) *Server {
+	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{
+		Name: "trivet_node_sftp_open", Help: "SFTP resources in use, by kind (sessions, handles).",
+	}, []string{"kind"})
+	refused := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "trivet_node_sftp_refused_total", Help: "SFTP resources refused at a limit, by kind (sessions, handles).",
+	}, []string{"kind"})
+	reg.MustRegister(open, refused)
+	newQuota := func(kind string, perOwner, total int) *quota {
+		return &quota{
+			kind: kind, perOwner: perOwner, free: total, used: map[string]int{},
+			open: open.WithLabelValues(kind), refused: refused.WithLabelValues(kind),
+		}
+	}
+	return &Server{newQuota("sessions", maxOwnerSessions, maxSessions), newQuota("handles", maxOwnerHandles, maxHandles)}
+}
+
+// Start speaks SFTP version 3 on conn until the peer closes it, ctx is done or a volume
+// stops responding. It then closes conn and done. After an error, conn is untouched.
+func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (done <-chan struct{}, err error) {
+	if err := s.sessions.acquire(e.Owner); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	closed := make(chan struct{})
+	context.AfterFunc(ctx, func() {
+		_ = conn.Close()
+		close(closed)
+	})
+	h := &session{Export: e, handles: s.handles, abort: cancel}
+	// A system call on a dead network volume cannot be interrupted, so this goroutine may
+	// outlive done. It keeps its share of the quota meanwhile.
+	go func() {
+		defer cancel()
+		defer s.sessions.release(e.Owner)
+		handlers := sftp.Handlers{FileGet: h, FilePut: h, FileCmd: h, FileList: h}
+		_ = sftp.NewRequestServer(conn, handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
+	}()
+	return closed, nil
+}
+
+// A quota limits a resource per owner and in total.
+type quota struct {
+	kind     string
+	perOwner int
+	open     prometheus.Gauge
+	refused  prometheus.Counter
+
+	mu   sync.Mutex
+	free int            // guarded by mu
+	used map[string]int // guarded by mu
+}
+
+func (q *quota) acquire(owner string) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.free == 0 || q.used[owner] == q.perOwner {
+		q.refused.Inc()
+		return errs.New(codes.ResourceExhausted, "SFTP_FULL", "too many SFTP %s are open on the node", q.kind)
+	}
+	q.free--
+	q.used[owner]++
+	q.open.Inc()
+	return nil
+}
+
+func (q *quota) release(owner string) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.free++
+	if q.used[owner]--; q.used[owner] == 0 {
+		delete(q.used, owner)
+	}
+	q.open.Dec()
+}

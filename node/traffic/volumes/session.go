@@ -1,0 +1,229 @@
+package volumes
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pkg/sftp"
+	"golang.org/x/sys/unix"
+
+	"trivet/node/workload"
+)
+
+// requestTimeout ends a session whose volume does not respond.
+const requestTimeout = 20 * time.Second
+
+// A session implements the handlers of an sftp.RequestServer, which cleans all paths.
+type session struct {
+	Export
+	handles *quota
+	abort   func()
+	// mu serializes requests. Responses are sent in order, so they would otherwise pile up
+	// behind a blocked one.
+	mu sync.Mutex
+}
+
+// beginRequest must precede any access to a volume.
+func (s *session) beginRequest() (end func()) {
+	s.mu.Lock()
+	timer := time.AfterFunc(requestTimeout, s.abort)
+	return func() {
+		timer.Stop()
+		s.mu.Unlock()
+	}
+}
+
+func (*session) Filewrite(*sftp.Request) (io.WriterAt, error) { return nil, unix.EACCES }
+func (*session) Filecmd(*sftp.Request) error                  { return unix.EACCES }
+func (*session) Readlink(string) (string, error)              { return "", unix.EINVAL }
+
+// StatVFS describes a full, read-only file system. The library advertises the extension.
+func (*session) StatVFS(*sftp.Request) (*sftp.StatVFS, error) {
+	return &sftp.StatVFS{Bsize: 4096, Frsize: 4096, Flag: unix.ST_RDONLY | unix.ST_NOSUID, Namemax: unix.NAME_MAX}, nil
+}
+
+func (s *session) Fileread(req *sftp.Request) (io.ReaderAt, error) {
+	defer s.beginRequest()()
+	return s.open(req.Filepath)
+}
+
+func (s *session) Filelist(req *sftp.Request) (sftp.ListerAt, error) {
+	defer s.beginRequest()()
+	if req.Method == "List" {
+		return s.open(req.Filepath)
+	}
+	info, err := s.stat(req.Filepath)
+	return listing{info}, err
+}
+
+// findContainer returns the container that has name in a volume, and the path in it.
+func (s *session) findContainer(name string) (c workload.Container, inside string, ok bool) {
+	for dir, c := range s.Containers {
+		for _, v := range c.Volumes() {
+			if strings.HasPrefix(name+"/", dir+v.GetPath()+"/") {
+				return c, strings.TrimPrefix(name, dir), true
+			}
+		}
+	}
+	return c, "", false
+}
+
+// listVirtual returns the entries of a directory that only leads to volumes.
+func (s *session) listVirtual(name string) (children []string, err error) {
+	found := false
+	add := func(full string) {
+		if rest, ok := strings.CutPrefix(full, strings.TrimSuffix(name, "/")+"/"); ok {
+			found = true
+			if child, _, _ := strings.Cut(rest, "/"); child != "" {
+				children = append(children, child)
+			}
+		}
+	}
+	for dir, c := range s.Containers {
+		add(dir + "/")
+		for _, v := range c.Volumes() {
+			add(dir + v.GetPath())
+		}
+	}
+	if !found {
+		return nil, unix.ENOENT
+	}
+	slices.Sort(children)
+	return slices.Compact(children), nil
+}
+
+func resolve(c workload.Container, name string) (*ref, error) {
+	r, err := openRoot(c)
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	return r.resolve(name)
+}
+
+func (s *session) stat(name string) (fs.FileInfo, error) {
+	c, inside, ok := s.findContainer(name)
+	if !ok {
+		_, err := s.listVirtual(name)
+		return &fileInfo{name: path.Base(name), mode: fs.ModeDir | 0o555}, err
+	}
+	f, err := resolve(c, inside)
+	if err != nil {
+		return nil, err
+	}
+	defer f.close()
+	return describe(path.Base(name), f, s.Annotate)
+}
+
+func (s *session) open(name string) (*handle, error) {
+	if err := s.handles.acquire(s.Owner); err != nil {
+		return nil, err
+	}
+	h := &handle{session: s}
+	if err := h.open(name); err != nil {
+		s.handles.release(s.Owner)
+		return nil, err
+	}
+	return h, nil
+}
+
+// A handle is an open file or directory.
+type handle struct {
+	session   *session
+	container workload.Container
+	name      string   // in the container
+	file      *os.File // nil for a virtual directory
+	virtual   listing
+}
+
+func (h *handle) open(name string) error {
+	var ok bool
+	if h.container, h.name, ok = h.session.findContainer(name); !ok {
+		children, err := h.session.listVirtual(name)
+		for _, child := range children {
+			if info, err := h.session.stat(path.Join(name, child)); err == nil {
+				h.virtual = append(h.virtual, info)
+			}
+		}
+		return err
+	}
+	f, err := resolve(h.container, h.name)
+	if err != nil {
+		return err
+	}
+	defer f.close()
+	// Without O_NONBLOCK, a lease that the pod holds would block the call.
+	h.file, err = os.OpenFile(f.procPath(), os.O_RDONLY|unix.O_NONBLOCK, 0)
+	return errors.Unwrap(err) // drop the node's path
+}
+
+func (h *handle) Close() error {
+	defer h.session.handles.release(h.session.Owner)
+	if h.file == nil {
+		return nil
+	}
+	return h.file.Close()
+}
+
+func (h *handle) ReadAt(p []byte, offset int64) (int, error) {
+	if h.file == nil {
+		return 0, unix.EISDIR
+	}
+	defer h.session.beginRequest()()
+	return h.file.ReadAt(p, offset)
+}
+
+// ListAt returns the next entries. SFTP cannot seek in a directory.
+func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
+	if h.file == nil {
+		return h.virtual.ListAt(out, offset)
+	}
+	defer h.session.beginRequest()()
+	r, err := openRoot(h.container)
+	if err != nil {
+		return 0, err
+	}
+	defer r.close()
+	for start := time.Now(); n == 0 && time.Since(start) < requestTimeout/2; {
+		entries, err := h.file.ReadDir(len(out))
+		if err != nil {
+			return 0, err
+		}
+		for _, entry := range entries {
+			if out[n] = h.describeEntry(r, entry); out[n] != nil {
+				n++
+			}
+		}
+	}
+	// An exiting container loses its mounts, which must not look like deleted files.
+	dir, err := resolve(h.container, h.name)
+	if err != nil {
+		return 0, err
+	}
+	dir.close()
+	return n, nil
+}
+
+// describeEntry returns nil for an entry that is not listed.
+func (h *handle) describeEntry(r *root, entry fs.DirEntry) fs.FileInfo {
+	isLink := entry.Type() == fs.ModeSymlink
+	f, err := r.resolve(path.Join(h.name, entry.Name()))
+	if err == nil {
+		defer f.close()
+		loops := isLink && f.isDir() && r.passesThrough(h.name, f)
+		if info, err := describe(entry.Name(), f, h.session.Annotate); err == nil && !loops {
+			return info
+		}
+	}
+	if deleted := !isLink && errors.Is(err, unix.ENOENT); deleted || !h.session.Annotate {
+		return nil
+	}
+	return &fileInfo{name: entry.Name(), mode: fs.ModeSymlink}
+}
