@@ -93,6 +93,16 @@ func workloadOf(agent *commandv1.SessionRow) Workload {
 	return Workload{agent.GetAgent().GetNamespace(), agent.GetAgent().GetName()}
 }
 
+// AgentsAt returns the sessions of the agents whose pods own an address.
+func (p *Pods) AgentsAt(to netip.AddrPort) (sessions []string) {
+	for _, pod := range p.findOwners(to) {
+		if pod.session != "" {
+			sessions = append(sessions, pod.session)
+		}
+	}
+	return sessions
+}
+
 // Namespaces returns the namespaces that ip is known to belong to.
 func (p *Pods) Namespaces(ip netip.Addr) (names []string) {
 	for _, pod := range p.findOwners(netip.AddrPortFrom(ip, 0)) {

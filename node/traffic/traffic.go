@@ -20,6 +20,7 @@ import (
 	"trivet/node/traffic/native"
 	"trivet/node/traffic/portforward"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	"trivet/node/workload/processes"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -82,6 +83,7 @@ type process struct {
 	cfg        Config
 	system     *actor.System
 	forwarder  *forward.Forwarder
+	volumes    *volumes.Server
 	reconciler actor.Ref[reconcilerMsg]
 	status     statusReporter
 	// activeCtx is canceled when the process retires.
@@ -137,6 +139,7 @@ func Run(ctx context.Context, cfg Config) error {
 
 // spawn starts the actors in dependency order.
 func (p *process) spawn(monitor *heartbeat.Monitor) error {
+	p.volumes = volumes.NewServer(p.cfg.Registry)
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
@@ -160,7 +163,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 				agent: func(pod *workload.Pod) agent.Config {
 					return agent.Config{
 						Pod: pod, Node: p.cfg.Hello.GetName(), Version: agent.ContractVersion, Pool: p.cfg.Pool,
-						ServicePort: p.cfg.AgentPort, ServiceNamespaces: p.cfg.AgentNamespaces,
+						ServicePort: p.cfg.AgentPort, ServiceNamespaces: p.cfg.AgentNamespaces, Volumes: p.volumes,
 						Attach: p.cfg.Attach, Replace: p.cfg.Replace, Heartbeat: monitor, Forwarder: p.forwarder, Logger: p.cfg.Logger, Metrics: metrics,
 						Activated: p.cfg.Handover.Activated,
 					}
@@ -197,6 +200,7 @@ func (p *process) spawnNative() error {
 	ports := portforward.New(portforward.Config{
 		Node: p.cfg.Hello.GetName(), GrantKeys: p.cfg.Native.GrantKeys, Manager: carriersvc.NewCarriersClient(p.cfg.Pool),
 		Registry: p.cfg.Registry, Logger: p.cfg.Logger,
+		Volumes: p.volumes,
 		Workloads: func() *workload.Set {
 			set, _ := p.cfg.Source.Get()
 			return set

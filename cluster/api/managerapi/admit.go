@@ -81,6 +81,12 @@ func (s *Service) admit(ctx context.Context, client, agent *commandv1.SessionRow
 	if egress.OnHostNetwork(s.cfg.Core.Root(), agent) {
 		return notAllowed(to)
 	}
+	if servesFilesAt(agent, to) {
+		if req.GetRecheck() {
+			return s.cfg.Access.Check(ctx, sub, filesOf(agent))
+		}
+		return s.admitMount(ctx, sub, agent)
+	}
 	// The pod dials, whichever agent the manager would choose.
 	from := egress.Workload{Namespace: info.GetNamespace(), Name: info.GetName()}
 	if err := s.checkConnect(ctx, sub, from); err != nil {

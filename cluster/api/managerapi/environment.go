@@ -27,6 +27,7 @@ func (s *Service) interceptInfo(ctx context.Context, row *commandv1.InterceptRow
 		interceptmd.SetRevoked(info)
 	}
 	if audience == fsm.AudienceOwner {
+		s.hideDeniedMounts(ctx, row, info)
 		var err error
 		if info.Environment, err = s.ownerEnvironment(ctx, row); err != nil {
 			setEnvironmentNote(info, access.Explain(err))

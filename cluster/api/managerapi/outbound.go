@@ -35,6 +35,9 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	if local && err != nil {
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
+	if agent := s.findMountAgent(to, route); agent != nil {
+		return s.mountTunnel(ctx, stream, info, sub, agent)
+	}
 	if s.auditOutbound(ctx, sub, to, route, err); err != nil {
 		return s.cfg.Outbound.Refuse(stream, err)
 	}

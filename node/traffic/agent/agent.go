@@ -16,6 +16,7 @@ import (
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
+	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 )
@@ -57,8 +58,10 @@ type Config struct {
 	Replace   func(uid string, containers []string) <-chan error
 	Heartbeat *heartbeat.Monitor
 	Forwarder *forward.Forwarder
-	Logger    *slog.Logger
-	Metrics   *Metrics
+	// Volumes serves the mounts of stock clients.
+	Volumes *volumes.Server
+	Logger  *slog.Logger
+	Metrics *Metrics
 	// Activated is closed when the previous traffic process has yielded the pod with
 	// its ports still armed. Until then the agent only watches intercepts. It is nil
 	// if there is no previous process.
@@ -194,7 +197,7 @@ func (a *agentActor) Start(ctx *actor.Ctx[Msg]) error {
 	self := ctx.Self()
 	sessions := &sessionLoop{
 		watchLost: &a.watchLost, pod: a.cfg.Pod, version: a.cfg.Version, pool: a.cfg.Pool, logger: a.cfg.Logger, metrics: a.cfg.Metrics,
-		apiPort: a.cfg.servicePort(), forwarder: a.cfg.Forwarder,
+		apiPort: a.cfg.servicePort(), forwarder: a.cfg.Forwarder, dial: a.cfg.dialForClient,
 		id:   a.session,
 		push: func(ctx context.Context, m Msg) error { return self.Push(ctx, m) },
 	}

@@ -51,11 +51,18 @@ func (a *agentActor) approvalReview(port forward.Port, s forward.Target, existin
 		if c.Name != s.Container {
 			continue
 		}
-		env, err := appEnvironment(c, new(maxEnvironment))
+		info, err := describeContainer(a.cfg.Pod, c, new(maxEnvironment))
 		if err != nil {
 			a.pod.Warn(s, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
 		}
-		req.Environment = env
+		req.Environment = info.GetEnvironment()
+		if s.Native {
+			continue
+		}
+		req.SftpPort, req.MountPoint, req.Mounts = sftpPort(a.cfg.Pod), info.GetMountPoint(), info.GetMounts()
+		if req.SftpPort == 0 && len(c.Volumes()) > 0 {
+			req.Message += "; volumes are not mounted: the pod has no address of its own"
+		}
 	}
 	if !s.Native {
 		for _, w := range a.pod.Warnings(s.Intercept) {

@@ -16,10 +16,10 @@ import (
 
 	"trivet/internal/serverpool"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
+	"trivet/tunnel"
 )
 
 const (
@@ -52,6 +52,7 @@ type sessionLoop struct {
 	// apiPort is the port of the agent service, or 0.
 	apiPort   uint16
 	forwarder *forward.Forwarder
+	dial      tunnel.DialFunc
 	// id publishes the session ID to connections.
 	id *atomic.Pointer[string]
 	// push sends to the actor, blocking while its mailbox is full.
@@ -149,15 +150,12 @@ func withGracePeriod(ctx context.Context, grace time.Duration) (context.Context,
 	}
 }
 
-// mountIgnored is the mount policy of volumes that are listed but not served.
-const mountIgnored = 0
-
 // agentInfo describes the agent to the manager.
 func (k *sessionLoop) agentInfo() *manager.AgentInfo {
 	p := k.pod
 	info := &manager.AgentInfo{
 		Name: p.Workload, Namespace: p.Namespace, Kind: p.Kind,
-		PodName: p.Name, PodIp: p.IP.String(), PodUid: p.UID, ApiPort: int32(k.apiPort),
+		PodName: p.Name, PodIp: p.IP.String(), PodUid: p.UID, ApiPort: int32(k.apiPort), SftpPort: sftpPort(p),
 		Product: product, Version: k.version,
 		Mechanisms: []*manager.AgentInfo_Mechanism{
 			{Name: mechanismTCP, Product: product, Version: k.version},
@@ -167,17 +165,11 @@ func (k *sessionLoop) agentInfo() *manager.AgentInfo {
 	}
 	budget := maxEnvironment
 	for _, c := range p.Containers {
-		env, err := appEnvironment(c, &budget)
+		described, err := describeContainer(p, c, &budget)
 		if err != nil {
 			k.logger.Warn("environment is incomplete", "container", c.Name, "err", err)
 		}
-		info.Containers[c.Name] = &manager.AgentInfo_ContainerInfo{Environment: env}
-		for _, path := range c.Mounts {
-			if info.Containers[c.Name].Mounts == nil {
-				info.Containers[c.Name].Mounts = map[string]int32{}
-			}
-			info.Containers[c.Name].Mounts[path] = mountIgnored
-		}
+		info.Containers[c.Name] = described
 	}
 	return info
 }
@@ -221,7 +213,7 @@ func (k *sessionLoop) watchDials(
 		if err != nil {
 			return streamErr(err)
 		}
-		k.forwarder.DialFromPod(forward.DialRequest{Request: req, Server: server, Session: session.GetSessionId(), Network: podnet.Of(k.pod)})
+		k.forwarder.DialFromPod(forward.DialRequest{Request: req, Server: server, Session: session.GetSessionId(), Dial: k.dial})
 	}
 }
 

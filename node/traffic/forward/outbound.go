@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"trivet/internal/serverpool"
-	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/manager"
 	"trivet/tunnel"
 	"trivet/tunnel/compat"
@@ -19,7 +18,8 @@ type DialRequest struct {
 	Server *serverpool.Conn
 	// Session is the agent's session ID.
 	Session string
-	Network podnet.Network
+	// Dial connects from the pod.
+	Dial tunnel.DialFunc
 }
 
 // maxOpenTimeout caps the timeouts in a DialRequest.
@@ -47,5 +47,5 @@ func (f *Forwarder) serveDial(ctx context.Context, d DialRequest) error {
 		return err
 	}
 	defer stream.Abort()
-	return f.dialer.Serve(ctx, stream, compat.Opener, info, d.Network.DialContext)
+	return f.dialer.Serve(ctx, stream, compat.Opener, info, d.Dial)
 }

@@ -20,6 +20,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/internal/ticket"
+	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
@@ -49,6 +50,7 @@ type Config struct {
 	// Workloads returns the node's current workloads.
 	Workloads func() *workload.Set
 	Manager   carriersvc.CarriersClient
+	Volumes   *volumes.Server
 	Registry  prometheus.Registerer
 	Logger    *slog.Logger
 }

@@ -49,6 +49,12 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	switch action := req.GetAction().(type) {
 	case *carrierv1.PodStream_Dial:
 		return s.serveDial(ctx, r, action.Dial)
+	case *carrierv1.PodStream_Environment:
+		return serveEnvironment(r, action.Environment)
+	case *carrierv1.PodStream_Volumes:
+		return serveVolumes(r, action.Volumes)
+	case *carrierv1.PodStream_Files:
+		return s.serveFiles(ctx, r, action.Files)
 	}
 	return errs.New(codes.Unimplemented, "INVALID_ARGUMENT", "node %s does not support this request", s.cfg.Node)
 }

@@ -53,6 +53,8 @@ const (
 type Config struct {
 	// Network is the pod's network.
 	Network podnet.Network
+	// Dial, if not nil, replaces Network.DialContext for admitted connections.
+	Dial tunnel.DialFunc
 	// Version is returned by the Version RPC.
 	Version string
 	// Clients authorizes callers.
@@ -75,6 +77,9 @@ type Service struct {
 
 // New returns a Service that is not listening yet.
 func New(cfg Config) *Service {
+	if cfg.Dial == nil {
+		cfg.Dial = cfg.Network.DialContext
+	}
 	s := &Service{cfg: cfg, stopping: make(chan struct{})}
 	s.grpc = grpc.NewServer(
 		grpc.ForceServerCodecV2(compat.Codec{}),
@@ -181,7 +186,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	if err != nil {
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
-	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Network.DialContext)
+	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Dial)
 }
 
 // Lookup resolves a name as the pod would. An unknown name yields no addresses.
