@@ -1,0 +1,213 @@
+package podlocal
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/mirror"
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+)
+
+const (
+	// refreshInterval is the minimum pause between two passes over a volume. After a slow
+	// pass, the pause is restFactor times its duration, up to maxPause.
+	refreshInterval = 2 * time.Second
+	restFactor      = 4
+	maxPause        = time.Minute
+	// firstCopyTimeout bounds the time for which volumes delay the command.
+	firstCopyTimeout = 15 * time.Second
+	// maxWarnings limits the distinct warnings that a pod can cause.
+	maxWarnings = 256
+)
+
+// A copier keeps the copies of a container's volumes up to date. Each volume has its own
+// goroutine and session, so a large or dead one does not delay a rotated token.
+type copier struct {
+	opts Options
+	cfg  Config
+	dir  *mirror.Dir
+	stop context.CancelFunc
+	wg   sync.WaitGroup
+	// first receives the first plan, which is empty if the volumes could not be listed.
+	first chan *plan
+
+	mu     sync.Mutex
+	warned map[string]bool // guarded by mu
+}
+
+func startCopier(ctx context.Context, opts Options, cfg Config) (c *copier, err error) {
+	c = &copier{opts: opts, cfg: cfg, first: make(chan *plan, 1), warned: map[string]bool{}}
+	if opts.mount != "" {
+		if c.dir, err = mirror.Open(opts.mount); err != nil {
+			return nil, badMount(err)
+		}
+	} else if c.dir, err = mirror.OpenTemp(); err != nil {
+		return nil, fmt.Errorf("create a directory for volumes: %w", err)
+	}
+	ctx, c.stop = context.WithCancel(context.WithoutCancel(ctx))
+	c.wg.Go(func() { c.run(ctx) })
+	return c, nil
+}
+
+func (c *copier) close() {
+	c.stop()
+	c.wg.Wait()
+	if kept, err := c.dir.Close(); err != nil {
+		c.cfg.Warn(explain(reasonVolume, "copies of volumes remain in "+c.dir.Path(), err))
+	} else if kept {
+		c.cfg.Warn(warningf(reasonVolume, "files that were created or changed locally remain in %s", c.dir.Path()))
+	}
+}
+
+// warnOnce reports the first warning with each key.
+func (c *copier) warnOnce(key string, warning error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.warned[key] || len(c.warned) > maxWarnings {
+		return
+	}
+	if c.warned[key] = true; len(c.warned) > maxWarnings {
+		warning = warningf(reasonVolume, "further warnings about volumes are suppressed")
+	}
+	c.cfg.Warn(warning)
+}
+
+// An outage counts consecutive failures.
+type outage struct {
+	worked   bool
+	failures int
+}
+
+// isNews records a result and returns true once per outage. After a success it tolerates
+// the few failures that a restart causes.
+func (o *outage) isNews(err error) bool {
+	if err == nil {
+		*o = outage{worked: true}
+		return false
+	}
+	o.failures++
+	return !o.worked && o.failures == 1 || o.worked && o.failures == 3
+}
+
+// run follows the list of volumes, which changes when a pod is replaced.
+func (c *copier) run(ctx context.Context) {
+	var failing outage
+	current := new(plan)
+	defer func() { current.stopWorkers() }()
+	for first := true; ctx.Err() == nil; first = false {
+		listed, err := c.listVolumes(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		revoked := errs.Code(err) == codes.PermissionDenied && len(current.listed) > 0
+		if revoked {
+			failing = outage{}
+		}
+		if failing.isNews(err) {
+			c.cfg.Warn(explain(reasonVolume, "volumes are not available", err))
+		}
+		if revoked || err == nil && (first || !slices.Equal(listed, current.listed)) {
+			current = c.switchPlan(ctx, current, c.makePlan(listed, first))
+		}
+		if first {
+			c.first <- current
+		}
+		_ = retry.Sleep(ctx, refreshInterval) // the loop checks ctx
+	}
+}
+
+func (c *copier) listVolumes(ctx context.Context) ([]client.Volume, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return c.cfg.Source.Volumes(ctx, c.cfg.Container)
+}
+
+// switchPlan removes the copies that only old has, starts next and returns it.
+func (c *copier) switchPlan(ctx context.Context, old, next *plan) *plan {
+	old.stopWorkers()
+	for _, v := range old.volumes {
+		if next.contains(v.Path) {
+			continue
+		}
+		if err := c.dir.Remove(v.Path); err != nil {
+			c.cfg.Warn(explain(reasonVolume, "the copy of volume "+v.Path+" remains", err))
+		}
+	}
+	ctx, next.stop = context.WithCancel(ctx)
+	for _, v := range next.volumes {
+		if v.target != "" && !next.first && !old.contains(v.Path) {
+			c.warnNotBound(v.Path)
+		}
+		next.workers.Go(func() { c.refresh(ctx, v) })
+	}
+	return next
+}
+
+// refresh copies v until ctx is done.
+func (c *copier) refresh(ctx context.Context, v volume) {
+	attempted := sync.OnceFunc(func() { close(v.attempted) })
+	var failing outage
+	for ctx.Err() == nil {
+		omitted, took, err := c.copyVolume(ctx, v.Volume)
+		if failing.isNews(err) && ctx.Err() == nil {
+			c.cfg.Warn(explain(reasonVolume, "the copy of volume "+v.Path+" is not up to date", err))
+		}
+		for _, cause := range slices.Sorted(maps.Keys(omitted)) {
+			slices.Sort(omitted[cause])
+			c.warnOnce(v.Path+cause, warningf(reasonVolume, "not copied (%s): %s", cause, joinNames(omitted[cause], 10)).
+				WithHint("ignore files that you do not need with --skip-volume PATH"))
+		}
+		attempted()
+		_ = retry.Sleep(ctx, min(max(restFactor*took, refreshInterval), maxPause)) // the loop checks ctx
+	}
+}
+
+func (c *copier) copyVolume(ctx context.Context, v mirror.Volume) (omitted mirror.Omissions, took time.Duration, err error) {
+	dialCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	conn, err := c.cfg.Source.DialSFTP(dialCtx, c.cfg.Container)
+	if err != nil {
+		return nil, 0, err
+	}
+	start := time.Now()
+	omitted, err = c.dir.Sync(ctx, conn, v)
+	return omitted, time.Since(start), err
+}
+
+// awaitFirstCopy waits for one pass over each volume and returns the binds.
+func (c *copier) awaitFirstCopy(parent context.Context) []Bind {
+	ctx, cancel := context.WithTimeout(parent, firstCopyTimeout)
+	defer cancel()
+	var p *plan
+	select {
+	case p = <-c.first:
+	case <-ctx.Done():
+		if parent.Err() == nil {
+			c.cfg.Warn(warningf(reasonVolume, "volumes are not available yet and will appear only in %s", c.dir.Path()))
+		}
+		return nil
+	}
+	for _, v := range p.volumes {
+		select {
+		case <-v.attempted:
+		case <-ctx.Done():
+		}
+		if parent.Err() != nil {
+			return nil
+		}
+		select {
+		case <-v.attempted:
+		default:
+			c.cfg.Warn(warningf(reasonVolume, "volume %s is still being copied", v.Path).WithHint("ignore it with --skip-volume PATH"))
+		}
+	}
+	return c.listBinds(p)
+}
