@@ -25,7 +25,7 @@ import (
 type fakeUpstream struct{}
 
 func (fakeUpstream) Lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
-	if name == "broken.default." {
+	if strings.HasPrefix(name, "broken.default.") {
 		return nil, &net.DNSError{Err: "server misbehaving", Name: name, IsTemporary: true}
 	}
 	return dnstest.Zone{"outside.example.": {"A 192.0.2.1"}}.Lookup(ctx, name, qtype)

@@ -118,7 +118,7 @@ func writeOnce(ctx context.Context, ops []operatorsvc.OperatorClient, writer, n 
 	var err error
 	for try := range 10 {
 		// A short timeout makes retries overlap with attempts still in flight.
-		actx, cancel := context.WithTimeout(numbered, 300*time.Millisecond)
+		actx, cancel := context.WithTimeout(numbered, time.Duration(try+1)*300*time.Millisecond)
 		var put *operatorv1.PutConfigResponse
 		put, err = ops[(writer+n+try)%len(ops)].PutConfig(actx, req)
 		cancel()
