@@ -1,0 +1,203 @@
+//go:build unix
+
+package proctree
+
+import (
+	"encoding/gob"
+	"errors"
+	"os"
+	"os/signal"
+	"runtime"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+const (
+	// supervisorName is argument 0 of the supervisor. Argument 1 is the descriptor for
+	// requests. The next descriptor is for the reply, and the lower ones are the command's.
+	supervisorName = "process-tree-supervisor"
+	// stopGrace is the time between the first signal and SIGKILL, and again between
+	// SIGKILL and giving up on processes that it does not end.
+	stopGrace = 3 * time.Second
+	// scanInterval is the time between readings of the process table.
+	scanInterval = 100 * time.Millisecond
+)
+
+// Messages to and from the supervisor.
+type (
+	startRequest struct {
+		Path      string
+		Args, Env []string
+	}
+	startReply struct {
+		Pid   int
+		Errno syscall.Errno
+	}
+	signalRequest struct {
+		Signal syscall.Signal
+		Stop   bool
+	}
+)
+
+// RunSupervisor does not return if [Start] started this process, and otherwise does
+// nothing. Call it at the beginning of main.
+func RunSupervisor() {
+	if len(os.Args) != 2 || os.Args[0] != supervisorName {
+		return
+	}
+	fd, _ := strconv.Atoi(os.Args[1])
+	syscall.CloseOnExec(fd)
+	syscall.CloseOnExec(fd + 1)
+	requests := gob.NewDecoder(os.NewFile(uintptr(fd), "requests"))
+	var req startRequest
+	if requests.Decode(&req) != nil {
+		os.Exit(1)
+	}
+	// Signals are caught and not ignored, because the command would inherit that.
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT} {
+		if !signal.Ignored(sig) {
+			signal.Notify(make(chan os.Signal, 1), sig)
+		}
+	}
+	exits := make(chan os.Signal, 1)
+	signal.Notify(exits, syscall.SIGCHLD)
+	pid, err := startCommand(req, fd)
+	errno, _ := errors.AsType[syscall.Errno](err)
+	// If the caller is gone, readRequests notices.
+	_ = gob.NewEncoder(os.NewFile(uintptr(fd+1), "reply")).Encode(startReply{pid, errno})
+	if err != nil {
+		os.Exit(1)
+	}
+	s := &supervisor{pid: pid, code: 1}
+	s.run(readRequests(requests), exits)
+	os.Exit(s.code)
+}
+
+func startCommand(req startRequest, files int) (int, error) {
+	runtime.LockOSThread() // a parent-death signal refers to the thread
+	sys, err := prepareParent()
+	if err != nil {
+		return 0, err
+	}
+	attr := &syscall.ProcAttr{Env: req.Env, Sys: sys}
+	for fd := range files {
+		attr.Files = append(attr.Files, uintptr(fd))
+	}
+	pid, err := syscall.ForkExec(req.Path, req.Args, attr)
+	for fd := 3; fd < files; fd++ {
+		_ = syscall.Close(fd)
+	}
+	// Survive a SIGKILL to the caller's group. This fails only for a session leader.
+	_ = syscall.Setpgid(0, 0)
+	return pid, err
+}
+
+// readRequests turns the end of the input, which means that the caller has died, into a
+// last request. Its goroutine ends with the process.
+func readRequests(in *gob.Decoder) <-chan signalRequest {
+	out := make(chan signalRequest)
+	go func() {
+		for {
+			var req signalRequest
+			if in.Decode(&req) != nil {
+				out <- signalRequest{Signal: syscall.SIGTERM, Stop: true}
+				return
+			}
+			out <- req
+		}
+	}()
+	return out
+}
+
+// A process includes its start time, because process IDs are reused.
+type process struct {
+	pid     int
+	started int64
+}
+
+type supervisor struct {
+	pid, code int // of the command; pid is 0 once it has exited
+	// members holds the descendants, each with the last signal that it was sent.
+	members map[process]syscall.Signal
+	killAt  time.Time // zero until the tree is stopping
+}
+
+// run returns when the tree has ended.
+func (s *supervisor) run(requests <-chan signalRequest, exits <-chan os.Signal) {
+	for {
+		var tick <-chan time.Time
+		if !adoptsOrphans || !s.killAt.IsZero() {
+			tick = time.After(scanInterval)
+		}
+		select {
+		case req := <-requests:
+			if req.Stop {
+				s.stop(req.Signal)
+			} else if s.pid != 0 {
+				_ = syscall.Kill(s.pid, req.Signal)
+			}
+		case <-exits:
+		case <-tick:
+			s.scan()
+		}
+		switch hasChildren := s.reap(); {
+		case s.killAt.IsZero():
+		case !hasChildren && (adoptsOrphans || len(s.members) == 0), time.Since(s.killAt) > stopGrace:
+			return
+		case time.Now().After(s.killAt):
+			s.stop(syscall.SIGKILL)
+		}
+	}
+}
+
+// reap collects the children that have exited and reports whether others remain.
+func (s *supervisor) reap() bool {
+	for {
+		var status syscall.WaitStatus
+		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
+		if pid <= 0 {
+			return !errors.Is(err, syscall.ECHILD)
+		}
+		if pid == s.pid {
+			s.pid, s.code = 0, exitCode(status)
+			s.stop(syscall.SIGTERM)
+		}
+	}
+}
+
+// stop does not repeat a signal, which makes many programs skip their cleanup.
+func (s *supervisor) stop(sig syscall.Signal) {
+	if s.killAt.IsZero() {
+		s.killAt = time.Now().Add(stopGrace)
+	}
+	s.scan()
+	for p, last := range s.members {
+		if last != sig {
+			s.members[p] = sig
+			_ = syscall.Kill(p.pid, sig) // it may have exited
+			_ = syscall.Kill(p.pid, syscall.SIGCONT)
+		}
+	}
+}
+
+// scan updates s.members. A member remains one if its parent changes.
+func (s *supervisor) scan() {
+	var queue []process
+	children, self := listChildren(), os.Getpid()
+	for parent, list := range children {
+		for _, p := range list {
+			if _, known := s.members[p]; known || parent == self {
+				queue = append(queue, p)
+			}
+		}
+	}
+	members := map[process]syscall.Signal{}
+	for ; len(queue) > 0; queue = queue[1:] {
+		p := queue[0]
+		members[p] = s.members[p]
+		queue = append(queue, children[p.pid]...)
+		delete(children, p.pid)
+	}
+	s.members = members
+}
