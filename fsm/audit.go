@@ -132,6 +132,26 @@ func (r *Root) Audit(class commandv1.AuditClass, after uint64) func(yield func(*
 	}
 }
 
+const (
+	actionRemoveIntercept = "intercept.remove"
+	// removalLookback is the number of recent actions that InterceptRemover searches.
+	removalLookback = 256
+)
+
+// InterceptRemover returns the identity that recently deleted an intercept, or "".
+func (r *Root) InterceptRemover(id string) (identity string) {
+	head, _ := auditHead(r.meta.GetAudit(), action)
+	for row := range r.Audit(action, max(head.GetNumber(), removalLookback)-removalLookback) {
+		if row.GetSubject() != id || row.GetCode() != commandv1.Code_CODE_OK {
+			continue
+		}
+		if identity = ""; row.GetAction() == actionRemoveIntercept {
+			identity = row.GetIdentity()
+		}
+	}
+	return identity
+}
+
 // auditProblems yields inconsistencies in the audit chains.
 func (r *Root) auditProblems(yield func(string) bool) {
 	total := 0

@@ -183,7 +183,7 @@ func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 		if id == "" {
 			id = interceptID(op.RemoveIntercept.GetSessionId(), op.RemoveIntercept.GetName())
 		}
-		return auditText{"intercept.remove", id, ""}
+		return auditText{actionRemoveIntercept, id, ""}
 	case *commandv1.Command_SetIntercept:
 		if op.SetIntercept.GetRevoke() {
 			return auditText{"intercept.revoke", op.SetIntercept.GetId(), op.SetIntercept.GetMessage()}

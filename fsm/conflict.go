@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"trivet/internal/httpfilter"
+	"trivet/internal/interceptmd"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -19,6 +20,9 @@ type Conflict struct {
 	Port string
 	// Cause explains the conflict in one clause.
 	Cause string
+
+	// parent is With or, for an additional port, the intercept that it belongs to.
+	parent *commandv1.InterceptRow
 }
 
 // Displaceable reports whether the existing intercept's owner is away, so that
@@ -32,7 +36,7 @@ func (c *Conflict) Displaceable() bool {
 // because a different intercept may belong to the user's other, sleeping laptop.
 // Clients without certificates can claim any name and never qualify.
 func (c *Conflict) abandonedBy(session *commandv1.SessionRow, spec *manager.InterceptSpec) bool {
-	return c.Displaceable() && c.With.GetSpec().GetName() == spec.GetName() &&
+	return c.Displaceable() && c.parent.GetSpec().GetName() == spec.GetName() &&
 		session.GetIdentity() != "" && c.With.GetIdentity() == session.GetIdentity() &&
 		!session.GetCompat() && !c.With.GetCompat()
 }
@@ -41,10 +45,19 @@ func (c *Conflict) abandonedBy(session *commandv1.SessionRow, spec *manager.Inte
 // claim. Such clients exit when their server dies, and their colleagues cannot force.
 const compatAwayMinutes = 3
 
+// nativeAwaySeconds is the same for trivet's client. It matches the time for which a node
+// keeps the connections of an absent client.
+const nativeAwaySeconds = 30
+
 // lapsed reports whether the existing intercept yields to any other at the time now.
 func (c *Conflict) lapsed(now int64) bool {
-	return c.Displaceable() && c.With.GetCompat() && now-c.With.GetAwaySince() >= compatAwayMinutes*60*1e9
+	if c.With.GetCompat() {
+		return c.Displaceable() && now-c.With.GetAwaySince() >= compatAwayMinutes*60*1e9
+	}
+	return c.Displaceable() && c.isNative() && now-c.With.GetAwaySince() >= nativeAwaySeconds*1e9
 }
+
+func (c *Conflict) isNative() bool { return interceptmd.IsNative(c.parent.GetSpec()) }
 
 // Message describes the conflict in one line.
 func (c *Conflict) Message() string {
@@ -57,6 +70,9 @@ func (c *Conflict) Hint() string {
 	if c.Displaceable() && c.With.GetCompat() {
 		return fmt.Sprintf("its owner is away: retry in %d minutes, or with `trivet intercept create --force`", compatAwayMinutes)
 	}
+	if c.Displaceable() && c.isNative() {
+		return fmt.Sprintf("its owner is away: retry in %d seconds, or with --force", nativeAwaySeconds)
+	}
 	if c.Displaceable() {
 		return "its owner is away: retry with force to displace it"
 	}
@@ -67,6 +83,23 @@ func (c *Conflict) Hint() string {
 func (c *Conflict) result() *commandv1.Result {
 	return withHint(reject(commandv1.Code_CODE_FAILED_PRECONDITION, ReasonInterceptConflict,
 		"%s", c.Message()), "%s", c.Hint())
+}
+
+// resultFor is like result. For trivet's client, its hint names commands and flags.
+func (c *Conflict) resultFor(session *commandv1.SessionRow, spec *manager.InterceptSpec) *commandv1.Result {
+	res := c.result()
+	switch owner := OwnerName(c.With); {
+	case !interceptmd.IsNative(spec) || c.Displaceable():
+		return res
+	case c.With.GetIdentity() == session.GetIdentity():
+		return withHint(res, "it is your own: stop the other command, or run `trivet intercept delete %s`", c.parent.GetSpec().GetName())
+	case spec.GetReplace() || c.With.GetSpec().GetReplace():
+		return withHint(res, "ask %q to remove it", owner)
+	case filterOf(c.With.GetSpec()).IsEmpty():
+		return withHint(res, "ask %q to remove it; to share the port, both intercepts need a filter such as --http-header x-dev=NAME", owner)
+	default:
+		return withHint(res, "use a filter that distinguishes the two, such as --http-header x-dev=NAME, or ask %q to remove it", owner)
+	}
 }
 
 // claimsTraffic reports whether an intercept with disposition d reserves its
@@ -118,7 +151,8 @@ func (r *Root) conflicts(spec *manager.InterceptSpec, self string, limit int) []
 			continue
 		}
 		if port, cause := requested.conflictWith(newClaim(workload, row.GetSpec())); cause != "" {
-			out = append(out, &Conflict{With: row, Port: port, Cause: cause})
+			parent, _ := r.Intercept(familyID(row))
+			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent})
 			if len(out) == limit {
 				break
 			}

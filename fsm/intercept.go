@@ -226,7 +226,7 @@ func (t *tx) displaceConflicts(
 	all := t.work.conflicts(spec, id, 0)
 	for _, c := range all {
 		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) && !c.lapsed(t.now()) {
-			return "", c.result()
+			return "", c.resultFor(session, spec)
 		}
 	}
 	for _, c := range all {
@@ -238,6 +238,12 @@ func (t *tx) displaceConflicts(
 			row.Disposition = manager.InterceptDispositionType_AGENT_ERROR
 			row.Message = fmt.Sprintf("Displaced by intercept %q of client %q while its owner was away",
 				id, spec.GetClient())
+			if c.isNative() && row.GetParent() == "" {
+				// The lease removes the row. Another user gets time to read the message.
+				if row.LeaseUntil = t.now(); !c.abandonedBy(session, spec) {
+					row.LeaseUntil += revokedRetention
+				}
+			}
 			clearAgent(row)
 			t.putIntercept(row)
 			if row.GetParent() != "" {
@@ -328,7 +334,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	default:
 		row.OwnerState = state
 	}
-	if away := commandv1.OwnerState_OWNER_STATE_AWAY; row.GetCompat() && row.GetOwnerState() == away && old.GetOwnerState() != away {
+	if away := commandv1.OwnerState_OWNER_STATE_AWAY; row.GetOwnerState() == away && old.GetOwnerState() != away {
 		row.AwaySince = t.now()
 	}
 	row.User = cmp.Or(op.GetUser(), row.GetUser())

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"trivet/internal/interceptmd"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -256,7 +257,23 @@ func resolveSpec(
 		}
 		return spec, nil
 	}
-	identifier := spec.GetPortIdentifier()
+	resolved, err := resolveIdentifier(workload, spec, spec.GetPortIdentifier())
+	if err != nil && spec.GetPortIdentifier() == "" && interceptmd.IsNative(spec) && mayHavePort(workload, spec.GetTargetPort()) {
+		return resolveIdentifier(workload, spec, strconv.Itoa(int(spec.GetTargetPort())))
+	}
+	return resolved, err
+}
+
+// mayHavePort reports whether workload has a Service or container port with the number,
+// or declares no ports.
+func mayHavePort(workload *commandv1.WorkloadRow, number int32) bool {
+	ports := ListPorts(workload)
+	return len(ports) == 0 || slices.ContainsFunc(ports, func(p ListedPort) bool {
+		return p.Port.GetPort() == number || p.ServicePort.GetPort() == number
+	})
+}
+
+func resolveIdentifier(workload *commandv1.WorkloadRow, spec *manager.InterceptSpec, identifier string) (*manager.InterceptSpec, error) {
 	if identifier != "" && spec.GetProtocol() != "" && !strings.Contains(identifier, "/") {
 		identifier += "/" + spec.GetProtocol()
 	}

@@ -69,6 +69,10 @@ func withEntry(m map[string]string, key, value string) map[string]string {
 // KeyEnvironmentNote, in the metadata of an intercept, explains a missing environment.
 const KeyEnvironmentNote = "trivet-environment"
 
+// KeyRemovedByOwner, in the metadata of the error for a missing intercept, says that its
+// owner deleted it.
+const KeyRemovedByOwner = "removedByOwner"
+
 const keyRevoked = "trivet-revoked"
 
 // SetRevoked replaces the metadata of an intercept whose owner has lost access.

@@ -15,6 +15,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/existing"
+	"trivet/internal/interceptmd"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -327,8 +328,12 @@ func (s *Service) GetIntercept(ctx context.Context, req *manager.GetInterceptReq
 	}
 	row, ok := root.Intercept(id)
 	if !ok || row.GetParent() != "" && authz.Caller(ctx).Role == pki.RoleClient {
-		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "Intercept named %q not found", req.GetName()).
+		missing := errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "Intercept named %q not found", req.GetName()).
 			WithHint("run `trivet intercept list` to list intercepts")
+		if root.InterceptRemover(id) == authz.Caller(ctx).String() {
+			missing = missing.WithMeta(interceptmd.KeyRemovedByOwner, "true")
+		}
+		return nil, missing
 	}
 	audience, err := s.interceptAudience(ctx, root, row)
 	if err != nil {

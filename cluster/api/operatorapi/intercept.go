@@ -2,6 +2,7 @@ package operatorapi
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -69,8 +70,8 @@ func (s *Service) isOwn(ctx context.Context, row *commandv1.InterceptRow) bool {
 	return row.GetIdentity() == sub.Identity && s.cfg.Access.CheckLogin(ctx, sub, row) == nil
 }
 
-// GetIntercept returns an intercept by ID, or by a name that is unique among those
-// visible to the caller.
+// GetIntercept returns an intercept by ID, or by name. Among several of one name, it
+// prefers the caller's own, and then the live ones.
 func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
 	if req.GetName() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "name must not be empty")
@@ -92,6 +93,11 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 			found = append(found, row)
 		}
 	}
+	found = prefer(found, func(row *commandv1.InterceptRow) bool { return s.isOwn(ctx, row) })
+	found = prefer(found, func(row *commandv1.InterceptRow) bool {
+		return row.GetOwnerState() != commandv1.OwnerState_OWNER_STATE_AWAY && !row.GetRevoked() &&
+			row.GetDisposition() != manager.InterceptDispositionType_AGENT_ERROR
+	})
 	switch len(found) {
 	case 1:
 		return toIntercept(found[0]), nil
@@ -105,6 +111,14 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	}
 	return nil, errs.New(codes.FailedPrecondition, "AMBIGUOUS_NAME", "%d intercepts are named %q", len(found), req.GetName()).
 		WithHint("use one of these IDs: %s", strings.Join(ids, ", "))
+}
+
+// prefer returns the rows that match, or all of them if none does.
+func prefer[T any](rows []T, match func(T) bool) []T {
+	if !slices.ContainsFunc(rows, match) {
+		return rows
+	}
+	return slices.DeleteFunc(rows, func(row T) bool { return !match(row) })
 }
 
 // CreateIntercept extends the Telepresence RPC with the force and lease options.

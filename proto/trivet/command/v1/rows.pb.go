@@ -546,7 +546,7 @@ type InterceptRow struct {
 	Parent string `protobuf:"bytes,28,opt,name=parent,proto3" json:"parent,omitempty"`
 	// If set, each pod's port of this name takes precedence over the spec's number.
 	PortName string `protobuf:"bytes,32,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
-	// When the owner of a compat intercept was last marked away.
+	// When the owner was last marked away.
 	AwaySince int64 `protobuf:"varint,30,opt,name=away_since,json=awaySince,proto3" json:"away_since,omitempty"`
 	// The owner's Kubernetes login, as a kube.User. Children have none.
 	User string `protobuf:"bytes,29,opt,name=user,proto3" json:"user,omitempty"`
