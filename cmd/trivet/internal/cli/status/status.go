@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
@@ -63,9 +64,8 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Show the status of the cluster",
 		Long: `Show the status of the cluster.
 
-Queries each server directly, so it works without a leader. The exit code is 0
-if at least one server responds. To test cluster health in a script, use "trivet
-doctor" or the "ready" field of -o json.`,
+Queries each server directly, so it works without a leader. The exit code is 6
+if the cluster has no leader. For a complete check, use "trivet doctor".`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.Timeout(cmd.Context())
@@ -78,7 +78,11 @@ doctor" or the "ready" field of -o json.`,
 			if err != nil {
 				return err
 			}
-			return render.Object(a.Printer(), v, func(w io.Writer) error { return printStatus(a, w, v) })
+			if err := render.Object(a.Printer(), v, func(w io.Writer) error { return printStatus(a, w, v) }); err != nil || v.Leader != "" {
+				return err
+			}
+			return errs.New(codes.Unavailable, "NO_LEADER", "the cluster has no leader").
+				WithHint("a majority of the servers must be running; run 'trivet doctor' for details")
 		},
 	}
 }
