@@ -132,6 +132,8 @@ const (
 	ReasonStockAgent = "STOCK_AGENT"
 	// ReasonRemoved means that the intercept was removed.
 	ReasonRemoved = "INTERCEPT_REMOVED"
+	// ReasonDeleted means that the intercept's owner deleted it from another process.
+	ReasonDeleted = "INTERCEPT_DELETED"
 	// ReasonRevoked means that the user lost access to an intercepted workload.
 	ReasonRevoked = "INTERCEPT_REVOKED"
 	// ReasonDenied means that the user is on the deny list.

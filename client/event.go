@@ -40,6 +40,13 @@ const (
 	// EventClosed means that a connection has closed. It sets BytesIn, BytesOut and
 	// Duration.
 	EventClosed EventKind = "closed"
+	// EventRequest means that an HTTP request has ended. It sets Request and Duration, which
+	// runs from the delivery of the request line to the last byte of the response.
+	EventRequest EventKind = "request"
+	// EventOmitted stands for Count requests beyond [SessionOptions.RequestRate].
+	EventOmitted EventKind = "omitted"
+	// EventHolding means that connections wait for up to Duration for the local process.
+	EventHolding EventKind = "holding"
 	// EventResumed means that connections have resumed on another path, or that a node
 	// is reachable again. Duration is the longest pause.
 	EventResumed EventKind = "resumed"
@@ -54,7 +61,7 @@ const (
 // perConnection reports whether k concerns a single connection rather than a state
 // change.
 func (k EventKind) perConnection() bool {
-	return k == EventConnection || k == EventClosed || k == EventRefused
+	return k == EventConnection || k == EventClosed || k == EventRefused || k == EventRequest || k == EventOmitted
 }
 
 // An Event is a change in a session, an intercept or a connection. Fields that do
@@ -74,10 +81,14 @@ type Event struct {
 	// session.
 	From netip.AddrPort
 	ID   uint64
+	// HTTP is set on EventConnection and EventClosed if request events describe the
+	// connection's traffic.
+	HTTP    bool
+	Request *Request
 	// BytesIn and BytesOut count the bytes to and from the local process.
 	BytesIn, BytesOut uint64
 	Duration          time.Duration
-	// Count is the number of connections, or 0 if the node could not count them.
+	// Count is the number of connections or requests, or 0 if the node could not count them.
 	Count uint64
 	// Missed is the number of events dropped since the previous call of Next.
 	Missed uint64

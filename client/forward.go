@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,18 +19,10 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-const (
-	// maxDialTime limits a local dial. It allows for several SYN retransmissions
-	// to a process whose listen backlog is full.
-	maxDialTime = 30 * time.Second
-	// startPollInterval is the time between dials to a local process that is
-	// starting.
-	startPollInterval = 20 * time.Millisecond
-)
-
 // A forwarder connects inbound connections to local processes and tracks them.
 type forwarder struct {
-	s *Session
+	s        *Session
+	requests *requestLog
 
 	mu sync.Mutex
 	// conns holds the open connections by [Connection.ID].
@@ -39,11 +33,13 @@ type forwarder struct {
 }
 
 func newForwarder(s *Session) *forwarder {
-	return &forwarder{s: s, conns: map[uint64]trackedConn{}}
+	return &forwarder{s: s, requests: newRequestLog(s), conns: map[uint64]trackedConn{}}
 }
 
 func (f *forwarder) stats() SessionStats {
+	requests, omitted := f.requests.counts()
 	return SessionStats{
+		Requests: requests, RequestsOmitted: omitted,
 		Open: f.open.Load(), Opened: f.opened.Load(), Refused: f.refused.Load(), Unmatched: f.unmatched.Load(),
 		Malformed: f.malformed.Load(), Fallbacks: f.fallbacks.Load(), BytesIn: f.in.Load(), BytesOut: f.out.Load(),
 	}
@@ -73,42 +69,33 @@ func (f *forwarder) serveInbound(ctx context.Context, st *carrier.Stream) {
 		st.Reset(errs.New(codes.InvalidArgument, tunnel.ReasonRejected, "%v", err))
 		return
 	}
-	conn, it, err := f.dialTarget(ctx, id, clampTimeout(req.GetDialTimeout(), dialTimeout))
+	conn, port, err := f.dialTarget(ctx, req.GetIntercept(), id)
 	if err != nil {
 		st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
 		return
 	}
-	c := trackedConn{intercept: it.spec.Name, id: id, stream: st}
-	number := f.track(c)
+	name := port.it.spec.Name
+	e := Event{Kind: EventConnection, Intercept: name, From: id.Source(), ID: f.track(trackedConn{intercept: name, id: id, stream: st})}
 	if id.Protocol() == tunnel.UDP {
+		f.s.emit(e)
 		flow := carrier.NewDatagrams(conn, 0) // the node enforces the idle timeout
 		err = carrier.Splice(ctx, st, flow)
-		err = f.flowError(it, id, cmp.Or(flow.Cause(), err))
+		err = f.flowError(port, e.From, cmp.Or(flow.Cause(), err))
 	} else {
-		err = carrier.Splice(ctx, st, conn)
+		e.HTTP, err = (&inboundConn{forwarder: f, port: port, stream: st, opened: e}).serve(ctx, conn)
 	}
-	f.untrack(number, c, err)
-}
-
-// clampTimeout converts ns to a duration of at most maxDialTime. It returns
-// fallback if ns is not positive.
-func clampTimeout(ns int64, fallback time.Duration) time.Duration {
-	if ns <= 0 {
-		return fallback
-	}
-	return min(time.Duration(ns), maxDialTime)
+	f.untrack(e, st, err)
 }
 
 // flowError filters out the errors with which a UDP flow normally ends. A closed
 // local port only shows after a datagram is sent, so it is reported here.
-func (f *forwarder) flowError(it *Intercept, id tunnel.ConnID, err error) error {
+func (f *forwarder) flowError(port *localPort, from netip.AddrPort, err error) error {
 	switch reason := errs.Reason(err); {
 	case reason == tunnel.ReasonIdle, reason == tunnel.ReasonDisconnected:
 		return nil
 	case errors.Is(err, sockerr.ConnRefused):
-		f.refused.Add(1)
-		message, hint := describeDialError(id.Destination(), err)
-		f.s.emit(Event{Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err})
+		port.skipAddress()
+		f.reportRefusal(port, from, err)
 		return nil
 	}
 	return err
@@ -121,23 +108,19 @@ func (f *forwarder) track(c trackedConn) uint64 {
 	f.mu.Lock()
 	f.conns[number] = c
 	f.mu.Unlock()
-	f.s.emit(Event{Kind: EventConnection, Intercept: c.intercept, From: c.id.Source(), ID: number})
 	return number
 }
 
-// untrack records that a connection has ended with err.
-func (f *forwarder) untrack(number uint64, c trackedConn, err error) {
+// untrack records that the connection that e announced has ended with err.
+func (f *forwarder) untrack(e Event, st *carrier.Stream, err error) {
 	f.mu.Lock()
-	delete(f.conns, number)
+	delete(f.conns, e.ID)
 	f.mu.Unlock()
-	stats := c.stream.Stats()
+	stats := st.Stats()
 	f.open.Add(-1)
 	f.in.Add(stats.In)
 	f.out.Add(stats.Out)
-	e := Event{
-		Kind: EventClosed, Intercept: c.intercept, From: c.id.Source(), ID: number,
-		BytesIn: stats.In, BytesOut: stats.Out, Duration: time.Since(stats.Began),
-	}
+	e.Kind, e.BytesIn, e.BytesOut, e.Duration = EventClosed, stats.In, stats.Out, time.Since(stats.Began)
 	if err != nil {
 		e.Message, e.Err = errs.From(err).Message, err
 	}
@@ -146,38 +129,37 @@ func (f *forwarder) untrack(number uint64, c trackedConn, err error) {
 
 // dialTarget dials the destination of id if an intercept targets it. It emits
 // EventRefused on failure.
-func (f *forwarder) dialTarget(ctx context.Context, id tunnel.ConnID, startTimeout time.Duration) (net.Conn, *Intercept, error) {
-	it := f.s.interceptFor(id)
+func (f *forwarder) dialTarget(ctx context.Context, intercept string, id tunnel.ConnID) (net.Conn, *localPort, error) {
+	it := f.s.interceptFor(intercept, id)
 	if it == nil {
 		f.unmatched.Add(1)
 		err := errs.New(codes.NotFound, "NO_INTERCEPT", "no intercept in this session targets %s", id.Destination())
 		f.s.emit(Event{Kind: EventRefused, From: id.Source(), Message: err.Message})
 		return nil, nil, err
 	}
-	conn, err := f.dialLocal(ctx, it, id, startTimeout)
-	if err == nil {
-		if id.Protocol() != tunnel.UDP { // a UDP dial succeeds even without a listener
-			it.markUp()
-		}
-		return conn, it, nil
+	port := it.localPort(id.Protocol().String(), id.Destination().Port())
+	conn, _, err := port.dial(ctx)
+	if err != nil && ctx.Err() == nil {
+		f.reportRefusal(port, id.Source(), err)
 	}
-	if ctx.Err() != nil {
-		return nil, nil, err
-	}
-	f.refused.Add(1)
-	message, hint := describeDialError(id.Destination(), err)
-	f.s.emit(Event{
-		Kind: EventRefused, Intercept: it.spec.Name, From: id.Source(), Message: message, Hint: hint, Err: err,
-	})
-	return nil, nil, err
+	return conn, port, err
 }
 
-// interceptFor returns the intercept that targets the destination of id, or nil.
-func (s *Session) interceptFor(id tunnel.ConnID) *Intercept {
+func (f *forwarder) reportRefusal(port *localPort, from netip.AddrPort, err error) {
+	f.refused.Add(1)
+	e := port.explain(err)
+	f.s.emit(Event{Kind: EventRefused, Intercept: port.it.spec.Name, From: from, Message: e.Message, Hint: e.Hint, Err: err})
+}
+
+// interceptFor returns an intercept that targets the destination of id, or nil. If the
+// session knows interceptID, no other intercept qualifies.
+func (s *Session) interceptFor(interceptID string, id tunnel.ConnID) *Intercept {
+	named, key := s.interceptByID(interceptID), portKey{id.Protocol().String(), id.Destination().Port()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, it := range s.intercepts {
-		if !it.ended && it.spec.allowsDial(id.Destination(), id.Protocol().String(), it.protocol()) {
+		if (it == named || named == nil) && !it.ended && it.target.Addr() == id.Destination().Addr() &&
+			slices.Contains(it.spec.localPorts(it.protocol()), key) {
 			return it
 		}
 	}

@@ -241,13 +241,13 @@ func TestDialsBeyondTheLimitWait(t *testing.T) {
 	f, s := startSession(t)
 	l := listenLocal(t, "127.0.0.1:0")
 	_ = l.lis.Close()
-	// With no listener and a long StartGrace, every dial stays in progress.
-	it := interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.StartGrace = time.Hour })
+	// With no listener and a long Hold, every dial stays in progress.
+	it := interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.Hold, sp.Starting = time.Hour, true })
 	var streams []*carrier.Stream
 	for i := range DefaultMaxDials + 100 {
 		streams = append(streams, f.TunnelNode.OpenInbound(connID(t, i+1, l.addr())))
 	}
-	wait.Until(t, "all dial slots to be taken", func() bool { return len(it.dials) == DefaultMaxDials })
+	wait.Until(t, "all dial slots to be taken", func() bool { return len(it.localPort("tcp", uint16(l.port())).dials) == DefaultMaxDials })
 	l = listenLocal(t, l.addr())
 	for _, stream := range streams {
 		wantAccepted(t, stream)
@@ -304,31 +304,5 @@ func TestClosingTheSessionEndsItsConnections(t *testing.T) {
 	conn := receive(t, "a local connection", l.conns)
 	if _, err := conn.Read(make([]byte, 1)); err == nil {
 		t.Error("the local connection is still open")
-	}
-}
-
-func TestCheckListener(t *testing.T) {
-	t.Parallel()
-	l := listenLocal(t, "127.0.0.1:0")
-	sp := testSpec()
-	sp.LocalPort = l.port()
-	if err := CheckListener(t.Context(), sp); err != nil {
-		t.Errorf("CheckListener() with a listener = %v", err)
-	}
-	_ = l.lis.Close()
-	err := CheckListener(t.Context(), sp)
-	if e := errs.From(err); e.Reason != ReasonNoListener || e.Hint == "" {
-		t.Errorf("CheckListener() without a listener = %v with hint %q", err, e.Hint)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
-	defer cancel()
-	if err := AwaitListener(ctx, sp); errs.Reason(err) != ReasonNoListener {
-		t.Errorf("AwaitListener() without a listener = %v, want NO_LISTENER", err)
-	}
-	waited := make(chan error, 1)
-	go func() { waited <- AwaitListener(t.Context(), sp) }()
-	listenLocal(t, l.addr())
-	if err := receive(t, "AwaitListener to return", waited); err != nil {
-		t.Error(err)
 	}
 }

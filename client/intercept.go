@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -47,23 +46,19 @@ type Intercept struct {
 	spec   InterceptSpec
 	target netip.AddrPort
 	done   chan struct{} // closed when the intercept ends
-	upOnce sync.Once
-	up     chan struct{} // closed once the local process has accepted a connection
-	prober chan struct{} // semaphore held by the one dial that polls a starting process
-	dials  chan struct{} // semaphore for the local dials in progress
 
 	// The remaining fields are guarded by s.mu.
-	info        *manager.InterceptInfo // nil until created
-	stage       stage
-	active      bool        // approved, and a node is connected
-	nodeErr     *errs.Error // why a node is not connected, if any
-	activeSince time.Time
-	leaseEnd    time.Time // zero without a lease
-	warnings    []string  // the most recent messages from nodes
-	ended       bool
-	closed      bool          // Close was called
-	err         error         // why it ended; nil if by Close
-	changed     chan struct{} // closed and replaced at every change
+	info     *manager.InterceptInfo // nil until created
+	stage    stage
+	active   bool        // approved, and a node is connected
+	nodeErr  *errs.Error // why a node is not connected, if any
+	ports    map[portKey]*localPort
+	leaseEnd time.Time // zero without a lease
+	warnings []string  // the most recent messages from nodes
+	ended    bool
+	closed   bool          // Close was called
+	err      error         // why it ended; nil if by Close
+	changed  chan struct{} // closed and replaced at every change
 }
 
 // Intercept creates an intercept. It returns as soon as the manager has accepted
@@ -76,10 +71,13 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 	if spec.Namespace == "" {
 		spec.Namespace = s.opts.Namespace
 	}
+	target, err := spec.resolveTarget(ctx)
+	if err != nil {
+		return nil, err
+	}
 	it := &Intercept{
-		s: s, spec: spec, target: spec.target(), stage: stageCreating,
-		done: make(chan struct{}), changed: make(chan struct{}),
-		up: make(chan struct{}), prober: make(chan struct{}, 1), dials: make(chan struct{}, s.opts.MaxDials),
+		s: s, spec: spec, target: target, stage: stageCreating,
+		done: make(chan struct{}), changed: make(chan struct{}), ports: map[portKey]*localPort{},
 	}
 	s.mu.Lock()
 	_, taken := s.intercepts[spec.Name]
@@ -99,6 +97,7 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 		session := s.ID()
 		err := it.establish(ctx)
 		if err == nil {
+			it.CheckListeners() // a process that is running now may restart before its first connection
 			return it, nil
 		}
 		// Retry only if the session was replaced during the attempt.
@@ -298,7 +297,7 @@ func (it *Intercept) Close(ctx context.Context) error {
 func (it *Intercept) markClosed() bool {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	gone := errs.Reason(it.err) == ReasonRemoved || errs.Reason(it.err) == ReasonLeaseExpired
+	gone := slices.Contains([]string{ReasonRemoved, ReasonDeleted, ReasonLeaseExpired}, errs.Reason(it.err))
 	first := !it.closed
 	it.closed = true
 	return first && !gone

@@ -66,22 +66,23 @@ func (s *Session) applySnapshot(ctx context.Context, snapshot []*manager.Interce
 		}
 	}
 	for _, it := range s.listIntercepts() {
-		if info := seen[it.spec.Name]; info != nil {
+		if info := seen[it.spec.Name]; info != nil && info.GetDisposition() != manager.InterceptDispositionType_REMOVED {
 			it.update(info)
-		} else if it.inStage(stageCreated) && s.confirmRemoved(ctx, it) {
-			it.handleRemoval()
+		} else if it.inStage(stageCreated) {
+			s.confirmRemoval(ctx, it)
 		}
 	}
 }
 
-func (s *Session) confirmRemoved(ctx context.Context, it *Intercept) bool {
+func (s *Session) confirmRemoval(ctx context.Context, it *Intercept) {
 	ctx, cancel := context.WithTimeout(WithConsistency(ctx, Linearizable), confirmTimeout)
 	defer cancel()
 	info, err := s.api.GetIntercept(ctx, &manager.GetInterceptRequest{Session: s.info(), Name: it.spec.Name})
 	if err == nil {
 		it.update(info)
+	} else if e := errs.From(err); e.Code == codes.NotFound {
+		it.handleRemoval(e.Meta[interceptmd.KeyRemovedByOwner] != "")
 	}
-	return errs.Code(err) == codes.NotFound
 }
 
 // recreateIntercepts recreates the intercepts that were lost with an expired
@@ -140,6 +141,12 @@ func (it *Intercept) inStage(st stage) bool {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
 	return it.stage == st && !it.ended
+}
+
+func (it *Intercept) isLive() bool {
+	it.s.mu.Lock()
+	defer it.s.mu.Unlock()
+	return !it.ended
 }
 
 // markLost records that the manager no longer has the intercept.
@@ -212,7 +219,7 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 		e.Hint = "the intercept becomes active when an agent for " + it.spec.Workload + " connects"
 		it.s.emit(e)
 	case manager.InterceptDispositionType_REMOVED:
-		it.handleRemoval()
+		it.handleRemoval(false)
 	default:
 		it.fail(errs.New(codes.FailedPrecondition, ReasonRefused, "intercept %q: %s", it.spec.Name, stateText(info)).
 			WithHint("run trivet intercept list to check for conflicting intercepts"))
@@ -237,13 +244,15 @@ func stateText(info *manager.InterceptInfo) string {
 }
 
 // handleRemoval ends an intercept that has been removed on the manager.
-func (it *Intercept) handleRemoval() {
+func (it *Intercept) handleRemoval(byOwner bool) {
 	it.s.mu.Lock()
 	leaseExpired := !it.leaseEnd.IsZero() && time.Until(it.leaseEnd) < time.Second
 	it.s.mu.Unlock()
 	err := errs.New(codes.NotFound, ReasonRemoved, "intercept %q was removed by another user", it.spec.Name).
-		WithHint("an operator deleted it, or another client took it over with --force")
-	if leaseExpired {
+		WithHint("an operator deleted it, or another client took it over while this one was disconnected")
+	if byOwner {
+		err = errs.New(codes.Canceled, ReasonDeleted, "intercept %s was deleted", it.spec.Name)
+	} else if leaseExpired {
 		err = errs.New(codes.DeadlineExceeded, ReasonLeaseExpired, "lease of intercept %q expired", it.spec.Name)
 	}
 	it.s.removeIntercept(it)

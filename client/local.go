@@ -1,90 +1,174 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io/fs"
 	"net"
 	"net/netip"
 	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/sockerr"
-	"trivet/tunnel"
 )
 
-// dialLocal dials the destination of id, which the intercept must target. It waits up to
-// startTimeout for a process that is starting.
-func (f *forwarder) dialLocal(ctx context.Context, it *Intercept, id tunnel.ConnID, startTimeout time.Duration) (net.Conn, error) {
-	// A burst queues here, where it has no timeout, and not in the listen backlog.
-	select {
-	case it.dials <- struct{}{}:
-		defer func() { <-it.dials }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	dial := func() (net.Conn, error) {
-		d := net.Dialer{Timeout: maxDialTime, KeepAlive: -1}
-		return d.DialContext(ctx, id.Protocol().String(), id.Destination().String())
-	}
-	starting := it.starting() // checked first: the process may come up just after refusing this dial
-	conn, err := dial()
-	if err == nil || !errors.Is(err, sockerr.ConnRefused) || !starting {
-		return conn, err
-	}
-	wait, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	// Only one waiter polls the port.
-	select {
-	case <-it.up:
-		return dial()
-	case <-wait.Done():
-		return nil, err
-	case it.prober <- struct{}{}:
-		defer func() { <-it.prober }()
-	}
-	tick := time.NewTicker(startPollInterval)
-	defer tick.Stop()
-	for {
-		if conn, err := dial(); err == nil || !errors.Is(err, sockerr.ConnRefused) {
-			return conn, err
-		}
-		select {
-		case <-tick.C:
-		case <-wait.Done():
-			return nil, err
-		}
-	}
+const (
+	// maxDialTime limits a local dial. It allows for several SYN retransmissions
+	// to a process whose listen backlog is full.
+	maxDialTime = 30 * time.Second
+	// redialInterval is the time between dials for a connection that is being held.
+	redialInterval = 20 * time.Millisecond
+	// outageMemory is the time without refusals after which the next one begins a new outage.
+	outageMemory = time.Minute
+	// unixPrefix marks a socket path in [InterceptSpec.LocalHost].
+	unixPrefix = "unix:"
+)
+
+// A localPort is one destination of an intercept. It dials only on behalf of a caller, so
+// the local process sees no probes.
+type localPort struct {
+	it      *Intercept
+	network string
+	port    uint16
+	// addresses are alternatives, and preferred is the index of the one to try first.
+	addresses []string
+	preferred atomic.Int32
+	// confirmed is set while preferred is believed to be right for UDP.
+	confirmed atomic.Bool
+	dials     chan struct{} // semaphore for the dials in progress
+	poller    chan struct{} // semaphore for the one held connection that redials
+
+	mu                     sync.Mutex
+	expected               bool      // guarded by mu; a listener was seen or announced
+	downSince, lastRefusal time.Time // guarded by mu; zero after a successful dial
 }
 
-// starting reports whether the local process is still within its StartGrace.
-func (it *Intercept) starting() bool {
-	select {
-	case <-it.up:
-		return false
-	default:
-	}
+type portKey struct {
+	network string
+	port    uint16
+}
+
+// localPort returns the destination for one of the intercept's "tcp" or "udp" ports.
+func (it *Intercept) localPort(network string, port uint16) *localPort {
 	it.s.mu.Lock()
 	defer it.s.mu.Unlock()
-	if it.spec.StartGrace <= 0 || it.ended {
+	key := portKey{network, port}
+	if it.ports[key] != nil {
+		return it.ports[key]
+	}
+	p := &localPort{
+		it: it, network: network, port: port, expected: it.spec.Starting, addresses: []string{it.spec.LocalAddress(int(port))},
+		dials: make(chan struct{}, it.s.opts.MaxDials), poller: make(chan struct{}, 1),
+	}
+	if path, ok := strings.CutPrefix(it.spec.LocalHost, unixPrefix); ok && network == "tcp" {
+		p.network, p.addresses[0] = "unix", path
+	} else if it.spec.LocalHost == "" {
+		p.addresses = append(p.addresses, netip.AddrPortFrom(netip.IPv6Loopback(), port).String())
+	}
+	it.ports[key] = p
+	return p
+}
+
+// dial connects to the local process. held reports whether it had to wait for a listener.
+func (p *localPort) dial(ctx context.Context) (conn net.Conn, held bool, err error) {
+	// A burst queues here, where it has no timeout, and not in the listen backlog.
+	select {
+	case p.dials <- struct{}{}:
+		defer func() { <-p.dials }()
+	case <-ctx.Done():
+		return nil, false, ctx.Err()
+	}
+	if conn, err = p.dialOnce(ctx); !p.shouldHold(err) {
+		return conn, false, err
+	}
+	select {
+	case p.poller <- struct{}{}:
+		defer func() { <-p.poller }()
+	case <-ctx.Done():
+		return nil, true, ctx.Err()
+	}
+	for p.it.isLive() {
+		if conn, err = p.dialOnce(ctx); !p.shouldHold(err) || !sleep(ctx, redialInterval, p.it.done) {
+			break
+		}
+	}
+	return conn, true, err
+}
+
+func (p *localPort) dialOnce(ctx context.Context) (_ net.Conn, firstErr error) {
+	dial := p.it.spec.Dial
+	if dial == nil {
+		dial = (&net.Dialer{KeepAlive: -1}).DialContext
+	}
+	if p.network == "udp" && !p.confirmed.Swap(true) {
+		p.findListener() // a UDP dial succeeds even without one
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxDialTime)
+	defer cancel()
+	first := int(p.preferred.Load())
+	for n := range p.addresses {
+		i := (first + n) % len(p.addresses)
+		conn, err := dial(ctx, p.network, p.addresses[i])
+		if err == nil {
+			p.preferred.Store(int32(i))
+			return conn, nil
+		}
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return nil, firstErr
+}
+
+// skipAddress makes the next UDP flow try another address.
+func (p *localPort) skipAddress() {
+	p.preferred.Store((p.preferred.Load() + 1) % int32(len(p.addresses)))
+	p.confirmed.Store(false)
+}
+
+// shouldHold records the result of a dial and reports whether to repeat it. The hold time
+// applies to a whole outage, so only its first callers wait.
+func (p *localPort) shouldHold(err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.expected, p.downSince, p.lastRefusal = true, time.Time{}, time.Time{}
+	}
+	hold := p.it.spec.Hold
+	if err == nil || !isNoListener(err) || !p.expected || hold == 0 {
 		return false
 	}
-	return it.activeSince.IsZero() || time.Since(it.activeSince) < it.spec.StartGrace
-}
-
-// markUp records that the local process has accepted a connection.
-func (it *Intercept) markUp() { it.upOnce.Do(func() { close(it.up) }) }
-
-// describeDialError returns a message and a hint for a failed local dial.
-func describeDialError(target netip.AddrPort, err error) (message, hint string) {
-	switch {
-	case errors.Is(err, sockerr.ConnRefused):
-		return "nothing is listening on " + target.String(), noListenerHint(target)
-	case errors.Is(err, context.DeadlineExceeded):
-		return target.String() + " did not accept the connection in time", ""
+	now := time.Now()
+	if now.Sub(p.lastRefusal) > outageMemory {
+		p.downSince = now
+		p.it.s.emit(Event{
+			Kind: EventHolding, Intercept: p.it.spec.Name, Duration: hold,
+			Message: "holding connections for up to " + hold.String() + " until a process listens on " + p.addresses[0],
+		})
 	}
-	return "connect to " + target.String() + ": " + err.Error(), ""
+	p.lastRefusal = now
+	return now.Sub(p.downSince) < hold
 }
 
-func noListenerHint(target netip.AddrPort) string {
-	return "start your local process on port " + strconv.Itoa(int(target.Port()))
+// isNoListener includes the reset from a listener that closes during the handshake.
+func isNoListener(err error) bool {
+	return errors.Is(err, sockerr.ConnRefused) || errors.Is(err, sockerr.ConnReset) || errors.Is(err, fs.ErrNotExist)
+}
+
+// explain converts a dial error for the user.
+func (p *localPort) explain(err error) *errs.Error {
+	if !isNoListener(err) {
+		return errs.New(codes.Unavailable, ReasonNoListener, "connect to %s: %w", p.addresses[0], err)
+	}
+	place := "port " + strconv.Itoa(int(p.port))
+	if p.network == "unix" {
+		place = "that socket"
+	}
+	return errs.New(codes.FailedPrecondition, ReasonNoListener, "nothing is listening on %s", p.addresses[0]).
+		WithHint("start your local process on %s, or name its host with --address", place)
 }

@@ -58,7 +58,10 @@ func (s *Session) interceptByID(id string) *Intercept {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	name := strings.TrimPrefix(id, s.id+":")
-	return cmp.Or(s.intercepts[name], s.intercepts[extraPortSuffix.ReplaceAllString(name, "")])
+	if it := s.intercepts[name]; it != nil {
+		return it
+	}
+	return s.intercepts[extraPortSuffix.ReplaceAllString(name, "")]
 }
 
 // extraPortSuffix is what the manager appends to name the intercept of an additional port.

@@ -65,7 +65,7 @@ func (s *Session) monitorReadiness(ctx context.Context) {
 		cutOff := false
 		for _, it := range s.listIntercepts() {
 			if it.leaseExpired() {
-				it.handleRemoval()
+				it.handleRemoval(false)
 			} else if it.updateReadiness(status) {
 				cutOff = true
 			}
@@ -161,7 +161,6 @@ func (it *Intercept) updateReadiness(status nodeStatus) (cutOff bool) {
 	if active := status.ready > 0; active != it.active {
 		e := Event{Kind: EventWaiting, Intercept: it.spec.Name, Message: waitingForTunnel}
 		if it.active = active; active {
-			it.activeSince = time.Now()
 			e.Kind, e.Message = EventActive, stateText(it.info)
 		}
 		it.s.emit(e)

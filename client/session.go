@@ -31,6 +31,7 @@ const ContractVersion = "2.31.0"
 // Defaults for [SessionOptions].
 const (
 	DefaultHeartbeatInterval = 10 * time.Second
+	DefaultRequestRate       = 100
 	DefaultMaxDials          = 64
 	DefaultMaxConns          = carrier.DefaultMaxStreams
 )
@@ -48,9 +49,12 @@ type SessionOptions struct {
 	Namespace string
 	// HeartbeatInterval is the time between session heartbeats.
 	HeartbeatInterval time.Duration
-	// MaxDials limits the local dials in progress per intercept, and MaxConns the open
+	// MaxDials limits the local dials in progress per port, and MaxConns the open
 	// connections per node. Further connections wait.
 	MaxDials, MaxConns int
+	// RequestRate is the sustained number of [EventRequest] per second, beyond which
+	// requests are reported by [EventOmitted]. A burst may be five times as large.
+	RequestRate int
 	// Path selects how carriers reach nodes. The default is PathAuto.
 	Path Path
 	// Log receives diagnostics that are too detailed for events. The default discards
@@ -62,6 +66,7 @@ func (o SessionOptions) withDefaults() SessionOptions {
 	if o.HeartbeatInterval == 0 {
 		o.HeartbeatInterval = DefaultHeartbeatInterval
 	}
+	o.RequestRate = cmp.Or(o.RequestRate, DefaultRequestRate)
 	o.MaxDials = cmp.Or(o.MaxDials, DefaultMaxDials)
 	o.MaxConns = cmp.Or(o.MaxConns, DefaultMaxConns)
 	if o.Log == nil {
@@ -175,6 +180,8 @@ type SessionStats struct {
 	// BytesIn and BytesOut count the bytes to and from local processes, on closed
 	// connections only.
 	BytesIn, BytesOut uint64
+	// Requests counts HTTP requests, and RequestsOmitted those without an [EventRequest].
+	Requests, RequestsOmitted uint64
 	// EventsDropped counts events dropped because the event queue was full.
 	EventsDropped uint64
 }
@@ -201,6 +208,7 @@ func (s *Session) Close(ctx context.Context) error {
 	// Stop before Depart, or the ending streams would trigger a reconnect.
 	s.stop()
 	s.wg.Wait()
+	s.forwarder.requests.summarize()
 	if _, err := s.api.Depart(ctx, s.info()); err != nil {
 		problems = append(problems, fmt.Errorf("end session: %w", err))
 	}

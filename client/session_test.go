@@ -359,7 +359,7 @@ func TestInterceptSpecValidate(t *testing.T) {
 		"no workload":    func(s *InterceptSpec) { s.Workload = "" },
 		"no port":        func(s *InterceptSpec) { s.LocalPort = 0 },
 		"port too high":  func(s *InterceptSpec) { s.LocalPort = 70000 },
-		"host name":      func(s *InterceptSpec) { s.LocalHost = "example.org" },
+		"host and port":  func(s *InterceptSpec) { s.LocalHost = "example.org:80" },
 		"negative lease": func(s *InterceptSpec) { s.Lease = -1 },
 	} {
 		s := testSpec()

@@ -1,10 +1,13 @@
 package client
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"net"
 	"net/netip"
 	"regexp"
-	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -24,7 +27,8 @@ type InterceptSpec struct {
 	Workload string
 	// Namespace defaults to the session's namespace.
 	Namespace string
-	// LocalHost is the IP address of the local process. The default is 127.0.0.1.
+	// LocalHost is the IP address or host name of the local process, or "unix:PATH" for a
+	// socket that serves a single TCP port. The default is 127.0.0.1 or ::1, whichever listens.
 	LocalHost string
 	// LocalPort is the port of the local process.
 	LocalPort int
@@ -53,10 +57,17 @@ type InterceptSpec struct {
 	Force bool
 	// Lease, if positive, ends the intercept after this duration.
 	Lease time.Duration
-	// StartGrace gives the local process time to start. For this long after the
-	// intercept becomes active, or until the process first accepts a connection,
-	// refused dials are retried until they time out.
-	StartGrace time.Duration
+	// Hold, if positive, is how long TCP connections wait for a local process that has
+	// stopped listening. After that, they are refused until it listens again.
+	//
+	// Hold also lets HTTP/1 connections continue with the new process if they are idle or
+	// have one unanswered GET, HEAD or OPTIONS request, which is then sent once more.
+	Hold time.Duration
+	// Starting applies Hold to a local process that has never listened.
+	Starting bool
+	// Dial, if set, connects to the local process, as [net.Dialer.DialContext] does. It must
+	// fail with ECONNREFUSED if there is no listener.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // ExistingMode is a policy for connections that were established with the
@@ -83,6 +94,8 @@ type PortMapping struct {
 
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$`)
 
+var hostPattern = regexp.MustCompile(`^([\w.-]*|unix:.+)$`)
+
 var userAgentPattern = regexp.MustCompile(`^[ -~]{0,100}$`)
 
 // Validate checks the specification without contacting the manager.
@@ -104,6 +117,8 @@ func (s InterceptSpec) Validate() error {
 			WithHint("use up to 100 printable ASCII characters, for example kube-probe/")
 	case s.Replace && (s.Wiretap || s.Filter.isSet()):
 		return bad("intercept %q: filters and wiretaps need the application, so they cannot replace its container", s.Name)
+	case s.Hold < 0:
+		return bad("intercept %q: negative hold time %s", s.Name, s.Hold)
 	case s.Lease < 0:
 		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}
@@ -119,21 +134,35 @@ func (s InterceptSpec) Validate() error {
 				WithHint("for example 9001:admin")
 		}
 	}
-	if s.LocalHost != "" {
-		if _, err := netip.ParseAddr(s.LocalHost); err != nil {
-			return bad("intercept %q: local host %q is not an IP address", s.Name, s.LocalHost)
-		}
+	if _, err := netip.ParseAddr(s.LocalHost); err != nil && !hostPattern.MatchString(s.LocalHost) {
+		return bad("intercept %q: invalid local address %q", s.Name, s.LocalHost).WithHint("use an IP address or host name without a port, or unix:PATH")
+	}
+	if strings.HasPrefix(s.LocalHost, unixPrefix) && (len(s.ExtraPorts) > 0 || strings.HasSuffix(strings.ToUpper(s.Port), "/UDP")) {
+		return bad("intercept %q: a Unix socket can serve only one TCP port", s.Name)
 	}
 	return s.Filter.validate()
 }
 
-// target returns the local address for the main port.
-func (s InterceptSpec) target() netip.AddrPort {
-	host := netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	if addr, err := netip.ParseAddr(s.LocalHost); err == nil {
-		host = addr.Unmap().WithZone("")
+// LocalAddress returns the address of a local port as HOST:PORT or unix:PATH.
+func (s InterceptSpec) LocalAddress(port int) string {
+	if strings.HasPrefix(s.LocalHost, unixPrefix) {
+		return s.LocalHost
 	}
-	return netip.AddrPortFrom(host, uint16(s.LocalPort))
+	return net.JoinHostPort(cmp.Or(s.LocalHost, "127.0.0.1"), strconv.Itoa(port))
+}
+
+// resolveTarget returns the destination of the main port for the manager, which needs an IP
+// address. Dials resolve the name again.
+func (s InterceptSpec) resolveTarget(ctx context.Context) (netip.AddrPort, error) {
+	host := netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	if s.LocalHost != "" && !strings.HasPrefix(s.LocalHost, unixPrefix) {
+		addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", s.LocalHost)
+		if err != nil {
+			return netip.AddrPort{}, errs.New(codes.InvalidArgument, ReasonBadSpec, "intercept %q: resolve local address: %w", s.Name, err)
+		}
+		host = addrs[0].Unmap().WithZone("")
+	}
+	return netip.AddrPortFrom(host, uint16(s.LocalPort)), nil
 }
 
 // podPorts formats ExtraPorts in Telepresence's syntax, PORT:LOCAL[/PROTOCOL].
@@ -150,20 +179,12 @@ func (s InterceptSpec) podPorts() []string {
 	return out
 }
 
-// allowsDial reports whether the intercept targets the given address and protocol.
-func (s InterceptSpec) allowsDial(to netip.AddrPort, protocol, mainProtocol string) bool {
-	target := s.target()
-	if to.Addr() != target.Addr() {
-		return false
+// localPorts returns the only ports that nodes may have the client dial.
+func (s InterceptSpec) localPorts(mainProtocol string) []portKey {
+	keys := []portKey{{strings.ToLower(mainProtocol), uint16(s.LocalPort)}}
+	for _, p := range s.ExtraPorts {
+		_, protocol, _ := strings.Cut(p.Remote, "/")
+		keys = append(keys, portKey{cmp.Or(strings.ToLower(protocol), "tcp"), uint16(p.Local)})
 	}
-	if to.Port() == target.Port() && strings.EqualFold(protocol, mainProtocol) {
-		return true
-	}
-	return slices.ContainsFunc(s.ExtraPorts, func(p PortMapping) bool {
-		_, want, named := strings.Cut(p.Remote, "/")
-		if !named {
-			want = "TCP"
-		}
-		return int(to.Port()) == p.Local && strings.EqualFold(protocol, want)
-	})
+	return keys
 }

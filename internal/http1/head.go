@@ -111,11 +111,13 @@ func (r *Response) IsInterim() bool { return r.Status < 200 && r.Status != 101 }
 // BodyLength returns a number of bytes, [Chunked] or [UntilClose]. toHEAD says whether
 // the request's method was HEAD.
 func (r *Response) BodyLength(toHEAD bool) int64 {
-	if toHEAD || r.Status < 200 || r.Status == 204 || r.Status == 304 {
+	if toHEAD || r.isBodiless() {
 		return 0
 	}
 	return r.length
 }
+
+func (r *Response) isBodiless() bool { return r.Status < 200 || r.Status == 204 || r.Status == 304 }
 
 // equalFold compares in ASCII only: Unicode folding would let U+212A spell "chunked".
 func equalFold(b []byte, lower string) bool {

@@ -97,17 +97,24 @@ func (r *Request) parse(raw []byte) error {
 	return nil
 }
 
-func (r *Response) parse(raw []byte) error {
-	*r = Response{Head: Head{Raw: raw, Fields: r.Fields[:0]}}
-	line, rest := cutLine(trimEmptyLines(raw))
+func (r *Response) parseLine(line []byte) (http10 bool, err error) {
 	version, line, _ := bytes.Cut(line, []byte(" "))
 	code, _, _ := bytes.Cut(trimSpace(line), []byte(" "))
 	status, ok := parseNumber(code, 10)
 	if !isVersion(version) || !ok || status < 100 || len(code) != 3 {
-		return errStatusLine
+		return false, errStatusLine
 	}
 	r.Status = int(status)
-	http10 := string(version) == "HTTP/1.0"
+	return string(version) == "HTTP/1.0", nil
+}
+
+func (r *Response) parse(raw []byte) error {
+	*r = Response{Head: Head{Raw: raw, Fields: r.Fields[:0]}}
+	line, rest := cutLine(trimEmptyLines(raw))
+	http10, err := r.parseLine(line)
+	if err != nil {
+		return err
+	}
 	f, err := r.parseFields(rest, http10, false)
 	switch {
 	case f.endsChunked && !http10:

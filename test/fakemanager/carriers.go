@@ -64,7 +64,7 @@ func (m *Manager) AddTunnelNode(name string) *TunnelNode {
 // OpenInbound opens a stream for an intercepted connection to the latest client.
 func (n *TunnelNode) OpenInbound(connID []byte) *carrier.Stream {
 	n.m.t.Helper()
-	inbound := &carrierv1.Inbound{ConnId: connID, DialTimeout: int64(wait.Timeout)}
+	inbound := &carrierv1.Inbound{ConnId: connID}
 	return n.OpenStream(&carrierv1.Open{Target: &carrierv1.Open_Inbound{Inbound: inbound}})
 }
 

@@ -18,11 +18,16 @@ import (
 // The result is nil if both directions ended normally. If it is an
 // [*UndeliveredError], conn stays open and belongs to the caller again.
 func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
+	return SpliceObserved(ctx, st, conn, nil)
+}
+
+// SpliceObserved is like [Splice] and shows the data to o, which may be nil. If the result
+// is [ErrDetached], st stays open and belongs to the caller again.
+func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) error {
 	// If this process dies, the local peer must not mistake the truncation for EOF.
 	tunnel.ResetOnClose(conn, true)
 	s := st.session
-	sp := &splicer{stream: st, socket: newSocket(conn)}
-	defer st.Close()
+	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 
 	var uploader sync.WaitGroup
@@ -35,6 +40,13 @@ func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
 	withdrawn, aborted := st.withdrawn, st.aborted
 	s.unlock()
 
+	if errors.Is(err, ErrDetached) {
+		tunnel.ResetOnClose(conn, false)
+		_ = conn.Close()
+		uploader.Wait()
+		return err
+	}
+	defer st.Close()
 	switch {
 	case withdrawn:
 		_ = conn.SetReadDeadline(time.Now())
@@ -53,14 +65,17 @@ func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
 
 // A splicer holds the state of one Splice call.
 type splicer struct {
-	stream *Stream
-	socket *socket
+	stream   *Stream
+	socket   *socket
+	observer Observer // may be nil
 	// early holds the data read before the peer acknowledged the stream. Flow control
 	// bounds it. upload owns it.
 	early []byte
 
 	// The session's mutex guards the remaining fields.
-	uploadDone, finDelivered bool
+	uploadDone, finDelivered, detached bool
+	// observed counts the buffered bytes that the observer has seen.
+	observed int
 }
 
 // upload copies from the socket to the stream.
@@ -70,9 +85,11 @@ func (sp *splicer) upload() {
 
 	st.session.mu.Lock()
 	defer st.session.unlock()
-	if eof {
+	switch {
+	case sp.detachLocked(eof):
+	case eof:
 		st.closeWriteLocked()
-	} else {
+	default:
 		st.resetLocked(nil)
 	}
 	sp.uploadDone = true
@@ -99,6 +116,9 @@ func (sp *splicer) copyToStream() error {
 		bulk = n >= smallBuffers.size
 		if retain {
 			retain = sp.retainEarly(p)
+		}
+		if sp.observer != nil {
+			sp.observer.Output(p)
 		}
 		_, err = st.Write(p)
 		sp.releaseBuffer(buf)
@@ -139,20 +159,25 @@ func (sp *splicer) downloadLocked() error {
 		switch {
 		case st.aborted:
 			return st.err
+		case sp.detached && st.err == nil:
+			st.countIn(sp.observed)
+			sp.consumeLocked(sp.observed)
+			return ErrDetached
 		case writeErr != nil && (sp.uploadDone || st.err != nil):
 			st.resetLocked(nil)
 		case st.flow.Buffered() > 0 && writeErr != nil:
 			// The socket may still hold a response. Reset only after upload has read it.
-			st.flow.Consume(st.flow.Buffered())
+			sp.discardLocked()
 		case st.flow.Buffered() > 0:
 			blocks := st.flow.Peek(make([][]byte, 0, 16))
+			sp.observeLocked(blocks...)
 			sp.limitWriteLocked()
 			s.unlock()
 			var n int
 			n, writeErr = sp.socket.write(blocks)
 			s.mu.Lock()
 			st.countIn(n)
-			st.flow.Consume(n)
+			sp.consumeLocked(n)
 		case st.flow.FinReceived() && !sp.finDelivered && writeErr == nil:
 			sp.finDelivered = true
 			if w, ok := sp.socket.Conn.(interface{ CloseWrite() error }); ok {

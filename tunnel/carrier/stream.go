@@ -315,7 +315,7 @@ func (e *streamEvents) Deliver(p []byte) int {
 	if e.splice == nil || e.aborted {
 		return 0
 	}
-	n := e.splice.socket.tryWrite(p)
+	n := e.splice.deliverLocked(p)
 	(*Stream)(e).countIn(n)
 	return n
 }

@@ -28,7 +28,7 @@ func (c *connection) serveNative(ctx context.Context, id tunnel.ConnID, routesCh
 		// The client is still connecting, or the agent is about to mark it away.
 		return c.hold(ctx, routesChanged, changed, reasonOwnerAway)
 	}
-	inbound := &carrierv1.Inbound{ConnId: id.Bytes(), DialTimeout: int64(to.DialTimeout)}
+	inbound := &carrierv1.Inbound{ConnId: id.Bytes(), Intercept: to.Intercept}
 	openCtx := to.ctx
 	if c.leg != nil { // a leg stops waiting when it is closed
 		var cancel context.CancelFunc

@@ -862,8 +862,8 @@ type Inbound struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The source, destination and protocol, as a Telepresence connection ID.
 	ConnId []byte `protobuf:"bytes,1,opt,name=conn_id,json=connId,proto3" json:"conn_id,omitempty"`
-	// The timeout for the local dial, in nanoseconds.
-	DialTimeout   int64 `protobuf:"varint,2,opt,name=dial_timeout,json=dialTimeout,proto3" json:"dial_timeout,omitempty"`
+	// The ID of the intercept. Several may have the same destination.
+	Intercept     string `protobuf:"bytes,3,opt,name=intercept,proto3" json:"intercept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -905,11 +905,11 @@ func (x *Inbound) GetConnId() []byte {
 	return nil
 }
 
-func (x *Inbound) GetDialTimeout() int64 {
+func (x *Inbound) GetIntercept() string {
 	if x != nil {
-		return x.DialTimeout
+		return x.Intercept
 	}
-	return 0
+	return ""
 }
 
 // Error is the cause of a rejected carrier or a reset stream.
@@ -2205,10 +2205,10 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
-	"\adropped\x18\x04 \x01(\bR\adropped\"E\n" +
+	"\adropped\x18\x04 \x01(\bR\adropped\"@\n" +
 	"\aInbound\x12\x17\n" +
-	"\aconn_id\x18\x01 \x01(\fR\x06connId\x12!\n" +
-	"\fdial_timeout\x18\x02 \x01(\x03R\vdialTimeout\"M\n" +
+	"\aconn_id\x18\x01 \x01(\fR\x06connId\x12\x1c\n" +
+	"\tintercept\x18\x03 \x01(\tR\tintercept\"M\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +

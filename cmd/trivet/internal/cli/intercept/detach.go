@@ -27,6 +27,9 @@ import (
 // detachPoll is the interval for polling the background process's log.
 const detachPoll = 20 * time.Millisecond
 
+// logRetention is how long a log is kept after its last line.
+const logRetention = 7 * 24 * time.Hour
+
 // detachedView describes an intercept served by a background process.
 type detachedView struct {
 	Name string `json:"name"`
@@ -37,9 +40,9 @@ type detachedView struct {
 
 // runDetached reruns the command in the background without --detach and returns
 // once the intercept is active. The process exits when the intercept is deleted.
-func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) error {
+func runDetached(a *cli.App, cmd *cobra.Command, specs []client.InterceptSpec) error {
 	a.AwaitSignIn(cmd.Context()) // the background process has no terminal
-	log, err := createLog(a, spec.Name)
+	log, err := createLog(a, specs[0].Name)
 	if err != nil {
 		return fmt.Errorf("create intercept log: %w", err)
 	}
@@ -56,7 +59,7 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- child.Wait() }()
-	v := detachedView{Name: spec.Name, Pid: child.Process.Pid, Log: log.Name()}
+	v := detachedView{Name: specs[0].Name, Pid: child.Process.Pid, Log: log.Name()}
 	for {
 		// Check for exit first, so that the log is complete if the process is gone.
 		running := len(exited) == 0
@@ -64,9 +67,10 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 		switch {
 		case active && running && failure == nil:
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "intercept %s is active in the background (pid %d, log %s)\nTo stop it, run: trivet intercept delete %s\n",
-					v.Name, v.Pid, v.Log, v.Name)
-				return err
+				for _, spec := range specs {
+					fmt.Fprintf(w, "intercept %s is active in the background (pid %d, log %s)\nTo stop it, run: trivet intercept delete %[1]s\n", spec.Name, v.Pid, v.Log)
+				}
+				return nil
 			})
 		case !running:
 			if failure == nil {
@@ -87,11 +91,21 @@ func runDetached(a *cli.App, cmd *cobra.Command, spec client.InterceptSpec) erro
 func createLog(a *cli.App, name string) (*os.File, error) {
 	dir, err := a.StateDir()
 	if dir = filepath.Join(dir, "intercepts"); err == nil && os.MkdirAll(dir, 0o700) == nil {
-		if log, err := os.OpenFile(filepath.Join(dir, name+".jsonl"), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600); err == nil {
+		pruneLogs(dir)
+		if log, err := os.CreateTemp(dir, name+"-*.jsonl"); err == nil {
 			return log, nil
 		}
 	}
 	return os.CreateTemp("", "trivet-"+name+"-*.jsonl")
+}
+
+func pruneLogs(dir string) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > logRetention {
+			_ = os.Remove(filepath.Join(dir, e.Name())) // best effort
+		}
+	}
 }
 
 // detachedArgs returns the arguments for the background process.
@@ -102,7 +116,7 @@ func detachedArgs(args []string) []string {
 	return append(out, "--output", "jsonl")
 }
 
-// readLog parses the events logged so far and stores the intercept's ID in v.
+// readLog parses the events logged so far and stores the first intercept's ID in v.
 func readLog(path string, v *detachedView) (active bool, failure error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -119,10 +133,8 @@ func readLog(path string, v *detachedView) (active bool, failure error) {
 		if json.Unmarshal(lines.Bytes(), &line) != nil {
 			continue
 		}
-		if line.ID != "" {
-			v.ID = line.ID
-		}
-		active = active || line.Event == client.EventActive
+		v.ID = cmp.Or(v.ID, line.ID)
+		active = active || line.Event == eventReady
 		if e := line.Error; e != nil {
 			failure = errs.New(parseCode(e.Code), e.Reason, "%s", e.Message).WithHint("%s", e.Hint)
 		}

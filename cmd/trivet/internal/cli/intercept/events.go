@@ -6,17 +6,22 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 )
 
 // Events that the CLI adds to those of the session.
 const (
+	eventProject client.EventKind = "project" // a project file was read
+	eventReady   client.EventKind = "ready"   // all intercepts are active and all files are written
 	eventCreated client.EventKind = "created" // the manager accepted the intercept
 	eventStarted client.EventKind = "started" // the user's command started
 	eventExited  client.EventKind = "exited"  // the user's command exited
@@ -46,6 +51,11 @@ type eventView struct {
 	Reason     string           `json:"reason,omitempty"`
 	Connection uint64           `json:"connection,omitempty"`
 	From       string           `json:"from,omitempty"`
+	Method     string           `json:"method,omitempty"`
+	Path       string           `json:"path,omitempty"`
+	Status     int              `json:"status,omitempty"`
+	GRPCStatus string           `json:"grpcStatus,omitempty"`
+	Incomplete bool             `json:"incomplete,omitempty"`
 	BytesIn    *uint64          `json:"bytesIn,omitempty"`
 	BytesOut   *uint64          `json:"bytesOut,omitempty"`
 	DurationMs *float64         `json:"durationMs,omitempty"`
@@ -53,83 +63,90 @@ type eventView struct {
 	ExitCode   *int             `json:"exitCode,omitempty"`
 	Count      uint64           `json:"count,omitempty"`
 	Missed     uint64           `json:"missed,omitempty"`
-	Withheld   []string         `json:"withheld,omitempty"`
 }
 
 // A reporter prints events, one per line. Printing is safe for concurrent use.
 type reporter struct {
 	jsonl bool
 	now   func() time.Time
-	// opened is set once the intercept has been created.
-	opened bool
+	// named is set if lines must say which intercept they belong to.
+	named bool
+	// onRenewed is called when the session's ID has changed.
+	onRenewed func()
+	// broken is closed when the output has lost its reader.
+	broken  chan struct{}
+	printer sync.WaitGroup
+	closing atomic.Bool
 
 	mu  sync.Mutex
 	out io.Writer // guarded by mu
 }
 
-// start prints the session's events in the background until stop is called.
-func (r *reporter) start(ctx context.Context, s *client.Session) (stop func()) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		r.printEvents(ctx, s)
-	}()
-	return func() { cancel(); <-done }
+// newReporter uses standard error if standard output is reserved.
+func newReporter(a *cli.App, reserved, named bool) *reporter {
+	r := &reporter{out: a.Out, jsonl: a.Printer().Format == render.JSONL, now: a.Now, named: named, broken: make(chan struct{})}
+	if reserved {
+		r.out = a.Err
+	}
+	return r
 }
 
-// printEvents prints events until the session is closed or ctx is done.
-func (r *reporter) printEvents(ctx context.Context, s *client.Session) {
-	noWait, cancel := context.WithCancel(ctx)
+// start prints the session's events in the background until closeSession is called.
+func (r *reporter) start(s *client.Session) { r.printer.Go(func() { r.printEvents(s) }) }
+
+func (r *reporter) printEvents(s *client.Session) {
+	noWait, cancel := context.WithCancel(context.Background())
 	cancel()
 	var buf bytes.Buffer
-	batch := &reporter{out: &buf, jsonl: r.jsonl, now: r.now}
-	for ctx.Err() == nil {
-		first, err := s.Next(ctx)
+	batch := &reporter{out: &buf, jsonl: r.jsonl, now: r.now, named: r.named}
+	for {
+		e, err := s.Next(context.Background())
 		if err != nil {
 			return
 		}
-		if first.From.IsValid() {
+		if e.From.IsValid() {
 			time.Sleep(batchInterval)
 		}
-		batch.event(first)
-		for range maxBatch - 1 {
-			e, err := s.Next(noWait)
-			if err != nil {
+		for n := 1; err == nil; n++ {
+			if e.Kind == client.EventRenewed {
+				r.onRenewed()
+			}
+			// A stream can still connect while the session is closing.
+			if e.Kind != client.EventConnected || !r.closing.Load() {
+				batch.event(e)
+			}
+			if n == maxBatch {
 				break
 			}
-			batch.event(e)
+			e, err = s.Next(noWait)
 		}
-		r.mu.Lock()
-		_, _ = r.out.Write(buf.Bytes()) // see show
-		r.mu.Unlock()
+		r.write(buf.Bytes())
 		buf.Reset()
 	}
 }
 
-// closeSession closes s, even if ctx is done, and prints its remaining events. A
+// closeSession closes s, prints its remaining events and reports whether it has ended. A
 // failure is only a warning, because the manager expires abandoned sessions.
-func (r *reporter) closeSession(ctx context.Context, s *client.Session) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+func (r *reporter) closeSession(s *client.Session) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
-	if err := s.Close(ctx); err != nil {
+	r.closing.Store(true)
+	err := s.Close(ctx)
+	r.printer.Wait()
+	if err != nil {
 		r.event(client.Event{
 			Kind: client.EventWarning, Message: "failed to close the session: " + render.Cause(err),
-			Hint: "the manager removes the intercept when the session expires",
+			Hint: "traffic returns to the application; your next intercept removes this one",
 		})
 	}
-	if !r.opened {
-		return
-	}
-	for e, err := s.Next(ctx); err == nil; e, err = s.Next(ctx) {
-		// A stream can still connect while the session is closing.
-		if e.Kind != client.EventConnected {
-			r.event(e)
-		}
-	}
+	return err == nil
 }
 
 func (r *reporter) event(e client.Event) {
+	if !r.jsonl {
+		r.printText(e)
+		return
+	}
 	if e.Time.IsZero() {
 		e.Time = r.now()
 	}
@@ -140,23 +157,47 @@ func (r *reporter) event(e client.Event) {
 	if e.From.IsValid() {
 		v.From = e.From.String()
 	}
+	ms := float64(e.Duration.Microseconds()) / 1000
 	if e.Kind == client.EventClosed {
-		ms := float64(e.Duration.Microseconds()) / 1000
-		v.BytesIn, v.BytesOut, v.DurationMs = &e.BytesIn, &e.BytesOut, &ms
+		v.BytesIn, v.BytesOut, v.DurationMs = new(e.BytesIn), new(e.BytesOut), &ms
 	}
-	r.show(v, eventText(e))
+	if q := e.Request; q != nil {
+		v.Method, v.Path, v.DurationMs = escapeBytes(q.Method), escapeBytes(q.Path), &ms
+		v.Status, v.GRPCStatus, v.Incomplete = q.Status, q.GRPCStatus, !q.Complete
+	}
+	r.show(v, "")
+}
+
+func (r *reporter) printText(e client.Event) {
+	if e.Missed > 0 {
+		r.show(eventView{}, fmt.Sprintf("(%d events omitted because the output is too slow)", e.Missed))
+	}
+	if e.HTTP { // the requests stand for the connection
+		return
+	}
+	text := eventText(e)
+	if r.named && e.From.IsValid() {
+		text = "[" + e.Intercept + "] " + text
+	}
+	r.show(eventView{Hint: e.Hint}, text)
+}
+
+// ready tells scripts that the start is complete.
+func (r *reporter) ready() {
+	if r.jsonl {
+		r.event(client.Event{Kind: eventReady})
+	}
 }
 
 func (r *reporter) created(i *client.Intercept) {
-	r.opened = true
 	info := i.Info()
 	spec := info.GetSpec()
 	port := spec.GetServicePortName()
 	if port == "" {
 		port = fmt.Sprint(spec.GetContainerPort())
 	}
-	text := fmt.Sprintf("intercept %s: %s (%s) port %s -> %s:%d", spec.GetName(), spec.GetAgent(), spec.GetNamespace(),
-		port, spec.GetTargetHost(), spec.GetTargetPort())
+	text := fmt.Sprintf("intercept %s: %s (%s) port %s -> %s", spec.GetName(), spec.GetAgent(), spec.GetNamespace(),
+		port, i.Spec().LocalAddress(i.Spec().LocalPort))
 	if traffic := describeTraffic(i.Spec().Filter.String(), i.Spec().Wiretap); traffic != "" {
 		text += " (" + traffic + ")"
 	}
@@ -164,16 +205,6 @@ func (r *reporter) created(i *client.Intercept) {
 		Event: eventCreated, Time: r.now().UTC(), Intercept: spec.GetName(), ID: info.GetId(),
 		Session: info.GetClientSession().GetSessionId(),
 	}, text)
-}
-
-// withheldEnv warns about workload variables that the command does not receive.
-func (r *reporter) withheldEnv(intercept string, names []string) {
-	v := eventView{
-		Event: client.EventWarning, Time: r.now().UTC(), Intercept: intercept, Withheld: names,
-		Message: "workload environment variables withheld: " + strings.Join(names, ", "),
-		Hint:    "they can affect local programs; if you trust the workload, pass them with --allow-env NAME",
-	}
-	r.show(v, "warning: "+v.Message)
 }
 
 func (r *reporter) started(pid int, name string) {
@@ -185,51 +216,84 @@ func (r *reporter) exited(pid, code int) {
 		fmt.Sprintf("command exited with code %d", code))
 }
 
-// show prints one event. It ignores write errors, which should not end an
-// intercept.
+// show prints v, or text and the hint of v.
 func (r *reporter) show(v eventView, text string) {
+	var line []byte
+	if r.jsonl {
+		line, _ = json.Marshal(v) // cannot fail
+	} else if line = []byte(render.Clean(text)); v.Hint != "" {
+		line = append(line, "\n  "+render.Clean(v.Hint)...)
+	}
+	r.write(append(line, '\n'))
+}
+
+// write ignores errors such as a full disk, which should not end an intercept.
+func (r *reporter) write(p []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.jsonl {
-		fmt.Fprintln(r.out, render.Clean(text))
-		if v.Hint != "" {
-			fmt.Fprintln(r.out, "  "+render.Clean(v.Hint))
-		}
-		return
+	if _, err := r.out.Write(p); isBrokenPipe(err) {
+		r.out = io.Discard
+		close(r.broken)
 	}
-	// Marshaling an eventView cannot fail.
-	data, _ := json.Marshal(v)
-	fmt.Fprintf(r.out, "%s\n", data)
+}
+
+// escapeBytes percent-encodes all but visible ASCII, so that a caller can neither control
+// the terminal nor forge a column.
+func escapeBytes(text string) string {
+	var out strings.Builder
+	for _, c := range []byte(text) {
+		if c > ' ' && c <= '~' {
+			out.WriteByte(c)
+		} else {
+			fmt.Fprintf(&out, "%%%02X", c)
+		}
+	}
+	return out.String()
+}
+
+func requestText(q *client.Request, d time.Duration) string {
+	status, note := strconv.Itoa(q.Status), ""
+	switch {
+	case q.Status == 0:
+		status, note = "-", " (no response)"
+	case !q.Complete:
+		note = " (incomplete)"
+	case q.GRPCStatus != "":
+		note = " (gRPC " + q.GRPCStatus + ")"
+	}
+	duration := fmt.Sprintf("%.1fms", d.Seconds()*1000)
+	if d >= time.Second {
+		duration = d.Round(10 * time.Millisecond).String()
+	}
+	return fmt.Sprintf("%s %s %s %s%s", escapeBytes(q.Method), escapeBytes(q.Path), status, duration, note)
 }
 
 // eventText formats an event for text output.
 func eventText(e client.Event) string {
-	text := ""
-	if e.Missed > 0 {
-		text = fmt.Sprintf("(%d connection events omitted) ", e.Missed)
-	}
 	switch e.Kind {
+	case client.EventRequest:
+		return requestText(e.Request, e.Duration)
 	case client.EventConnected:
-		return text + fmt.Sprintf("connected to server %s (%s)", e.Server, e.Address)
+		return fmt.Sprintf("connected to server %s (%s)", e.Server, e.Address)
 	case client.EventReconnecting:
-		return text + "reconnecting: " + e.Message
+		return "reconnecting: " + e.Message
 	case client.EventActive:
-		return text + fmt.Sprintf("intercept %s is active: %s", e.Intercept, e.Message)
+		return fmt.Sprintf("intercept %s is active: %s", e.Intercept, e.Message)
 	case client.EventWaiting, client.EventNoAgent:
-		return text + fmt.Sprintf("intercept %s: %s", e.Intercept, e.Message)
+		return fmt.Sprintf("intercept %s: %s", e.Intercept, e.Message)
 	case client.EventConnection:
-		return text + fmt.Sprintf("connection %d from %s", e.ID, e.From)
+		return fmt.Sprintf("connection %d from %s", e.ID, e.From)
 	case client.EventClosed:
-		text += fmt.Sprintf("connection %d closed after %s, %s in, %s out", e.ID, e.Duration.Round(time.Millisecond),
+		text := fmt.Sprintf("connection %d closed after %s, %s in, %s out", e.ID, e.Duration.Round(time.Millisecond),
 			render.Bytes(e.BytesIn), render.Bytes(e.BytesOut))
 		if e.Message != "" {
 			text += " (" + e.Message + ")"
 		}
 		return text
 	case client.EventRefused:
-		return text + fmt.Sprintf("refused a connection from %s: %s", e.From, e.Message)
+		return fmt.Sprintf("refused a connection from %s: %s", e.From, e.Message)
 	case client.EventWarning, client.EventFallback:
-		return text + "warning: " + e.Message
+		return "warning: " + e.Message
 	}
-	return text + e.Message
+	return e.Message
 }

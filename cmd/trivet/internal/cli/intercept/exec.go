@@ -1,107 +1,118 @@
 package intercept
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
-	"slices"
 	"syscall"
+	"time"
 
-	"golang.org/x/term"
 	"google.golang.org/grpc/codes"
 
-	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/proctree"
 )
 
-// interceptIDVariable passes the intercept's ID to the command.
-const interceptIDVariable = "TRIVET_INTERCEPT_ID"
+const (
+	// interceptIDVariable passes the first intercept's ID to the command.
+	interceptIDVariable = "TRIVET_INTERCEPT_ID"
+	// listenGrace is the time after which a command that does not listen gets a warning.
+	listenGrace = 10 * time.Second
+)
 
-// runCommand runs command with the workload's environment and returns its exit code
-// as a [cli.ExitStatus]. It terminates the command if the intercept ends first.
-func runCommand(ctx context.Context, a *cli.App, report *reporter, i *client.Intercept, command, allowEnv []string) error {
-	env, withheld := filterEnv(i.Info().GetEnvironment(), allowEnv)
-	if len(withheld) > 0 {
-		report.withheldEnv(i.Spec().Name, withheld)
+// notify catches signals until the job has ended. It leaves SIGHUP ignored under nohup.
+func (rt *Runtime) notify(signals ...os.Signal) <-chan os.Signal {
+	c := make(chan os.Signal, len(signals))
+	for _, sig := range signals {
+		if sig != syscall.SIGHUP || !signal.Ignored(sig) {
+			signal.Notify(c, sig)
+		}
 	}
-	cmd := exec.Command(command[0], command[1:]...)
-	// If a name is repeated, os/exec uses the last value.
-	cmd.Env = slices.Concat(os.Environ(), env, []string{interceptIDVariable + "=" + i.ID()})
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, a.Out, a.Err
-	signals := make(chan os.Signal, 8)
-	signal.Notify(signals, forwardedSignals...)
-	defer signal.Stop(signals)
-	if err := cmd.Start(); err != nil {
+	// Stop last, so that a repeated signal does not cut the cleanup short.
+	rt.cleanups = append([]func(){func() { signal.Stop(c) }}, rt.cleanups...)
+	return c
+}
+
+// runCommand runs cmd and returns its exit code as a [cli.ExitStatus]. If the intercepts
+// end first, it stops the command and returns their error.
+func (rt *Runtime) runCommand(ctx context.Context, cmd *exec.Cmd, name string) error {
+	if len(rt.Intercepts) > 0 {
+		cmd.Env = append(cmd.Environ(), interceptIDVariable+"="+rt.Intercepts[0].ID())
+	}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = rt.app.In, rt.app.Out, rt.app.Err
+	signals := rt.notify(forwardedSignals...)
+	if ctx.Err() != nil {
+		return exitStatus(ctx)
+	}
+	tree, err := proctree.Start(cmd)
+	if err != nil {
 		code := codes.FailedPrecondition
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, exec.ErrNotFound) {
 			code = codes.NotFound
 		}
 		return errs.New(code, "COMMAND_NOT_STARTED", "start command: %w", err)
 	}
-	pid := cmd.Process.Pid
-	report.started(pid, command[0])
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait() }()
-
-	watchCtx, cancel := context.WithTimeout(ctx, listenGrace)
-	watched := make(chan struct{})
-	go func() {
-		defer close(watched)
-		if err := client.AwaitListener(watchCtx, i.Spec()); err != nil && !errors.Is(watchCtx.Err(), context.Canceled) {
-			report.event(warningEvent(i.Spec().Name, err))
+	for _, f := range rt.afterStart {
+		if err := f(); err != nil {
+			tree.Stop(syscall.SIGKILL)
+			_, _ = tree.Wait()
+			return err
 		}
+	}
+	rt.report.started(tree.Pid, name)
+	var code int
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		code, err = tree.Wait()
 	}()
-	defer func() { cancel(); <-watched }()
+	stopped := rt.superviseCommand(tree, signals, exited)
+	if err != nil {
+		return errs.New(codes.Unknown, "COMMAND_LOST", "wait for command: %w", err)
+	}
+	rt.report.exited(tree.Pid, code)
+	return cmp.Or[error](stopped, cli.ExitStatus(code))
+}
 
-	var interceptErr error
-	interceptDone := i.Done()
+// superviseCommand returns when exited is closed. The result is nil unless trivet stopped
+// the command of its own accord.
+func (rt *Runtime) superviseCommand(tree *proctree.Tree, signals <-chan os.Signal, exited <-chan struct{}) (result error) {
+	ended, broken, listenDue := rt.ended, rt.report.broken, time.After(listenGrace)
 	for {
 		select {
-		case s := <-signals:
-			if s != syscall.SIGINT || !stdinIsTerminal(a) { // the terminal sends Ctrl-C to both processes
-				_ = cmd.Process.Signal(s) // it may have exited already
+		case sig := <-signals:
+			forwardSignal(tree, sig.(syscall.Signal))
+		case <-ended:
+			ended, result = nil, cmp.Or[error](rt.err, cli.ExitStatus(0))
+			tree.Stop(syscall.SIGTERM)
+		case <-broken:
+			broken, result = nil, cli.ExitStatus(128+int(syscall.SIGPIPE))
+			tree.Stop(syscall.SIGTERM)
+		case <-listenDue:
+			for _, i := range rt.Intercepts {
+				rt.checkListeners(i)
 			}
-		case <-interceptDone:
-			interceptDone, interceptErr = nil, interceptError(i)
-			_ = terminate(cmd.Process)
-		case err := <-exited:
-			code, err := exitCode(err)
-			if err != nil {
-				return err
-			}
-			report.exited(pid, code)
-			switch {
-			case interceptErr != nil:
-				return interceptErr
-			case code != 0:
-				return cli.ExitStatus(code)
-			}
-			return nil
+		case <-exited:
+			return result
 		}
 	}
 }
 
-func stdinIsTerminal(a *cli.App) bool {
-	f, ok := a.In.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
-}
-
-// exitCode converts the result of Wait to an exit code. Like a shell, it returns
-// 128 plus the signal number for a killed process.
-func exitCode(err error) (int, error) {
-	var exit *exec.ExitError
-	switch {
-	case err == nil:
-		return 0, nil
-	case !errors.As(err, &exit):
-		return 0, errs.New(codes.Unknown, "COMMAND_LOST", "wait for command: %w", err)
+func forwardSignal(tree *proctree.Tree, sig syscall.Signal) {
+	switch sig {
+	case syscall.SIGINT, syscall.SIGQUIT:
+		// The terminal sends these to the command too, and a shell or debugger carries on.
+		if !isForeground() {
+			tree.Stop(sig)
+		}
+	case syscall.SIGTERM, syscall.SIGHUP:
+		tree.Stop(sig)
+	default:
+		tree.Signal(sig)
 	}
-	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return 128 + int(status.Signal()), nil
-	}
-	return exit.ExitCode(), nil
 }

@@ -3,8 +3,11 @@
 package intercept
 
 import (
+	"errors"
 	"os"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // forwardedSignals are passed on to the user's command.
@@ -17,3 +20,18 @@ func terminate(p *os.Process) error { return p.Signal(syscall.SIGTERM) }
 
 // detachedProcAttr starts a process without a controlling terminal.
 func detachedProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
+
+// isForeground reports whether the keys of a terminal signal this process's group.
+func isForeground() bool {
+	for fd := range 3 {
+		if group, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); err == nil {
+			return group == syscall.Getpgrp()
+		}
+	}
+	return false
+}
+
+// isBrokenPipe reports whether a write failed because its pipe or terminal was closed.
+func isBrokenPipe(err error) bool {
+	return errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.EIO)
+}

@@ -101,7 +101,7 @@ var (
 func filterEnv(workload map[string]string, allow []string) (env, withheld []string) {
 	for _, name := range slices.Sorted(maps.Keys(workload)) {
 		value := workload[name]
-		if isEncodable(name, value) && (isSafe(name, value) || matchAny(allow, name)) {
+		if isEncodable(name, value) && (IsSafe(name, value) || matchAny(allow, name)) {
 			env = append(env, name+"="+value)
 		} else {
 			withheld = append(withheld, name)
@@ -115,7 +115,8 @@ func isEncodable(name, value string) bool {
 	return name != "" && !strings.ContainsAny(name, "=\x00") && !strings.Contains(value, "\x00")
 }
 
-func isSafe(name, value string) bool {
+// IsSafe reports whether a variable is not known to load code or reconfigure local programs.
+func IsSafe(name, value string) bool {
 	// Windows ignores case in all names, and npm and curl do so in some.
 	normalized := separators.Replace(strings.ToUpper(name))
 	return plainName.MatchString(name) && !matchAny(unsafeNames, normalized) && !unsafeValue.MatchString(value)

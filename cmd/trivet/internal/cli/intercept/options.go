@@ -1,0 +1,179 @@
+package intercept
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/podlocal"
+	"trivet/internal/existing"
+)
+
+const (
+	// defaultHold covers a typical rebuild and is below the 30 s timeout of many callers.
+	defaultHold = 15 * time.Second
+	// maxNameLength is the limit of [client.InterceptSpec.Name].
+	maxNameLength = 63
+)
+
+// Options holds the flags that "intercept create" and "run" share.
+type Options struct {
+	// Pod holds the flags for the workload's environment and files.
+	Pod podlocal.Options
+
+	target            target
+	name              string
+	path, attach      string
+	logRate           int
+	project           string
+	noProject, detach bool
+}
+
+// A target holds the flags that can differ between the intercepts of one command.
+type target struct {
+	name, namespace          string
+	workload, address        string
+	ports                    []string
+	filter                   filterOptions
+	hold, lease              time.Duration
+	force, replace           bool
+	existing, probeUserAgent string
+}
+
+// AddFlags defines the flags on cmd. A project file can set these and any other flags of
+// cmd, except as marked by [cli.MarkCommandLineOnly].
+func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.SortFlags = false
+	o.target.addFlags(f)
+	o.Pod.AddFlags(f)
+	f.StringVar(&o.name, "name", "", "Intercept `name`, or an entry of trivet.yaml (default: the workload's name)")
+	f.IntVar(&o.logRate, "log-rate", client.DefaultRequestRate, "Summarize HTTP requests above this `number` per second")
+	f.StringVar(&o.path, "path", string(client.PathAuto), "Tunnel `path`: auto, direct (to the node) or relay (through a server)")
+	f.StringVar(&o.attach, "attach", "", "Connect to this server `address` first; the others are used for failover")
+	f.StringVar(&o.project, "project", "", "Read flags from this `file` instead of the nearest trivet.yaml")
+	f.BoolVar(&o.noProject, "no-project", false, "Ignore trivet.yaml")
+	cmd.MarkFlagsMutuallyExclusive("project", "no-project")
+	cli.MarkCommandLineOnly(f, "attach", "project", "no-project", "allow-env", "volume")
+	cli.MarkProjectPath(f, "env-file", "mount")
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(existing.Names()...))
+	cli.CompleteFlag(cmd, "path", cli.CompleteValues(pathNames()...))
+}
+
+func (t *target) addFlags(f *pflag.FlagSet) {
+	f.StringVarP(&t.workload, "workload", "w", "", "Workload `name`, or KIND/NAME such as deploy/web or svc/web")
+	f.StringArrayVarP(&t.ports, "port", "p", nil, "Port mapping as `LOCAL[:REMOTE]` (repeatable)")
+	f.StringVar(&t.address, "address", "", "Forward to this `host`, or to unix:PATH (default: 127.0.0.1 or ::1)")
+	t.filter.addFlags(f)
+	f.DurationVar(&t.hold, "hold", defaultHold, "Hold connections this long while the local process restarts")
+	f.DurationVar(&t.lease, "for", 0, "Remove the intercept after this duration")
+	f.BoolVar(&t.force, "force", false, "Replace a conflicting intercept whose owner is disconnected")
+	f.StringVar(&t.existing, "existing", string(existing.Keep), "Handling of established connections: keep, drain (close when idle, within 30s) or kill")
+	f.BoolVar(&t.replace, "replace", false, "Pause the workload's container, close its connections and answer its probes")
+	f.StringVar(&t.probeUserAgent, "probe-user-agent", "", "Leave health checks with this User-Agent `prefix` to the application (automatic for the kubelet)")
+	cli.MarkCommandLineOnly(f, "force")
+}
+
+func pathNames() []string {
+	return cli.Map(client.Paths(), func(p client.Path) string { return string(p) })
+}
+
+func checkChoice(value string, choices []string) error {
+	if !slices.Contains(choices, value) {
+		return fmt.Errorf("must be one of %s", strings.Join(choices, ", "))
+	}
+	return nil
+}
+
+// validate checks the flags that apply to the whole command.
+func (o *Options) validate(job Job) error {
+	switch err := checkChoice(o.path, pathNames()); {
+	case err != nil:
+		return cli.Usagef("invalid --path %s: %w", o.path, err)
+	case o.logRate < 1:
+		return cli.Usagef("--log-rate must be positive")
+	case o.detach && len(job.Command) > 0:
+		return cli.Usagef("--detach cannot be used with a command").WithHint("start the command separately, or omit --detach")
+	}
+	if o.attach != "" {
+		if err := client.ValidateAddress(o.attach); err != nil {
+			return err
+		}
+	}
+	if err := o.Pod.Validate(len(job.Command) > 0); err != nil || job.Validate == nil {
+		return err
+	}
+	return job.Validate()
+}
+
+// buildSpec validates the flags. LocalPort is 0 if the job needs no intercept.
+func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
+	spec := client.InterceptSpec{
+		Name: cmp.Or(t.name, defaultName(t.workload)), Workload: t.workload, Namespace: t.namespace,
+		Force: t.force, Lease: t.lease, Replace: t.replace, ProbeUserAgent: t.probeUserAgent, Existing: client.ExistingMode(t.existing),
+		LocalHost: t.address, Hold: t.hold, Starting: len(job.Command) > 0, Dial: job.Dial,
+	}
+	if strings.HasPrefix(t.address, "[") {
+		spec.LocalHost = strings.Trim(t.address, "[]")
+	}
+	if !isLoopback(t.address) {
+		spec.Dial = nil
+	}
+	if err := checkChoice(t.existing, existing.Names()); err != nil {
+		return spec, cli.Usagef("invalid --existing %s: %w", t.existing, err)
+	}
+	switch err := cmp.Or(t.applyPorts(&spec), t.filter.apply(&spec)); {
+	case t.workload == "":
+		return spec, cli.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the available workloads")
+	case err != nil:
+		return spec, err
+	case len(t.ports) > 0:
+		return spec, spec.Validate()
+	case !job.PortOptional || t.replace || t.lease > 0 || t.address != "" || describeTraffic(spec.Filter.String(), spec.Wiretap) != "":
+		return spec, cli.Usagef("--port is required").WithHint("specify the port that your process listens on, for example --port 8080")
+	}
+	return spec, nil
+}
+
+// defaultName derives an intercept's name from a workload reference such as deploy/web.
+func defaultName(workload string) string {
+	name, _, _ := strings.Cut(workload[strings.LastIndexByte(workload, '/')+1:], ":")
+	return strings.TrimRight(name[:min(len(name), maxNameLength)], "._-")
+}
+
+func (t *target) applyPorts(spec *client.InterceptSpec) error {
+	for n, text := range t.ports {
+		switch p, err := parsePort(text); {
+		case err != nil:
+			return cli.Usagef("--port %s: %w", text, err).WithHint("use LOCAL or LOCAL:REMOTE, where LOCAL is a number from 1 to 65535")
+		case n == 0:
+			spec.LocalPort, spec.Port = p.Local, p.Remote
+		default:
+			p.Remote = cmp.Or(p.Remote, strconv.Itoa(p.Local))
+			spec.ExtraPorts = append(spec.ExtraPorts, p)
+		}
+	}
+	return nil
+}
+
+// parsePort parses LOCAL, LOCAL:REMOTE or, for the same number on both sides, LOCAL/PROTOCOL.
+func parsePort(text string) (client.PortMapping, error) {
+	local, remote, _ := strings.Cut(text, ":")
+	if number, _, ok := strings.Cut(local, "/"); ok && remote == "" {
+		local, remote = number, local
+	}
+	port, err := strconv.ParseUint(local, 10, 16)
+	if err != nil || port == 0 {
+		return client.PortMapping{}, fmt.Errorf("%q is not a port", local)
+	}
+	return client.PortMapping{Local: int(port), Remote: remote}, nil
+}

@@ -1,0 +1,255 @@
+package intercept
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/podlocal"
+	"trivet/cmd/trivet/internal/cli/project"
+	"trivet/internal/config"
+	"trivet/internal/existing"
+)
+
+// A projectLoader merges a project file into the flags. The command line overrides an
+// entry under "intercepts", which overrides the top level.
+type projectLoader struct {
+	file  *project.File
+	flags *pflag.FlagSet // of the command
+	// applied lists the settings that took effect, as flags.
+	applied []string
+}
+
+// loadTargets applies the project file, if there is one. notice says what it contributed.
+func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets []*target, notice string, err error) {
+	file, err := o.openProject(a)
+	if err != nil || file == nil {
+		o.target.name = o.name
+		return []*target{&o.target}, "", err
+	}
+	if err := checkKeys(file, cmd.Root()); err != nil {
+		return nil, "", err
+	}
+	l := &projectLoader{file: file, flags: cmd.Flags()}
+	perTarget := new(target).newFlagSet()
+	shared := slices.DeleteFunc(slices.Clone(file.Settings), func(s project.Setting) bool {
+		return perTarget.Lookup(s.Name) != nil || !l.isRelevant(s.Name, job)
+	})
+	if err := l.apply(l.flags, shared); err != nil {
+		return nil, "", err
+	}
+	entries, err := selectEntries(file, o.name, o.target.workload)
+	if err != nil {
+		return nil, "", err
+	}
+	for _, entry := range entries {
+		t, err := l.buildTarget(entry)
+		if err != nil {
+			return nil, "", err
+		}
+		targets = append(targets, t)
+	}
+	a.Flags.Namespace = cmp.Or(a.Flags.Namespace, commonNamespace(targets))
+	return targets, strings.TrimSuffix("using "+file.Path+": "+strings.Join(l.applied, " "), ": "), nil
+}
+
+// isRelevant is false for a setting that is meant for other commands. As a flag, it would
+// be an error.
+func (l *projectLoader) isRelevant(name string, job Job) bool {
+	usesEnv := len(job.Command) > 0 || l.isSet("env-file")
+	switch name {
+	case "env", "env-include", "env-exclude":
+		return usesEnv
+	case "container":
+		return usesEnv || l.isSet("mount")
+	case "skip-volume":
+		return job.Launch != nil || l.isSet("mount")
+	}
+	return true
+}
+
+func (l *projectLoader) isSet(name string) bool {
+	return l.flags.Changed(name) || slices.ContainsFunc(l.file.Settings, func(s project.Setting) bool { return s.Name == name })
+}
+
+// commonNamespace returns a namespace for the session, unless a target needs the context's.
+func commonNamespace(targets []*target) string {
+	if slices.ContainsFunc(targets, func(t *target) bool { return t.namespace == "" }) {
+		return ""
+	}
+	return targets[0].namespace
+}
+
+// openProject returns nil if no file applies.
+func (o *Options) openProject(a *cli.App) (*project.File, error) {
+	path := o.project
+	if dir, err := os.Getwd(); err == nil && path == "" && !o.noProject {
+		if path, err = project.Find(dir); err != nil {
+			return nil, err
+		}
+	}
+	if path == "" {
+		return nil, nil
+	}
+	return project.Load(path, func(name string) string {
+		if name == "USER" { // Windows and many containers do not set it
+			account, _, _ := strings.Cut(client.UserName(a.Getenv), "@")
+			return cmp.Or(a.UserName(), account)
+		}
+		return a.Getenv(name)
+	})
+}
+
+// newFlagSet returns the flags that an entry under "intercepts" may set.
+func (t *target) newFlagSet() *pflag.FlagSet {
+	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	t.addFlags(f)
+	f.StringVar(&t.namespace, "namespace", "", "")
+	return f
+}
+
+// checkKeys checks the whole file, including the parts that this command does not use.
+func checkKeys(file *project.File, root *cobra.Command) error {
+	allowed := map[string]bool{"command": false, "intercepts": true}
+	collectKeys(root, allowed)
+	root.PersistentFlags().VisitAll(func(f *pflag.Flag) { allowed[f.Name] = f.Name == "namespace" })
+	settings, perTarget := slices.Clone(file.Settings), new(target).newFlagSet()
+	for _, entry := range file.Intercepts {
+		settings = append(settings, entry.Settings...)
+	}
+	for i, s := range settings {
+		switch ok, known := allowed[s.Name]; {
+		case !known:
+			if similar := config.Closest(s.Name, slices.Sorted(maps.Keys(allowed))); similar != "" {
+				return s.Errorf("unknown key %q; did you mean %q?", s.Name, similar)
+			}
+			return s.Errorf("unknown key %q", s.Name).WithHint("keys are the long names of flags; use --no-project to ignore the file")
+		case !ok:
+			return s.Errorf("a project file cannot set %s", s.Name).WithHint("remove it, and pass it on the command line")
+		case i >= len(file.Settings) && perTarget.Lookup(s.Name) == nil:
+			return s.Errorf("%s applies to the whole command", s.Name).WithHint("move it to the top level")
+		}
+	}
+	return nil
+}
+
+// collectKeys adds the flags of all commands that read project files, which share one file.
+func collectKeys(cmd *cobra.Command, allowed map[string]bool) {
+	if cmd.Flags().Lookup("no-project") != nil {
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			allowed[f.Name] = f.Annotations[cli.AnnotationCommandLineOnly] == nil && f.Name != "help"
+		})
+	}
+	for _, sub := range cmd.Commands() {
+		collectKeys(sub, allowed)
+	}
+}
+
+// selectEntries returns the entry with the given name, else those of the given workload,
+// else all. An intercept that the file does not list gets an empty entry.
+func selectEntries(file *project.File, name, workload string) ([]project.Intercept, error) {
+	var selected []project.Intercept
+	for _, entry := range file.Intercepts {
+		if entry.Name == name || name == "" && (workload == "" || defaultName(workload) == defaultName(workloadOf(file, entry))) {
+			selected = append(selected, entry)
+		}
+	}
+	switch {
+	case len(selected) > 0:
+		return selected, nil
+	case workload == "" && len(file.Intercepts) > 0:
+		names := cli.Map(file.Intercepts, func(e project.Intercept) string { return e.Name })
+		return nil, cli.Usagef("%s has no intercept %q", file.Path, name).WithHint("use one of %s, or add --workload", strings.Join(names, ", "))
+	}
+	return []project.Intercept{{Name: name}}, nil
+}
+
+func workloadOf(file *project.File, entry project.Intercept) string {
+	for _, s := range slices.Concat(entry.Settings, file.Settings) {
+		if s.Name == "workload" {
+			values, _ := s.Values() // reported if the entry is used
+			return strings.Join(values, "")
+		}
+	}
+	return entry.Name
+}
+
+func (l *projectLoader) buildTarget(entry project.Intercept) (t *target, err error) {
+	t = &target{name: entry.Name}
+	flags := t.newFlagSet()
+	flags.VisitAll(func(to *pflag.Flag) {
+		from := l.flags.Lookup(to.Name)
+		if to.Changed = from.Changed; !from.Changed {
+			return
+		}
+		if list, ok := from.Value.(pflag.SliceValue); ok {
+			err = errors.Join(err, to.Value.(pflag.SliceValue).Replace(list.GetSlice()))
+		} else {
+			err = errors.Join(err, to.Value.Set(from.Value.String()))
+		}
+	})
+	err = cmp.Or(err, l.apply(flags, slices.Concat(entry.Settings, l.file.Settings)))
+	if len(l.file.Intercepts) > 0 {
+		t.workload = cmp.Or(t.workload, entry.Name)
+	}
+	return t, err
+}
+
+// apply sets the flags that are not set yet.
+func (l *projectLoader) apply(flags *pflag.FlagSet, settings []project.Setting) error {
+	for _, s := range settings {
+		flag := flags.Lookup(s.Name)
+		if flag == nil || flag.Changed {
+			continue
+		}
+		values, err := s.Apply(flag, checkValue)
+		if err != nil {
+			return err
+		}
+		for _, value := range values {
+			if s.Name == "env" {
+				value, _, _ = strings.Cut(value, "=")
+			}
+			l.applied = append(l.applied, "--"+s.Name+"="+value)
+		}
+	}
+	return nil
+}
+
+// checkValue refuses unsafe values, and finds mistakes while their position is known.
+func checkValue(flag, value string) (err error) {
+	switch flag {
+	case "address":
+		if !isLoopback(value) {
+			err = errors.New("a project file can name only a loopback address; use --address for others")
+		}
+	case "env":
+		if name, text, _ := strings.Cut(value, "="); !podlocal.IsSafe(name, text) {
+			err = errors.New("it can affect local programs; use --env to set it")
+		}
+	case "port":
+		_, err = parsePort(value)
+	case "http-header":
+		_, _, err = splitHeader(value)
+	case "existing":
+		err = checkChoice(value, existing.Names())
+	case "path":
+		err = checkChoice(value, pathNames())
+	}
+	return err
+}
+
+// isLoopback reports whether the value of --address stays on the loopback interface.
+func isLoopback(address string) bool {
+	ip, _ := netip.ParseAddr(strings.Trim(address, "[]"))
+	return address == "" || address == "localhost" || ip.IsLoopback()
+}

@@ -1,0 +1,319 @@
+package intercept
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/podlocal"
+	"trivet/cmd/trivet/internal/cli/tunnel"
+	"trivet/internal/build"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/retry"
+	"trivet/proto/telepresence/manager"
+)
+
+const (
+	// activeTimeout is the default wait for an intercept to become active. It allows
+	// for agent startup.
+	activeTimeout = 30 * time.Second
+	// forceWait is how long --force retries. The manager takes 5 s to mark a client as away.
+	forceWait, forceInterval = 7 * time.Second, 500 * time.Millisecond
+)
+
+// A Job says what to do while the intercepts are active. All fields are optional.
+type Job struct {
+	// Command is the user's command and its arguments.
+	Command []string
+	// PortOptional allows running without an intercept.
+	PortOptional bool
+	// Validate checks further flags after the project file has been applied.
+	Validate func() error
+	// Dial is [client.InterceptSpec.Dial] for loopback addresses.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Launch prepares Command without starting it. Its context lasts until the command has
+	// exited. The default applies [Options.Pod].
+	Launch func(context.Context, *Runtime) (*exec.Cmd, error)
+}
+
+// A Runtime holds the resources of a running [Job].
+type Runtime struct {
+	Pool *client.Pool
+	// Session is nil if there are no Intercepts.
+	Session    *client.Session
+	Intercepts []*client.Intercept
+	// Pod describes the first workload.
+	Pod podlocal.Config
+
+	app        *cli.App
+	options    *Options
+	report     *reporter
+	cleanups   []func()
+	afterStart []func() error
+	// ended is closed when one intercept has failed with err, or all have ended.
+	ended chan struct{}
+	err   error
+}
+
+// Defer calls f when the job ends, in the order of defer statements.
+func (rt *Runtime) Defer(f func()) { rt.cleanups = append(rt.cleanups, f) }
+
+// AfterStart calls f once the command has started. An error stops the command.
+func (rt *Runtime) AfterStart(f func() error) { rt.afterStart = append(rt.afterStart, f) }
+
+// Warn prints the message and hint of err. It is safe for concurrent use.
+func (rt *Runtime) Warn(err error) { rt.report.event(warningEvent("", err)) }
+
+func (rt *Runtime) close() {
+	for _, f := range slices.Backward(rt.cleanups) {
+		f()
+	}
+}
+
+// Run creates the intercepts and prints their events until they end, a signal arrives, or
+// the job's command exits. It then removes them.
+func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) error {
+	targets, notice, err := o.loadTargets(a, cmd, job)
+	if err != nil {
+		return err
+	}
+	report := newReporter(a, len(job.Command) > 0 || o.detach, len(targets) > 1)
+	if notice != "" {
+		report.event(client.Event{Kind: eventProject, Message: notice})
+	}
+	specs := make([]client.InterceptSpec, len(targets))
+	for i, t := range targets {
+		if specs[i], err = t.buildSpec(job); err != nil {
+			return err
+		}
+	}
+	if err := o.validate(job); err != nil {
+		return err
+	}
+	if o.detach {
+		return runDetached(a, cmd, specs)
+	}
+	if format := a.Printer().Format; format == render.JSON || format == render.YAML {
+		return cli.Usagef("%s streams its output and does not support -o %s", cmd.CommandPath(), format).WithHint("use -o jsonl")
+	}
+	rt := &Runtime{app: a, options: o, report: report, ended: make(chan struct{})}
+	defer rt.close()
+	ctx := rt.watchSignals(cmd.Context())
+	if err = rt.start(ctx, specs); err == nil {
+		return rt.runJob(ctx, job)
+	}
+	return cmp.Or(context.Cause(ctx), err)
+}
+
+// watchSignals returns a context that ends when the user can no longer see or stop the
+// command. Its cause is then the exit status that the signal would have produced.
+func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancelCause(ctx)
+	// Sockets raise SIGPIPE too, so it only serves to make writes fail.
+	rt.notify(syscall.SIGPIPE)
+	signals := rt.notify(syscall.SIGHUP, syscall.SIGQUIT)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		var sig os.Signal = syscall.SIGPIPE
+		select {
+		case sig = <-signals:
+		case <-rt.report.broken:
+		case <-ctx.Done():
+		}
+		cancel(cli.ExitStatus(128 + int(sig.(syscall.Signal))))
+	})
+	rt.Defer(func() { cancel(nil); wg.Wait() })
+	return ctx
+}
+
+// start returns once the intercepts are active.
+func (rt *Runtime) start(ctx context.Context, specs []client.InterceptSpec) error {
+	a := rt.app
+	startCtx, cancel := a.TimeoutOr(ctx, activeTimeout)
+	defer cancel()
+	c, err := a.Context()
+	if err != nil {
+		return err
+	}
+	if rt.Pool, err = client.Dial(startCtx, c, client.Options{Prefer: rt.options.attach, Consistency: a.Consistency()}); err != nil {
+		return err
+	}
+	rt.Defer(rt.Pool.Close)
+	first := specs[0]
+	rt.Pod = podlocal.Config{
+		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
+		Path: client.Path(rt.options.path), Command: first.Starting, Warn: rt.Warn,
+	}
+	if specs = slices.DeleteFunc(specs, func(s client.InterceptSpec) bool { return s.LocalPort == 0 }); len(specs) == 0 {
+		return nil
+	}
+	if err := rt.openSession(startCtx, c); err != nil {
+		return err
+	}
+	for _, spec := range specs {
+		if err := rt.createIntercept(startCtx, spec); err != nil {
+			return err
+		}
+	}
+	rt.report.start(rt.Session)
+	for _, i := range rt.Intercepts {
+		if err := waitActive(ctx, startCtx, a, i); err != nil {
+			return err
+		}
+	}
+	if info := rt.Intercepts[0].Info(); first.LocalPort != 0 {
+		rt.Pod.Container, rt.Pod.Env = info.GetSpec().GetContainerName(), info.GetEnvironment()
+	}
+	rt.watchIntercepts()
+	return nil
+}
+
+func (rt *Runtime) openSession(ctx context.Context, c client.Context) error {
+	a, records := rt.app, openSessionRecords(rt.app, c)
+	records.endAbandoned(ctx, rt.Pool)
+	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
+		Name: client.UserName(a.Getenv), InstallID: a.InstallID(), Version: build.Version, Namespace: c.Namespace,
+		Path: client.Path(rt.options.path), RequestRate: rt.options.logRate,
+	})
+	if err != nil {
+		return err
+	}
+	rt.Session = s
+	records.add(s.ID())
+	rt.report.onRenewed = func() { records.add(s.ID()) }
+	rt.Defer(func() { records.release(rt.report.closeSession(s)) })
+	if stop, err := tunnel.Serve(a, s); err != nil {
+		rt.Warn(err)
+	} else {
+		rt.Defer(stop)
+	}
+	return nil
+}
+
+func (rt *Runtime) createIntercept(ctx context.Context, spec client.InterceptSpec) error {
+	i, err := rt.Session.Intercept(ctx, spec)
+	for start := time.Now(); spec.Force && errs.Reason(err) == client.ReasonConflict && time.Since(start) < forceWait; {
+		if retry.Sleep(ctx, forceInterval) != nil {
+			break
+		}
+		i, err = rt.Session.Intercept(ctx, spec)
+	}
+	if err != nil {
+		return err
+	}
+	rt.Intercepts = append(rt.Intercepts, i)
+	if !spec.Starting {
+		rt.checkListeners(i)
+	}
+	rt.report.created(i)
+	return nil
+}
+
+func (rt *Runtime) checkListeners(i *client.Intercept) {
+	for _, err := range i.CheckListeners() {
+		rt.report.event(warningEvent(i.Spec().Name, err))
+	}
+}
+
+// waitActive waits for i until startCtx is done. Without --timeout, it keeps waiting for a
+// workload that has no agent, such as one without replicas.
+func waitActive(ctx, startCtx context.Context, a *cli.App, i *client.Intercept) error {
+	err := i.WaitActive(startCtx)
+	if err != nil && a.Flags.Timeout == 0 && i.Info().GetDisposition() == manager.InterceptDispositionType_NO_AGENT {
+		err = i.WaitActive(ctx)
+	}
+	if errs.Reason(err) == client.ReasonDeleted {
+		return nil
+	}
+	return err
+}
+
+// watchIntercepts arranges for rt.ended to be closed. Its goroutines end with the session.
+func (rt *Runtime) watchIntercepts() {
+	results := make(chan error, len(rt.Intercepts))
+	for _, i := range rt.Intercepts {
+		go func() {
+			<-i.Done()
+			results <- i.Err()
+		}()
+	}
+	go func() {
+		defer close(rt.ended)
+		for range cap(results) {
+			if err := <-results; errs.Reason(err) != client.ReasonLeaseExpired && errs.Reason(err) != client.ReasonDeleted {
+				rt.err = err
+				return
+			}
+		}
+	}()
+}
+
+func (rt *Runtime) runJob(ctx context.Context, job Job) error {
+	if len(rt.Intercepts) > 0 && !slices.ContainsFunc(rt.Intercepts, func(i *client.Intercept) bool { return i.Err() == nil }) {
+		<-rt.ended
+		return rt.err
+	}
+	// Ctrl-C interrupts the preparation, but an interactive command may outlive it.
+	jobCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	prepared := context.AfterFunc(ctx, cancel)
+	cmd, err := rt.prepare(jobCtx, job)
+	switch {
+	case !prepared():
+	case err != nil:
+		return err
+	case cmd != nil:
+		return rt.runCommand(ctx, cmd, job.Command[0])
+	default:
+		rt.report.ready()
+	}
+	select {
+	case <-ctx.Done():
+		return exitStatus(ctx)
+	case <-rt.ended:
+		return rt.err
+	}
+}
+
+// prepare returns nil if the job has no command.
+func (rt *Runtime) prepare(ctx context.Context, job Job) (*exec.Cmd, error) {
+	if job.Launch != nil {
+		return job.Launch(ctx, rt)
+	}
+	local, err := podlocal.Start(ctx, rt.options.Pod, rt.Pod)
+	if err != nil {
+		return nil, err
+	}
+	rt.Defer(local.Close)
+	if len(job.Command) == 0 {
+		return nil, nil
+	}
+	cmd := exec.Command(job.Command[0], job.Command[1:]...)
+	cmd.Env = local.Environ()
+	return cmd, nil
+}
+
+// exitStatus returns the silent error for a context that a signal has ended.
+func exitStatus(ctx context.Context) error {
+	if status, ok := errors.AsType[cli.ExitStatus](context.Cause(ctx)); ok {
+		return status
+	}
+	return cli.ExitStatus(render.ExitCode(context.Cause(ctx)))
+}
+
+func warningEvent(intercept string, err error) client.Event {
+	e := errs.From(err)
+	return client.Event{Kind: client.EventWarning, Intercept: intercept, Message: e.Message, Hint: e.Hint, Err: err}
+}

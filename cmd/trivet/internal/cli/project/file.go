@@ -1,0 +1,152 @@
+package project
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"go.yaml.in/yaml/v3"
+
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
+)
+
+// FileName is the name that [Find] looks for.
+const FileName = "trivet.yaml"
+
+// maxSize is the size limit of a file in bytes.
+const maxSize = 64 << 10
+
+// A File is a parsed project file.
+type File struct {
+	// Path is absolute.
+	Path string
+	// Settings holds the top-level keys other than "intercepts".
+	Settings []Setting
+	// Intercepts is in the order of the file.
+	Intercepts []Intercept
+
+	getenv func(string) string
+}
+
+// An Intercept is an entry under the key "intercepts".
+type Intercept struct {
+	Name     string
+	Settings []Setting
+}
+
+// A Setting is the name of a flag and its values.
+type Setting struct {
+	Name string
+
+	file       *File
+	key, value *yaml.Node
+}
+
+// Errorf returns a usage error with the position of the setting.
+func (s Setting) Errorf(format string, args ...any) *errs.Error {
+	return s.file.errorAt(s.key, format, args...)
+}
+
+func (f *File) errorAt(n *yaml.Node, format string, args ...any) *errs.Error {
+	return cli.Usagef("%s:%d:%d: %s", f.Path, n.Line, n.Column, fmt.Sprintf(format, args...))
+}
+
+// Find returns the nearest project file in the absolute directory dir or above it, up to
+// the root of a Git repository. It returns "" if there is none.
+func Find(dir string) (string, error) {
+	for {
+		path := filepath.Join(dir, FileName)
+		if info, err := os.Lstat(path); err == nil {
+			if !isTrustedOwner(info) { // as in /tmp
+				return "", cli.Usagef("%s belongs to another user", path).WithHint("use it with --project %s, or ignore it with --no-project", path)
+			}
+			return path, nil
+		}
+		if _, err := os.Lstat(filepath.Join(dir, ".git")); err == nil || dir == filepath.Dir(dir) {
+			return "", nil
+		}
+		dir = filepath.Dir(dir)
+	}
+}
+
+// Load reads a project file. getenv supplies the variables in its values.
+func Load(path string, getenv func(string) string) (*File, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, err
+	}
+	root, err := readDocument(path)
+	if err != nil {
+		return nil, cli.Usagef("%s: %w", path, err).WithHint("correct the file, or ignore it with --no-project")
+	}
+	f := &File{Path: path, getenv: getenv}
+	settings, err := f.parseMapping(root)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range settings {
+		if s.Name != "intercepts" {
+			f.Settings = append(f.Settings, s)
+		} else if err := f.parseIntercepts(s.value); err != nil {
+			return nil, err
+		}
+	}
+	return f, nil
+}
+
+func readDocument(path string) (*yaml.Node, error) {
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxSize) {
+		return nil, fmt.Errorf("not a regular file of at most %d KiB", maxSize>>10)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, errors.Unwrap(err)
+	}
+	defer file.Close()
+	data, err := io.ReadAll(io.LimitReader(file, maxSize))
+	if err != nil {
+		return nil, err
+	}
+	var doc yaml.Node
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	switch err := decoder.Decode(&doc); {
+	case errors.Is(err, io.EOF):
+		return &yaml.Node{Kind: yaml.MappingNode}, nil
+	case err != nil:
+		return nil, err
+	case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
+		return nil, errors.New("more than one YAML document")
+	}
+	return doc.Content[0], nil
+}
+
+func (f *File) parseIntercepts(n *yaml.Node) error {
+	entries, err := f.parseMapping(n)
+	for _, entry := range entries {
+		settings, err := f.parseMapping(entry.value)
+		if err != nil {
+			return err
+		}
+		f.Intercepts = append(f.Intercepts, Intercept{entry.Name, settings})
+	}
+	return err
+}
+
+func (f *File) parseMapping(n *yaml.Node) (out []Setting, _ error) {
+	if n.Kind != yaml.MappingNode && n.Tag != nullTag {
+		return nil, f.errorAt(n, "expected KEY: VALUE pairs")
+	}
+	seen := map[string]bool{}
+	for pair := n.Content; len(pair) >= 2; pair = pair[2:] {
+		s := Setting{Name: pair[0].Value, file: f, key: pair[0], value: pair[1]}
+		if seen[s.Name] {
+			return nil, s.Errorf("key %q is repeated", s.Name)
+		}
+		seen[s.Name], out = true, append(out, s)
+	}
+	return out, nil
+}

@@ -1,0 +1,184 @@
+package http1
+
+import "bytes"
+
+// A Token is a point in a message at which [Scanner.Scan] stops.
+type Token int
+
+// Tokens.
+const (
+	// NeedMore means that the input is used up.
+	NeedMore Token = iota
+	// Start follows a request line or a status line.
+	Start
+	// End follows the last byte of a message.
+	End
+	// Invalid means that the input is not HTTP/1. The Scanner must not be used again.
+	Invalid
+)
+
+type scanState int
+
+const (
+	inStartLine scanState = iota
+	inFields
+	inBody
+	inChunkSize
+	inChunk
+	inTrailers
+	inUnlimitedBody
+)
+
+// detectLength is how many bytes of an unfinished line may arrive before a Scanner stops
+// testing them for another protocol. It keeps the cost of slow input linear.
+const detectLength = 16
+
+// A Scanner finds the boundaries of messages in bytes that pass by. Unlike a [Reader], it
+// never blocks, keeps at most one line, and is too lenient for routing. The zero value
+// scans requests.
+type Scanner struct {
+	// Responses makes it scan responses.
+	Responses bool
+	// Method and Target are set at [Start] and valid until the next call of Scan.
+	Method, Target []byte
+	// Status is set at [Start].
+	Status int
+
+	state            scanState
+	partial          []byte // an unfinished line
+	remaining        int64  // bytes of the body or chunk
+	framing          framing
+	http10, bodiless bool
+}
+
+// OmitBody declares, after [Start], that the response has no body because of its request.
+func (s *Scanner) OmitBody() { s.bodiless = true }
+
+// Closes reports, after [End], whether the message was the last on its connection.
+func (s *Scanner) Closes() bool { return s.framing.close || s.http10 && !s.framing.keepAlive }
+
+// IsIdle reports whether the input so far ends between two messages.
+func (s *Scanner) IsIdle() bool { return s.state == inStartLine && len(s.partial) == 0 }
+
+// EndsAtClose reports whether the end of the connection completes the current message.
+func (s *Scanner) EndsAtClose() bool { return s.state == inUnlimitedBody }
+
+// Scan consumes p up to the next token and returns the rest.
+func (s *Scanner) Scan(p []byte) (t Token, rest []byte) {
+	for len(p) > 0 && t == NeedMore {
+		switch s.state {
+		case inUnlimitedBody:
+			p = nil
+		case inBody, inChunk:
+			n := min(s.remaining, int64(len(p)))
+			if s.remaining, p = s.remaining-n, p[n:]; s.remaining > 0 {
+				break
+			}
+			if s.state == inBody {
+				t = s.endMessage()
+			} else {
+				s.state = inChunkSize
+			}
+		default:
+			i := bytes.IndexByte(p, '\n')
+			if i < 0 {
+				return s.keepPartial(p), nil
+			}
+			t, p = s.scanLine(p[:i]), p[i+1:]
+		}
+	}
+	return t, p
+}
+
+func (s *Scanner) keepPartial(p []byte) Token {
+	if len(s.partial)+len(p) > MaxHead {
+		return Invalid
+	}
+	detect := s.state == inStartLine && !s.Responses && len(s.partial) < detectLength
+	if s.partial = append(s.partial, p...); detect {
+		if isRequest, certain := Detect(s.partial); certain && !isRequest {
+			return Invalid
+		}
+	}
+	return NeedMore
+}
+
+func (s *Scanner) scanLine(line []byte) Token {
+	if s.partial != nil {
+		line, s.partial = append(s.partial, line...), nil
+	}
+	if n := len(line); n > 0 && line[n-1] == '\r' {
+		line = line[:n-1]
+	}
+	switch {
+	case len(line) == 0 && s.state == inFields:
+		return s.endHead()
+	case len(line) == 0 && s.state == inTrailers:
+		return s.endMessage()
+	case len(line) == 0: // before a message or after a chunk
+	case s.state == inFields:
+		return s.scanField(line)
+	case s.state == inStartLine:
+		return s.scanStartLine(line)
+	case s.state == inChunkSize:
+		size, ok := parseChunkSize(line)
+		if !ok {
+			return Invalid
+		}
+		if s.state, s.remaining = inChunk, size; size == 0 {
+			s.state = inTrailers
+		}
+	}
+	return NeedMore
+}
+
+func (s *Scanner) scanStartLine(line []byte) Token {
+	var err error
+	if s.Responses {
+		var r Response
+		s.http10, err = r.parseLine(line)
+		s.Status, s.bodiless = r.Status, r.isBodiless()
+	} else {
+		var r Request
+		s.http10, err = r.parseLine(line)
+		s.Method, s.Target = r.Method, r.Target
+	}
+	if err != nil {
+		return Invalid
+	}
+	s.state, s.framing = inFields, framing{length: UntilClose}
+	return Start
+}
+
+func (s *Scanner) scanField(line []byte) Token {
+	// Only Connection, Content-Length and Transfer-Encoding matter.
+	if c := line[0] | 0x20; c != 'c' && c != 't' {
+		return NeedMore
+	}
+	if i := bytes.IndexByte(line, ':'); i >= 0 && s.framing.add(Field{line[:i], trimSpace(line[i+1:])}) != nil {
+		return Invalid
+	}
+	s.framing.lengthText = nil // it points into the caller's buffer
+	return NeedMore
+}
+
+func (s *Scanner) endHead() Token {
+	switch f := &s.framing; {
+	case s.bodiless:
+		return s.endMessage()
+	case f.endsChunked:
+		s.state = inChunkSize
+	case s.Responses && (f.coded || f.length == UntilClose):
+		s.state = inUnlimitedBody
+	case f.length > 0:
+		s.state, s.remaining = inBody, f.length
+	default:
+		return s.endMessage()
+	}
+	return NeedMore
+}
+
+func (s *Scanner) endMessage() Token {
+	s.state, s.Method, s.Target = inStartLine, nil, nil
+	return End
+}
