@@ -101,6 +101,8 @@ func AppendUnescaped(dst, s []byte) []byte {
 type Response struct {
 	Head
 	Status int
+	// Ambiguous is set if another parser could find a different end of the message.
+	Ambiguous bool
 
 	length int64
 }

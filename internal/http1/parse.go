@@ -89,7 +89,7 @@ func (r *Request) parse(raw []byte) error {
 		return err
 	case !f.coded:
 		r.BodyLength = f.length
-	case http10 || f.lengthText != nil || !f.endsChunked || f.timesChunked > 1:
+	case f.hasAmbiguousCoding(http10):
 		return errCoding
 	default:
 		r.BodyLength = Chunked
@@ -116,6 +116,7 @@ func (r *Response) parse(raw []byte) error {
 		return err
 	}
 	f, err := r.parseFields(rest, http10, false)
+	r.Ambiguous = f.skippedLine || f.hasAmbiguousCoding(http10) || bytes.IndexByte(line, '\r') >= 0
 	switch {
 	case f.endsChunked && !http10:
 		r.length = Chunked
@@ -134,6 +135,11 @@ type framing struct {
 	coded, endsChunked bool
 	timesChunked       int
 	close, keepAlive   bool
+	skippedLine        bool
+}
+
+func (f *framing) hasAmbiguousCoding(http10 bool) bool {
+	return f.coded && (http10 || f.lengthText != nil || !f.endsChunked || f.timesChunked > 1)
 }
 
 func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error) {
@@ -143,6 +149,7 @@ func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error)
 		case !ok && strict:
 			return f, errField
 		case !ok:
+			f.skippedLine = true
 			continue
 		case len(h.Fields) == maxFields:
 			return f, errTooLarge

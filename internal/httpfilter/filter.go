@@ -70,10 +70,15 @@ func (f *Filter) matchPath(req *http1.Request) bool {
 	return len(f.paths) == 0
 }
 
+// mayContainKey spares most filters from parsing the baggage.
+func mayContainKey(baggage []byte, key string) bool {
+	return bytes.Contains(baggage, []byte(key)) || bytes.IndexByte(baggage, '%') >= 0 && bytes.Contains(baggage, []byte(BaggageMember))
+}
+
 // hasKey searches all baggage headers, whose syntax is at https://www.w3.org/TR/baggage/.
 func hasKey(req *http1.Request, key string) bool {
 	for _, field := range req.Fields {
-		if !field.Is("baggage") || !bytes.Contains(field.Value, []byte(BaggageMember)) {
+		if !field.Is("baggage") || !mayContainKey(field.Value, key) {
 			continue
 		}
 		for member := range bytes.SplitSeq(field.Value, []byte(",")) {

@@ -92,9 +92,13 @@ func (p *pattern) match(b []byte) bool {
 	case kindEqual:
 		return string(b) == p.text
 	case kindPrefix:
-		return len(b) >= len(p.text) && string(b[:len(p.text)]) == p.text
+		return p.matchPrefix(b)
 	}
-	return len(b) > 0 && p.re.Match(b)
+	return len(b) > 0 && p.matchPrefix(b) && p.re.Match(b)
+}
+
+func (p *pattern) matchPrefix(b []byte) bool {
+	return len(b) >= len(p.prefix) && string(b[:len(p.prefix)]) == p.prefix
 }
 
 // overlaps reports whether some string may match both patterns.

@@ -3,6 +3,7 @@ package httproute
 import (
 	"bufio"
 	"bytes"
+	"encoding/binary"
 	"net"
 	"runtime"
 	"sync"
@@ -14,6 +15,7 @@ const (
 	frameHeaderSize = 9
 
 	frameHeaders      = 0x1
+	frameReset        = 0x3
 	frameSettings     = 0x4
 	frameGoAway       = 0x7
 	frameContinuation = 0x9
@@ -41,11 +43,22 @@ type frameTracker struct {
 	have, remaining int
 	// mayFollow is set if a GOAWAY frame may follow the last frame.
 	mayFollow, sawGoAway bool
+	// resetCodes holds the error codes for coming RST_STREAM frames, by stream ID.
+	resetCodes map[uint32]byte
 }
 
-func (t *frameTracker) advance(p []byte) {
-	for len(p) > 0 {
+// advance consumes output and returns it with resetCodes applied.
+func (t *frameTracker) advance(out []byte) []byte {
+	for p := out; len(p) > 0; {
 		skip := min(t.remaining, len(p))
+		if skip > 0 && skip == t.remaining && t.header[3] == frameReset {
+			stream := binary.BigEndian.Uint32(t.header[5:])
+			if code, ok := t.resetCodes[stream]; ok {
+				delete(t.resetCodes, stream)
+				out = bytes.Clone(out)
+				out[len(out)-len(p)+skip-1] = code
+			}
+		}
 		n := copy(t.header[t.have:], p[skip:])
 		t.remaining, t.have, p = t.remaining-skip, t.have+n, p[skip+n:]
 		if t.have == frameHeaderSize {
@@ -55,6 +68,7 @@ func (t *frameTracker) advance(p []byte) {
 			t.sawGoAway = t.sawGoAway || kind == frameGoAway
 		}
 	}
+	return out
 }
 
 func (t *frameTracker) canInsertGoAway() bool {
@@ -156,8 +170,18 @@ func (c *serverConn) Write(p []byte) (int, error) {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	defer c.insertNoticeLocked()
-	c.frames.advance(p)
-	return c.batchConn.Write(p)
+	return c.batchConn.Write(c.frames.advance(p))
+}
+
+// setResetCode replaces the error code in the stream's next RST_STREAM frame.
+func (c *serverConn) setResetCode(stream uint32, code byte) {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	// An entry stays behind if the caller resets the stream first.
+	if c.frames.resetCodes == nil || len(c.frames.resetCodes) > maxStreams {
+		c.frames.resetCodes = map[uint32]byte{}
+	}
+	c.frames.resetCodes[stream] = code
 }
 
 // sendShutdownNotice sends the notice at the next frame boundary.

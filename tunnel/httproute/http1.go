@@ -137,7 +137,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *up
 	req := &c.req
 	c.pending = append(c.pending, exchange{
 		head: string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
-		upgrade: req.Upgrade != nil, close: req.Close,
+		upgrade: req.Upgrade != nil && (!d.Diverted || !mentionsH2C(req.Upgrade)), close: req.Close,
 	})
 	c.current.diverted = d.Diverted
 	c.admitting, c.uploading = false, true
@@ -173,7 +173,7 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	}
 	c.mu.Unlock()
 	u := &upstream{to: d.To, conn: c.dial(ctx, d.To, early)}
-	u.in = http1.NewReader(u)
+	u.rw, u.in = newSocketIO(u.conn), http1.NewReader(u)
 	c.mu.Lock()
 	c.current, c.upstreams[d.To] = u, u
 	c.workers.Go(func() { c.forwardResponses(u) })

@@ -2,6 +2,7 @@ package httproute
 
 import (
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"slices"
@@ -12,14 +13,18 @@ import (
 )
 
 // noResponse is the text of a 502 response.
-const noResponse = "the process that serves this request did not respond"
+const noResponse = "the process that serves this request sent no valid response"
 
-var errUnrequestedSwitch = &http1.Error{Text: "protocol switch that was not requested"}
+var (
+	errUnrequestedSwitch = &http1.Error{Text: "protocol switch that was not requested"}
+	errAmbiguousResponse = &http1.Error{Text: "response with ambiguous framing"}
+)
 
 // An upstream is an HTTP/1 connection to a destination.
 type upstream struct {
 	to    Destination
 	conn  net.Conn
+	rw    io.ReadWriter // of conn
 	guard tunnel.ResetGuard
 	in    *http1.Reader
 	resp  http1.Response
@@ -32,15 +37,27 @@ type upstream struct {
 func (u *upstream) isUsable() bool { return !u.dropped && !isStale(u.conn) }
 
 func (u *upstream) Read(p []byte) (int, error) {
-	n, err := u.conn.Read(p)
+	n, err := u.rw.Read(p)
 	return n, u.guard.ReadError(u.conn, err)
 }
 
 // Write discards data after a failure. The connection may still hold a response, which
 // the caller may not read until it has sent its request.
 func (u *upstream) Write(p []byte) (int, error) {
-	_, _ = u.guard.Write(func() (int, error) { return u.conn.Write(p) })
+	_, _ = u.guard.Write(func() (int, error) { return u.rw.Write(p) })
 	return len(p), nil
+}
+
+// checkResponse returns an error if u.resp is not a valid response for ex. A diverted
+// request must not be able to supply the responses to a caller's other requests.
+func (u *upstream) checkResponse(ex exchange) error {
+	switch {
+	case u.resp.Status == http.StatusSwitchingProtocols && (!ex.upgrade || u.diverted && mentionsH2C(u.resp.Upgrade)):
+		return errUnrequestedSwitch
+	case u.diverted && u.resp.Ambiguous:
+		return errAmbiguousResponse
+	}
+	return nil
 }
 
 // forwardResponses copies the responses of u until it is dropped or the connection ends.
@@ -49,8 +66,8 @@ func (c *http1Conn) forwardResponses(u *upstream) {
 		err := u.in.ReadResponse(&u.resp)
 		c.mu.Lock()
 		expected := u == c.current && len(c.pending) > 0
-		if err == nil && expected && u.resp.Status == http.StatusSwitchingProtocols && !c.pending[0].upgrade {
-			err = errUnrequestedSwitch
+		if err == nil && expected {
+			err = u.checkResponse(c.pending[0])
 		}
 		switch {
 		case u.dropped || c.ending != endNotYet:
@@ -98,7 +115,7 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 				return
 			}
 		}
-		err = u.in.CopyMessage(c.caller, length)
+		err = u.in.CopyMessage(c.out, length)
 	})
 	switch {
 	case err != nil:

@@ -180,6 +180,20 @@ func TestUpstreamsFailIndependently(t *testing.T) {
 	f.accept(f.app, get).pass(caller, ok)
 }
 
+func TestDivertedResponseCannotAnswerOtherRequests(t *testing.T) {
+	f, caller, _ := start(t)
+	for _, response := range []string{
+		"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+		"HTTP/1.1 200 OK\r\nTransfer-Encoding : chunked\r\nContent-Length: 0\r\n\r\n",
+		"HTTP/1.1 200 OK\rTransfer-Encoding: chunked\r\nContent-Length: 0\r\n\r\n",
+		"HTTP/1.1 101 Switching\r\nUpgrade: other\r\n\r\n",
+	} {
+		caller.send("GET / HTTP/1.1\r\nUpgrade: h2c\r\nX-Dev: me\r\n\r\n")
+		f.accept(f.dev, marked).send(response)
+		caller.expectStatus(http.StatusBadGateway)
+	}
+}
+
 func TestDrainAnnouncesClose(t *testing.T) {
 	f, caller, app := start(t)
 	close(f.drain)

@@ -39,6 +39,7 @@ func onlyH2C() *http.Protocols {
 // An http2Conn routes the streams of an HTTP/2 connection.
 type http2Conn struct {
 	*session
+	wire *serverConn
 	// ctx is the context of Serve, which outlasts the connection.
 	ctx context.Context
 	// upgraded holds the response to the request that upgraded the connection, if any.
@@ -60,12 +61,15 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	c := &http2Conn{session: s, ctx: ctx, pools: map[Destination]*pool{}, requestReconnect: sync.OnceFunc(func() { close(reconnect) })}
 	c.upgraded.Store(upgraded)
 	sc := &serverConn{batchConn: newBatchConn(conn), in: bufio.NewReader(conn), onClose: sync.OnceFunc(func() { close(closed) })}
+	c.wire = sc
 	s.workers.Go(func() {
 		defer close(flushed)
 		sc.flushLoop()
 	})
 	server := &http.Server{
 		Handler: c, Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState, DisableGeneralOptionsHandler: true,
+		// Compression lets a few bytes on each stream expand to this size.
+		MaxHeaderBytes: http1.MaxHead,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
 			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
@@ -128,16 +132,9 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	body := startUpload(r, taps)
 	defer body.stop()
-	err := p.forward(w, r, body)
-	if err != nil && r.Context().Err() == nil {
-		c.router.Observe(BadGateway)
-		writeHTTP2Error(w, http.StatusBadGateway, noResponse)
+	if err := p.forward(w, r, body); err != nil {
+		c.passFailure(w, r, err)
 	}
-}
-
-// writeHTTP2Error responds in the router's own name. gRPC maps 502 and 503 to Unavailable.
-func writeHTTP2Error(w http.ResponseWriter, status int, text string) {
-	http.Error(w, "trivet: "+text, status)
 }
 
 // A requestView presents an HTTP/2 request to a Router.

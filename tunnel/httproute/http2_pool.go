@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"net"
@@ -12,12 +13,16 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 )
 
 const (
-	// downloadWindow is the flow-control window of a response, in bytes.
-	downloadWindow = 512 << 10
+	// The flow-control windows of a response, in bytes, which a caller that does not read
+	// keeps in memory. A socket leads to the same host; a tunnel has a longer round trip.
+	socketWindow = 64 << 10
+	tunnelWindow = 512 << 10
 	// maxAttempts limits how often a request is sent to a server that refuses it unseen.
 	maxAttempts = 32
 )
@@ -37,6 +42,8 @@ type pool struct {
 
 	mu      sync.Mutex // held while dialing
 	members []*member  // guarded by mu
+	// answered is set once the destination has sent a response.
+	answered atomic.Bool
 }
 
 // A member is a connection of a pool.
@@ -52,11 +59,12 @@ func newPool(c *http2Conn, d Decision) *pool {
 	return p
 }
 
-// forward proxies a request. If it returns an error, it has written nothing.
+// forward proxies a request. It has written nothing if it returns an error other
+// than errCutResponse.
 func (p *pool) forward(w http.ResponseWriter, r *http.Request, body *upload) error {
 	for attempt := 1; ; attempt++ {
 		err := p.tryForward(w, r, body)
-		if err == nil || attempt == maxAttempts || !isUnprocessed(err) || !body.rewind() {
+		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
@@ -71,34 +79,12 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, body *upload) 
 	out := newOutgoing(r.Context(), r)
 	body.attach(out)
 	resp, err := m.RoundTrip(out)
-	if reset, ok := errors.AsType[streamError](err); ok && reset.Code != codeRefusedStream {
-		panic(http.ErrAbortHandler) // passes on the reset
-	}
 	if err != nil {
 		return err
 	}
 	body.commit()
-	copyResponse(w, resp)
-	return nil
-}
-
-// A streamError has the fields of net/http's unexported error for RST_STREAM, which
-// converts itself to such types in errors.As.
-type streamError struct {
-	StreamID, Code uint32
-	Cause          error
-}
-
-const codeRefusedStream = 0x7
-
-func (streamError) Error() string { return "stream reset" }
-
-// isUnprocessed reports whether the server has certainly not acted on the request.
-// Package net/http does not export these errors.
-func isUnprocessed(err error) bool {
-	reset, _ := errors.AsType[streamError](err)
-	return reset.Code == codeRefusedStream ||
-		strings.HasSuffix(err.Error(), "graceful shutdown GOAWAY") || strings.HasSuffix(err.Error(), "client conn not usable")
+	p.answered.Store(true)
+	return copyResponse(w, resp)
 }
 
 // reserve returns a connection with room for one more stream.
@@ -120,7 +106,9 @@ func (p *pool) reserve(ctx context.Context) (*member, error) {
 	}
 	m, err := p.dial()
 	if err != nil {
-		p.mirrorClose()
+		if p.mirrorClose(); !p.diverted && p.answered.Load() {
+			return nil, errServerGone
+		}
 		return nil, err
 	}
 	m.streams++
@@ -146,7 +134,11 @@ func (p *pool) dial() (*member, error) {
 		p.mirrorClose()
 	})
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
-	cc, err := newClientConn(p.ctx, notifyingConn{conn, stop})
+	window := tunnelWindow
+	if _, ok := raw.(syscall.Conn); ok {
+		window = socketWindow
+	}
+	cc, err := newClientConn(p.ctx, notifyingConn{conn, stop}, window)
 	if err == nil {
 		err = cc.Reserve()
 	}
@@ -177,13 +169,13 @@ func (p *pool) mirrorClose() {
 	}
 }
 
-// newClientConn starts HTTP/2 on conn.
-func newClientConn(ctx context.Context, conn net.Conn) (*http.ClientConn, error) {
+// newClientConn starts HTTP/2 on conn, with a window in bytes for each response.
+func newClientConn(ctx context.Context, conn net.Conn, window int) (*http.ClientConn, error) {
 	t := &http.Transport{
 		Protocols: onlyH2C(), DisableCompression: true,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		HTTP2: &http.HTTP2Config{
-			MaxReadFrameSize: maxFrameSize, MaxReceiveBufferPerStream: downloadWindow, MaxReceiveBufferPerConnection: maxStreams * downloadWindow,
+			MaxReadFrameSize: maxFrameSize, MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: maxStreams * window,
 		},
 	}
 	return t.NewClientConn(ctx, "http", "upstream:80")
@@ -204,8 +196,8 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 
 var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 
-// copyResponse writes resp to w and closes it. A broken body resets the stream.
-func copyResponse(w http.ResponseWriter, resp *http.Response) {
+// copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
+func copyResponse(w http.ResponseWriter, resp *http.Response) error {
 	defer resp.Body.Close()
 	header, flusher := w.Header(), w.(http.Flusher)
 	header["Date"], header["Content-Type"], header["Content-Length"] = nil, nil, nil // suppresses the defaults
@@ -214,6 +206,9 @@ func copyResponse(w http.ResponseWriter, resp *http.Response) {
 		header.Add("Trailer", name)
 	}
 	w.WriteHeader(resp.StatusCode)
+	if resp.StatusCode == http.StatusNotModified {
+		return nil // Content-Length describes a body that is not sent
+	}
 	// The length is 0 if the headers ended the stream. gRPC needs those to stay one frame.
 	if resp.ContentLength < 0 {
 		flusher.Flush()
@@ -232,11 +227,12 @@ func copyResponse(w http.ResponseWriter, resp *http.Response) {
 		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			panic(http.ErrAbortHandler)
+			return fmt.Errorf("%w: %w", errCutResponse, err)
 		}
 	}
 	copyBuffers.Put(buf)
 	for name, values := range resp.Trailer {
 		header[http.TrailerPrefix+name] = values
 	}
+	return nil
 }

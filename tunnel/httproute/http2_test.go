@@ -57,7 +57,7 @@ func dialGRPC(t testing.TB, ln net.Listener) healthpb.HealthClient {
 }
 
 func (p peer) startHTTP2() *http.ClientConn {
-	cc, err := newClientConn(p.t.Context(), p)
+	cc, err := newClientConn(p.t.Context(), p, tunnelWindow)
 	if err != nil {
 		p.t.Fatal(err)
 	}

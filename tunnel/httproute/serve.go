@@ -71,6 +71,7 @@ const lingerTimeout = time.Second
 type session struct {
 	caller net.Conn
 	in     *http1.Reader
+	out    io.Writer // to caller, for HTTP/1 responses
 	router Router
 	opts   Options
 	// workers tracks all goroutines.
@@ -80,7 +81,8 @@ type session struct {
 // Serve takes ownership of caller and routes its traffic until it ends and all copies
 // for taps are finished. When ctx is done, exchanges in progress are reset.
 func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
-	s := &session{caller: caller, in: http1.NewReader(caller), router: router, opts: opts}
+	rw := newSocketIO(caller)
+	s := &session{caller: caller, in: http1.NewReader(rw), out: rw, router: router, opts: opts}
 	tunnel.ResetOnClose(caller, true)
 	switch protocol, early := s.detect(ctx); protocol {
 	case protocolHTTP1:

@@ -112,7 +112,7 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 func sendHTTP2(r *http.Request) sendFunc {
 	template := newOutgoing(context.Background(), r)
 	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		cc, err := newClientConn(ctx, conn)
+		cc, err := newClientConn(ctx, conn, tunnelWindow)
 		if err != nil {
 			return err
 		}

@@ -74,16 +74,15 @@ type upgradedConn struct {
 
 func (u *upgradedConn) respond(w http.ResponseWriter, r *http.Request) {
 	defer u.Close()
-	cc, err := newClientConn(r.Context(), u)
+	cc, err := newClientConn(r.Context(), u, tunnelWindow)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
 	u.dropNext.Store(true)
 	resp, err := cc.RoundTrip(newOutgoing(r.Context(), r))
-	if err != nil {
+	if err != nil || copyResponse(w, resp) != nil {
 		panic(http.ErrAbortHandler)
 	}
-	copyResponse(w, resp)
 }
 
 func (u *upgradedConn) Read(p []byte) (int, error) {
