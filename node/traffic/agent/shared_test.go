@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"trivet/node/traffic/forward"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
 	"trivet/tunnel/compat"
@@ -65,6 +66,29 @@ func TestFilterOfStockClient(t *testing.T) {
 				t.Errorf("h2c %v, request %d: got %.40q, %v; want %s", h2c, n, got, err, step[1])
 			}
 		}
+	}
+}
+
+func TestAbandonedRequestsLeaveRoomForOthers(t *testing.T) {
+	t.Parallel()
+	const maxOpen = 4
+	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: forward.Config{MaxOpen: maxOpen}})
+	stopped, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stopped.Close()
+	r.manager.OnTunnel(fakemanager.ForwardTo(stopped.Addr().String()))
+	r.activate(func(i *manager.InterceptInfo) { i.Spec.PathFilters = []string{"/mine"} })
+	for range 2 * maxOpen {
+		c := r.dial()
+		_, _ = io.WriteString(c, "GET /mine HTTP/1.1\r\nHost: shop\r\n\r\n")
+		c.Close()
+	}
+	c := r.dial()
+	_, _ = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
+	if got, err := io.ReadAll(c); !strings.HasSuffix(string(got), "app") {
+		t.Errorf("unmatched request: got %q, %v", got, err)
 	}
 }
 

@@ -64,6 +64,7 @@ type Forwarder struct {
 	slots chan struct{}
 	// reserve is a semaphore for the reservedSlots.
 	reserve chan struct{}
+	legs    *legQuota
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 }
@@ -122,6 +123,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	}
 	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(compat.Dialer)}
 	f.reserve = make(chan struct{}, reservedSlots)
+	f.legs = newLegQuota(cfg.MaxOpen)
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,

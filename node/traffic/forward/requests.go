@@ -143,7 +143,12 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 	case responder:
 		return probes.DialResponder()
 	case *Route:
-		return r.startLeg(&leg{route: to}), nil
+		counted := to != r.pod.Routes.rulesOf(r.port()).plain
+		if counted && !r.forwarder.legs.tryAcquire(to.Client) {
+			r.pod.missed.add(to.Target, reasonOpenLimit, true, 1)
+			return nil, errOpenLimit
+		}
+		return r.startLeg(&leg{route: to, counted: counted}), nil
 	case *ruleRoute:
 		if to.route.away.Load() {
 			return nil, errOwnerAway
@@ -182,7 +187,9 @@ type leg struct {
 	route  *Route
 	caller netip.AddrPort
 	// isCopy is set for a wiretap, which must never fall back to the application.
-	isCopy   bool
+	isCopy bool
+	// counted is set if the leg is part of its client's legQuota.
+	counted  bool
 	fellBack atomic.Bool
 	// scheduleAbort resets the far end after legLinger.
 	scheduleAbort func()
@@ -210,6 +217,9 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	r.legs.Go(func() {
 		defer cancel()
 		defer c.releasePod()
+		if l.counted {
+			defer r.forwarder.legs.release(l.route.Client)
+		}
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})
 	return l
