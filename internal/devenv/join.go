@@ -2,9 +2,11 @@ package devenv
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"time"
 
+	"trivet/client"
 	"trivet/internal/launch"
 	"trivet/internal/provision"
 )
@@ -50,3 +52,19 @@ func (e *Env) DropServer() error {
 
 // DataDir returns the data directory of the named server.
 func (e *Env) DataDir(name string) string { return filepath.Join(e.Dir, name) }
+
+// AddClient issues credentials for another developer and adds a CLI context of that name.
+func (e *Env) AddClient(name string) error {
+	dir := filepath.Join(e.Dir, provision.ClientsDir, name)
+	if _, err := os.Stat(dir); err != nil {
+		if _, err := provision.Init(provision.Options{Dir: e.Dir, Cluster: ClusterName, TTL: leafTTL, Clients: []string{name}}, time.Now()); err != nil {
+			return err
+		}
+	}
+	file, err := client.LoadFile(e.ContextFile)
+	if err != nil {
+		return err
+	}
+	file.Put(client.Context{Name: name, Servers: e.Addresses, Credentials: dir, Namespace: SampleNamespace})
+	return file.Save()
+}

@@ -11,6 +11,10 @@ import (
 	"os"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
 	"trivet/internal/cgroup"
 	"trivet/internal/netns"
 )
@@ -24,9 +28,10 @@ const (
 // SampleAnswer is the prefix of the sample's responses.
 const SampleAnswer = "sample app"
 
-// RunSample runs the sample HTTP server until ctx is done. It describes each
-// request in its response and echoes the body of POST /echo. If set, nsPath is the
-// network namespace to listen in and group is the cgroup to join.
+// RunSample runs the sample HTTP/1 and h2c server until ctx is done. It describes each
+// request in its response, echoes the body of POST /echo and serves the gRPC health
+// service. If set, nsPath is the network namespace to listen in and group is the cgroup
+// to join.
 func RunSample(ctx context.Context, nsPath, group, address string) error {
 	if group != "" {
 		if err := joinCgroup(group); err != nil {
@@ -45,7 +50,12 @@ func RunSample(ctx context.Context, nsPath, group, address string) error {
 		// The caller can detect a truncated response.
 		_, _ = io.Copy(w, http.MaxBytesReader(w, r.Body, sampleMaxBody))
 	})
-	srv := &http.Server{Handler: mux, ReadHeaderTimeout: sampleHeaderTimeout}
+	rpc := grpc.NewServer()
+	healthpb.RegisterHealthServer(rpc, health.NewServer())
+	mux.Handle("/grpc.health.v1.Health/", rpc)
+	srv := &http.Server{Handler: mux, ReadHeaderTimeout: sampleHeaderTimeout, Protocols: new(http.Protocols)}
+	srv.Protocols.SetHTTP1(true)
+	srv.Protocols.SetUnencryptedHTTP2(true)
 	stop := context.AfterFunc(ctx, func() {
 		sctx, cancel := context.WithTimeout(context.Background(), sampleShutdownTimeout)
 		defer cancel()

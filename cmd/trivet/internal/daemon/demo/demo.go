@@ -71,7 +71,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 }
 
 func (d *demo) run(ctx context.Context) {
-	addr, stopLocal, err := serveLocal()
+	addr, stopLocal, err := serveLocal(backendLocal)
 	if err != nil {
 		d.step("Start a local HTTP server", func() (string, error) { return "", err })
 		return
@@ -84,6 +84,7 @@ func (d *demo) run(ctx context.Context) {
 	}{
 		{"Start three servers, a node and a workload", d.start},
 		{"Send requests to the application", d.checkApplication},
+		{"Share the workload between two developers", d.shareWorkload},
 		{"Create an intercept", d.createIntercept},
 		{"Check that requests are intercepted", d.checkIntercepted},
 		{"Kill the relay during a 1 GiB download", d.download},
@@ -200,7 +201,8 @@ func (d *demo) createIntercept(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	i, err := startIntercept(d.env, d.opts.Exe, d.env.Addresses[leader], d.local)
+	// The path is fixed so that the demo has a relay to kill.
+	i, err := startIntercept(d.env, d.opts.Exe, interceptName, d.local, "--attach", d.env.Addresses[leader], "--path", "relay")
 	if err != nil {
 		return "", err
 	}

@@ -38,16 +38,16 @@ type event struct {
 	Event string `json:"event"`
 }
 
-// startIntercept starts the command, initially connected to the server at address.
-func startIntercept(env *devenv.Env, exe, address, local string) (*intercept, error) {
+// startIntercept starts the command with further arguments, for the local address.
+func startIntercept(env *devenv.Env, exe, name, local string, args ...string) (*intercept, error) {
 	_, port, err := net.SplitHostPort(local)
 	if err != nil {
 		return nil, err
 	}
 	i := &intercept{done: make(chan struct{}), wake: make(chan struct{})}
-	i.cmd = exec.Command(exe, "intercept", "create", interceptName, "--workload", devenv.SampleName,
-		"--namespace", devenv.SampleNamespace, "--port", port+":"+devenv.SamplePort, "--attach", address,
-		"--path", "relay", "-o", "jsonl") // so that the demo has a relay to kill
+	i.cmd = exec.Command(exe, "intercept", "create", name, "--workload", devenv.SampleName,
+		"--namespace", devenv.SampleNamespace, "--port", port+":"+devenv.SamplePort, "-o", "jsonl")
+	i.cmd.Args = append(i.cmd.Args, args...)
 	i.cmd.Env = append(os.Environ(), "TRIVET_CONFIG="+env.ContextFile)
 	i.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	i.cmd.Stderr = &i.stderr

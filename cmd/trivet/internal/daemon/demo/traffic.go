@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"strings"
@@ -16,9 +17,6 @@ import (
 )
 
 const requestTimeout = 5 * time.Second
-
-// localResponse is the prefix of the local server's responses.
-const localResponse = "local process"
 
 // request is the outcome of one HTTP request to the workload.
 type request struct {
@@ -39,12 +37,12 @@ func newHTTPClient() *http.Client {
 // sendRequest sends one request and identifies the backend that served it.
 func sendRequest(ctx context.Context, hc *http.Client, url string) request {
 	r := request{start: time.Now()}
-	body, err := get(ctx, hc, url)
+	body, err := get(ctx, hc, url, nil)
 	r.end, r.err = time.Now(), err
 	switch {
 	case strings.HasPrefix(body, devenv.SampleAnswer):
 		r.backend = backendApp
-	case strings.HasPrefix(body, localResponse):
+	case strings.HasPrefix(body, backendLocal):
 		r.backend = backendLocal
 	case err == nil:
 		r.err = fmt.Errorf("unexpected response %q", body)
@@ -57,11 +55,12 @@ const (
 	backendLocal = "local"
 )
 
-func get(ctx context.Context, hc *http.Client, url string) (string, error) {
+func get(ctx context.Context, hc *http.Client, url string, header http.Header) (string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", err
 	}
+	maps.Copy(req.Header, header)
 	resp, err := hc.Do(req)
 	if err != nil {
 		return "", err
@@ -123,8 +122,9 @@ func (l *load) stop() []request {
 	return l.all
 }
 
-// serveLocal starts an HTTP server that stands in for the developer's process.
-func serveLocal() (addr string, stop func(), err error) {
+// serveLocal starts an HTTP server that stands in for a developer's process. Its
+// responses start with name.
+func serveLocal(name string) (addr string, stop func(), err error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", nil, err
@@ -134,7 +134,7 @@ func serveLocal() (addr string, stop func(), err error) {
 			serveDownload(w)
 			return
 		}
-		fmt.Fprintf(w, "%s, %s %s\n", localResponse, r.Method, r.URL.Path)
+		fmt.Fprintf(w, "%s, %s %s\n", name, r.Method, r.URL.Path)
 	})}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()
