@@ -26,6 +26,8 @@ type e2eSuite struct {
 	name string
 	// nginx makes nginx the local process instead of an [application].
 	nginx bool
+	// filtered replaces the intercept of the whole port by many with filters.
+	filtered bool
 	// remote puts a slow link between the client and the cluster.
 	remote bool
 	// baseline, if set, is a subject to measure beside the trivet binaries.
@@ -119,6 +121,7 @@ func (o TunnelOptions) e2eSuites() []e2eSuite {
 			{"e2e link, 64 B beside bulk out", pingBesideBulk(false, linkWindow), linkTargets},
 		},
 	}}
+	suites = append(suites, filterSuites(2*bulkWindow)...)
 	for i := range suites {
 		suites[i].cases = slices.DeleteFunc(suites[i].cases, func(c e2eCase) bool { return !o.includesCase(c.name) })
 	}
@@ -149,11 +152,11 @@ func (b *tunnelBench) runEndToEnd(ctx context.Context) error {
 
 func (b *tunnelBench) runSuite(ctx context.Context, s e2eSuite) (err error) {
 	beds := []*testbed{{subject: subjectTrivet, exe: b.Exe, logf: b.logf}}
-	if b.Compare != "" {
+	if b.Compare != "" && !s.filtered { // the reference build has no filters
 		beds = append(beds, &testbed{subject: subjectCompare, exe: b.Compare, logf: b.logf})
 	}
 	if s.baseline != "" {
-		beds = append(beds, &testbed{subject: s.baseline, logf: b.logf})
+		beds = append(beds, &testbed{subject: s.baseline, exe: b.Exe, logf: b.logf})
 	}
 	defer func() { err = errors.Join(err, launch.StopAll(beds)) }()
 	b.logf("start e2e %s", s.name)

@@ -62,7 +62,7 @@ func perRole(name, unit string) (metrics []tunnelMetric) {
 // it works with other builds.
 type testbed struct {
 	subject string
-	exe     string // empty for a baseline
+	exe     string
 	logf    func(format string, args ...any)
 
 	dir string
@@ -106,6 +106,8 @@ func (t *testbed) start(ctx context.Context, dir string, s e2eSuite) (err error)
 		return nil
 	case subjectHAProxy:
 		return t.startHAProxies(ctx)
+	case subjectNginx, subjectReverseProxy:
+		return t.startProxiedSample(ctx)
 	}
 	if s.remote {
 		if err := t.forwardLoopback(ctx); err != nil {
@@ -115,6 +117,9 @@ func (t *testbed) start(ctx context.Context, dir string, s e2eSuite) (err error)
 	config, err := t.startCluster(ctx)
 	if err != nil {
 		return err
+	}
+	if s.filtered {
+		return t.startFilters(ctx, config)
 	}
 	return t.startIntercept(ctx, config)
 }

@@ -26,6 +26,8 @@ import (
 const (
 	// Forward is a plain TCP proxy.
 	Forward = "forward"
+	// ReverseProxy is the standard library's proxy, for HTTP/2 without TLS.
+	ReverseProxy = "reverse-proxy"
 	// NativeNode, NativeRelay and NativeClient form a native tunnel.
 	NativeNode   = "native-node"
 	NativeRelay  = "native-relay"
@@ -88,7 +90,7 @@ func Run(ctx context.Context, args string) error {
 		defer cancel()
 	}
 	run, ok := map[string]func(context.Context) error{
-		Forward:    h.runForwarder,
+		Forward: h.runForwarder, ReverseProxy: h.runReverseProxy,
 		NativeNode: h.runNativeNode, NativeRelay: h.runNativeRelay, NativeClient: h.runNativeClient,
 		GRPCNode: h.runGRPCNode, GRPCRelay: h.runGRPCRelay, GRPCClient: h.runGRPCClient,
 	}[h.Kind]

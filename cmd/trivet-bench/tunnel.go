@@ -26,6 +26,7 @@ They require root, nginx, wrk, haproxy and nft:
   e2e burst   3000 and 10000 simultaneous connections
   e2e bulk    one stream in each direction
   e2e link    latency beside a bulk stream at 20 Mbit/s and 40 ms RTT
+  e2e filter  node CPU for requests that match none of 50 filters, against proxies
 
 Targets that are relative to --compare assume a build of commit d91e52a.
 
