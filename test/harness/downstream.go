@@ -67,6 +67,9 @@ func NewDownstream(from *netnstest.Namespace, to netip.AddrPort) *Downstream {
 	return &Downstream{from, to}
 }
 
+// Addr returns the address that d connects to.
+func (d *Downstream) Addr() netip.AddrPort { return d.to }
+
 // Dial opens a connection.
 func (d *Downstream) Dial(ctx context.Context) (*Conn, error) {
 	conn, err := launch.Dial(ctx, d.ns.NS, d.to.String())

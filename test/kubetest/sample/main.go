@@ -2,8 +2,11 @@
 // serves HTTP/1, h2c and the gRPC health service on one port, and the same over TLS on
 // another.
 //
-//	GET /bytes/N   N bytes of the ChaCha8 stream with a zero seed
-//	other paths    the name of the process, which is also in the header Served-By
+//	GET /bytes/N          N bytes of the ChaCha8 stream with a zero seed
+//	/sample.Sample/Echo   a gRPC method that returns its request
+//	other paths           the name of the process, which is also in the header Served-By
+//
+// Responses repeat the header Request-Id and have the caller's address in Peer.
 package main
 
 import (
@@ -20,6 +23,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/protobuf/types/known/emptypb"
 )
 
 func main() {
@@ -28,14 +32,20 @@ func main() {
 	secure := flag.String("tls", "", "TLS address, if any")
 	flag.Parse()
 
-	rpc := grpc.NewServer()
+	rpc := grpc.NewServer(grpc.UnknownServiceHandler(echo))
 	grpc_health_v1.RegisterHealthServer(rpc, health.NewServer())
 	mux := http.NewServeMux()
 	mux.Handle("/grpc.health.v1.Health/", rpc)
+	mux.Handle("/sample.Sample/", rpc)
 	mux.HandleFunc("GET /bytes/{n}", serveBytes)
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, *name) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		_, _ = io.WriteString(w, *name)
+	})
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Served-By", *name)
+		w.Header().Set("Peer", r.RemoteAddr)
+		w.Header()["Request-Id"] = r.Header["Request-Id"]
 		mux.ServeHTTP(w, r)
 	})
 
@@ -46,6 +56,14 @@ func main() {
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	log.Fatal(server.Serve(listen(*plain)))
+}
+
+func echo(_ any, stream grpc.ServerStream) error {
+	message := new(emptypb.Empty) // keeps all fields as unknown ones
+	if err := stream.RecvMsg(message); err != nil {
+		return err
+	}
+	return stream.SendMsg(message)
 }
 
 func listen(address string) net.Listener {
