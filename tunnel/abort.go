@@ -23,6 +23,9 @@ func Drain(ctx context.Context, c net.Conn) bool {
 	var deadline time.Time
 	for last := 0; ; {
 		n, _ := socketState(c)
+		if d, ok := innermost(c).(interface{ Drained() bool }); ok && !d.Drained() {
+			n = 1 // a user-space socket
+		}
 		if n == 0 {
 			return true
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"runtime"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +22,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/policy"
 	"trivet/cmd/trivet/internal/cli/portforward"
 	"trivet/cmd/trivet/internal/cli/process"
+	"trivet/cmd/trivet/internal/cli/run"
 	"trivet/cmd/trivet/internal/cli/session"
 	"trivet/cmd/trivet/internal/cli/status"
 	"trivet/cmd/trivet/internal/cli/token"
@@ -28,6 +30,9 @@ import (
 	"trivet/cmd/trivet/internal/cli/version"
 	"trivet/cmd/trivet/internal/cli/workload"
 	"trivet/cmd/trivet/internal/daemon"
+	"trivet/cmd/trivet/internal/sandbox"
+	"trivet/internal/errs"
+	"trivet/internal/proctree"
 )
 
 // commands lists the portable commands, followed by those that need Linux.
@@ -36,7 +41,7 @@ var commands = append([]cli.Factory{
 	ca.NewCommand,
 	contexts.NewCommand,
 	debug.NewCommand,
-	doctor.NewCommand,
+	doctor.WithLocalChecks(checkSandbox),
 	identity.NewCommand,
 	intercept.NewCommand,
 	login.NewCommand,
@@ -47,6 +52,8 @@ var commands = append([]cli.Factory{
 	policy.NewCommand,
 	portforward.NewCommand,
 	process.NewCommand,
+	run.NewCommand,
+	run.NewConnectCommand,
 	session.NewCommand,
 	status.NewCommand,
 	token.NewCommand,
@@ -59,6 +66,16 @@ func newModuleCommand(a *cli.App) *cobra.Command {
 	return module.NewCommand(a, daemon.CheckModule)
 }
 
+// checkSandbox warns if "trivet run" would fall back to a proxy on a system that can do better.
+func checkSandbox() []doctor.Finding {
+	e := errs.From(sandbox.Check())
+	if e == nil || runtime.GOOS != "linux" {
+		return nil
+	}
+	return []doctor.Finding{{Target: "local", Check: "run", Level: "warning", Message: "trivet run is limited to a proxy: " + e.Message, Hint: e.Hint}}
+}
+
 func main() {
+	proctree.RunSupervisor(sandbox.Enter)
 	os.Exit(cli.Main(commands...))
 }

@@ -33,6 +33,8 @@ type (
 	startReply struct {
 		Pid   int
 		Errno syscall.Errno
+		// EnterError is the text of the error from the enter function.
+		EnterError string
 	}
 	signalRequest struct {
 		Signal syscall.Signal
@@ -42,7 +44,10 @@ type (
 
 // RunSupervisor does not return if [Start] started this process, and otherwise does
 // nothing. Call it at the beginning of main.
-func RunSupervisor() {
+//
+// If enter is not nil, it receives the last of the ExtraFiles, if any, in place of the
+// command. It runs on the thread that then starts the command, and its error fails Start.
+func RunSupervisor(enter func(*os.File) error) {
 	if len(os.Args) != 2 || os.Args[0] != supervisorName {
 		return
 	}
@@ -62,10 +67,19 @@ func RunSupervisor() {
 	}
 	exits := make(chan os.Signal, 1)
 	signal.Notify(exits, syscall.SIGCHLD)
-	pid, err := startCommand(req, fd)
+	runtime.LockOSThread() // capabilities and the parent-death signal refer to a thread
+	replies, files := gob.NewEncoder(os.NewFile(uintptr(fd+1), "reply")), fd
+	if enter != nil && files > 3 {
+		files--
+		if err := enter(os.NewFile(uintptr(files), "enter")); err != nil {
+			_ = replies.Encode(startReply{EnterError: err.Error()})
+			os.Exit(1)
+		}
+	}
+	pid, err := startCommand(req, files)
 	errno, _ := errors.AsType[syscall.Errno](err)
 	// If the caller is gone, readRequests notices.
-	_ = gob.NewEncoder(os.NewFile(uintptr(fd+1), "reply")).Encode(startReply{pid, errno})
+	_ = replies.Encode(startReply{Pid: pid, Errno: errno})
 	if err != nil {
 		os.Exit(1)
 	}
@@ -75,7 +89,6 @@ func RunSupervisor() {
 }
 
 func startCommand(req startRequest, files int) (int, error) {
-	runtime.LockOSThread() // a parent-death signal refers to the thread
 	sys, err := prepareParent()
 	if err != nil {
 		return 0, err

@@ -44,6 +44,8 @@ func Start(cmd *exec.Cmd) (*Tree, error) {
 	switch {
 	case err != nil:
 		err = fmt.Errorf("start supervisor: %w", err)
+	case reply.EnterError != "":
+		err = errors.New(reply.EnterError)
 	case reply.Pid == 0:
 		err = &fs.PathError{Op: "exec", Path: cmd.Path, Err: reply.Errno}
 	default:

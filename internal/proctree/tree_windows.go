@@ -3,6 +3,7 @@ package proctree
 import (
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"sync"
 	"syscall"
@@ -24,7 +25,7 @@ type Tree struct {
 }
 
 // RunSupervisor does nothing on Windows.
-func RunSupervisor() {}
+func RunSupervisor(func(*os.File) error) {}
 
 // Start starts cmd. The caller must call [Tree.Wait], and no method of cmd.
 func Start(cmd *exec.Cmd) (*Tree, error) {

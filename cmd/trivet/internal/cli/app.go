@@ -19,7 +19,6 @@ import (
 	"trivet/client"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
-	"trivet/internal/proctree"
 	"trivet/internal/render"
 )
 
@@ -214,7 +213,6 @@ func (a *App) UserName() string {
 
 // Main runs the process's command line and returns the exit code.
 func Main(commands ...Factory) int {
-	proctree.RunSupervisor()
 	ctx, stop := notifyContext()
 	defer stop()
 	return NewApp(os.Stdin, os.Stdout, os.Stderr, os.LookupEnv).Run(ctx, os.Args[1:], commands...)

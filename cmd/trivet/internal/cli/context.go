@@ -33,6 +33,8 @@ var (
 		"intercept delete": developerRoles,
 		"module query":     debugRoles,
 		"module watch":     debugRoles,
+		"connect":          developerRoles,
+		"run":              developerRoles,
 		"port-forward":     developerRoles,
 	}
 )

@@ -14,7 +14,7 @@ var helpSections = []struct {
 	commands []string
 }{
 	{"Getting Started:", []string{"context", "demo", "dev", "login", "status"}},
-	{"Intercept Commands:", []string{"intercept", "port-forward", "session", "tunnel", "workload"}},
+	{"Intercept Commands:", []string{"connect", "intercept", "port-forward", "run", "session", "tunnel", "workload"}},
 	{"Observability and Debugging Commands:", []string{"debug", "doctor", "loglevel", "module", "process"}},
 	{"Access Control Commands:", []string{"audit", "ca", "identity", "policy", "token"}},
 	{"Cluster Management Commands:", []string{"config", "node", "operator", "server"}},

@@ -31,7 +31,7 @@ const asMain = "TRIVET_TEST_AS_MAIN"
 // Main runs a package's tests and checks for leaked goroutines. In a process
 // started by [Fixture.Process], it runs the given commands instead.
 func Main(m *testing.M, commands ...cli.Factory) {
-	proctree.RunSupervisor()
+	proctree.RunSupervisor(nil)
 	if os.Getenv(asMain) != "" {
 		os.Exit(cli.Main(commands...))
 	}

@@ -37,7 +37,14 @@ type Finding struct {
 const maxSkew = 2 * time.Second
 
 // NewCommand returns the "trivet doctor" command.
-func NewCommand(a *cli.App) *cobra.Command {
+func NewCommand(a *cli.App) *cobra.Command { return newCommand(a, func() []Finding { return nil }) }
+
+// WithLocalChecks is like NewCommand and adds findings about this machine.
+func WithLocalChecks(check func() []Finding) cli.Factory {
+	return func(a *cli.App) *cobra.Command { return newCommand(a, check) }
+}
+
+func newCommand(a *cli.App, checkLocal func() []Finding) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
@@ -55,7 +62,7 @@ any finding is critical.`,
 			if err != nil {
 				return err
 			}
-			findings := Diagnose(ctx, a, c)
+			findings := append(Diagnose(ctx, a, c), checkLocal()...)
 			worst := "ok"
 			for _, f := range findings {
 				if slices.Index(levels, f.Level) > slices.Index(levels, worst) {

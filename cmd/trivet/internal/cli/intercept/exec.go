@@ -76,6 +76,9 @@ func (rt *Runtime) runCommand(ctx context.Context, cmd *exec.Cmd, name string) e
 		return errs.New(codes.Unknown, "COMMAND_LOST", "wait for command: %w", err)
 	}
 	rt.report.exited(tree.Pid, code)
+	if rt.Session != nil {
+		rt.Session.Drain(ctx) // returns at once after a signal
+	}
 	return cmp.Or[error](stopped, cli.ExitStatus(code))
 }
 

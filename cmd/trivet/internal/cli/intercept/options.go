@@ -32,6 +32,7 @@ type Options struct {
 	target            target
 	name              string
 	path, attach      string
+	toPod             []string
 	logRate           int
 	project           string
 	noProject, detach bool
@@ -54,6 +55,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.SortFlags = false
 	o.target.addFlags(f)
+	f.StringSliceVar(&o.toPod, "to-pod", nil, "Forward `[LOCAL:]PORT[/UDP]` of localhost to the pod, such as to a sidecar")
 	o.Pod.AddFlags(f)
 	f.StringVar(&o.name, "name", "", "Intercept `name`, or an entry of trivet.yaml (default: the workload's name)")
 	f.IntVar(&o.logRate, "log-rate", client.DefaultRequestRate, "Summarize HTTP requests above this `number` per second")
@@ -103,6 +105,9 @@ func (o *Options) validate(job Job) error {
 		return cli.Usagef("--log-rate must be positive")
 	case o.detach && len(job.Command) > 0:
 		return cli.Usagef("--detach cannot be used with a command").WithHint("start the command separately, or omit --detach")
+	}
+	if _, err := parsePodPorts(o.toPod); err != nil {
+		return err
 	}
 	if o.attach != "" {
 		if err := client.ValidateAddress(o.attach); err != nil {

@@ -62,6 +62,8 @@ type Runtime struct {
 	report     *reporter
 	cleanups   []func()
 	afterStart []func() error
+	// undelivered is set if the command's outbound connections could not be drained.
+	undelivered error
 	// ended is closed when one intercept has failed with err, or all have ended.
 	ended chan struct{}
 	err   error
@@ -76,15 +78,20 @@ func (rt *Runtime) AfterStart(f func() error) { rt.afterStart = append(rt.afterS
 // Warn prints the message and hint of err. It is safe for concurrent use.
 func (rt *Runtime) Warn(err error) { rt.report.event(warningEvent("", err)) }
 
-func (rt *Runtime) close() {
+// close ends a job with the given result, which is no success if data was lost.
+func (rt *Runtime) close(result error) error {
 	for _, f := range slices.Backward(rt.cleanups) {
 		f()
 	}
+	if rt.undelivered != nil && errors.Is(result, cli.ExitStatus(0)) {
+		return rt.undelivered
+	}
+	return result
 }
 
 // Run creates the intercepts and prints their events until they end, a signal arrives, or
 // the job's command exits. It then removes them.
-func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) error {
+func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 	targets, notice, err := o.loadTargets(a, cmd, job)
 	if err != nil {
 		return err
@@ -109,7 +116,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) error {
 		return cli.Usagef("%s streams its output and does not support -o %s", cmd.CommandPath(), format).WithHint("use -o jsonl")
 	}
 	rt := &Runtime{app: a, options: o, report: report, ended: make(chan struct{})}
-	defer rt.close()
+	defer func() { err = rt.close(err) }()
 	ctx := rt.watchSignals(cmd.Context())
 	if err = rt.start(ctx, specs); err == nil {
 		return rt.runJob(ctx, job)
@@ -155,6 +162,9 @@ func (rt *Runtime) start(ctx context.Context, specs []client.InterceptSpec) erro
 	rt.Pod = podlocal.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
 		Path: client.Path(rt.options.path), Command: first.Starting, Warn: rt.Warn,
+	}
+	if err := rt.forwardPodPorts(startCtx); err != nil {
+		return err
 	}
 	if specs = slices.DeleteFunc(specs, func(s client.InterceptSpec) bool { return s.LocalPort == 0 }); len(specs) == 0 {
 		return nil

@@ -1,0 +1,46 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"trivet/tunnel"
+)
+
+const (
+	// Only a caller's close proves that it has read everything. Drain stops waiting for
+	// that after quietTime without progress, or after bulkQuietTime if the connection has
+	// carried bulkBytes, which may be more than the caller's socket holds.
+	quietTime, bulkQuietTime = 200 * time.Millisecond, 3 * time.Second
+	bulkBytes                = 64 << 10
+	drainPollInterval        = 10 * time.Millisecond
+)
+
+// Drain waits until the open TCP connections have ended or fallen quiet, or ctx is done.
+// Call it after the local process has exited, because Close resets the connections along
+// with the responses that are still on their way.
+func (s *Session) Drain(ctx context.Context) {
+	f := s.forwarder
+	newest, sent, movedAt := f.opened.Load(), uint64(0), time.Now()
+	for {
+		f.mu.Lock()
+		conns := maps.Clone(f.conns)
+		f.mu.Unlock()
+		total, patience := uint64(0), time.Duration(0)
+		for id, c := range conns {
+			if out := c.stream.Stats().Out; id <= newest && c.id.Protocol() == tunnel.TCP {
+				total, patience = total+out, max(patience, quietTime)
+				if out >= bulkBytes {
+					patience = bulkQuietTime
+				}
+			}
+		}
+		if total != sent {
+			sent, movedAt = total, time.Now()
+		}
+		if time.Since(movedAt) >= patience || !sleep(ctx, drainPollInterval, nil) {
+			return
+		}
+	}
+}

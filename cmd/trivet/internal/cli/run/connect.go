@@ -1,0 +1,220 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/conngroup"
+	"trivet/cmd/trivet/internal/outbound"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+const (
+	// defaultPort is the registered port of SOCKS.
+	defaultPort = 1080
+	// reselectInterval is the delay before a chosen workload without a pod is replaced.
+	reselectInterval = 2 * time.Second
+)
+
+// A connector holds the state of one "trivet connect".
+type connector struct {
+	app                       *cli.App
+	routes                    routeOptions
+	namespace, workload, path string
+	port                      uint16
+
+	pool *client.Pool
+	pod  atomic.Pointer[client.Pod]
+	warn func(error)
+	mu   sync.Mutex // serializes print
+}
+
+// NewConnectCommand returns the "trivet connect" command.
+func NewConnectCommand(a *cli.App) *cobra.Command {
+	c := &connector{app: a}
+	cmd := &cobra.Command{
+		Use:   "connect",
+		Short: "Run a SOCKS5 and HTTP proxy into the cluster",
+		Long: `Serve SOCKS5, HTTP CONNECT and plain HTTP proxy requests on one port of 127.0.0.1
+until interrupted. Cluster names and addresses are resolved and dialed from a pod,
+and all others from this machine. Open connections survive the loss of a server.
+
+Every user of this machine can use the proxy with your permissions.`,
+		Example: `  trivet connect -n shop
+  curl --proxy socks5h://127.0.0.1:1080 http://checkout`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := c.validate(); err != nil {
+				return err
+			}
+			ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", c.port))
+			if err != nil {
+				return errs.New(codes.FailedPrecondition, "LOCAL_PORT_UNAVAILABLE", "%w", err).WithHint("choose another with --port; 0 picks a free one")
+			}
+			defer ln.Close()
+			return c.run(cmd.Context(), ln)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVarP(&c.workload, "workload", "w", "", "Connect from a pod of the workload with this `name` (default: any in the namespace)")
+	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Local `port`; 0 picks a free one")
+	f.StringVar(&c.path, "path", string(client.PathAuto), "Tunnel `path`: auto, direct (to the node) or relay (through a server)")
+	c.routes.addFlags(f)
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	cli.CompleteFlag(cmd, "path", cli.CompleteValues("auto", "direct", "relay"))
+	return cmd
+}
+
+func (c *connector) validate() error {
+	if format := c.app.Printer().Format; format.Structured() && format != render.JSONL {
+		return cli.Usagef("connect does not support -o %s", format).WithHint("use -o jsonl")
+	}
+	if !slices.Contains(client.Paths(), client.Path(c.path)) {
+		return cli.Usagef("invalid --path %s: must be one of auto, direct, relay", c.path)
+	}
+	return c.routes.validate()
+}
+
+func (c *connector) run(ctx context.Context, ln net.Listener) error {
+	current, err := c.app.Context()
+	if err != nil {
+		return err
+	}
+	c.namespace, c.warn = current.Namespace, conngroup.Throttle(c.printWarning)
+	dialCtx, cancel := c.app.Timeout(ctx)
+	defer cancel()
+	if c.pool, err = c.app.Dial(dialCtx); err != nil {
+		return err
+	}
+	defer c.pool.Close()
+	pod, err := c.choosePod(ctx)
+	if err != nil {
+		return err
+	}
+	c.pod.Store(pod)
+	defer func() { c.pod.Load().Close() }()
+	conns := conngroup.New(c.warn)
+	defer conns.Close()
+	defer startProxy(ln, conns, outbound.NewRouter(func() outbound.Pod { return c.pod.Load() }, c.routes.rules, c.warn))()
+	c.print(event{
+		Event: "listening", Address: ln.Addr().String(), Pod: pod.Name(),
+		Message: fmt.Sprintf("SOCKS5 and HTTP proxy listening on %s (from pod %s/%s)", ln.Addr(), c.namespace, pod.Name()),
+		Hint:    "export " + strings.Join(proxyVariables(ln.Addr()), " "),
+	})
+	return c.followPods(ctx)
+}
+
+// followPods returns when ctx is done or access is revoked. Unless the user has named the
+// workload, it replaces one that has no reachable pod.
+func (c *connector) followPods(ctx context.Context) error {
+	for last := ""; ; {
+		old := c.pod.Load()
+		last = cmp.Or(old.Name(), last)
+		select {
+		case <-ctx.Done():
+			return cli.ExitStatus(render.ExitCode(context.Cause(ctx)))
+		case <-old.Done():
+			return old.Err()
+		case <-time.After(reselectInterval):
+		}
+		if c.workload != "" || old.Name() != "" {
+			continue
+		}
+		switch pod, err := c.choosePod(ctx); {
+		case err != nil: // the outage has been reported
+		case old.Name() != "" || pod.Name() == last:
+			pod.Close() // the old connections can still resume
+		default:
+			c.pod.Swap(pod).Close()
+			c.warn(fmt.Errorf("new connections are made from pod %s", pod.Name()))
+		}
+	}
+}
+
+// choosePod opens the first candidate that works.
+func (c *connector) choosePod(ctx context.Context) (*client.Pod, error) {
+	names, firstErr := c.listCandidates(ctx)
+	for _, name := range names {
+		pod, err := openPod(ctx, c.app, c.pool, client.PodOptions{
+			Namespace: c.namespace, Workload: name, Path: client.Path(c.path), Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn),
+		})
+		if err == nil || ctx.Err() != nil {
+			return pod, err
+		}
+		firstErr = cmp.Or(firstErr, err)
+	}
+	return nil, firstErr
+}
+
+// listCandidates returns at least one workload, or an error.
+func (c *connector) listCandidates(ctx context.Context) ([]string, error) {
+	if c.workload != "" {
+		return []string{c.workload}, nil
+	}
+	ctx, cancel := c.app.Timeout(ctx)
+	defer cancel()
+	rows, _, err := cli.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		r, err := operatorsvc.NewOperatorClient(c.pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: c.namespace, Page: p})
+		return r.GetWorkloads(), r.GetNextPageToken(), r.GetRevision(), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if rows = slices.DeleteFunc(rows, func(w *operatorv1.Workload) bool { return w.GetReady() == 0 }); len(rows) == 0 {
+		return nil, errs.New(codes.NotFound, client.ReasonWorkloadNotFound, "namespace %s has no ready pod to connect from", c.namespace).
+			WithHint("choose another with --namespace; trivet workload list shows the workloads")
+	}
+	// Jobs end, and DaemonSets often have the network and the DNS of their nodes.
+	rank := func(w *operatorv1.Workload) int {
+		return slices.Index([]string{"Job", "CronJob", "DaemonSet"}, w.GetKind())
+	}
+	slices.SortStableFunc(rows, func(a, b *operatorv1.Workload) int { return rank(a) - rank(b) })
+	return cli.Map(rows, (*operatorv1.Workload).GetName), nil
+}
+
+// event is one line of -o jsonl output. Scripts depend on its field names.
+type event struct {
+	Event   string    `json:"event"` // listening or warning
+	Time    time.Time `json:"time"`
+	Address string    `json:"address,omitempty"`
+	Pod     string    `json:"pod,omitempty"`
+	Reason  string    `json:"reason,omitempty"`
+	Message string    `json:"message"`
+	Hint    string    `json:"hint,omitempty"`
+}
+
+func (c *connector) printWarning(err error) {
+	e := errs.From(err)
+	c.print(event{Event: "warning", Reason: e.Reason, Message: e.Message, Hint: e.Hint})
+}
+
+func (c *connector) print(e event) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p, text := c.app.Printer(), strings.TrimSpace(render.Clean(e.Message)+"\n  "+render.Clean(e.Hint))
+	switch {
+	case p.Format == render.JSONL:
+		e.Time = c.app.Now()
+		_ = json.NewEncoder(p.Out).Encode(e) // the proxy does not depend on the output
+	case e.Event == "warning":
+		fmt.Fprintln(c.app.Err, "Warning:", text)
+	default:
+		fmt.Fprintln(p.Out, text)
+	}
+}

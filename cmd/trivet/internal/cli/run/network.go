@@ -1,0 +1,86 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+
+	"github.com/spf13/pflag"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/conngroup"
+	"trivet/cmd/trivet/internal/outbound"
+	"trivet/cmd/trivet/internal/proxy"
+)
+
+// routeOptions holds the flags that both commands have.
+type routeOptions struct {
+	also, never []string
+	rules       outbound.Rules // set by validate
+}
+
+func (o *routeOptions) addFlags(f *pflag.FlagSet) {
+	f.StringSliceVar(&o.also, "also-proxy", nil, "Also reach these `destinations` through the pod: addresses, subnets or domains")
+	f.StringSliceVar(&o.never, "never-proxy", nil, "Always reach these `destinations` from this machine")
+}
+
+func (o *routeOptions) validate() (err error) {
+	const hint = "use values such as 10.20.0.0/16 or db.example.com, without a port"
+	if o.rules.Also, err = outbound.ParseDestinations(o.also); err != nil {
+		return cli.Usagef("invalid --also-proxy: %w", err).WithHint(hint)
+	}
+	if o.rules.Never, err = outbound.ParseDestinations(o.never); err != nil {
+		return cli.Usagef("invalid --never-proxy: %w", err).WithHint(hint)
+	}
+	return nil
+}
+
+// openPod returns a pod from which the user may connect.
+func openPod(ctx context.Context, a *cli.App, pool *client.Pool, opts client.PodOptions) (*client.Pod, error) {
+	ctx, cancel := a.Timeout(ctx)
+	defer cancel()
+	pod, err := pool.OpenPod(ctx, opts)
+	if err != nil {
+		return nil, err
+	}
+	if err := pod.Check(client.VerbConnect); err != nil {
+		pod.Close()
+		return nil, err
+	}
+	return pod, nil
+}
+
+// reportMoves returns an OnStatus function that reports all changes after the first pod.
+func reportMoves(warn func(error)) func(client.PortStatus) {
+	reached := false
+	return func(s client.PortStatus) {
+		switch {
+		case !reached:
+			reached = s.Err == nil
+		case s.Err != nil:
+			warn(outbound.Explain(s.Err, "the cluster is unreachable"))
+		default:
+			warn(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))
+		}
+	}
+}
+
+// startProxy serves ln until stop is called.
+func startProxy(ln net.Listener, conns *conngroup.Group, router *outbound.Router) (stop func()) {
+	var wg sync.WaitGroup
+	wg.Go(func() { proxy.Serve(ln, conns, router.DialName) })
+	return func() {
+		_ = ln.Close()
+		wg.Wait()
+	}
+}
+
+// proxyVariables returns the environment entries that select the proxy at addr.
+func proxyVariables(addr net.Addr) []string {
+	return []string{
+		"http_proxy=http://" + addr.String(), "https_proxy=http://" + addr.String(),
+		"all_proxy=socks5h://" + addr.String(), "no_proxy=localhost,127.0.0.1,::1",
+	}
+}

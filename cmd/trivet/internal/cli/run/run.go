@@ -1,0 +1,200 @@
+package run
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/intercept"
+	"trivet/cmd/trivet/internal/cli/podlocal"
+	"trivet/cmd/trivet/internal/conngroup"
+	"trivet/cmd/trivet/internal/outbound"
+	"trivet/cmd/trivet/internal/sandbox"
+	"trivet/internal/dialer"
+	"trivet/internal/errs"
+	"trivet/internal/sockerr"
+)
+
+// Values of --network.
+const (
+	networkAuto      = "auto"
+	networkNamespace = "namespace"
+	networkProxy     = "proxy"
+)
+
+var networks = []string{networkAuto, networkNamespace, networkProxy}
+
+// A runner holds the state of one "trivet run".
+type runner struct {
+	app     *cli.App
+	options intercept.Options
+	routes  routeOptions
+	network string
+	command []string
+
+	// checkSandbox returns the result of sandbox.Check, which checking runs early.
+	checkSandbox func() error
+	checking     sync.WaitGroup
+	sandbox      atomic.Pointer[sandbox.Sandbox]
+}
+
+// NewCommand returns the "trivet run" command.
+func NewCommand(a *cli.App) *cobra.Command {
+	r := &runner{app: a, checkSandbox: sync.OnceValue(sandbox.Check)}
+	cmd := &cobra.Command{
+		Use:   "run -w WORKLOAD [flags] -- COMMAND [ARG...]",
+		Short: "Run a local command as if it were in a pod",
+		Long: `Run a local command with the environment, DNS, outbound TCP and UDP, and volumes
+of a workload's pod. Destinations outside the cluster, and localhost, are reached
+from this machine. With --port, the command also receives the workload's traffic,
+as with "trivet intercept create". Without it, nothing is intercepted.
+
+On Linux, the command gets its own network and mount namespaces, which needs no
+root. Where that is impossible, it gets the proxy of "trivet connect" instead.
+
+The exit code is that of the command.`,
+		Example: `  trivet run -w checkout -- psql -h postgres
+  trivet run -w checkout -p 8080 --http-header x-dev=me -- go run .
+  trivet run -w checkout --also-proxy rds.amazonaws.com -- ./migrate`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
+				return cli.Usagef("run requires a command after --, and no other arguments").WithHint("for example: trivet run -w web -- curl http://api")
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r.command = args
+			defer r.checking.Wait()
+			return r.options.Run(a, cmd, intercept.Job{Command: args, PortOptional: true, Validate: r.validate, Dial: r.dialCommand, Launch: r.launch})
+		},
+	}
+	r.options.AddFlags(a, cmd)
+	r.routes.addFlags(cmd.Flags())
+	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, proxy, or auto to fall back to the proxy")
+	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
+	return cmd
+}
+
+func (r *runner) validate() error {
+	if err := r.routes.validate(); err != nil {
+		return err
+	}
+	switch r.network {
+	case networkAuto:
+		r.checking.Go(func() { _ = r.checkSandbox() }) // while the cluster is dialed
+	case networkNamespace:
+		return r.checkSandbox()
+	case networkProxy:
+	default:
+		return cli.Usagef("invalid --network %s: must be one of %s", r.network, strings.Join(networks, ", "))
+	}
+	return nil
+}
+
+func (r *runner) usesSandbox() bool { return r.network != networkProxy && r.checkSandbox() == nil }
+
+// dialCommand makes an intercepted connection to the command.
+func (r *runner) dialCommand(ctx context.Context, network, address string) (net.Conn, error) {
+	if !r.usesSandbox() {
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	to, err := netip.ParseAddrPort(strings.Replace(address, "localhost", "127.0.0.1", 1))
+	if err != nil {
+		return nil, err
+	}
+	if s := r.sandbox.Load(); s != nil {
+		return s.Dial(ctx, network, to)
+	}
+	return nil, sockerr.ConnRefused
+}
+
+func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (*exec.Cmd, error) {
+	warn, cfg := conngroup.Throttle(rt.Warn), rt.Pod
+	pod, err := openPod(ctx, r.app, rt.Pool, client.PodOptions{
+		Namespace: cfg.Namespace, Workload: cfg.Workload, Path: cfg.Path, OnStatus: reportMoves(warn),
+		Verbs: []client.Verb{client.VerbConnect, client.VerbEnv, client.VerbFiles},
+	})
+	if err != nil {
+		return nil, err
+	}
+	rt.Defer(pod.Close)
+	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.usesSandbox()
+	local, err := podlocal.Start(ctx, r.options.Pod, cfg)
+	if err != nil {
+		return nil, err
+	}
+	rt.Defer(local.Close)
+
+	cmd := exec.Command(r.command[0], r.command[1:]...)
+	cmd.Env = local.Environ()
+	conns, router := conngroup.New(warn), outbound.NewRouter(func() outbound.Pod { return pod }, r.routes.rules, warn)
+	rt.Defer(conns.Close)
+	if r.usesSandbox() {
+		err = r.attachSandbox(rt, cmd, sandbox.Config{
+			Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts),
+			Binds: cli.Map(local.Binds(), func(b podlocal.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
+		})
+	} else {
+		err = r.attachProxy(rt, cmd, conns, router)
+	}
+	rt.DrainAtExit(conns, pod)
+	return cmd, err
+}
+
+func listLocalPorts(intercepts []*client.Intercept) (ports []uint16) {
+	for _, i := range intercepts {
+		ports = append(ports, uint16(i.Spec().LocalPort))
+		for _, p := range i.Spec().ExtraPorts {
+			ports = append(ports, uint16(p.Local))
+		}
+	}
+	return ports
+}
+
+func (r *runner) attachSandbox(rt *intercept.Runtime, cmd *exec.Cmd, cfg sandbox.Config) error {
+	s, err := sandbox.New(cmd, cfg)
+	if err != nil {
+		return err
+	}
+	rt.Defer(s.Close)
+	r.sandbox.Store(s)
+	for _, entry := range cmd.Environ() {
+		if name, value, _ := strings.Cut(entry, "="); value != "" && slices.Contains([]string{"http_proxy", "all_proxy"}, strings.ToLower(name)) {
+			rt.Warn(errs.New(codes.FailedPrecondition, "PROXY_VARIABLE_SET", "%s is set, so the command may send requests for Services to that proxy", name).
+				WithHint("list them in no_proxy, or pass --env %s=", name))
+			break
+		}
+	}
+	return nil
+}
+
+func (r *runner) attachProxy(rt *intercept.Runtime, cmd *exec.Cmd, conns *conngroup.Group, router *outbound.Router) error {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	// The variables below replace those of a proxy that this machine may need.
+	router.Upstream = dialer.FromEnvironment(r.app.Getenv).Dial
+	rt.Defer(startProxy(ln, conns, router))
+	for _, entry := range proxyVariables(ln.Addr()) {
+		name, value, _ := strings.Cut(entry, "=")
+		cmd.Env = append(cmd.Env, entry, strings.ToUpper(name)+"="+value)
+	}
+	if r.network == networkAuto {
+		rt.Warn(outbound.Explain(r.checkSandbox(), "using the proxy of trivet connect on %s", ln.Addr()))
+		rt.Warn(errs.New(codes.FailedPrecondition, sandbox.ReasonUnavailable,
+			"only programs that honor http_proxy or all_proxy reach the cluster; there is no cluster DNS or UDP, and volumes are not at their real paths").
+			WithHint("use trivet port-forward for other programs, --mount DIR for volumes, and --network proxy to omit this warning"))
+	}
+	return nil
+}

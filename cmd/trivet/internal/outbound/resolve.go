@@ -1,0 +1,116 @@
+package outbound
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/dnsutil"
+	"trivet/internal/errs"
+)
+
+// The steps of a lookup together stay below the timeout in the command's resolv.conf.
+const (
+	clusterTimeout  = 5 * time.Second
+	localTimeout    = 3 * time.Second
+	fallbackTimeout = time.Second
+)
+
+// Resolve answers a question about a name with a trailing dot. Only the Rcode and the
+// Answer of the result are meaningful.
+func (r *Router) Resolve(ctx context.Context, name string, qtype uint16) *dns.Msg {
+	msg, fromPod, err := r.resolve(ctx, name, qtype)
+	if err != nil {
+		return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeServerFailure}}
+	}
+	o := origin{[]string{name}, fromPod}
+	for _, rr := range msg.Answer {
+		if owner := rr.Header().Name; !slices.Contains(o.names, owner) {
+			o.names = append(o.names, owner)
+		}
+	}
+	for _, ip := range dnsutil.Addresses(msg.Answer) {
+		// Another name for the same address must not undo a rule.
+		if !slices.ContainsFunc(r.originOf(ip).names, r.rules.Also.hasName) {
+			r.origins.Add(ip, o)
+		}
+	}
+	return msg
+}
+
+func (r *Router) resolve(ctx context.Context, name string, qtype uint16) (msg *dns.Msg, fromPod bool, err error) {
+	if r.rules.Never.hasName(name) || dns.IsSubDomain("localhost.", name) || name == "." {
+		msg, err = r.lookupLocal(ctx, name, qtype)
+		return msg, false, err
+	}
+	podOnly := r.rules.Also.hasName(name)
+	msg, podErr := r.lookupInPod(ctx, clusterTimeout, name, qtype, podOnly)
+	if exists(msg) {
+		return msg, true, nil
+	}
+	if podErr != nil && ctx.Err() == nil {
+		r.warn(Explain(podErr, "cannot resolve %s in the cluster", strings.TrimSuffix(name, ".")))
+	}
+	// While the cluster is down, "db" must not come to mean a host in the office.
+	if !podOnly && !isService(name) && (podErr == nil || !isShort(name)) {
+		if msg, err = r.lookupLocal(ctx, name, qtype); exists(msg) {
+			return msg, false, nil
+		}
+		if podErr == nil {
+			if msg, _ := r.lookupInPod(ctx, fallbackTimeout, name, qtype, true); exists(msg) {
+				return msg, true, nil
+			}
+		}
+	}
+	if podErr == nil && qtype == dns.TypeA && ctx.Err() == nil && (podOnly || isService(name) || dns.CountLabel(name) <= 2) {
+		r.warn(errs.New(codes.NotFound, "NAME_NOT_FOUND", "name %s was not found", strings.TrimSuffix(name, ".")).
+			WithHint("only the names in namespaces that you have access to are visible"))
+	}
+	if isShort(name) {
+		err = nil // many name servers fail single labels
+	}
+	return dnsutil.NameError(), false, cmp.Or(podErr, err)
+}
+
+func exists(msg *dns.Msg) bool { return msg != nil && msg.Rcode == dns.RcodeSuccess }
+
+func isShort(name string) bool { return dns.CountLabel(name) == 1 }
+
+// isService reports whether name can only be the cluster's.
+func isService(name string) bool {
+	return dns.IsSubDomain("svc.", name) || dns.IsSubDomain("cluster.local.", name)
+}
+
+func (r *Router) lookupInPod(ctx context.Context, timeout time.Duration, name string, qtype uint16, external bool) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return r.pod().Lookup(ctx, name, qtype, external)
+}
+
+// lookupLocal resolves name with this machine's current configuration.
+func lookupLocal(ctx context.Context, name string, qtype uint16) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	if qtype != dns.TypeA && qtype != dns.TypeAAAA {
+		conf, err := dns.ClientConfigFromFile("/etc/resolv.conf")
+		if err != nil {
+			return nil, err
+		}
+		return dnsutil.Exchange(ctx, new(net.Dialer).DialContext, conf.Servers, name, qtype)
+	}
+	// Both families are needed to tell an empty answer from an unknown name.
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", strings.TrimSuffix(name, "."))
+	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
+		return dnsutil.NameError(), nil
+	} else if err != nil {
+		return nil, err
+	}
+	return dnsutil.AddressResponse(name, qtype, ips), nil
+}
