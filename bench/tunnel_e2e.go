@@ -32,6 +32,8 @@ type e2eSuite struct {
 	remote bool
 	// baseline, if set, is a subject to measure beside the trivet binaries.
 	baseline string
+	// noCompare is set if the reference build lacks the feature.
+	noCompare bool
 	// maxRounds, if not zero, limits TunnelOptions.Rounds.
 	maxRounds int
 	// programs must be installed.
@@ -122,6 +124,7 @@ func (o TunnelOptions) e2eSuites() []e2eSuite {
 		},
 	}}
 	suites = append(suites, filterSuites(2*bulkWindow)...)
+	suites = append(suites, runSuites(int(1024*bulkWindow.Seconds()))...)
 	for i := range suites {
 		suites[i].cases = slices.DeleteFunc(suites[i].cases, func(c e2eCase) bool { return !o.includesCase(c.name) })
 	}
@@ -152,7 +155,7 @@ func (b *tunnelBench) runEndToEnd(ctx context.Context) error {
 
 func (b *tunnelBench) runSuite(ctx context.Context, s e2eSuite) (err error) {
 	beds := []*testbed{{subject: subjectTrivet, exe: b.Exe, logf: b.logf}}
-	if b.Compare != "" && !s.filtered { // the reference build has no filters
+	if b.Compare != "" && !s.noCompare {
 		beds = append(beds, &testbed{subject: subjectCompare, exe: b.Compare, logf: b.logf})
 	}
 	if s.baseline != "" {

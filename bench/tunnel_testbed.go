@@ -74,6 +74,9 @@ type testbed struct {
 	app          *application      // nil if the local process is nginx
 	procs        []*launch.Process // in start order
 	pids         map[role][]int
+	// devPID is the process of "trivet dev", and config the environment entry that selects it.
+	devPID int
+	config string
 	// statusRequests counts the calls to nginxRequests.
 	statusRequests float64
 }
@@ -279,6 +282,7 @@ func (t *testbed) startCluster(ctx context.Context) (config string, err error) {
 		return "", err
 	}
 	config, t.entry = match[1], match[2]
+	t.devPID, t.config = dev.PID(), config
 	if addr, err := netip.ParseAddrPort(t.entry); err != nil || addr.Addr().IsLoopback() {
 		return "", fmt.Errorf("node is not using sk_lookup:\n%s", dev.LogTail())
 	}

@@ -24,6 +24,7 @@ They require root, nginx, wrk, haproxy and nft:
   e2e idle    memory and descriptors per idle stream
   e2e wrk     HTTP requests per second, against three chained haproxy hops
   e2e burst   3000 and 10000 simultaneous connections
+  e2e run     start of "trivet run", and a download against an inbound one (curl)
   e2e bulk    one stream in each direction
   e2e link    latency beside a bulk stream at 20 Mbit/s and 40 ms RTT
   e2e filter  node CPU for requests that match none of 50 filters, against proxies
