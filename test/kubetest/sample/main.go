@@ -30,7 +30,14 @@ func main() {
 	name := flag.String("name", "app", "response body")
 	plain := flag.String("listen", ":8080", "plaintext address")
 	secure := flag.String("tls", "", "TLS address, if any")
+	url := flag.String("get", "", "print the response to this URL instead of serving")
 	flag.Parse()
+	if *url != "" {
+		if err := printResponse(*url); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 
 	rpc := grpc.NewServer(grpc.UnknownServiceHandler(echo))
 	grpc_health_v1.RegisterHealthServer(rpc, health.NewServer())
@@ -64,6 +71,17 @@ func echo(_ any, stream grpc.ServerStream) error {
 		return err
 	}
 	return stream.SendMsg(message)
+}
+
+func printResponse(url string) error {
+	resp, err := http.Get(url)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	fmt.Printf("%s", body)
+	return err
 }
 
 func listen(address string) net.Listener {

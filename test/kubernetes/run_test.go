@@ -1,0 +1,145 @@
+package kubernetes
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"trivet/test/harness"
+	"trivet/test/kubetest"
+	"trivet/test/nonroot"
+	"trivet/test/wait"
+)
+
+// postgresManifest runs this machine's PostgreSQL, whose programs are in the directory %s.
+const postgresManifest = `
+---
+apiVersion: v1
+kind: Service
+metadata: {name: postgres}
+spec: {selector: {app: postgres}, ports: [{port: 5432}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: postgres, labels: {app: postgres}}
+spec:
+  terminationGracePeriodSeconds: 0
+  securityContext: {runAsUser: 65534}
+  volumes:
+  - {name: usr, hostPath: {path: /usr}}
+  - {name: lib, hostPath: {path: /usr/lib}}
+  - {name: passwd, hostPath: {path: /etc/passwd}}
+  - {name: data, emptyDir: {medium: Memory}}
+  containers:
+  - name: postgres
+    image: $IMAGE
+    command: [/bin/sh, -c, 'cd %s && ./initdb -N -A trust -U shop /data/db && echo host all all all trust >>/data/db/pg_hba.conf && exec ./postgres -D /data/db -h "*" -k /data']
+    readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 1}
+    volumeMounts:
+    - {name: usr, mountPath: /usr, readOnly: true}
+    - {name: lib, mountPath: /lib, readOnly: true}
+    - {name: passwd, mountPath: /etc/passwd, readOnly: true}
+    - {name: data, mountPath: /data}
+`
+
+const runPodSpec = `volumes: [{name: key, secret: {secretName: key}}],
+containers: [{name: app, image: $IMAGE, command: [sample], volumeMounts: [{name: key, mountPath: /etc/shop}],
+  env: [{name: DATABASE_URL, value: "postgres://shop@postgres/postgres"}]}]`
+
+// startRun starts "trivet run -w web" with a shell script. finish checks its output.
+func (u *user) startRun(t *testing.T, tun bool, script string, flags ...string) (p *harness.Process, finish func(stdout string, stderr ...string)) {
+	var out bytes.Buffer
+	cmd := u.command(t, slices.Concat([]string{"trivet", "run", "-w", "web"}, flags, []string{"--", "sh", "-ec", script})...)
+	cmd.Args, cmd.Stdout = slices.Insert(cmd.Args, slices.Index(cmd.Args, "setpriv"), nonroot.WithTUN(tun)...), &out
+	p = harness.Launch(t, cmd)
+	return p, func(stdout string, stderr ...string) {
+		t.Helper()
+		code, err := p.Wait(harness.Deadline(t, timeout))
+		must(t, err)
+		if code != 0 || strings.TrimSpace(out.String()) != stdout || slices.ContainsFunc(stderr, func(s string) bool { return !strings.Contains(p.Stderr(), s) }) {
+			t.Errorf("%s: exit %d, output %q; want 0, %q and the warnings %q\n%s", script, code, &out, stdout, stderr, p.Stderr())
+		}
+	}
+}
+
+// TestRun is not parallel because it kills a server.
+func TestRun(t *testing.T) {
+	ns, foreign := newNamespace(t), newNamespace(t)
+	dirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if len(dirs) == 0 {
+		t.Skip("PostgreSQL is not installed")
+	}
+	ns.kubectl(t, "create", "secret", "generic", "key", "--from-literal=key=s3cret")
+	ns.apply(t, deployment("web", 1, runPodSpec)+fmt.Sprintf(postgresManifest, dirs[0]))
+	u, foreignURL, url := ns.newDeveloper(t, "alice"), foreign.deploySample(t, "api", 1), "http://"+ns.serviceAddress(t, "web", 80)
+	ns.deploySample(t, "api", 1)
+	ns.kubectl(t, "wait", "--for=condition=Ready", "pods", "--all", "--timeout", timeout.String())
+
+	for _, tc := range []struct{ name, script, want, warning string }{
+		{"curl", fmt.Sprintf("id -u; curl -fsS api api.%s api.%[1]s.svc.cluster.local", ns.name), "65534\nappappapp", ""},
+		{"static Go", cluster.Sample() + " -get http://api", "app", ""},
+		{"Python", `python3 -c 'import urllib.request as r; print(r.urlopen("http://api").read().decode())'`, "app", ""},
+		{"Secret", "cat /etc/shop/key", "s3cret", ""},
+		{"API server", `curl -ksS https://kubernetes.default.svc/livez/ping -H "Authorization: Bearer $(cat /var/run/secrets/kubernetes.io/serviceaccount/token)" -o /dev/null`, "", ""},
+		{"foreign name", "curl -s api." + foreign.name + " || echo $?", "6", "was not found"},
+		{"foreign address", "curl -s " + foreignURL + " || echo $?", "7", "are not allowed"},
+		{"foreign reverse name", "getent hosts " + strings.TrimSuffix(strings.TrimPrefix(foreignURL, "http://"), ":80") + " || echo $?", "2", ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			_, finish := u.startRun(t, true, tc.script)
+			finish(tc.want, tc.warning)
+		})
+	}
+	t.Run("proxy without TUN", func(t *testing.T) {
+		_, finish := u.startRun(t, false, "curl -fsS api; "+cluster.Sample()+" -get http://api")
+		finish("appapp", "using the proxy", "/dev/net/tun", "volumes are not at their real paths")
+	})
+	t.Run("inbound on port 80", func(t *testing.T) {
+		p, _ := u.startRun(t, true, cluster.Sample()+" -name laptop -listen :80", "-p", "80")
+		awaitBody(t, url, "laptop")
+		must(t, p.Signal(syscall.SIGTERM))
+		awaitBody(t, url, "app")
+	})
+	t.Run("transaction survives the relay", func(t *testing.T) {
+		p, finish := u.startRun(t, true, `until pg_isready -qh postgres; do sleep 0.1; done
+			psql -qtA -v ON_ERROR_STOP=1 "$DATABASE_URL" -c BEGIN -c 'CREATE TABLE orders AS SELECT 42' \
+				-c '\! echo in transaction >&2; until [ -e resume ]; do sleep 0.1; done' -c 'INSERT INTO orders VALUES (43)' -c COMMIT
+			psql -qtA "$DATABASE_URL" -c 'TABLE orders'`, "--path", "relay")
+		wait.For(t, timeout, "the transaction is open", func() error {
+			if !strings.Contains(p.Stderr(), "in transaction") {
+				return fmt.Errorf("output so far: %s", p.Stderr())
+			}
+			return nil
+		})
+		pid, err := cluster.ServerPID(t.Context(), findRelay(t))
+		must(t, err)
+		must(t, syscall.Kill(pid, syscall.SIGKILL))
+		must(t, os.WriteFile(filepath.Join(u.home, "resume"), nil, 0o644))
+		finish("42\n43")
+	})
+	awaitTrivet(t)
+}
+
+// findRelay returns the only server that relays a carrier.
+func findRelay(t *testing.T) string {
+	var relays []string
+	wait.For(t, timeout, "one server relays", func() error {
+		relays = nil
+		for _, pod := range (namespace{kubetest.Namespace}).pods(t, "app.kubernetes.io/component=server") {
+			metrics, err := get(t.Context(), caller(), "http://"+pod.Status.PodIP+":7401/metrics")
+			if err == nil && !strings.Contains(metrics, "\ntrivet_relay_streams 0\n") {
+				relays = append(relays, pod.Name)
+			}
+		}
+		if len(relays) != 1 {
+			return fmt.Errorf("relays: %v", relays)
+		}
+		return nil
+	})
+	return relays[0]
+}

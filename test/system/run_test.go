@@ -1,0 +1,150 @@
+package system
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"trivet/internal/launch"
+	"trivet/internal/netns"
+	"trivet/internal/netns/netnstest"
+	"trivet/internal/render"
+	"trivet/test/harness"
+	"trivet/test/wait"
+)
+
+// TestRun covers "trivet run", "trivet connect" and --to-pod without Kubernetes.
+func TestRun(t *testing.T) {
+	c := harness.Start(t)
+	c.CLIEnv = []string{"http_proxy=", "HTTP_PROXY="}
+	// Only the sample's pod can reach this workload of another namespace.
+	db := netnstest.New(t)
+	_, end := netnstest.Connect(t, c.Pod, db)
+	harness.StartNginx(t, db, t.TempDir(), harness.App, netip.AddrPortFrom(end.V4, 80)).WriteFile(t, "name", []byte("db"))
+	c.AddNode(t, "node-2", fmt.Appendf(nil, "workloads: [{namespace: data, name: db, kind: Deployment, pods: [{name: db-0, netns: %s, ip: %s, containers: [{name: db}]}]}]", db.Path, end.V4))
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "data") })
+	c.Nginx.WriteFile(t, "name", []byte("web"))
+	ln, err := launch.Listen(openNetwork(t, db), end.V4.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	sink := fmt.Sprint("/dev/tcp/db.data/", ln.Addr().(*net.TCPAddr).Port)
+
+	args := func(script string, flags []string) []string {
+		return slices.Concat([]string{"run", "-w", harness.Workload, "--path", "relay"}, flags, []string{"--", "bash", "-c", script})
+	}
+	start := func(t *testing.T, script string, flags ...string) *backgroundCLI {
+		return startCLI(t, "run", c.Env(harness.ClientContext), args(script, flags)...)
+	}
+	expect := func(t *testing.T, script string, want harness.Result, flags ...string) {
+		t.Helper()
+		r := c.Trivet(t, harness.ClientContext, args(script, flags)...)
+		if r.Code != want.Code || r.Out != want.Out || !strings.Contains(r.Err, want.Err) {
+			t.Errorf("%s: got %+v, want %+v", script, r, want)
+		}
+	}
+	const fetch = "curl -fsS web:8080/name db.data/name"
+
+	t.Run("outbound", func(t *testing.T) {
+		expect(t, fetch+"; exit 42", harness.Result{Code: 42, Out: "webdb"})
+		expect(t, fetch, harness.Result{Out: "webdb"}, "--network", "proxy")
+		expect(t, "curl -s db.data:1", harness.Result{Code: 7, Err: "cannot reach db.data:1"})
+	})
+	t.Run("UDP and --to-pod", func(t *testing.T) {
+		port, local := startPodUDPEcho(t, c), harness.FreePort(t)
+		script := fmt.Sprintf("for to in udp/web/%d {udp,tcp}/127.0.0.1/%d; do exec 3<>/dev/$to; printf x >&3; head -c1 <&3; done", port, local)
+		expect(t, script, harness.Result{Out: "xxx"}, "--to-pod", fmt.Sprintf("%d:%d/UDP,%[1]d:%[3]s", local, port, startPodEcho(t, c)))
+	})
+	t.Run("drain", func(t *testing.T) {
+		p := start(t, "head -c 20000000 /dev/zero >"+sink)
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		head, _ := io.CopyN(io.Discard, conn, 18e6)
+		p.await(t, "exited")
+		if rest, err := io.Copy(io.Discard, conn); head+rest != 20e6 || err != nil {
+			t.Errorf("received %d bytes, %v; want all", head+rest, err)
+		}
+		p.wantExit(t, 0, "")
+	})
+	t.Run("inbound", func(t *testing.T) {
+		// The command exits with much of its response still on the way.
+		const server = `import socket; c, _ = socket.create_server(("127.0.0.1", 80)).accept(); c.sendall(bytes(20000000))`
+		p := start(t, "echo ready; exec /usr/bin/python3 -c '"+server+"'", "-p", "80:"+harness.PortName)
+		p.await(t, "ready\n")
+		conn, err := c.V4.Dial(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		head, _ := io.CopyN(io.Discard, conn.Conn, 18e6)
+		p.await(t, "exited")
+		if rest, err := io.Copy(io.Discard, conn.Conn); head+rest != 20e6 || err != nil {
+			t.Errorf("received %d bytes, %v; want all", head+rest, err)
+		}
+		_ = conn.Close()
+		p.wantExit(t, 0, "")
+	})
+	t.Run("killed", func(t *testing.T) {
+		p, pid := start(t, "setsid sleep 1000 & echo child $! .; wait"), 0
+		_, _ = fmt.Sscan(p.await(t, `child (\d+) `)[1], &pid)
+		_ = p.Signal(syscall.SIGKILL)
+		wait.Until(t, "the grandchild has ended", func() bool { return syscall.Kill(pid, 0) != nil })
+	})
+	t.Run("connect", func(t *testing.T) {
+		p := startCLI(t, "connect", c.Env(harness.ClientContext), "connect", "--port", "0")
+		address := p.await(t, `listening on (\S+) `)[1]
+		for _, proxy := range []string{"-x socks5h://", "-x http://", "--proxytunnel -x http://"} {
+			if out, err := exec.Command("sh", "-c", fetch+" --noproxy '' "+proxy+address).CombinedOutput(); string(out) != "webdb" {
+				t.Errorf("%s: %q, %v", proxy, out, err)
+			}
+		}
+	})
+	t.Run("revocation", func(t *testing.T) {
+		p := start(t, "exec 3<"+sink+" && echo ready && cat <&3")
+		p.await(t, "ready\n")
+		c.MustRun(t, "policy", "set", "dev", "--namespaces", harness.Namespace, "--allow", "connect")
+		p.wantExit(t, 1, "revoked")
+		expect(t, "curl -s web:8080/name db.data.svc", harness.Result{Code: 6, Out: "web", Err: "db.data.svc was not found"})
+		expect(t, "curl -s "+end.V4.String(), harness.Result{Code: 7, Err: "are not allowed"})
+		expect(t, "curl -s 203.0.113.1", harness.Result{Code: 7, Err: "podEgress"}, "--also-proxy", "203.0.113.0/24")
+		c.MustRun(t, "policy", "set", "dev", "--allow", "env")
+		expect(t, "echo started", harness.Result{Code: render.ExitDenied, Err: `does not allow "connect"`})
+		if audit := c.MustRun(t, "audit", "list", "-o", "json").Out; !strings.Contains(audit, "data/db") || !strings.Contains(audit, "OUTBOUND_NOT_ALLOWED") {
+			t.Errorf("connections are missing from the audit log:\n%s", audit)
+		}
+	})
+}
+
+func openNetwork(t *testing.T, ns *netnstest.Namespace) *netns.Handle {
+	h, err := netns.Open(ns.Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = h.Close() })
+	return h
+}
+
+func startPodUDPEcho(t *testing.T, c *harness.Cluster) (port int) {
+	var pc net.PacketConn
+	if err := openNetwork(t, c.Pod).Do(func() (err error) { pc, err = net.ListenPacket("udp", ":0"); return err }); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = pc.Close() })
+	go func() {
+		buf := make([]byte, 1)
+		for _, from, err := pc.ReadFrom(buf); err == nil; _, from, err = pc.ReadFrom(buf) {
+			_, _ = pc.WriteTo(buf, from)
+		}
+	}()
+	return pc.LocalAddr().(*net.UDPAddr).Port
+}
