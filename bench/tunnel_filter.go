@@ -50,7 +50,7 @@ func filterSuites(window time.Duration) []e2eSuite {
 	cpu := roleNode.metric(metricCPUPerRequest)
 	suite := func(protocol, baseline string, limit float64, load e2eLoad) e2eSuite {
 		return e2eSuite{
-			name: "filter-" + protocol, nginx: true, filtered: true, baseline: baseline, programs: []string{"nginx"},
+			name: "filter-" + protocol, nginx: true, filtered: true, noCompare: true, baseline: baseline, programs: []string{"nginx"},
 			metrics: []tunnelMetric{{cpu, "us"}, {metricRate, "/s"}},
 			cases:   []e2eCase{{"e2e filter, unmatched " + protocol, load, []e2eTarget{atMost(cpu, limit).times(baseline)}}},
 		}
