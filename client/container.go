@@ -56,7 +56,9 @@ func (p *Pod) Volumes(ctx context.Context, container string) ([]Volume, error) {
 
 // DialSFTP connects to a read-only SFTP server, without SSH, that has the volumes of a
 // container at their paths. The node follows symbolic links, and lists the files that it
-// refuses as links. It requires VerbFiles and resets the connection if that is revoked.
+// refuses as links. A listing fails after 16,384 entries.
+//
+// It requires VerbFiles and resets the connection if that is revoked.
 // ctx bounds only the dial.
 func (p *Pod) DialSFTP(ctx context.Context, container string) (net.Conn, error) {
 	st, err := p.openStream(ctx, &carrierv1.PodStream{Action: &carrierv1.PodStream_Files{Files: &carrierv1.PodContainer{Name: container}}})

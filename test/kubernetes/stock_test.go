@@ -189,6 +189,8 @@ func TestStockClient(t *testing.T) {
 		}
 	})
 
+	t.Run("mounts", func(t *testing.T) { testStockMounts(ctx, t, ns, stock, spec("shop", "web")) })
+
 	t.Run("bearer token", func(t *testing.T) {
 		_, err := peersim.Connect22(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer forged"), stock.config())
 		wantStockError(t, err, "rejected the bearer token")

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -19,6 +20,10 @@ import (
 
 // requestTimeout ends a session whose volume does not respond.
 const requestTimeout = 20 * time.Second
+
+// maxAnnotated limits the listings of clients that poll. It exceeds the entries that the
+// CLI copies.
+const maxAnnotated = 16384
 
 // A session implements the handlers of an sftp.RequestServer, which cleans all paths.
 type session struct {
@@ -184,6 +189,9 @@ func (h *handle) ReadAt(p []byte, offset int64) (int, error) {
 func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 	if h.file == nil {
 		return h.virtual.ListAt(out, offset)
+	}
+	if h.session.Annotate && offset > maxAnnotated {
+		return 0, fmt.Errorf("the directory has more than %d entries", maxAnnotated)
 	}
 	defer h.session.beginRequest()()
 	r, err := openRoot(h.container)

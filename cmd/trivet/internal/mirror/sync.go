@@ -129,10 +129,11 @@ func (p *pass) list() error {
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			_, err = p.client.Stat(p.Path) // tell a deletion from the container's exit
 		}
-		if err != nil {
+		children = hideKubeletFiles(children)
+		if err != nil && len(children) <= p.MaxEntries {
 			return err
 		}
-		for _, child := range hideKubeletFiles(children) {
+		for _, child := range children {
 			if seen++; seen > p.MaxEntries {
 				p.omit(dir.remote, fmt.Errorf("the volume has more than %d entries", p.MaxEntries))
 				return nil

@@ -1,0 +1,221 @@
+package podlocal
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pkg/sftp"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/internal/errs"
+	"trivet/test/wait"
+)
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A fakePod serves this machine's files and collects warnings.
+type fakePod struct {
+	env map[string]string
+
+	mu       sync.Mutex
+	volumes  []client.Volume
+	err      error
+	warnings string
+}
+
+func (p *fakePod) Environment(context.Context, string) (map[string]string, []string, error) {
+	return p.env, nil, p.err
+}
+
+func (p *fakePod) Volumes(context.Context, string) ([]client.Volume, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.volumes, p.err
+}
+
+func (*fakePod) DialSFTP(context.Context, string) (net.Conn, error) {
+	near, far := net.Pipe()
+	server, err := sftp.NewServer(far, sftp.ReadOnly())
+	go func() { _ = server.Serve() }()
+	return near, err
+}
+
+func parseFlags(t *testing.T, args ...string) (o Options) {
+	t.Helper()
+	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	o.AddFlags(f)
+	must(t, f.Parse(args))
+	return o
+}
+
+func (p *fakePod) start(t *testing.T, args ...string) *Local {
+	t.Helper()
+	l, err := Start(t.Context(), parseFlags(t, args...), Config{Source: p, FetchEnv: true, Command: true, RealPaths: true, Warn: func(err error) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.warnings += err.Error() + "\n"
+	}})
+	must(t, err)
+	t.Cleanup(l.Close)
+	return l
+}
+
+func (p *fakePod) wantWarnings(t *testing.T, want ...string) {
+	t.Helper()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if strings.Count(p.warnings, "\n") != len(want) || slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(p.warnings, w) }) {
+		t.Errorf("warnings:\n%swant %q", p.warnings, want)
+	}
+}
+
+func TestInvalidFlags(t *testing.T) {
+	for _, args := range []string{
+		"--env A=1", "--env-file e --env =1", "--env-file e --env-include [", "--env-format json", "--env-file e --env-format xml",
+		"--env-file .", "--env-file none/e", "--mount .", "--mount doc.go", "--volume /a", "--mount m --skip-volume a", "--container c",
+	} {
+		if o := parseFlags(t, strings.Fields(args)...); o.Validate(false) == nil {
+			t.Errorf("Validate(%s) succeeded", args)
+		}
+	}
+}
+
+func TestPrecedence(t *testing.T) {
+	p := &fakePod{env: map[string]string{}}
+	for name := range strings.FieldsSeq("X_PLAIN X_LOCAL X_ALLOWED X_SET X_EXCLUDED X_OPTS OTHER PATH") {
+		p.env[name] = "pod"
+	}
+	for _, name := range []string{"X_LOCAL", "X_ALLOWED", "X_SET"} {
+		t.Setenv(name, "mine")
+	}
+	file := t.TempDir() + "/env"
+	must(t, os.WriteFile(file, nil, 0o644))
+	l := p.start(t, "--env-file", file, "--env-include=X_*,PATH", "--env-exclude=X_EX*", "--allow-env=X_ALLOWED", "--env=X_SET=a,b=c", "--skip-volume=/")
+	got := slices.DeleteFunc(l.Environ(), func(s string) bool { return !strings.HasPrefix(s, "X_") && !strings.HasSuffix(s, "=pod") })
+	if slices.Sort(got); fmt.Sprint(got) != "[X_ALLOWED=pod X_LOCAL=mine X_PLAIN=pod X_SET=a,b=c]" {
+		t.Errorf("Environ() = %q", got)
+	}
+	data, _ := os.ReadFile(file)
+	if info, _ := os.Stat(file); info.Mode() != 0o600 || string(data) != "X_ALLOWED=pod\nX_LOCAL=pod\nX_PLAIN=pod\nX_SET=a,b=c\n" {
+		t.Errorf("file has mode %v and content:\n%s", info.Mode(), data)
+	}
+	p.wantWarnings(t, "withheld: X_OPTS\n", "local ones: X_LOCAL\n")
+}
+
+func TestHugeEnvironmentStillExecutes(t *testing.T) {
+	p := &fakePod{env: map[string]string{"SMALL": "ok", "HUGE": strings.Repeat("x", 200<<10)}}
+	for i := range 70 {
+		p.env[fmt.Sprint("BIG", i)] = p.env["HUGE"][:100<<10]
+	}
+	cmd := exec.Command("sh", "-c", "printenv SMALL")
+	cmd.Env = p.start(t).Environ()
+	if out, err := cmd.Output(); string(out) != "ok\n" {
+		t.Errorf("output = %q, %v", out, err)
+	}
+	p.wantWarnings(t, "too large")
+}
+
+func TestQuoting(t *testing.T) {
+	for value, dotenv := range map[string]string{
+		"": ``, "sql://a@b:1/c": `sql://a@b:1/c`, ` ~ #"é" $HOME`: `' ~ #"é" $HOME'`, `a\`: `"a\\"`,
+		"'\"; $(id) `id`": "\"'\\\"; \\$(id) \\`id\\`\"", "a\r\nLD_PRELOAD=x\n": `"a\r\nLD_PRELOAD=x\n"`,
+	} {
+		env, multiline := []string{"A=" + value, "B;id\nC=x"}, strings.Contains(value, "\n")
+		if data, omitted := encodeEnv("dotenv", env); string(data) != "A="+dotenv+"\n" || len(omitted) != 1 {
+			t.Errorf("dotenv of %q = %s, omitting %q", value, data, omitted)
+		}
+		for _, format := range []string{"shell", "dotenv"} {
+			data, _ := encodeEnv(format, env)
+			out, err := exec.Command("sh", "-c", string(data)+`printf %s "$A"`).CombinedOutput()
+			if string(out) != value && (format == "shell" || !multiline) {
+				t.Errorf("sh read %q from %s as %q, %v", value, format, out, err)
+			}
+		}
+		if data, _ := encodeEnv("docker", env); multiline && len(data) > 0 || !multiline && string(data) != env[0]+"\n" {
+			t.Errorf("docker format of %q = %q", value, data)
+		}
+		var object map[string]string
+		data, omitted := encodeEnv("json", append(env, "BINARY=\xff"))
+		if must(t, json.Unmarshal(data, &object)); object["A"] != value || len(object) != 2 || len(omitted) != 1 {
+			t.Errorf("JSON of %q = %s, omitting %q", value, data, omitted)
+		}
+	}
+}
+
+var errDenied = errs.New(codes.PermissionDenied, "POLICY_DENIED", "denied")
+
+func TestDenialsAreWarnings(t *testing.T) {
+	p := &fakePod{err: errDenied}
+	p.start(t)
+	p.wantWarnings(t, "environment is not available: denied", "volumes are not available: denied")
+}
+
+func TestVolumesAreChosenRefreshedAndRevoked(t *testing.T) {
+	t.Parallel()
+	remote, mount := resolveLinks(t.TempDir()), t.TempDir()
+	p := new(fakePod)
+	for _, name := range []string{"/a/nested", "/a", "/a/host", "/skipped", "/shadow"} {
+		must(t, os.MkdirAll(remote+name, 0o700), os.WriteFile(remote+name+"/f", nil, 0o600))
+		p.volumes = append(p.volumes, client.Volume{Path: remote + name, HostPath: name == "/a/host"})
+	}
+	p.volumes = append(p.volumes, client.Volume{Path: "/a/../.."})
+	l := p.start(t, "--mount", mount, "--volume", remote+"/a,"+remote+"/a/nested,/typo", "--skip-volume", remote+"/skipped")
+	p.wantWarnings(t, "/host: it is a hostPath", "/shadow: it would hide", "invalid path", "no volume at /typo")
+	copied := mount + remote
+	if want := []Bind{{copied + "/a", remote + "/a"}}; !slices.Equal(l.Binds(), want) || !slices.Contains(l.Environ(), "TRIVET_ROOT="+mount) {
+		t.Errorf("Binds() = %v, want %v and TRIVET_ROOT", l.Binds(), want)
+	}
+	for name, want := range map[string]bool{"/a/f": true, "/a/nested/f": true, "/shadow/f": true, "/a/host": false, "/skipped": false} {
+		if exists(copied+name) != want {
+			t.Errorf("%s copied = %t, want %t", name, !want, want)
+		}
+	}
+	must(t, os.Rename(remote+"/a/f", remote+"/a/g"))
+	wait.Until(t, "the copy is refreshed", func() bool { return exists(copied+"/a/g") && !exists(copied+"/a/f") })
+	p.mu.Lock()
+	p.volumes, p.err = nil, errDenied
+	p.mu.Unlock()
+	wait.Until(t, "the copy is removed", func() bool { return !exists(copied + "/a/g") })
+}
+
+func TestUnsafeRealPaths(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"home", "src/project", "empty", "conf.d", "full/x"} {
+		must(t, os.MkdirAll(dir+"/"+name, 0o700))
+	}
+	must(t, os.Symlink("/etc", dir+"/etc"), os.Symlink("/etc/ld.so.preload", dir+"/dangling"), os.Symlink("../dotfiles/rc", dir+"/home/.bashrc"),
+		os.Symlink("loop", dir+"/loop"), os.Symlink("tools", dir+"/link"))
+	t.Setenv("HOME", dir+"/home")
+	t.Setenv("PATH", dir+"/link/bin")
+	t.Setenv("PYTHONPATH", dir+"/python")
+	t.Chdir(dir + "/src/project")
+	h := inspectHost()
+	for names, safe := range map[string]bool{
+		`/etc/shop /etc/shop.yaml /var/run/secrets/shop/token /shop/.env /usr/src/shop/config @/empty @/full/new @/etc/shop @/src/data`: true,
+		`/ /etc /tmp /etc/passwd /etc/ld.so.preload /etc/ld.so.conf.d/x /etc/profile.d/x.sh /etc/zshenv /etc/gitconfig /usr/local/lib/x
+		/lib/x /proc/x /node_modules/x /.git @/full @/etc/ld.so.preload @/dangling @/home/.zshrc @/dotfiles @/tools @/tools/bin/git
+		@/python/x.py @/src/project/x.go @/src/go.work @/src/.cargo @/conf.d/x @/loop/x`: false,
+	} {
+		for name := range strings.FieldsSeq(strings.ReplaceAll(names, "@", dir)) {
+			if got := h.findObjection(name, resolveLinks(name)); (got == "") != safe {
+				t.Errorf("findObjection(%s) = %q, want safe = %t", name, got, safe)
+			}
+		}
+	}
+}
