@@ -89,6 +89,8 @@ func (l *Local) start(ctx context.Context) (err error) {
 			return err
 		}
 		own["TRIVET_ROOT"], own["TELEPRESENCE_ROOT"] = l.copier.dir.Path(), l.copier.dir.Path()
+	} else if len(l.opts.volumes) > 0 {
+		l.cfg.Warn(warningf(reasonVolume, "--volume has no effect, because no volumes are copied").WithHint("add --mount DIR"))
 	}
 	if l.cfg.Command || l.opts.envFile != "" {
 		env, err := l.loadEnv(ctx)

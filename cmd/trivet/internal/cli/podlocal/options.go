@@ -20,8 +20,6 @@ type Options struct {
 	include, exclude, allow, overrides []string
 	mount                              string
 	volumes, skipVolumes               []string
-	// copiesAlways is set for a command that uses volumes without --mount.
-	copiesAlways bool
 }
 
 // AddFlags registers the flags.
@@ -37,9 +35,6 @@ func (o *Options) AddFlags(f *pflag.FlagSet) {
 	f.StringSliceVar(&o.volumes, "volume", nil, "Use the volumes at these `paths` even if they are skipped by default")
 	f.StringSliceVar(&o.skipVolumes, "skip-volume", nil, "Ignore the volumes and files at or below these `paths`")
 }
-
-// AddVolumeFlags makes --volume and --skip-volume valid without --mount.
-func (o *Options) AddVolumeFlags(*pflag.FlagSet) { o.copiesAlways = true }
 
 // Validate returns a usage error for flags that are malformed or would have no effect.
 func (o *Options) Validate(hasCommand bool) error {
@@ -63,7 +58,7 @@ func (o *Options) Validate(hasCommand bool) error {
 	if o.container != "" && !hasCommand && o.envFile == "" && o.mount == "" {
 		return cli.Usagef("--container requires --env-file, --mount or a command after --")
 	}
-	return cmp.Or(o.validateEnvFile(), o.validateVolumes())
+	return cmp.Or(o.validateEnvFile(), o.validateVolumes(hasCommand))
 }
 
 func (o *Options) validateEnvFile() error {
@@ -84,13 +79,13 @@ func (o *Options) validateEnvFile() error {
 	return nil
 }
 
-func (o *Options) validateVolumes() error {
+func (o *Options) validateVolumes(hasCommand bool) error {
 	for _, list := range [][]string{o.volumes, o.skipVolumes} {
 		for i, name := range list {
 			if !path.IsAbs(name) {
 				return cli.Usagef("invalid volume %q: must be an absolute path in the container", name)
 			}
-			if o.mount == "" && !o.copiesAlways {
+			if o.mount == "" && !hasCommand {
 				return cli.Usagef("--volume and --skip-volume require --mount")
 			}
 			list[i] = path.Clean(name)
