@@ -138,7 +138,7 @@ func (f *forwarder) dialTarget(ctx context.Context, intercept string, id tunnel.
 		return nil, nil, err
 	}
 	port := it.localPort(id.Protocol().String(), id.Destination().Port())
-	conn, _, err := port.dial(ctx)
+	conn, err := port.dial(ctx)
 	if err != nil && ctx.Err() == nil {
 		f.reportRefusal(port, id.Source(), err)
 	}

@@ -21,6 +21,8 @@ const (
 	// minKeepAlive tells a server that keeps connections open from one that closes each
 	// after one response without saying so. The callers of the latter may be waiting for EOF.
 	minKeepAlive = 250 * time.Millisecond
+	// firstReadSize is a number of bytes that fits in the buffer of any new socket.
+	firstReadSize = 4 << 10
 )
 
 // An inboundConn is a TCP connection from a caller. It reports the HTTP requests on it,
@@ -32,6 +34,7 @@ type inboundConn struct {
 	stream    *carrier.Stream
 	opened    Event
 	announce  sync.Once
+	outages   uint64 // of the port, when the connection began
 
 	// Detach sets the remaining fields, which are read after the splice has returned.
 	state httpwatch.State
@@ -42,7 +45,7 @@ type inboundConn struct {
 
 // serve copies between the stream and conn or its successors, and closes them.
 func (c *inboundConn) serve(ctx context.Context, conn net.Conn) (isHTTP bool, err error) {
-	c.Conn = httpwatch.New(c)
+	c.Conn, c.outages = httpwatch.New(c), c.port.outages.Load()
 	defer time.AfterFunc(announceDelay, func() { c.Classify(false) }).Stop()
 	defer c.stream.Close()
 	for conn != nil {
@@ -58,6 +61,9 @@ func (c *inboundConn) serve(ctx context.Context, conn net.Conn) (isHTTP bool, er
 
 // Classify implements [httpwatch.Handler].
 func (c *inboundConn) Classify(isHTTP bool) {
+	if isHTTP {
+		c.port.servesHTTP.Store(true)
+	}
 	c.announce.Do(func() {
 		e := c.opened
 		e.HTTP = isHTTP
@@ -81,7 +87,8 @@ func (c *inboundConn) Detach(eof bool) bool {
 	// Only once, because the request may be what ends the process.
 	first := c.replayed <= s.Answered
 	c.replayed = s.Answered + 1
-	return first && (len(s.Replay) > 0 || s.Unused && !eof)
+	// In other protocols, an early EOF may be a half close.
+	return first && (len(s.Replay) > 0 || s.Unused && (!eof || c.port.servesHTTP.Load()))
 }
 
 // reconnect returns the next local connection, or nil to end the caller's.
@@ -95,14 +102,14 @@ func (c *inboundConn) reconnect(ctx context.Context) (net.Conn, error) {
 			return nil, err
 		}
 	}
-	conn, held, err := c.port.dial(ctx)
+	conn, err := c.port.dial(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
 			c.forwarder.reportRefusal(c.port, c.opened.From, err)
 		}
 		return nil, err
 	}
-	if !held && (c.state.Unused || c.eof && c.state.Answered == 0) {
+	if c.port.outages.Load() == c.outages && (c.state.Unused || c.eof && c.state.Answered == 0) {
 		// The process did not restart, so it dropped the connection on purpose.
 		if _ = conn.Close(); c.eof {
 			return nil, nil
@@ -118,12 +125,12 @@ func (c *inboundConn) reconnect(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// awaitRequest returns the first byte of the caller's next request, or nil if none arrives
+// awaitRequest returns the beginning of the caller's next request, or nil if none arrives
 // within the hold time. Closing the session ends the wait.
 func (c *inboundConn) awaitRequest() ([]byte, error) {
-	first := make([]byte, 1)
+	first := make([]byte, firstReadSize)
 	_ = c.stream.SetReadDeadline(time.Now().Add(c.port.it.spec.Hold))
-	_, err := c.stream.Read(first)
+	n, err := c.stream.Read(first)
 	_ = c.stream.SetReadDeadline(time.Time{})
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, os.ErrDeadlineExceeded):
@@ -131,6 +138,6 @@ func (c *inboundConn) awaitRequest() ([]byte, error) {
 	case err != nil:
 		return nil, err
 	}
-	c.Input(first)
-	return first, nil
+	c.Input(first[:n])
+	return first[:n], nil
 }

@@ -42,8 +42,12 @@ type localPort struct {
 	preferred atomic.Int32
 	// confirmed is set while preferred is believed to be right for UDP.
 	confirmed atomic.Bool
-	dials     chan struct{} // semaphore for the dials in progress
-	poller    chan struct{} // semaphore for the one held connection that redials
+	// servesHTTP is set once a connection has carried HTTP.
+	servesHTTP atomic.Bool
+	// outages counts the times that the process was found not to listen.
+	outages atomic.Uint64
+	dials   chan struct{} // semaphore for the dials in progress
+	poller  chan struct{} // semaphore for the one held connection that redials
 
 	mu                     sync.Mutex
 	expected               bool      // guarded by mu; a listener was seen or announced
@@ -76,30 +80,30 @@ func (it *Intercept) localPort(network string, port uint16) *localPort {
 	return p
 }
 
-// dial connects to the local process. held reports whether it had to wait for a listener.
-func (p *localPort) dial(ctx context.Context) (conn net.Conn, held bool, err error) {
+// dial connects to the local process.
+func (p *localPort) dial(ctx context.Context) (conn net.Conn, err error) {
 	// A burst queues here, where it has no timeout, and not in the listen backlog.
 	select {
 	case p.dials <- struct{}{}:
 		defer func() { <-p.dials }()
 	case <-ctx.Done():
-		return nil, false, ctx.Err()
+		return nil, ctx.Err()
 	}
 	if conn, err = p.dialOnce(ctx); !p.shouldHold(err) {
-		return conn, false, err
+		return conn, err
 	}
 	select {
 	case p.poller <- struct{}{}:
 		defer func() { <-p.poller }()
 	case <-ctx.Done():
-		return nil, true, ctx.Err()
+		return nil, ctx.Err()
 	}
 	for p.it.isLive() {
 		if conn, err = p.dialOnce(ctx); !p.shouldHold(err) || !sleep(ctx, redialInterval, p.it.done) {
 			break
 		}
 	}
-	return conn, true, err
+	return conn, err
 }
 
 func (p *localPort) dialOnce(ctx context.Context) (_ net.Conn, firstErr error) {
@@ -146,6 +150,7 @@ func (p *localPort) shouldHold(err error) bool {
 	now := time.Now()
 	if now.Sub(p.lastRefusal) > outageMemory {
 		p.downSince = now
+		p.outages.Add(1)
 		p.it.s.emit(Event{
 			Kind: EventHolding, Intercept: p.it.spec.Name, Duration: hold,
 			Message: "holding connections for up to " + hold.String() + " until a process listens on " + p.addresses[0],

@@ -49,12 +49,12 @@ const compatAwayMinutes = 3
 // keeps the connections of an absent client.
 const nativeAwaySeconds = 30
 
-// lapsed reports whether the existing intercept yields to any other at the time now.
-func (c *Conflict) lapsed(now int64) bool {
+// lapsed reports whether the existing intercept yields to one of session at the time now.
+func (c *Conflict) lapsed(session *commandv1.SessionRow, now int64) bool {
 	if c.With.GetCompat() {
 		return c.Displaceable() && now-c.With.GetAwaySince() >= compatAwayMinutes*60*1e9
 	}
-	return c.Displaceable() && c.isNative() && now-c.With.GetAwaySince() >= nativeAwaySeconds*1e9
+	return c.Displaceable() && c.isNative() && !session.GetCompat() && now-c.With.GetAwaySince() >= nativeAwaySeconds*1e9
 }
 
 func (c *Conflict) isNative() bool { return interceptmd.IsNative(c.parent.GetSpec()) }
@@ -121,7 +121,7 @@ func (r *Root) CheckConflict(spec *manager.InterceptSpec, sessionID string, now 
 	}
 	session, _ := r.Session(sessionID)
 	for _, c := range r.conflicts(spec, interceptID(sessionID, spec.GetName()), 0) {
-		if !c.abandonedBy(session, spec) && !c.lapsed(now) {
+		if !c.abandonedBy(session, spec) && !c.lapsed(session, now) {
 			return c
 		}
 	}

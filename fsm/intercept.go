@@ -225,7 +225,7 @@ func (t *tx) displaceConflicts(
 ) (notice string, res *commandv1.Result) {
 	all := t.work.conflicts(spec, id, 0)
 	for _, c := range all {
-		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) && !c.lapsed(t.now()) {
+		if !c.Displaceable() || !force && !c.abandonedBy(session, spec) && !c.lapsed(session, t.now()) {
 			return "", c.resultFor(session, spec)
 		}
 	}

@@ -32,6 +32,10 @@ type Event struct {
 	BytesIn    uint64    `json:"bytesIn"`
 	BytesOut   uint64    `json:"bytesOut"`
 	Missed     uint64    `json:"missed"`
+	Method     string    `json:"method"`
+	Path       string    `json:"path"`
+	Status     int       `json:"status"`
+	GRPCStatus string    `json:"grpcStatus"`
 	Count      uint64    `json:"count"`
 }
 

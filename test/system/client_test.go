@@ -21,6 +21,10 @@ func TestForegroundIntercept(t *testing.T) {
 	local := harness.StartLocal(t)
 	t.Run("no local listener", func(t *testing.T) { testNoLocalListener(t, c) })
 	t.Run("SIGINT cleans up", func(t *testing.T) { testInterrupt(t, c, local) })
+	t.Run("takeover", func(t *testing.T) { testTakeover(t, c, local) })
+	t.Run("hot reload", func(t *testing.T) { testHotReload(t, c) })
+	t.Run("hot reload with a filter", func(t *testing.T) { testHotReload(t, c, "--http-path", "/tea") })
+	t.Run("request log", func(t *testing.T) { testRequestLog(t, c, local) })
 	// This must run last because it leaves a session behind.
 	t.Run("client killed", func(t *testing.T) { testClientKilled(t, c, local) })
 }
@@ -32,8 +36,8 @@ func testNoLocalListener(t *testing.T, c *harness.Cluster) {
 	warning := i.Await(t, waitTimeout, "warning", 0)
 	wantContains(t, "warning", warning.Message, fmt.Sprintf("nothing is listening on 127.0.0.1:%d", port))
 	wantContains(t, "hint", warning.Hint, fmt.Sprintf("port %d", port))
-	if created := i.Events("created", 0); len(created) > 0 {
-		t.Errorf("intercept was created before the warning: %+v", created)
+	if first := i.All(0)[0]; first != warning {
+		t.Errorf("first event = %+v, want the warning", first)
 	}
 	i.Await(t, waitTimeout, "active", 0)
 	// Connections are stolen only once the agent has armed the port.

@@ -35,9 +35,13 @@ func TestStatus(t *testing.T) {
 	if _, _, code = fx.Run("status"); code != 0 || time.Since(start) > cli.StragglerTimeout+5*time.Second {
 		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
 	}
-	// The command fails only if all servers are down.
-	fx.Manager.Server("s1").Kill()
+	// Without a leader, it prints the servers and fails.
 	fx.Manager.Server("s3").Kill()
+	fx.Manager.Change(func() { fx.Manager.Status.Leader = "" })
+	if out, _, code = fx.Run("status"); code != 6 || !strings.Contains(out, "no leader") {
+		t.Errorf("without a leader: exit %d, %q", code, out)
+	}
+	fx.Manager.Server("s1").Kill()
 	out, stderr, code := fx.Run("status")
 	if code != 6 || out != "" || !strings.Contains(stderr, "none of 3 servers responded") || !strings.Contains(stderr, "Hint:") {
 		t.Errorf("without servers: exit %d, %q, %q", code, out, stderr)

@@ -1,0 +1,153 @@
+package intercept
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/test/wait"
+)
+
+// A process is a running "intercept create".
+type process struct {
+	*exec.Cmd
+	t     *testing.T
+	fx    *clitest.Fixture
+	out   *os.File
+	lines *bufio.Scanner
+}
+
+// startProcess starts the command in a new session, on a pipe or a terminal.
+func startProcess(t *testing.T, terminal bool, args ...string) *process {
+	t.Helper()
+	fx, open := clitest.New(t, 1, NewCommand), os.Pipe
+	if terminal {
+		open = openTerminal
+	}
+	near, far, err := open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer far.Close()
+	cmd := fx.Process(append([]string{"intercept", "create", "-w", "web", "-p", "9"}, args...)...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = far, far, far
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: terminal}
+	if err := cmp.Or(near.SetDeadline(time.Now().Add(3*wait.Timeout)), cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), near.Close() })
+	return &process{cmd, t, fx, near, bufio.NewScanner(near)}
+}
+
+func openTerminal() (master, slave *os.File, err error) {
+	fd, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, nil, err
+	}
+	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
+	if err = cmp.Or(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err == nil {
+		slave, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
+	}
+	return os.NewFile(uintptr(fd), "terminal"), slave, err
+}
+
+func (p *process) awaitLine(text string) {
+	p.t.Helper()
+	for p.lines.Scan() {
+		if p.t.Log(p.lines.Text()); strings.Contains(p.lines.Text(), text) {
+			return
+		}
+	}
+	p.t.Fatalf("no line with %q: %v", text, p.lines.Err())
+}
+
+// wantExit checks the exit code and, unless the process was killed, its cleanup.
+func (p *process) wantExit(code int) {
+	p.t.Helper()
+	defer time.AfterFunc(wait.Timeout, func() { _ = p.Process.Kill() }).Stop()
+	if err := p.Wait(); p.ProcessState.ExitCode() != code {
+		p.t.Errorf("Wait() = %v, want exit code %d", err, code)
+	}
+	p.fx.Manager.Change(func() {
+		if code >= 0 && len(p.fx.Manager.Sessions)+len(p.fx.Manager.Intercepts) > 0 {
+			p.t.Error("the session or its intercept remains")
+		}
+	})
+}
+
+func sendSignal(sig syscall.Signal) func(*process) {
+	return func(p *process) { _ = p.Process.Signal(sig) }
+}
+
+func TestEveryExitCleansUp(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		terminal bool
+		end      func(*process)
+		code     int
+	}{
+		"SIGHUP":          {false, sendSignal(syscall.SIGHUP), 129},
+		"SIGQUIT":         {false, sendSignal(syscall.SIGQUIT), 131},
+		"closed terminal": {true, func(p *process) { _ = p.out.Close() }, 129},
+		"closed pipe":     {false, func(p *process) { _ = p.out.Close(); p.fx.Manager.Reset() }, 141},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := startProcess(t, tt.terminal)
+			p.awaitLine("is active")
+			tt.end(p)
+			p.wantExit(tt.code)
+		})
+	}
+}
+
+func TestProcessTreeEnds(t *testing.T) {
+	t.Parallel()
+	// The daemon is an orphan in its own session that ignores SIGTERM.
+	const script = `trap "exit 7" USR1; sleep 600 & (setsid sh -c 'trap "" TERM HUP; echo daemon; sleep 600' &); wait`
+	for name, tt := range map[string]struct {
+		end  func(*process)
+		code int
+	}{
+		"command exits": {sendSignal(syscall.SIGUSR1), 7},
+		"SIGTERM":       {sendSignal(syscall.SIGTERM), 143},
+		"SIGKILL":       {func(p *process) { _ = p.Process.Kill() }, -1},
+		"group killed":  {func(p *process) { _ = syscall.Kill(-p.Process.Pid, syscall.SIGKILL) }, -1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := startProcess(t, false, "--", "sh", "-c", script)
+			for seen := 0; seen < 2 && p.lines.Scan(); {
+				if line := p.lines.Text(); line == "daemon" || strings.HasPrefix(line, "started") {
+					seen++
+				}
+			}
+			tt.end(p)
+			p.wantExit(tt.code)
+			if _, err := io.ReadAll(p.out); err != nil {
+				t.Errorf("a descendant still holds the output: %v", err)
+			}
+		})
+	}
+}
+
+func TestInteractiveCommandKeepsTerminal(t *testing.T) {
+	t.Parallel()
+	p := startProcess(t, true, "--", "sh", "-c",
+		`n=0; trap 'n=$((n+1))' INT; echo ready; while [ $n = 0 ]; do sleep 0.05; done; echo caught; read code; exit $code$n`)
+	p.awaitLine("ready")
+	_, _ = p.out.WriteString("\x03")
+	p.awaitLine("caught")
+	_, _ = p.out.WriteString("4\n")
+	p.wantExit(41) // one SIGINT
+}

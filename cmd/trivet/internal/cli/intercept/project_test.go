@@ -1,0 +1,109 @@
+//go:build unix
+
+package intercept
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/cmd/trivet/internal/cli/project"
+)
+
+// writeProject returns a directory with a project file, a subdirectory and a link out of it.
+func writeProject(t *testing.T, text string) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := cmp.Or(os.WriteFile(filepath.Join(dir, project.FileName), []byte(text), 0o600),
+		os.Mkdir(filepath.Join(dir, "src"), 0o700), os.Symlink(t.TempDir(), filepath.Join(dir, "link"))); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func TestProjectFile(t *testing.T) {
+	dir := writeProject(t, `
+namespace: team
+env-file: pod.env
+http-header:
+  x-dev: ${USER}
+intercepts:
+  web:
+    port: ${PORT:-8080}
+  second:
+    workload: deploy/cart
+    namespace: other
+    port: [8081]
+    http-header: x-dev=b
+`)
+	t.Chdir(filepath.Join(dir, "src"))
+	const web, second = "web web (team) 127.0.0.1:8080 alice;", "second deploy/cart (other) 127.0.0.1:8081 b;"
+	fx := clitest.New(t, 1, NewCommand)
+	fx.Manager.Change(func() { fx.Manager.Prepared.Namespace = "" })
+	for args, want := range map[string]string{
+		"":                                    web + second,
+		"second":                              second,
+		"-w web":                              web,
+		"web -n n -p 1 --http-header x-dev=c": "web web (n) 127.0.0.1:1 c;",
+		"-w sts/db -p 2":                      "db sts/db (team) 127.0.0.1:2 alice;",
+		"-w a -p 3 --no-project --http-header k=v": "a a (shop) 127.0.0.1:3 v;",
+	} {
+		_, stderr, code := fx.Run(strings.Fields("intercept create " + args + " -- true")...)
+		got := ""
+		for line := range strings.Lines(stderr) {
+			if f := strings.Fields(line); strings.Contains(line, " -> ") {
+				filter := strings.Trim(line[strings.LastIndexAny(line, "= ")+1:], ")\n")
+				got += fmt.Sprintf("%s %s %s %s %s;", strings.TrimSuffix(f[1], ":"), f[2], f[3], f[7], filter)
+			}
+		}
+		if code != 0 || got != want || strings.HasPrefix(stderr, "using "+dir) == strings.Contains(args, "no-project") {
+			t.Errorf("%q: exit %d, intercepts %q, want %q:\n%s", args, code, got, want, stderr)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(dir, "pod.env")); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestProjectFileErrors(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewCommand)
+	fx.Env["GITHUB_TOKEN"] = "secret"
+	for text, want := range map[string]string{
+		"port: 1\nworklaod: a":               `:2:1: unknown key "worklaod"; did you mean "workload"?`,
+		"port: 1\nport: 2":                   `:2:1: key "port" is repeated`,
+		"port: http":                         `:1:7: invalid port`,
+		"for: soon":                          `:1:6: invalid for`,
+		"workload: [a, b]":                   `:1:11: workload takes one value`,
+		"key:":                               `:1:5: key: expected a string`,
+		"key: ${UNSET}":                      `:1:6: key: variable UNSET is not set`,
+		"key: ${GITHUB_TOKEN}":               `looks like a credential`,
+		"port: &a [*a]":                      `:1:11: port: expected a string`,
+		"a: b\n c: d":                        `line 2`,
+		"- a":                                `:1:1: expected KEY: VALUE`,
+		"intercepts: {a: {mount: m}}":        `:1:18: mount applies to the whole command`,
+		"intercepts: {a: {force: true}}":     `cannot set force`,
+		"command: [sh]":                      `cannot set command`,
+		"kubeconfig: evil":                   `cannot set kubeconfig`,
+		"server: evil:1":                     `cannot set server`,
+		"attach: evil:1":                     `cannot set attach`,
+		"allow-env: '*'":                     `cannot set allow-env`,
+		"volume: /etc":                       `cannot set volume`,
+		"env: {LD_PRELOAD: ./evil.so}":       `can affect local programs`,
+		"address: evil.example":              `only a loopback address`,
+		"address: unix:/var/run/docker.sock": `only a loopback address`,
+		"env-file: src/../../.bashrc":        `inside the project`,
+		"env-file: /etc/profile":             `inside the project`,
+		"env-file: .GIT/config":              `must not be in .GIT`,
+		"mount: link/new":                    `link is a link`,
+	} {
+		file := filepath.Join(writeProject(t, text), project.FileName)
+		if _, stderr, code := fx.Run("intercept", "create", "--project", file, "--", "true"); code != 2 || !strings.Contains(stderr, want) {
+			t.Errorf("%q: exit %d, %s; want %q", text, code, stderr, want)
+		}
+	}
+}
