@@ -56,19 +56,26 @@ var dispositionCases = []testCase{
 	{"inconsistent agents yield NO_AGENT", func(f *fixture) {
 		a, b := f.modernAgent("web", 0), f.modernAgent("web", 1)
 		b.Version = "2.30.1"
-		f.arriveAgent(a)
-		f.arriveAgent(b)
+		f.arriveSidecar(a)
+		f.arriveSidecar(b)
 		created := f.create(f.arrive(), f.spec("one", "web"))
 		if created.GetDisposition() != manager.InterceptDispositionType_NO_AGENT || created.GetMessage() != `Agents for "web" are not consistent` {
 			f.Errorf("unexpected disposition %s, message %q", created.GetDisposition(), created.GetMessage())
 		}
 	}},
+	{"the agents of nodes may differ in version", func(f *fixture) {
+		a, b := f.modernAgent("web", 0), f.modernAgent("web", 1)
+		b.Version = "2.30.1"
+		f.arriveAgent(a)
+		f.arriveAgent(b)
+		wantEqual(f, manager.InterceptDispositionType_WAITING, f.create(f.arrive(), f.spec("one", "web")).GetDisposition())
+	}},
 	{"mechanism order does not affect consistency", func(f *fixture) {
 		a, b := f.modernAgent("web", 0), f.modernAgent("web", 1)
 		http := &manager.AgentInfo_Mechanism{Name: "http", Product: "telepresence", Version: "1"}
 		a.Mechanisms, b.Mechanisms = append(a.Mechanisms, http), append([]*manager.AgentInfo_Mechanism{http}, b.Mechanisms...)
-		f.arriveAgent(a)
-		f.arriveAgent(b)
+		f.arriveSidecar(a)
+		f.arriveSidecar(b)
 		if created := f.create(f.arrive(), f.spec("one", "web")); created.GetDisposition() != manager.InterceptDispositionType_WAITING {
 			f.Errorf("unexpected disposition %s, message %q", created.GetDisposition(), created.GetMessage())
 		}
@@ -139,12 +146,11 @@ var dispositionCases = []testCase{
 		waitState("one=ACTIVE")
 		mismatched := f.modernAgent("web", 1)
 		mismatched.Product = "other"
-		mismatchedSession := f.arriveAgent(mismatched)
+		depart := f.arriveSidecar(mismatched)
 		if got := waitState("one=NO_AGENT"); got.GetMessage() != `Agents for "web" are not consistent` {
 			f.Errorf("unexpected message %q", got.GetMessage())
 		}
-		_, err := f.node.Depart(f.ctx, mismatchedSession)
-		f.must(err)
+		f.must(depart())
 		if got := waitState("one=WAITING"); got.GetMessage() != "" {
 			f.Errorf("unexpected message %q", got.GetMessage())
 		}

@@ -407,6 +407,20 @@ func (f *fixture) arriveAgent(info *manager.AgentInfo) *manager.SessionInfo {
 	return got
 }
 
+// arriveSidecar is like arriveAgent for an agent that no node runs.
+func (f *fixture) arriveSidecar(info *manager.AgentInfo) (depart func() error) {
+	f.Helper()
+	m := managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleAgent, f.ns+"/deployment/"+info.GetName()+"/"+info.GetPodUid()))
+	session, err := m.ArriveAsAgent(f.ctx, info)
+	f.must(err)
+	depart = func() error {
+		_, err := m.Depart(context.WithoutCancel(f.ctx), session)
+		return err
+	}
+	f.Cleanup(func() { _ = depart() })
+	return depart
+}
+
 // spec returns an intercept spec for a workload's http port.
 func (f *fixture) spec(name, agent string) *manager.InterceptSpec {
 	return &manager.InterceptSpec{

@@ -125,7 +125,7 @@ var watchInterceptCases = []testCase{
 		recvUntil(f, otherWatch, "there", func(m *manager.InterceptInfoDelta) bool { return m.GetUpserts()[a.GetId()] != nil })
 		mismatched := f.modernAgent("web", 1)
 		mismatched.Version = "2.30.1"
-		f.arriveAgent(mismatched)
+		f.arriveSidecar(mismatched)
 		recvUntil(f, otherWatch, "NO_AGENT intercept hidden", func(m *manager.InterceptInfoDelta) bool { return slices.Contains(m.GetRemovals(), a.GetId()) })
 	}},
 	{"unchanged state is not resent", func(f *fixture) {
