@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -87,7 +88,12 @@ func (t *testbed) listenInSample(ip string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	ns, err := netns.Open(fmt.Sprintf("/proc/%d/ns/net", pids[0]))
+	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pids[0]))
+	if err != nil {
+		return nil, err
+	}
+	args := strings.Split(string(cmdline), "\x00")
+	ns, err := netns.Open(args[slices.Index(args, "--netns")+1])
 	if err != nil {
 		return nil, err
 	}
