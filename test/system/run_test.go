@@ -1,6 +1,8 @@
 package system
 
 import (
+	"crypto/rand"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"net"
@@ -55,6 +57,10 @@ func TestRun(t *testing.T) {
 	t.Run("outbound", func(t *testing.T) {
 		expect(t, fetch+"; exit 42", harness.Result{Code: 42, Out: "webdb"})
 		expect(t, fetch, harness.Result{Out: "webdb"}, "--network", "proxy")
+		big := make([]byte, 16<<20)
+		_, _ = rand.Read(big)
+		c.Nginx.WriteFile(t, "big", big)
+		expect(t, "curl -fsS web:8080/big | sha256sum", harness.Result{Out: fmt.Sprintf("%x  -\n", sha256.Sum256(big))})
 		expect(t, "curl -s db.data:1", harness.Result{Code: 7, Err: "cannot reach db.data:1"})
 	})
 	t.Run("UDP and --to-pod", func(t *testing.T) {

@@ -66,5 +66,8 @@ func (s *socket) write(blocks [][]byte) (int, error) {
 	if s.raw != nil {
 		return s.writeRaw(blocks)
 	}
+	if w, ok := s.Conn.(interface{ WritePrefix([][]byte) (int, error) }); ok && len(blocks) > 1 {
+		return s.guard.Write(func() (int, error) { return w.WritePrefix(blocks) })
+	}
 	return s.guard.Write(func() (int, error) { return s.Write(blocks[0]) })
 }

@@ -122,6 +122,23 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// A gatherBuffer fills two packets of the sandbox's network.
+type gatherBuffer [127 << 10]byte
+
+var gatherBuffers = sync.Pool{New: func() any { return new(gatherBuffer) }}
+
+// WritePrefix writes a prefix of blocks in one call for [carrier.Splice]. The copy costs
+// less than a packet for each block.
+func (c *watchedConn) WritePrefix(blocks [][]byte) (int, error) {
+	buf := gatherBuffers.Get().(*gatherBuffer)
+	defer gatherBuffers.Put(buf)
+	n := 0
+	for _, block := range blocks {
+		n += copy(buf[n:], block)
+	}
+	return c.Write(buf[:n])
+}
+
 func (c *watchedConn) NetConn() net.Conn { return c.Conn }
 func (c *watchedConn) CloseWrite() error { return tunnel.CloseWrite(c.Conn) }
 
