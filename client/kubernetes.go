@@ -15,14 +15,14 @@ import (
 )
 
 // A Role determines the calls that a user may make.
-type Role = pki.Role
+type Role string
 
 // The roles of users. On Kubernetes, every user has RoleClient, and RBAC grants the others.
 const (
-	RoleClient   = pki.RoleClient   // intercepts and port forwarding
-	RoleViewer   = pki.RoleViewer   // read-only access to the whole cluster
-	RoleDebug    = pki.RoleDebug    // the debug service of nodes
-	RoleOperator = pki.RoleOperator // all calls
+	RoleClient   = Role(pki.RoleClient)   // intercepts and port forwarding
+	RoleViewer   = Role(pki.RoleViewer)   // read-only access to the whole cluster
+	RoleDebug    = Role(pki.RoleDebug)    // the debug service of nodes
+	RoleOperator = Role(pki.RoleOperator) // all calls
 )
 
 const (
@@ -50,7 +50,7 @@ type Kubernetes struct {
 	Identity         string `json:"identity,omitempty"`
 
 	cluster *access.Cluster
-	roles   []Role
+	roles   []pki.Role
 	login   *access.Login // nil before Context.Login
 }
 
@@ -65,9 +65,12 @@ func loadKubernetes(opts LoadOptions) (Context, error) {
 	if err != nil {
 		return Context{}, err
 	}
-	k := &Kubernetes{Context: cluster.Context, Server: cluster.Server, User: cluster.User, cluster: cluster, roles: slices.Clone(opts.Roles)}
+	k := &Kubernetes{Context: cluster.Context, Server: cluster.Server, User: cluster.User, cluster: cluster}
+	for _, role := range opts.Roles {
+		k.roles = append(k.roles, pki.Role(role))
+	}
 	if len(k.roles) == 0 {
-		k.roles = []Role{RoleOperator, RoleClient}
+		k.roles = []pki.Role{pki.RoleOperator, pki.RoleClient}
 	}
 	return Context{Name: KubernetesContext, Namespace: cluster.Namespace, Kubernetes: k}, nil
 }
@@ -95,7 +98,7 @@ func (c Context) Login(ctx context.Context) (Context, error) {
 
 func (c Context) withLogin(login *access.Login) Context {
 	k, id := *c.Kubernetes, login.Source.Credentials().ID
-	k.login, k.User, k.ManagerNamespace, k.Role, k.Identity = login, login.User, login.Installation().Namespace, id.Role, id.String()
+	k.login, k.User, k.ManagerNamespace, k.Role, k.Identity = login, login.User, login.Installation().Namespace, Role(id.Role), id.String()
 	c.Kubernetes = &k
 	if len(c.Servers) == 0 {
 		c.Servers = slices.Clone(login.Installation().Servers)

@@ -53,7 +53,7 @@ func (u *user) awaitLogin(t *testing.T, name string, role pki.Role) {
 		if got.User != name || !strings.HasSuffix(got.Identity, "/"+pki.KubernetesName(name)) {
 			t.Fatalf("logged in as %+v, want user %s", got, name)
 		}
-		if got.Role != role || r.Err != "" {
+		if pki.Role(got.Role) != role || r.Err != "" {
 			return fmt.Errorf("role = %s, want %s; standard error: %s", got.Role, role, r.Err)
 		}
 		return nil
