@@ -15,6 +15,7 @@ import (
 	"trivet/node/traffic/agent/agentapi"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
+	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
@@ -63,8 +64,8 @@ type Config struct {
 	Logger  *slog.Logger
 	Metrics *Metrics
 	// Activated is closed when the previous traffic process has yielded the pod with
-	// its ports still armed. Until then the agent only watches intercepts. It is nil
-	// if there is no previous process.
+	// its ports still armed. Until then the agent only watches intercepts and probes.
+	// It is nil if there is no previous process.
 	Activated <-chan struct{}
 }
 
@@ -143,6 +144,7 @@ type agentActor struct {
 	pendingBackend  atomic.Pointer[steal.Backend]
 	service         *agentapi.Service // nil if disabled
 	pod             *forward.Pod      // nil until attached
+	standby         *probes.Guard     // non-nil only before a handover
 	attachErr       error             // last attach error
 	backoff         retry.Backoff
 	intercepts      []*manager.InterceptInfo
@@ -230,6 +232,7 @@ func (a *agentActor) Handle(ctx *actor.Ctx[Msg], m Msg) error {
 			m.intercepts = nil
 		}
 		a.intercepts, a.hasSnapshot, a.snapshotCurrent = m.intercepts, true, true
+		a.watchProbesOnStandby()
 		a.markSynced()
 		a.recordLeases()
 		a.expireLeases()
@@ -280,6 +283,7 @@ func (a *agentActor) Stop(*actor.Ctx[Msg], actor.Reason) {
 	a.cancelActive()
 	a.cfg.Metrics.armed.Sub(float64(len(a.armed)))
 	a.resumeReplaced()
+	a.endStandby()
 	if a.pod != nil {
 		a.pod.Routes.Close()
 		a.pod.Release()
@@ -343,6 +347,7 @@ func (a *agentActor) onAttached(ctx *actor.Ctx[Msg], m attachResult) {
 	})
 	// Set the routes before accepting: connections may already be queued.
 	a.reconcile(ctx)
+	a.endStandby()
 	loop := a.cfg.Forwarder.AcceptLoop(a.pod, a.cfg.Heartbeat)
 	ctx.Go("accept", func(ctx context.Context) Msg {
 		loop(ctx)

@@ -23,6 +23,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/proxy"
 	"trivet/node/workload"
+	"trivet/proto/telepresence/manager"
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
@@ -53,6 +54,10 @@ type fixtureOptions struct {
 	pod func(*workload.Pod)
 	// replace is passed as Config.Replace.
 	replace func(uid string, containers []string) <-chan error
+	// activated is passed as Config.Activated.
+	activated <-chan struct{}
+	// intercepts exist before the agent starts.
+	intercepts []*manager.InterceptInfo
 }
 
 type attachFunc = func(context.Context, *workload.Pod) (steal.Backend, error)
@@ -83,8 +88,9 @@ func newFixture(t *testing.T, o fixtureOptions) *fixture {
 	if o.pod != nil {
 		o.pod(r.pod)
 	}
+	r.manager.SetIntercepts(o.intercepts...)
 	r.agent, err = Spawn(system, Config{
-		Pod: r.pod, Node: "node-a", Version: "1.0.0", Pool: pool, Attach: attach,
+		Pod: r.pod, Node: "node-a", Version: "1.0.0", Pool: pool, Attach: attach, Activated: o.activated,
 		Replace: o.replace, Heartbeat: h, Forwarder: forwarder, Logger: logger, Metrics: r.metrics,
 	})
 	if err != nil {

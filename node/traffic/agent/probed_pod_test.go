@@ -25,6 +25,7 @@ import (
 	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
+	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/wait"
 )
@@ -69,6 +70,9 @@ type probedOptions struct {
 	hostPID bool
 	maxOpen int
 	replace func(uid string, containers []string) <-chan error
+	// activated and intercepts are as in fixtureOptions.
+	activated  <-chan struct{}
+	intercepts []*manager.InterceptInfo
 }
 
 // forEachBackend runs test with a new pod for each kernel backend.
@@ -99,8 +103,10 @@ func newProbedPod(t *testing.T, backend string, o probedOptions) *probedPod {
 	t.Cleanup(p.laptop.Close)
 	p.client = startNativeClient(t, p.laptop.Listener.Addr().String())
 	p.fixture = newFixture(t, fixtureOptions{
-		forwarder: forward.Config{Carriers: p.client.node, MaxOpen: o.maxOpen},
-		replace:   o.replace,
+		forwarder:  forward.Config{Carriers: p.client.node, MaxOpen: o.maxOpen},
+		replace:    o.replace,
+		activated:  o.activated,
+		intercepts: o.intercepts,
 		wrap: func(attachFunc) attachFunc {
 			return func(context.Context, *workload.Pod) (steal.Backend, error) { return p.backend, nil }
 		},

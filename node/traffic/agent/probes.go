@@ -30,6 +30,51 @@ func (a *agentActor) watchProbes(p plan) error {
 	return nil
 }
 
+// watchProbesOnStandby starts recognizing probes before the previous process yields the pod.
+// Probes that connect during the handover wait in the accept queue, and a Guard that starts
+// later would send them to the client.
+func (a *agentActor) watchProbesOnStandby() {
+	if !a.inherits.Load() {
+		return
+	}
+	p, ports := decide(a.cfg.Pod, nil, a.intercepts), map[uint16]probes.Port{}
+	for port := range p.armedPorts() {
+		if port.Protocol == steal.TCP {
+			ports[port.Number] = probes.Port{}
+		}
+		if !p.Ports[port].Replace {
+			continue
+		}
+		for _, c := range a.cfg.Pod.Containers {
+			for _, probe := range c.Spec.GetProbes() {
+				ports[uint16(probe.GetPort())] = probes.Port{}
+			}
+		}
+	}
+	if a.standby == nil {
+		a.standby = probes.NewGuard(a.cfg.Pod, nil)
+	}
+	if err := a.standby.Watch(ports); err != nil {
+		a.cfg.Logger.Warn("failed to watch probes before handover", "err", err)
+	}
+}
+
+// endStandby passes the probes seen on standby to the pod, if it is attached.
+func (a *agentActor) endStandby() {
+	var err error
+	switch {
+	case a.standby == nil:
+	case a.pod == nil:
+		err = a.standby.Close()
+	default:
+		err = a.pod.Probes.Inherit(a.standby)
+	}
+	a.standby = nil
+	if err != nil {
+		a.cfg.Logger.Warn("failed to stop standby probe tracer", "err", err)
+	}
+}
+
 // warnAboutProbes tells the owners in p how the protection of probes limits their intercepts.
 func (a *agentActor) warnAboutProbes(p plan) {
 	warn := func(port forward.Port, t forward.Target) {

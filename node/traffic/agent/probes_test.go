@@ -4,11 +4,13 @@ import (
 	"net/netip"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 
 	"trivet/internal/existing"
 	"trivet/internal/interceptmd"
 	"trivet/internal/netns"
+	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -169,6 +171,30 @@ func TestNodeAnswersProbesOfReplacedContainer(t *testing.T) {
 		p.expect("app", p.kubelet, "POD:8000/pooled")
 		p.expect(refused, p.kubelet, "POD:8443/")
 	})
+}
+
+func TestProbesQueuedDuringHandover(t *testing.T) {
+	t.Parallel()
+	activated := make(chan struct{})
+	intercept := fakemanager.NewIntercept("client-1", "one", "echo", native, withReplace)
+	intercept.Disposition = active
+	p := newProbedPod(t, steal.NameSkLookup, probedOptions{
+		app: append(httpProbe(8080, "/"), httpProbe(8443, "/")...), replace: new(fakePauser).replace,
+		activated: activated, intercepts: []*manager.InterceptInfo{intercept},
+	})
+	<-p.agent.Synced()
+	for _, port := range []uint16{8080, 8443} { // as the previous process leaves them
+		if err := arm(p.pod, p.backend, forward.Port{Number: port, Protocol: steal.TCP}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	callers.Go(func() { p.expect(answered, p.kubelet, "POD:8080/") })
+	callers.Go(func() { p.expect(answered, p.kubelet, "https://POD:8443/") })
+	callers.Go(func() { p.expect("laptop", p.curl, "POD:8080/") })
+	wait.Until(t, "all connections are queued", func() bool { return p.countStolen() >= 3 })
+	close(activated)
 }
 
 func TestReplaceFindsContainerOfUndeclaredPort(t *testing.T) {

@@ -48,6 +48,8 @@ type Guard struct {
 	probes  []*nodev1.Probe // of all containers
 	// hasExec is set if an exec probe may use the network.
 	hasExec bool
+	// inherited knows the probes that connected before g watched any port. It may be nil.
+	inherited atomic.Pointer[tracer.Tracer]
 
 	// host is nil until a port is watched.
 	host  atomic.Pointer[hostState]
@@ -84,7 +86,8 @@ type portState struct {
 	probed, forwardedTLS bool
 }
 
-// NewGuard returns a Guard that watches no ports. The caller must close it.
+// NewGuard returns a Guard that watches no ports. Without a backend, it exempts no probe
+// from being stolen. The caller must close it.
 func NewGuard(pod *workload.Pod, backend steal.Backend) *Guard {
 	g := &Guard{pod: pod, backend: backend}
 	for _, c := range pod.Containers {
@@ -184,6 +187,17 @@ func (g *Guard) startTracer(k kubelet) (*tracer.Tracer, error) {
 	return tracer.Start(cfg)
 }
 
+// Inherit takes ownership of standby, stops it, and recognizes the probes that it has seen.
+// Call it at most once, after Watch.
+func (g *Guard) Inherit(standby *Guard) error {
+	h := standby.host.Load()
+	if h == nil || h.tracer == nil {
+		return nil
+	}
+	g.inherited.Store(h.tracer)
+	return h.tracer.Detach()
+}
+
 // Linger waits until the next traffic process has had time to start its own Guard.
 func (g *Guard) Linger(ctx context.Context) {
 	if g.host.Load() == nil {
@@ -196,7 +210,13 @@ func (g *Guard) Linger(ctx context.Context) {
 }
 
 // Close stops recognizing probes in the kernel.
-func (g *Guard) Close() error { return g.host.Load().close() }
+func (g *Guard) Close() error {
+	err := g.host.Load().close()
+	if t := g.inherited.Load(); t != nil {
+		err = errors.Join(err, t.Close())
+	}
+	return err
+}
 
 func (h *hostState) close() error {
 	if h == nil || h.tracer == nil {

@@ -38,6 +38,9 @@ func (g *Guard) RouteConn(conn net.Conn, src, dst netip.AddrPort) *Route {
 
 // IsProbe reports whether the socket with the given SO_COOKIE is known to serve a probe.
 func (g *Guard) IsProbe(cookie uint64) bool {
+	if t := g.inherited.Load(); t != nil && t.IsProbe(cookie) {
+		return true
+	}
 	h := g.host.Load()
 	return h != nil && h.tracer != nil && h.tracer.IsProbe(cookie)
 }

@@ -159,6 +159,13 @@ func (t *Tracer) IsExecWaiting(maxAge time.Duration) bool {
 	return unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) == nil && time.Duration(now.Nano()-state.LastConnect) < maxAge
 }
 
+// Detach stops tracing, but IsProbe keeps recognizing earlier probes. It is idempotent.
+func (t *Tracer) Detach() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.link.Close()
+}
+
 // Close detaches the program. It is idempotent.
 func (t *Tracer) Close() error {
 	t.mu.Lock()
