@@ -393,7 +393,7 @@ func (a *agentActor) reconcile(ctx *actor.Ctx[Msg]) {
 				a.existingNotes[port] = a.handleExisting(ctx, forward.Rule{Target: s.Target, Port: port})
 			}
 			// Approve a replacement only once the container is paused.
-			if s.Waiting && !(s.Replace && a.replaced.pending) {
+			if s.Waiting && !(s.Replace && a.replaced.pending) && !a.deferApproval(ctx, s.Target) {
 				a.submitReview(ctx, s.Intercept, a.approvalReview(port, s.Target, a.existingNotes[port]))
 			}
 		case s.Waiting:

@@ -21,18 +21,34 @@ const (
 	reviewCooldown = 2 * time.Second
 	// reviewRetryDelay is the delay after a failed review RPC.
 	reviewRetryDelay = 100 * time.Millisecond
+	// approvalDelay is how long a pod whose container is not running leaves the approval
+	// to other pods.
+	approvalDelay = 3 * time.Second
 )
 
 // reviewState tracks the review of a waiting intercept.
 type reviewState struct {
 	sending bool
-	// until is the earliest time to resend it.
+	// until is the earliest time to send it.
 	until time.Time
+}
+
+// deferApproval reports whether the approval of t must wait. The first approval supplies the
+// environment, which should not come from a pod that is stuck in a rollout.
+func (a *agentActor) deferApproval(ctx *actor.Ctx[Msg], t forward.Target) bool {
+	if c := findContainer(a.cfg.Pod, t.Container); c.Spec == nil || c.PID() > 0 {
+		return false
+	}
+	if a.reviews[t.Intercept] == nil {
+		a.reviews[t.Intercept] = &reviewState{until: time.Now().Add(approvalDelay)}
+		ctx.After(approvalDelay, recheck{})
+	}
+	return time.Now().Before(a.reviews[t.Intercept].until)
 }
 
 // approvalReview returns the review that activates s.
 func (a *agentActor) approvalReview(port forward.Port, s forward.Target, existingNote string) *manager.ReviewInterceptRequest {
-	message := "served on node " + a.cfg.Node + " by " + a.pod.Backend.Name()
+	message := "confirmed by node " + a.cfg.Node + " (" + a.pod.Backend.Name() + ")"
 	if port.Protocol == steal.TCP {
 		if err := a.pod.Backend.CheckSourceIP(netip.AddrPortFrom(a.cfg.Pod.IP, port.Number)); err != nil {
 			message += "; " + err.Error()

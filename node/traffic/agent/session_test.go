@@ -14,6 +14,7 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/manager"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/fakemanager"
 	"trivet/test/wait"
 )
@@ -60,6 +61,19 @@ func TestAgentInfo(t *testing.T) {
 	}
 }
 
+func TestPodWithoutContainerApprovesLast(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, fixtureOptions{pod: func(pod *workload.Pod) { pod.Containers[0].Spec = &nodev1.ContainerSpec{} }})
+	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo"))
+	r.awaitArmed(1)
+	r.manager.SetIntercepts()
+	r.awaitArmed(0)
+	if n := metricValue(t, r.metrics.reviews.WithLabelValues(active.String())); n != 0 {
+		t.Errorf("sent %v approvals without waiting for other pods, want 0", n)
+	}
+	r.activate() // no other pod approves
+}
+
 func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, fixtureOptions{})
@@ -69,7 +83,7 @@ func TestWaitingInterceptIsArmedThenApproved(t *testing.T) {
 	reviews := r.manager.State().Reviews
 	want := []*manager.ReviewInterceptRequest{{
 		Session: &manager.SessionInfo{SessionId: session}, Id: "client-1:one", Disposition: active,
-		Message: "served on node node-a by proxy; source IP addresses are not preserved: the proxy connects from outside the pod" +
+		Message: "confirmed by node node-a (proxy); source IP addresses are not preserved: the proxy connects from outside the pod" +
 			"; 1 existing connection: left with the application",
 		PodIp: "10.1.2.3", MechanismArgsDesc: "all TCP connections",
 		Environment: map[string]string{"TELEPRESENCE_CONTAINER": "app"},

@@ -117,7 +117,7 @@ func (a *agentActor) reviewShared(ctx *actor.Ctx[Msg], p plan, failed map[forwar
 			if state == nil || !state.rule.Equal(s.Rule) {
 				state = a.startShared(ctx, s)
 			}
-			if a.shared[id] = state; s.Waiting && !s.Away {
+			if a.shared[id] = state; s.Waiting && !s.Away && !a.deferApproval(ctx, s.Target) {
 				review := a.approvalReview(s.Port, s.Target, state.existingNote)
 				review.MechanismArgsDesc = describeRule(s.Rule)
 				a.submitReview(ctx, id, review)
