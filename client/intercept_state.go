@@ -221,9 +221,17 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 	case manager.InterceptDispositionType_REMOVED:
 		it.handleRemoval(false)
 	default:
-		it.fail(errs.New(codes.FailedPrecondition, ReasonRefused, "intercept %q: %s", it.spec.Name, stateText(info)).
-			WithHint("run trivet intercept list to check for conflicting intercepts"))
+		it.fail(refusalError(it.spec.Name, stateText(info)))
 	}
+}
+
+// refusalError converts an agent's rejection, in which a hint may follow a semicolon.
+func refusalError(name, text string) *errs.Error {
+	message, hint, _ := strings.Cut(text, "; ")
+	if strings.HasPrefix(text, "Conflicts with") { // prescribed by Telepresence
+		message, hint = text, "run `trivet intercept list` to check for conflicting intercepts"
+	}
+	return errs.New(codes.FailedPrecondition, ReasonRefused, "intercept %q: %s", name, message).WithHint("%s", hint)
 }
 
 // stateText describes the state of an intercept for users.

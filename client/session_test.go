@@ -289,6 +289,19 @@ func TestInterceptStateEvents(t *testing.T) {
 	}
 }
 
+func TestRefusalHint(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"pod web-0 cannot be intercepted: it uses the host network":      "",
+		`cannot replace container "app"; intercept it without --replace`: "intercept it without --replace",
+		`Conflicts with the currently-served intercept "a:b"`:            "run `trivet intercept list` to check for conflicting intercepts",
+	} {
+		if got := refusalError("api", text).Hint; got != want {
+			t.Errorf("hint for %q = %q, want %q", text, got, want)
+		}
+	}
+}
+
 func TestInterceptRemovedRemotely(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 1)

@@ -164,7 +164,7 @@ func allFailed(probes []probe) error {
 				text += "; " + render.Cause(p.err)
 			}
 			all.Message += text
-			return all.WithHint("check that the servers are running and that 'trivet context show' has their addresses")
+			return all.WithHint("%s", cmp.Or(first.Hint, "run `trivet doctor`"))
 		}
 	}
 	return probes[0].err

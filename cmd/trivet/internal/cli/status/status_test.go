@@ -43,7 +43,7 @@ func TestStatus(t *testing.T) {
 	}
 	fx.Manager.Server("s1").Kill()
 	out, stderr, code := fx.Run("status")
-	if code != 6 || out != "" || !strings.Contains(stderr, "none of 3 servers responded") || !strings.Contains(stderr, "Hint:") {
+	if code != 6 || out != "" || !strings.Contains(stderr, "none of 3 servers responded") || !strings.Contains(stderr, "that the addresses are correct") {
 		t.Errorf("without servers: exit %d, %q, %q", code, out, stderr)
 	}
 }
