@@ -343,9 +343,12 @@ func (e *Env) startSample(ctx context.Context) error {
 	if err := e.Sample.WaitHTTP(ctx, e.URLs[0]); err != nil {
 		return err
 	}
-	if _, err := http.Get(e.URLs[1]); err != nil {
-		e.URLs = e.URLs[:1] // IPv6 is unavailable
+	// Every intercept would warn about a connection that is left open.
+	hc := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	if resp, err := hc.Get(e.URLs[1]); err == nil {
+		return resp.Body.Close()
 	}
+	e.URLs = e.URLs[:1] // IPv6 is unavailable
 	return nil
 }
 

@@ -24,7 +24,7 @@ func TestAPIDocs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sh := &docShell{dir: harness.Dir(t), setup: fmt.Sprintf(`trivet() { %q "$@"; }`, harness.Binary(t))}
+	sh := &docShell{dir: harness.Dir(t), setup: fmt.Sprintf(`trivet() { %q "$@"; };`, harness.Binary(t))}
 	dev := harness.Launch(t, harness.Command{Name: "dev", Path: harness.Binary(t), Args: []string{"dev", "--dir", filepath.Join(sh.dir, ".trivet")}})
 	wait.For(t, time.Minute, "trivet dev is ready", func() error {
 		if out := dev.Stderr(); !strings.Contains(out, "Ctrl") {
@@ -32,6 +32,11 @@ func TestAPIDocs(t *testing.T) {
 		}
 		return nil
 	})
+
+	const intercept = "TRIVET_CONFIG=.trivet/context.yaml trivet intercept create -w sample -p 9 -- true"
+	if out, err := sh.run(t, intercept); err != nil || strings.Contains(out, "existing connection") {
+		t.Errorf("the sample must start without connections: %v\n%s", err, out)
+	}
 
 	examples := 0
 	for _, block := range regexp.MustCompile("(?s)```(sh|console)(\n.*?)```").FindAllStringSubmatch(string(doc), -1) {
