@@ -51,7 +51,7 @@ func (o *Options) selects(name string) bool {
 	switch {
 	case matchAny(o.exclude, name):
 		return false
-	case name == "PATH" || name == "HOME":
+	case name == "PATH" || name == "HOME" || name == "HOSTNAME":
 		return slices.Contains(o.allow, name) // every container has them, so they merit no warning
 	}
 	return len(o.include) == 0 || matchAny(o.include, name)

@@ -43,3 +43,11 @@ func TestFilterEnv(t *testing.T) {
 	}
 	check("A", "x\x00BASH_ENV=y", false, "*")
 }
+
+func TestVariablesOfEveryPodAreIgnored(t *testing.T) {
+	for _, name := range []string{"PATH", "HOME", "HOSTNAME"} {
+		if new(Options).selects(name) || !(&Options{allow: []string{name}}).selects(name) {
+			t.Errorf("%s must be ignored unless --allow-env names it", name)
+		}
+	}
+}
