@@ -21,6 +21,9 @@ const (
 	// about as long.
 	connectGrace = 3 * time.Second
 	connectTrips = 8
+	// removalGrace is how long an intercept stays active after the session has lost its
+	// last node. The cause, such as a deletion, arrives on another stream.
+	removalGrace = time.Second
 	// readinessInterval is the resolution of connectGrace and of leases.
 	readinessInterval = 250 * time.Millisecond
 )
@@ -35,6 +38,8 @@ type nodeStatus struct {
 	connecting <-chan struct{}
 	// settling is set while a pod is within connectGrace of needing an agent.
 	settling bool
+	// emptied is set while a session without nodes is within removalGrace.
+	emptied bool
 	// err describes one of the nodes without a carrier, if any.
 	err *errs.Error
 }
@@ -59,8 +64,14 @@ func (s *Session) monitorReadiness(ctx context.Context) {
 	ticker := time.NewTicker(readinessInterval)
 	defer ticker.Stop()
 	outages, problems := map[string]outage{}, map[string]outage{}
+	var lastReady time.Time
 	for {
 		status := s.checkNodes(outages)
+		if status.ready > 0 {
+			lastReady = time.Now()
+		} else {
+			status.emptied = status.err == nil && time.Since(lastReady) < removalGrace
+		}
 		status.settling = s.checkProblems(problems)
 		cutOff := false
 		for _, it := range s.listIntercepts() {
@@ -158,7 +169,7 @@ func (it *Intercept) updateReadiness(status nodeStatus) (cutOff bool) {
 	if it.ended || it.info.GetDisposition() != manager.InterceptDispositionType_ACTIVE || status.connecting != nil || status.settling && !it.active {
 		return false
 	}
-	if active := status.ready > 0; active != it.active {
+	if active := status.ready > 0; active != it.active && !status.emptied {
 		e := Event{Kind: EventWaiting, Intercept: it.spec.Name, Message: waitingForTunnel}
 		if it.active = active; active {
 			e.Kind, e.Message = EventActive, stateText(it.info)
