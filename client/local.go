@@ -167,6 +167,9 @@ func isNoListener(err error) bool {
 
 // explain converts a dial error for the user.
 func (p *localPort) explain(err error) *errs.Error {
+	if e, ok := errors.AsType[*errs.Error](err); ok { // from InterceptSpec.Dial
+		return e
+	}
 	if !isNoListener(err) {
 		return errs.New(codes.Unavailable, ReasonNoListener, "connect to %s: %w", p.addresses[0], err)
 	}

@@ -31,7 +31,7 @@ func (p *Pod) Dial(ctx context.Context, network string, to netip.AddrPort) (net.
 	st, err := p.openStream(ctx, &carrierv1.PodStream{Action: &carrierv1.PodStream_Dial{Dial: req}})
 	switch {
 	case errs.Reason(err) == "OUTBOUND_NOT_ALLOWED":
-		return nil, errs.From(err).WithHint("a pod or a port of a Service requires the verb connect in its namespace; " +
+		return nil, errs.From(err).WithHint("check that the Service declares this port and that you have the verb connect in its namespace; " +
 			"an operator can open other addresses with podEgress (docs/run.md)")
 	case err != nil:
 		return nil, err

@@ -100,6 +100,12 @@ func TestRun(t *testing.T) {
 		_ = conn.Close()
 		p.wantExit(t, 0, "")
 	})
+	t.Run("command does not listen", func(t *testing.T) {
+		p := start(t, "curl -s web:8080; exec sleep 1000", "-p", "80:"+harness.PortName, "--hold", "0")
+		p.await(t, "the command is not listening on port 80")
+		_ = p.Signal(syscall.SIGTERM)
+		p.wantExit(t, 128+int(syscall.SIGTERM), "")
+	})
 	t.Run("killed", func(t *testing.T) {
 		p, pid := start(t, "setsid sleep 1000 & echo child $! .; wait"), 0
 		_, _ = fmt.Sscan(p.await(t, `child (\d+) `)[1], &pid)

@@ -2,6 +2,7 @@ package run
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"os/exec"
@@ -112,10 +113,16 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 	if err != nil {
 		return nil, err
 	}
-	if s := r.sandbox.Load(); s != nil {
-		return s.Dial(ctx, network, to)
+	s := r.sandbox.Load()
+	if s == nil {
+		return nil, sockerr.ConnRefused
 	}
-	return nil, sockerr.ConnRefused
+	conn, err := s.Dial(ctx, network, to)
+	if errors.Is(err, sockerr.ConnRefused) {
+		err = errs.New(codes.FailedPrecondition, client.ReasonNoListener, "the command is not listening on port %d: %w", to.Port(), sockerr.ConnRefused).
+			WithHint("for a server outside the command, such as a Docker container, use trivet intercept create")
+	}
+	return conn, err
 }
 
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (*exec.Cmd, error) {
