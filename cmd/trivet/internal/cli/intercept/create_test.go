@@ -231,7 +231,7 @@ func TestCreateRunsCommand(t *testing.T) {
 		}
 	}
 	_, stderr, code = fx.Run("intercept", "create", "api", "--workload", "web", "--port", "9", "--", "no-such-command")
-	if code != 3 || !strings.Contains(stderr, "no-such-command") {
+	if code != 3 || !strings.Contains(stderr, "no-such-command") || strings.Contains(stderr, "is active") {
 		t.Errorf("unknown command: exit %d, %s", code, stderr)
 	}
 	// Losing the intercept terminates the command.

@@ -198,6 +198,9 @@ func (r *reporter) created(i *client.Intercept) {
 	}
 	text := fmt.Sprintf("intercept %s: %s (%s) port %s -> %s", spec.GetName(), spec.GetAgent(), spec.GetNamespace(),
 		port, i.Spec().LocalAddress(i.Spec().LocalPort))
+	for _, p := range i.Spec().ExtraPorts {
+		text += fmt.Sprintf(", port %s -> %s", p.Remote, i.Spec().LocalAddress(p.Local))
+	}
 	if traffic := describeTraffic(i.Spec().Filter.String(), i.Spec().Wiretap); traffic != "" {
 		text += " (" + traffic + ")"
 	}

@@ -38,6 +38,26 @@ func (rt *Runtime) notify(signals ...os.Signal) <-chan os.Signal {
 	return c
 }
 
+// checkCommand finds a mistyped program before an intercept disturbs the workload. It
+// accepts any path, which may be in a volume.
+func checkCommand(command []string) error {
+	if len(command) == 0 {
+		return nil
+	}
+	if err := exec.Command(command[0]).Err; err != nil {
+		return newStartError(err)
+	}
+	return nil
+}
+
+func newStartError(err error) error {
+	code := codes.FailedPrecondition
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, exec.ErrNotFound) {
+		code = codes.NotFound
+	}
+	return errs.New(code, "COMMAND_NOT_STARTED", "start command: %w", err)
+}
+
 // runCommand runs cmd and returns its exit code as a [cli.ExitStatus]. If the intercepts
 // end first, it stops the command and returns their error.
 func (rt *Runtime) runCommand(ctx context.Context, cmd *exec.Cmd, name string) error {
@@ -51,11 +71,7 @@ func (rt *Runtime) runCommand(ctx context.Context, cmd *exec.Cmd, name string) e
 	}
 	tree, err := proctree.Start(cmd)
 	if err != nil {
-		code := codes.FailedPrecondition
-		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, exec.ErrNotFound) {
-			code = codes.NotFound
-		}
-		return errs.New(code, "COMMAND_NOT_STARTED", "start command: %w", err)
+		return newStartError(err)
 	}
 	for _, f := range rt.afterStart {
 		if err := f(); err != nil {

@@ -109,6 +109,9 @@ func (o *Options) validate(job Job) error {
 	if _, err := parsePodPorts(o.toPod); err != nil {
 		return err
 	}
+	if err := checkCommand(job.Command); err != nil {
+		return err
+	}
 	if o.attach != "" {
 		if err := client.ValidateAddress(o.attach); err != nil {
 			return err
@@ -143,8 +146,11 @@ func (t *target) buildSpec(job Job) (client.InterceptSpec, error) {
 		return spec, err
 	case len(t.ports) > 0:
 		return spec, spec.Validate()
-	case !job.PortOptional || t.replace || t.lease > 0 || t.address != "" || describeTraffic(spec.Filter.String(), spec.Wiretap) != "":
+	case !job.PortOptional:
 		return spec, cli.Usagef("--port is required").WithHint("specify the port that your process listens on, for example --port 8080")
+	case t.replace || t.lease > 0 || t.address != "" || describeTraffic(spec.Filter.String(), spec.Wiretap) != "":
+		return spec, cli.Usagef("--port is required with a filter, --wiretap, --replace, --for or --address").
+			WithHint("add the port that the command listens on, or omit those flags to intercept nothing")
 	}
 	return spec, nil
 }

@@ -25,6 +25,10 @@ import (
 type projectLoader struct {
 	file  *project.File
 	flags *pflag.FlagSet // of the command
+	// noIntercept limits the settings of a target to its namespace.
+	noIntercept bool
+	// skippedPort is set if noIntercept has overridden a port.
+	skippedPort bool
 	// applied lists the settings that took effect, as flags.
 	applied []string
 }
@@ -40,6 +44,8 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 		return nil, "", err
 	}
 	l := &projectLoader{file: file, flags: cmd.Flags()}
+	// "run -w web -- psql" must not take the traffic of web, in whichever directory it runs.
+	l.noIntercept = job.PortOptional && o.target.workload != "" && len(o.target.ports) == 0 && o.name == ""
 	perTarget := new(target).newFlagSet()
 	shared := slices.DeleteFunc(slices.Clone(file.Settings), func(s project.Setting) bool {
 		return perTarget.Lookup(s.Name) != nil || !l.isRelevant(s.Name, job)
@@ -59,7 +65,15 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 		targets = append(targets, t)
 	}
 	a.Flags.Namespace = cmp.Or(a.Flags.Namespace, commonNamespace(targets))
-	return targets, strings.TrimSuffix("using "+file.Path+": "+strings.Join(l.applied, " "), ": "), nil
+	return targets, l.formatNotice(), nil
+}
+
+func (l *projectLoader) formatNotice() string {
+	notice := strings.TrimSuffix("using "+l.file.Path+": "+strings.Join(l.applied, " "), ": ")
+	if l.skippedPort {
+		notice += " (nothing is intercepted; omit --workload to use the file's ports)"
+	}
+	return notice
 }
 
 // isRelevant is false for a setting that is meant for other commands. As a flag, it would
@@ -197,7 +211,12 @@ func (l *projectLoader) buildTarget(entry project.Intercept) (t *target, err err
 			err = errors.Join(err, to.Value.Set(from.Value.String()))
 		}
 	})
-	err = cmp.Or(err, l.apply(flags, slices.Concat(entry.Settings, l.file.Settings)))
+	settings := slices.Concat(entry.Settings, l.file.Settings)
+	if l.noIntercept {
+		l.skippedPort = l.skippedPort || slices.ContainsFunc(settings, func(s project.Setting) bool { return s.Name == "port" })
+		settings = slices.DeleteFunc(settings, func(s project.Setting) bool { return s.Name != "namespace" })
+	}
+	err = cmp.Or(err, l.apply(flags, settings))
 	if len(l.file.Intercepts) > 0 {
 		t.workload = cmp.Or(t.workload, entry.Name)
 	}

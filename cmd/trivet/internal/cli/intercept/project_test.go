@@ -10,6 +10,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
+
+	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/cmd/trivet/internal/cli/project"
 )
@@ -66,6 +69,30 @@ intercepts:
 	}
 	if _, err := os.Stat(filepath.Join(dir, "pod.env")); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestProjectFileWithOptionalPort(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, func(a *cli.App) *cobra.Command {
+		var o Options
+		cmd := &cobra.Command{Use: "run", RunE: func(cmd *cobra.Command, args []string) error {
+			return o.Run(a, cmd, Job{Command: args, PortOptional: true})
+		}}
+		o.AddFlags(a, cmd)
+		return cmd
+	})
+	const both, none = "127.0.0.1:8080, port 81 -> 127.0.0.1:8081 (key=k)", ": --namespace=team (nothing is intercepted"
+	for _, text := range []string{"workload: web\nport: [8080, '8081:81']", "intercepts: {web: {port: [8080, '8081:81']}}\nport: 2"} {
+		file := filepath.Join(writeProject(t, "namespace: team\nkey: k\n"+text), project.FileName)
+		for args, want := range map[string]string{
+			"": both, "--name web": both, "-w web -p 1": "127.0.0.1:1 (key=k)", "-w web": none, "-w db": none,
+		} {
+			_, stderr, code := fx.Run(append([]string{"run", "--project", file}, strings.Fields(args+" -- true")...)...)
+			if code != 0 || !strings.Contains(stderr, want) || strings.Contains(stderr, "is active") == (want == none) {
+				t.Errorf("%q with %q: exit %d, want %q in:\n%s", args, text, code, want, stderr)
+			}
+		}
 	}
 }
 
