@@ -7,7 +7,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build help demo demo-kubernetes image gen fmt check deps test test-unit test-system proof fuzz bench clean
+.PHONY: build help demo demo-kubernetes image gen fmt check deps test test-unit test-system test-kubernetes proof fuzz bench clean
 
 build: ## Build bin/trivet and bin/trivet-bench
 	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet ./cmd/trivet-bench
@@ -39,14 +39,17 @@ check: ## Run linters, cross-builds and the generated-code check
 deps: ## Install the programs for tests and code generation (needs root)
 	bash .ci/deps
 
-test: ## Run unit tests, system tests and short fuzzing (needs root)
-	bash .ci/test unit system fuzz
+test: ## Run unit, system and Kubernetes tests, and short fuzzing (needs root)
+	bash .ci/test unit system kubernetes fuzz
 
 test-unit: ## Run the quick tests (no root; installs nothing)
 	bash .ci/test unit
 
 test-system: ## Run the tests that use real servers, nodes and the kernel (needs root)
 	bash .ci/test system
+
+test-kubernetes: ## Run the tests on a real Kubernetes cluster (needs root)
+	bash .ci/test kubernetes
 
 proof: build ## Run the long failure tests in docs/proofs.md (needs root)
 	bash .ci/proof
