@@ -26,6 +26,8 @@ server:
   # Scales the Raft timeouts, from 1 to 10. The default tolerates shared CPUs and
   # network volumes. Failover after a crash does not wait for these timeouts.
   raftMultiplier: 5
+  # Open connections per server. Allow 15 for each node.
+  maxConnections: 15000
   storage:
     size: 2Gi
     # Defaults to the cluster's default StorageClass.

@@ -10,6 +10,8 @@ peers:
     address: traffic-manager-{{ . }}{{ include "trivet.addressSuffix" $ }}
   {{- end }}
 raftMultiplier: {{ .Values.server.raftMultiplier }}
+limits:
+  connections: {{ int .Values.server.maxConnections }}
 kubernetes:
   namespace: {{ .Release.Namespace | quote }}
   clusterName: {{ .Values.clusterName | quote }}
