@@ -18,7 +18,7 @@ import (
 	"trivet/test/wait"
 )
 
-var sharedRequests = flag.Int64("requests", 10_000, "minimum number of requests in TestSharedService")
+var sharedRequests = flag.Int64("requests", 100_000, "minimum number of requests in TestSharedService")
 
 // A recipient is a process, and the header that leads to it.
 type recipient struct{ name, header, value string }
@@ -43,7 +43,7 @@ type sharedService struct {
 }
 
 // TestSharedService sends the requests of three developers and unmarked ones on the same
-// connections. "make proof" runs it with 100,000 requests.
+// connections.
 func TestSharedService(t *testing.T) {
 	s := &sharedService{shop: newNamespace(t), locals: map[recipient]*localProcess{}}
 	s.shop.deploySample(t, "checkout", 2)
