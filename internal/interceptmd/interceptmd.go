@@ -66,10 +66,10 @@ func withEntry(m map[string]string, key, value string) map[string]string {
 	return out
 }
 
-// KeyEnvironmentNote, in the metadata of an intercept, explains a missing environment.
+// KeyEnvironmentNote is the key of the intercept metadata that explains a missing environment.
 const KeyEnvironmentNote = "trivet-environment"
 
-// KeyRemovedByOwner, in the metadata of the error for a missing intercept, says that its
+// KeyRemovedByOwner is set in the metadata of the error for a missing intercept if its
 // owner deleted it.
 const KeyRemovedByOwner = "removedByOwner"
 

@@ -88,7 +88,7 @@ func FuzzPacket(f *testing.F) {
 				t.Errorf("round trip of %q (-want +got):\n%s", data, diff)
 			}
 		}
-		if server.handle(t.Context(), nopHandler{}, m, nil) != nil {
+		if server.handle(t.Context(), nopHandler{}, m) != nil {
 			return
 		}
 		if isRequest := m.Kind == kindHello || m.Kind == kindAttach || m.Kind == kindDetach || m.Kind == kindListen; isRequest {

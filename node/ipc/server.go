@@ -86,7 +86,7 @@ func (s *Server) handleNext(ctx context.Context, h Handler) error {
 		return nil
 	}
 	defer closeAll(files)
-	return s.handle(ctx, h, m, files)
+	return s.handle(ctx, h, m)
 }
 
 // Pause waits for the current message to be handled. Later ones stay in the socket
@@ -96,7 +96,7 @@ func (s *Server) Pause() { s.handling.Lock() }
 // Resume undoes Pause.
 func (s *Server) Resume() { s.handling.Unlock() }
 
-func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.File) error {
+func (s *Server) handle(ctx context.Context, h Handler, m *message) error {
 	switch m.Kind {
 	case kindHello:
 		return s.handleHello(h, m)
@@ -105,12 +105,12 @@ func (s *Server) handle(ctx context.Context, h Handler, m *message, files []*os.
 		return nil
 	}
 	if th, ok := h.(TrafficHandler); ok {
-		return s.handleTraffic(ctx, th, m, files)
+		return s.handleTraffic(ctx, th, m)
 	}
 	return fmt.Errorf("unexpected message kind %q", m.Kind)
 }
 
-func (s *Server) handleTraffic(ctx context.Context, h TrafficHandler, m *message, files []*os.File) error {
+func (s *Server) handleTraffic(ctx context.Context, h TrafficHandler, m *message) error {
 	switch m.Kind {
 	case kindAttach:
 		if m.Attach == nil {

@@ -133,7 +133,8 @@ func (c retryCounter) HandleRPC(_ context.Context, s stats.RPCStats) {
 	}
 }
 
-func (retryCounter) HandleConn(context.Context, stats.ConnStats)                     {}
+func (retryCounter) HandleConn(context.Context, stats.ConnStats) {}
+
 func (retryCounter) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
 
 func (retryCounter) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
