@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -57,12 +58,14 @@ func TestRecoverSingleSurvivor(t *testing.T) {
 	if _, err := recover.Recover(ctx, survivor.DataDir, members, now); !errors.Is(err, recover.ErrInUse) {
 		t.Fatalf("Recover on a running server = %v, want ErrInUse", err)
 	}
-	for _, m := range append(c.Followers(), survivor) {
-		c.Stop(m)
+	// The survivor may have lost its leadership by now.
+	for _, m := range slices.Clone(c.Servers) {
 		if m != survivor {
+			c.Stop(m)
 			c.Forget(m)
 		}
 	}
+	c.Stop(survivor)
 	for _, tc := range []struct {
 		at   replica.At
 		want string
