@@ -81,7 +81,7 @@ var allowed = map[string][]string{
 }
 
 // pureLibraries are the internal packages that fsm may import.
-var pureLibraries = []string{"trivet/internal/auditchain", "trivet/internal/httpfilter"}
+var pureLibraries = []string{"trivet/internal/auditchain", "trivet/internal/httpfilter", "trivet/internal/interceptmd"}
 
 func TestDependencyDirection(t *testing.T) {
 	for path, p := range listPackages(t) {
