@@ -26,8 +26,8 @@ type Tree struct {
 }
 
 // Start starts the command that cmd describes. Its SysProcAttr applies to the supervisor,
-// whose namespaces and credentials the command inherits. The caller must call
-// [Tree.Wait], and no method of cmd.
+// whose namespaces and credentials the command inherits. Start closes its ExtraFiles once
+// the supervisor has them. The caller must call [Tree.Wait], and no method of cmd.
 func Start(cmd *exec.Cmd) (*Tree, error) {
 	if cmd.Err != nil {
 		return nil, cmd.Err
@@ -37,6 +37,9 @@ func Start(cmd *exec.Cmd) (*Tree, error) {
 		return nil, err
 	}
 	defer replies.Close()
+	for _, f := range cmd.ExtraFiles {
+		_ = f.Close()
+	}
 	var reply startReply
 	if err = t.requests.Encode(startRequest{cmd.Path, cmd.Args, cmd.Environ()}); err == nil {
 		err = gob.NewDecoder(replies).Decode(&reply)

@@ -24,7 +24,7 @@ import (
 type Sandbox struct {
 	cfg     Config
 	control *control
-	peer    *os.File // the supervisor's end of control
+	peer    *os.File // the supervisor's end of control, until the command starts
 	ready   atomic.Bool
 	stop    context.CancelFunc
 	wg      sync.WaitGroup
@@ -111,7 +111,6 @@ func (s *Sandbox) run(ctx context.Context) error {
 		return err
 	}
 	defer unix.Close(tun)
-	_ = s.peer.Close() // so that requests fail once the supervisor has exited
 	for _, text := range result.Warnings {
 		s.cfg.Warn(errors.New(text))
 	}
