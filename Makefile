@@ -40,7 +40,7 @@ deps: ## Install the programs for tests and code generation (needs root)
 	bash .ci/deps
 
 test: ## Run unit, system and Kubernetes tests, and short fuzzing (needs root)
-	bash .ci/test unit system kubernetes fuzz
+	bash .ci/test all
 
 test-unit: ## Run the quick tests (no root; installs nothing)
 	bash .ci/test unit
