@@ -62,7 +62,16 @@ func TestFiltersShareAPort(t *testing.T) {
 	if err := bob.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	wait.For(t, waitTimeout, "the filter of a dead client is skipped", func() error { return caller.get("Baggage: trivet=bob", harness.App) })
+	// A request on caller's open stream would wait for the resume timeout. On new
+	// connections, the first returns once the client is absent, the second once it is marked so.
+	for range 2 {
+		wait.For(t, waitTimeout, "the filter of a dead client is skipped", func() error {
+			fresh := newReusingCaller(t, c.V4)
+			defer fresh.close()
+			return fresh.get("Baggage: trivet=bob", harness.App)
+		})
+	}
+	caller.want("Baggage: trivet=bob", harness.App)
 	c.MustRun(t, "intercept", "delete", "bob")
 	if err := c.Dev.Servers[0].Kill(); err != nil {
 		t.Fatal(err)
