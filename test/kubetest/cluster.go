@@ -200,7 +200,8 @@ func (c *Cluster) Restart(ctx context.Context, component string) error {
 	if err != nil {
 		return err
 	}
-	const script = `kill -KILL "$1"; while [ "$(ls "/proc/$1/task" | wc -l)" -gt 1 ]; do sleep 0.05; done
+	// The process holds its port until the last thread has finished exiting.
+	const script = `kill -KILL "$1"; while grep -qsE '^State:.[^Z]|^Threads:.([2-9]|1[0-9])' "/proc/$1/status"; do sleep 0.05; done
 		shift; cd /; setsid --fork "$@" >>"$0" 2>&1`
 	log := filepath.Join(c.Dir, "log", Control+"-"+component+".log")
 	_, err = c.Run(ctx, Control, append([]string{"sh", "-c", script, log, fmt.Sprint(pid)}, args...)...)
