@@ -199,6 +199,9 @@ func (it *Intercept) update(info *manager.InterceptInfo) {
 	if note := info.GetMetadata()[interceptmd.KeyEnvironmentNote]; note != "" && it.recordWarning(note) {
 		it.s.emit(Event{Kind: EventWarning, Intercept: it.spec.Name, Message: "the workload's environment is not available: " + note})
 	}
+	if text := info.GetMetadata()[interceptmd.KeyEnvironmentWarning]; text != "" && it.recordWarning(text) {
+		it.s.emit(Event{Kind: EventWarning, Intercept: it.spec.Name, Message: text, Hint: "set the missing variables locally"})
+	}
 	if interceptmd.IsRevoked(info) {
 		message, hint, _ := strings.Cut(info.GetMessage(), "; ")
 		it.fail(errs.New(codes.PermissionDenied, ReasonRevoked, "intercept %q: %s", it.spec.Name, message).WithHint("%s", hint))

@@ -69,6 +69,10 @@ func withEntry(m map[string]string, key, value string) map[string]string {
 // KeyEnvironmentNote is the key of the intercept metadata that explains a missing environment.
 const KeyEnvironmentNote = "trivet-environment"
 
+// KeyEnvironmentWarning is the key of the intercept metadata that names the variables
+// that the node omitted.
+const KeyEnvironmentWarning = "trivet-environment-warning"
+
 // KeyRemovedByOwner is set in the metadata of the error for a missing intercept if its
 // owner deleted it.
 const KeyRemovedByOwner = "removedByOwner"

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"trivet/internal/actor"
+	"trivet/internal/interceptmd"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/proto/telepresence/manager"
@@ -70,6 +71,8 @@ func (a *agentActor) approvalReview(port forward.Port, s forward.Target, existin
 		info, err := describeContainer(a.cfg.Pod, c, new(maxEnvironment))
 		if err != nil {
 			a.pod.Warn(s, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
+			// A short command can exit before that warning arrives.
+			req.Metadata = map[string]string{interceptmd.KeyEnvironmentWarning: err.Error()}
 		}
 		req.Environment = info.GetEnvironment()
 		if s.Native {
