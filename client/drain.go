@@ -27,19 +27,19 @@ func (s *Session) Drain(ctx context.Context) {
 		f.mu.Lock()
 		conns := maps.Clone(f.conns)
 		f.mu.Unlock()
-		total, patience := uint64(0), time.Duration(0)
+		total, idleTimeout := uint64(0), time.Duration(0)
 		for id, c := range conns {
 			if out := c.stream.Stats().Out; id <= newest && c.id.Protocol() == tunnel.TCP {
-				total, patience = total+out, max(patience, quietTime)
+				total, idleTimeout = total+out, max(idleTimeout, quietTime)
 				if out >= bulkBytes {
-					patience = bulkQuietTime
+					idleTimeout = bulkQuietTime
 				}
 			}
 		}
 		if total != sent {
 			sent, movedAt = total, time.Now()
 		}
-		if time.Since(movedAt) >= patience || !sleep(ctx, drainPollInterval, nil) {
+		if time.Since(movedAt) >= idleTimeout || !sleep(ctx, drainPollInterval, nil) {
 			return
 		}
 	}

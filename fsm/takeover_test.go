@@ -10,7 +10,7 @@ import (
 
 func TestAbsentNativeClientYields(t *testing.T) {
 	t.Parallel()
-	for identity, patience := range map[string]time.Duration{"client/alice": 0, "client/bob": nativeAwaySeconds * time.Second} {
+	for identity, grace := range map[string]time.Duration{"client/alice": 0, "client/bob": nativeAwaySeconds * time.Second} {
 		r := newFixture(t, Options{})
 		r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 		create := func(identity, session string) string {
@@ -30,11 +30,11 @@ func TestAbsentNativeClientYields(t *testing.T) {
 				Id: row.GetId(), SeenModifyRevision: row.GetModifyRevision(), OwnerState: commandv1.OwnerState_OWNER_STATE_AWAY,
 			}}})
 		}
-		if patience > 0 && create(identity, "new") != ReasonInterceptConflict {
+		if grace > 0 && create(identity, "new") != ReasonInterceptConflict {
 			t.Errorf("%s displaced a client that had only just left", identity)
 		}
-		if r.advance(patience); create(identity, "new") != "" {
-			t.Errorf("%s is still blocked after %s", identity, patience)
+		if r.advance(grace); create(identity, "new") != "" {
+			t.Errorf("%s is still blocked after %s", identity, grace)
 		}
 		if old, _ := r.m.Root().Intercept("old:web"); old.GetLeaseUntil() == 0 {
 			t.Errorf("%s: the displaced intercept never expires", identity)

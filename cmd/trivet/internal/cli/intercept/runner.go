@@ -33,7 +33,7 @@ const (
 	forceWait, forceInterval = 7 * time.Second, 500 * time.Millisecond
 )
 
-// A Job says what to do while the intercepts are active. All fields are optional.
+// A Job is the work that runs while the intercepts are active. All fields are optional.
 type Job struct {
 	// Command is the user's command and its arguments.
 	Command []string
