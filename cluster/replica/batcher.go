@@ -9,10 +9,11 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// A Batcher groups queued proposals into log entries. It never waits for more, so a
-// lone writer sees no delay while concurrent writers share a disk write. It has no
-// goroutine, clock or randomness of its own, which lets simulations drive it. It is
-// safe for concurrent use.
+// A Batcher groups queued proposals into log entries. While an entry is in flight, it
+// starts another only if that one is full. A lone writer therefore sees no delay, and
+// concurrent writers share as few disk writes as possible. It has no goroutine, clock
+// or randomness of its own, which lets simulations drive it. It is safe for concurrent
+// use.
 type Batcher struct {
 	// now returns Unix nanoseconds and newID a unique ID.
 	now   func() int64
@@ -84,8 +85,8 @@ func (b *Batcher) Add(cmds []*commandv1.Command) (*Proposal, error) {
 	return pr, nil
 }
 
-// Next returns the next batch, or nil if the queue is empty or too many are in
-// flight. The caller must append batches in order and call Finish for each.
+// Next returns the next batch, or nil if the queue is empty or must wait for a batch
+// in flight. The caller must append batches in order and call Finish for each.
 func (b *Batcher) Next() *Batch {
 	for {
 		batch := b.dequeue()
@@ -114,6 +115,9 @@ func (b *Batcher) dequeue() *Batch {
 		n++
 		commands += len(pr.cmds)
 		size += pr.size
+	}
+	if b.inFlight > 0 && n == len(b.queue) {
+		return nil // the entry has room for more
 	}
 	batch := &Batch{Commands: commands, proposals: append([]*Proposal(nil), b.queue[:n]...)}
 	clear(b.queue[:n])

@@ -115,7 +115,7 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 		for i := range n {
 			outs = append(outs, submit(t.Context(), p, put(fmt.Sprintf("key-%04d", i), nil)))
 		}
-		// Two single-command entries are in flight; the rest are queued.
+		// The first command and one full entry are in flight; the rest are queued.
 		if got := len(r.entries); got != entriesInFlight {
 			t.Fatalf("%d entries in flight, want %d", got, entriesInFlight)
 		}
@@ -135,7 +135,7 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 		if d := cmp.Diff(want, got); d != "" {
 			t.Errorf("commands are missing or out of order (-want +got):\n%s", d)
 		}
-		if want := entriesInFlight + 4; len(r.entries) != want {
+		if want := 1 + (n-1+entryCommands-1)/entryCommands; len(r.entries) != want {
 			t.Errorf("%d commands took %d entries, want %d", n, len(r.entries), want)
 		}
 		for i, out := range outs {
@@ -147,14 +147,31 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 	})
 }
 
+func TestOnlyFullEntriesOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := new(scriptedRaft)
+		p := newProposer(r, new(stampClock))
+		defer p.close()
+		defer r.completeAll()
+		for range 1 + entryCommands {
+			submit(t.Context(), p, put("k", nil))
+		}
+		if len(r.entries) != 1 {
+			t.Errorf("%d entries in flight while the queue fits in one, want 1", len(r.entries))
+		}
+		submit(t.Context(), p, put("k", nil))
+		if len(r.entries) != 2 {
+			t.Errorf("%d entries in flight after the queue overflowed one, want 2", len(r.entries))
+		}
+	})
+}
+
 func TestEntrySizeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
 		p := newProposer(r, new(stampClock))
 		defer p.close()
-		for range entriesInFlight {
-			submit(t.Context(), p, put("first", nil))
-		}
+		submit(t.Context(), p, put("first", nil))
 		big := bytes.Repeat([]byte("x"), 100<<10)
 		// Two large commands fit in an entry. A proposal is never split.
 		submit(t.Context(), p, put("a", big))
@@ -169,12 +186,12 @@ func TestEntrySizeLimit(t *testing.T) {
 		for _, e := range r.entries {
 			got = append(got, keys(e))
 		}
-		want := [][]string{{"first"}, {"first"}, {"a", "b"}, {"c", "d", "e"}, {"f"}, {"g"}}
+		want := [][]string{{"first"}, {"a", "b"}, {"c", "d", "e"}, {"f"}, {"g"}}
 		if d := cmp.Diff(want, got); d != "" {
 			t.Errorf("entries (-want +got):\n%s", d)
 		}
 		o := <-pair
-		if d := cmp.Diff([]*commandv1.Result{{Revision: 5}, {Revision: 6}}, o.results, protocmp.Transform()); d != "" || o.err != nil {
+		if d := cmp.Diff([]*commandv1.Result{{Revision: 4}, {Revision: 5}}, o.results, protocmp.Transform()); d != "" || o.err != nil {
 			t.Errorf("results of the pair: %v (-want +got):\n%s", o.err, d)
 		}
 	})
@@ -185,7 +202,7 @@ func TestFullQueueIsBusyAndRecovers(t *testing.T) {
 		value []byte
 		fit   int
 	}{
-		"by commands": {nil, entriesInFlight + queueCommands},
+		"by commands": {nil, 1 + entryCommands + queueCommands},
 		"by bytes":    {bytes.Repeat([]byte("x"), 500<<10), 8},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -319,7 +336,7 @@ func TestCloseWhileProposing(t *testing.T) {
 			// Proposals in flight must be unknown; queued ones may get either error.
 			o := <-out
 			unknown, refused := errors.Is(o.err, ErrUnknownOutcome), errors.Is(o.err, ErrClosed)
-			if i < entriesInFlight && !unknown || !unknown && !refused {
+			if i == 0 && !unknown || !unknown && !refused {
 				t.Errorf("proposal %d ends with %v", i, o.err)
 			}
 		}
@@ -328,8 +345,8 @@ func TestCloseWhileProposing(t *testing.T) {
 		if _, err := p.propose(t.Context(), []*commandv1.Command{put("k", nil)}); !errors.Is(err, ErrClosed) || errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("after close: %v, want ErrClosed", err)
 		}
-		if len(r.entries) != entriesInFlight {
-			t.Errorf("%d entries written, want %d", len(r.entries), entriesInFlight)
+		if len(r.entries) != 1 {
+			t.Errorf("%d entries written, want 1", len(r.entries))
 		}
 	})
 }
