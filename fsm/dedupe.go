@@ -2,8 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"crypto/hmac"
-	"crypto/sha256"
 	"math"
 	"strings"
 
@@ -131,7 +129,8 @@ func (t *tx) admitRequest(req *commandv1.RequestId) (*slot, *commandv1.Result) {
 	if strings.HasPrefix(w.name, serverWriters) {
 		w.identity = ""
 	}
-	if known, ok := t.work.writers.get(w.key()); ok {
+	key := w.key()
+	if known, ok := t.work.writers.get(key); ok {
 		w.lowest, w.results, w.bytes = known.lowest, known.results, known.bytes
 	}
 	s := &slot{writer: w, number: req.GetNumber(), hash: t.payloadHash(req.GetPayloadDigest())}
@@ -147,7 +146,7 @@ func (t *tx) admitRequest(req *commandv1.RequestId) (*slot, *commandv1.Result) {
 			s.number, w.name, w.lowest),
 			"check the current state before you send it as a new request")
 	}
-	stored, ok := t.work.results.get(resultKey(w.key(), s.number))
+	stored, ok := t.work.results.get(resultKey(key, s.number))
 	if ok && !bytes.Equal(stored.hash, s.hash) {
 		return nil, reject(commandv1.Code_CODE_ABORTED, ReasonRequestReused,
 			"request %d of %s was already used with a different payload", s.number, w.name)
@@ -188,7 +187,7 @@ func checkRequest(req *commandv1.RequestId) *commandv1.Result {
 // payloadHash is keyed so that the table alone cannot be used to test guesses of a
 // payload.
 func (t *tx) payloadHash(digest []byte) []byte {
-	mac := hmac.New(sha256.New, t.work.meta.GetDedupeKey())
+	mac := t.enc.hmac(t.work.meta.GetDedupeKey())
 	mac.Write(digest)
 	mac.Write([]byte{0})
 	mac.Write([]byte(t.cmd.GetIdentity()))
@@ -202,8 +201,9 @@ func (t *tx) releaseResults(w *writer, lowest uint64) {
 		return
 	}
 	w.lowest = lowest
+	key := w.key()
 	var released []uint64
-	t.work.resultsOf(w.key(), func(a *storedResult) bool {
+	t.work.resultsOf(key, func(a *storedResult) bool {
 		if a.number >= lowest {
 			return false
 		}
@@ -211,7 +211,7 @@ func (t *tx) releaseResults(w *writer, lowest uint64) {
 		return true
 	})
 	for _, number := range released {
-		w.bytes -= t.dropResult(w.key(), number)
+		w.bytes -= t.dropResult(key, number)
 		w.results--
 	}
 }
@@ -236,8 +236,8 @@ func (t *tx) storeResult(s *slot, res *commandv1.Result) {
 		w.results, w.bytes = 0, 0
 		t.makeRoomFor(w)
 	}
-	put(t, &t.work.results, &storedResult{writer: key, number: s.number, hash: s.hash, result: t.resultToStore(w, res)})
-	kept, _ := t.work.results.rows.Get(resultKey(key, s.number))
+	result := &storedResult{writer: key, number: s.number, hash: s.hash, result: t.resultToStore(w, res)}
+	kept, _ := t.work.results.set(t.enc, &t.work.sum, resultKey(key, s.number), result)
 	w.results++
 	w.bytes += kept.size
 	t.work.dedupeBytes += kept.size

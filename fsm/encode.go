@@ -1,8 +1,12 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/hmac"
+	"crypto/sha256"
 	"encoding/binary"
+	"hash"
 	"math"
 	"slices"
 	"strings"
@@ -36,10 +40,23 @@ const unknownFields = 1 << 29
 type encoder struct {
 	buf    []byte
 	fields map[protoreflect.MessageDescriptor][]protoreflect.FieldDescriptor
+	// mac is keyed with macKey.
+	mac    hash.Hash
+	macKey []byte
 }
 
 func newEncoder() *encoder {
 	return &encoder{fields: map[protoreflect.MessageDescriptor][]protoreflect.FieldDescriptor{}}
+}
+
+// hmac returns an empty HMAC-SHA-256 that is valid until the next call. Creating one
+// costs more than hashing a command.
+func (e *encoder) hmac(key []byte) hash.Hash {
+	if e.mac == nil || !bytes.Equal(key, e.macKey) {
+		e.mac, e.macKey = hmac.New(sha256.New, key), key
+	}
+	e.mac.Reset()
+	return e.mac
 }
 
 // encodeMessage is the encode function of tables whose rows are messages.
@@ -74,8 +91,15 @@ func (e *encoder) sortedFields(d protoreflect.MessageDescriptor) []protoreflect.
 }
 
 func (e *encoder) message(m protoreflect.Message) {
+	// One lookup per oneof is much cheaper than one per member.
+	var oneof protoreflect.OneofDescriptor
+	var member protoreflect.FieldDescriptor
 	for _, fd := range e.sortedFields(m.Descriptor()) {
-		if !m.Has(fd) {
+		od := fd.ContainingOneof()
+		if od != nil && od != oneof {
+			oneof, member = od, m.WhichOneof(od)
+		}
+		if od != nil && fd != member || od == nil && !m.Has(fd) {
 			continue
 		}
 		e.uvarint(uint64(fd.Number()))

@@ -77,8 +77,7 @@ func ReadOptions(ctx context.Context) (Level, uint64, error) {
 }
 
 func incoming(ctx context.Context, key string) string {
-	md, _ := metadata.FromIncomingContext(ctx)
-	if v := md.Get(key); len(v) > 0 {
+	if v := metadata.ValueFromIncomingContext(ctx, key); len(v) > 0 {
 		return v[0]
 	}
 	return ""
