@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"runtime"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -25,6 +26,20 @@ const recentLog = 4 << 20
 // heapBallast is allocated and never touched. The live heap of a small cluster is a few
 // MiB, so a busy server would otherwise collect garbage many times a second.
 const heapBallast = 24 << 20
+
+// timerSlack is how late the kernel may end the server's sleeps; see prctl(2). After
+// every disk sync, the Go runtime's monitor thread polls in sleeps of 20 µs. On a virtual
+// machine, those wakeups take a tenth of a busy server's CPU time.
+const timerSlack = 500 * time.Microsecond
+
+// setTimerSlack applies timerSlack to all current and future threads. It fails in a
+// build with cgo.
+func setTimerSlack() error {
+	if _, _, errno := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(timerSlack), 0); errno != 0 {
+		return errno
+	}
+	return nil
+}
 
 func newServerCmd(app *cli.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "server", Short: "Run and check manager servers"}
@@ -65,6 +80,9 @@ servers and exits.`,
 			cfg.Logger = slog.New(ring.Handler(logger.Handler(), slog.LevelInfo)).With("server", f.Name)
 			cfg.Level = level
 			cfg.NoDeathWatch, cfg.NoSync = noDeathWatch, noSync
+			if err := setTimerSlack(); err != nil {
+				cfg.Logger.Debug("failed to set timer slack", "err", err)
+			}
 			srv, err := cluster.Start(cfg)
 			if err != nil {
 				return addStartHint(err, path)
