@@ -95,6 +95,39 @@ func TestNodeDesiredState(t *testing.T) {
 	f.CheckDigests()
 }
 
+// The fixture's node never acknowledges a state, like one that has just hung.
+func TestDeletionIsConfirmedByNodes(t *testing.T) {
+	f := newFixture(t, 3)
+	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
+	alice := f.manager(0, pki.RoleClient, "alice")
+	sess := f.arriveClient(alice, "alice")
+	operator := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleOperator, "root"))
+	createAndDelete := func() (unconfirmed []string) {
+		i, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec("web")})
+		must(t, err)
+		resp, err := operator.DeleteIntercept(f.ctx, &operatorv1.DeleteInterceptRequest{Id: i.GetId()})
+		must(t, err)
+		return resp.GetDisconnectedNodes()
+	}
+	stream, desired, err := f.sync(f.Servers[1], "node-1", hello("node-1", nil))
+	must(t, err)
+	acknowledge := func() error {
+		return stream.Send(&nodev1.NodeReport{AcceptedRevision: desired.GetFence().GetRevision()})
+	}
+	must(t, acknowledge())
+	if d := cmp.Diff([]string{"node-1"}, createAndDelete()); d != "" {
+		t.Errorf("unconfirmed nodes after an earlier acknowledgment (-want +got):\n%s", d)
+	}
+	go func() {
+		for err := error(nil); err == nil; {
+			if desired, err = stream.Recv(); err == nil {
+				err = acknowledge()
+			}
+		}
+	}()
+	wait.Until(t, "a deletion is confirmed through another server", func() bool { return len(createAndDelete()) == 0 })
+}
+
 func TestNodeSyncErrors(t *testing.T) {
 	f := newFixture(t, 1)
 	_, first, err := f.sync(f.Servers[0], "node-2", hello("node-2", nil))

@@ -121,7 +121,7 @@ func (f *Follower) stream(ctx context.Context, t Target) error {
 		for _, a := range u.GetAttachments() {
 			atts = append(atts, presence.Attachment{
 				SessionID: a.GetSessionId(), DialStreams: int(a.GetDialStreams()),
-				WatchStreams: int(a.GetWatchStreams()), EndedByPeer: a.GetEndedByPeer(),
+				WatchStreams: int(a.GetWatchStreams()), EndedByPeer: a.GetEndedByPeer(), Revision: a.GetRevision(),
 			})
 		}
 		f.view.Set(u.GetServerId(), u.GetBootId(), u.GetReset_(), atts)

@@ -30,6 +30,8 @@ type Attachment struct {
 	DialStreams, WatchStreams int
 	// EndedByPeer reports that no stream remains and that the peer closed the last.
 	EndedByPeer bool
+	// Revision is the last value passed to [Registry.Acknowledge], or 0.
+	Revision uint64
 }
 
 // Registry holds this server's streams. The zero value is not usable.
@@ -41,10 +43,11 @@ type Registry struct {
 }
 
 type entry struct {
-	dials   []*Dialer
-	owners  int
-	watches int
-	ended   bool
+	dials    []*Dialer
+	owners   int
+	watches  int
+	ended    bool
+	revision uint64
 }
 
 // NewRegistry returns an empty registry.
@@ -122,6 +125,12 @@ func (r *Registry) open(session string, count func(e *entry, n int)) func(endedB
 	}
 }
 
+// Acknowledge records that the peer of a session has received the state at revision.
+// The record ends with the session's last stream.
+func (r *Registry) Acknowledge(session string, revision uint64) {
+	r.update(session, func(e *entry) { e.revision = revision })
+}
+
 // Offer queues a request on the session's newest dial stream: after a
 // reconnect the older one may be dead without this server knowing.
 func (r *Registry) Offer(session string, req *manager.DialRequest) error {
@@ -182,7 +191,7 @@ func (r *Registry) update(session string, f func(*entry)) {
 }
 
 func (e *entry) attachment(session string) Attachment {
-	a := Attachment{SessionID: session, DialStreams: len(e.dials) + e.owners, WatchStreams: e.watches}
+	a := Attachment{SessionID: session, DialStreams: len(e.dials) + e.owners, WatchStreams: e.watches, Revision: e.revision}
 	a.EndedByPeer = e.ended && a.DialStreams == 0 && a.WatchStreams == 0
 	return a
 }

@@ -166,3 +166,24 @@ func (v *View) WaitDialTarget(ctx context.Context, session string, tried map[Dia
 		}
 	}
 }
+
+// WaitRevision waits until a server reports that the peer of session has acknowledged
+// revision or a later one.
+func (v *View) WaitRevision(ctx context.Context, session string, revision uint64) error {
+	for {
+		v.mu.Lock()
+		acknowledged, changed := false, v.broadcast
+		for _, s := range v.servers {
+			acknowledged = acknowledged || s.atts[session].Revision >= revision
+		}
+		v.mu.Unlock()
+		if acknowledged {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

@@ -45,12 +45,14 @@ func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
 	}
 	hello := proto.CloneOf(s.Hello)
 	hello.Highest = s.Fences.Last().GetFence()
-	sender.Go(func() { s.sendReports(ctx, stream, hello) })
-	return s.recvDesiredStates(stream, conn.Server)
+	accepted := make(chan struct{}, 1)
+	sender.Go(func() { s.sendReports(ctx, stream, hello, accepted) })
+	return s.recvDesiredStates(stream, conn.Server, accepted)
 }
 
-// sendReports sends hello with the current workloads, and then every change.
-func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello) {
+// sendReports sends hello with the current workloads, and then every change. It
+// acknowledges the latest desired state whenever accepted is signaled.
+func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_SyncClient, hello *nodev1.NodeHello, accepted <-chan struct{}) {
 	var sent *nodev1.Workloads
 	var sentResult *nodev1.DrainResult
 	for ; ; hello = nil {
@@ -70,14 +72,19 @@ func (s *Stream) sendReports(ctx context.Context, stream nodesvc.NodeControl_Syn
 		select {
 		case <-completed:
 		case <-changed:
+		case <-accepted:
+			if stream.Send(&nodev1.NodeReport{AcceptedRevision: s.Fences.Last().GetFence().GetRevision()}) != nil {
+				return
+			}
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// recvDesiredStates applies desired states until the stream fails.
-func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string) error {
+// recvDesiredStates applies desired states until the stream fails, and signals accepted
+// after each.
+func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server string, accepted chan<- struct{}) error {
 	connected := false
 	defer func() {
 		if connected {
@@ -107,5 +114,9 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 			s.Logger.Info("control stream connected", "server", server, "agents", len(desired.GetAgents()))
 		}
 		s.OnDesiredState(desired)
+		select {
+		case accepted <- struct{}{}:
+		default:
+		}
 	}
 }

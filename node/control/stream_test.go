@@ -132,6 +132,8 @@ func TestReportsWorkloadsAndReceivesDesiredState(t *testing.T) {
 	if env := w[0].GetPods()[0].GetContainers()[0].GetEnvironment(); len(env) > 0 {
 		t.Errorf("report leaks the environment: %v", env)
 	}
+	revision := f.fences.Last().GetFence().GetRevision()
+	f.manager.Await("an acknowledgment", func(s fakemanager.State) bool { return revision > 0 && s.AcceptedRevision == revision })
 	f.source.update(t, "workloads: []")
 	f.manager.Await("an empty report", func(s fakemanager.State) bool {
 		return s.Workloads != nil && len(s.Workloads.GetWorkloads()) == 0

@@ -96,6 +96,8 @@ type State struct {
 	Hellos []*nodev1.NodeHello
 	// Workloads is the latest workload report.
 	Workloads *nodev1.Workloads
+	// AcceptedRevision is the highest revision that a node has acknowledged.
+	AcceptedRevision uint64
 }
 
 // A Call records the start of a unary or streaming RPC.

@@ -69,6 +69,7 @@ func (s *nodeService) recvReport(stream nodesvc.NodeControl_SyncServer) error {
 			s.m.observed.Hellos = append(s.m.observed.Hellos, hello)
 		}
 		s.m.observed.Workloads = cmp.Or(report.GetWorkloads(), s.m.observed.Workloads)
+		s.m.observed.AcceptedRevision = max(report.GetAcceptedRevision(), s.m.observed.AcceptedRevision)
 	})
 	return nil
 }

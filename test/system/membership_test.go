@@ -52,7 +52,7 @@ func TestAllServersReplaced(t *testing.T) {
 
 	stopNode(t, c)
 	awaitNodeList(t, c, " no ")
-	if r := c.MustRun(t, "intercept", "delete", "main"); !strings.Contains(r.Err, "has not received the deletion") {
+	if r := c.MustRun(t, "intercept", "delete", "main"); !strings.Contains(r.Err, "did not confirm the deletion") {
 		t.Errorf("intercept delete did not warn about the node: %q", r.Err)
 	}
 	c.MustRun(t, "operator", "config", "set", "nodes/expire-after", "1s")

@@ -51,3 +51,20 @@ func affectsAssignments(e fsm.Event, node string) bool {
 	old, pods := fsm.PodsOn(before, node), fsm.PodsOn(after, node)
 	return !slices.Equal(old, pods) || len(pods) > 0 && before.GetAgentWanted() != after.GetAgentWanted() || intercept.GetSpec().GetReplace()
 }
+
+// deletesIntercept reports whether events delete an intercept of a workload that has a
+// pod on node in any of roots.
+func deletesIntercept(events []fsm.Event, node string, roots ...*fsm.Root) bool {
+	for _, e := range events {
+		row, ok := e.Old.(*commandv1.InterceptRow)
+		if !ok || e.Op != fsm.Delete {
+			continue
+		}
+		for _, root := range roots {
+			if w, _ := root.Workload(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent()); len(fsm.PodsOn(w, node)) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}

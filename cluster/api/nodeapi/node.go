@@ -3,7 +3,8 @@
 // On the control stream, a node's hello and workload reports become Raft commands,
 // and the node receives its complete desired state after every change. A server
 // first catches up to the highest revision that the node has seen, so the desired
-// state never moves backward.
+// state never moves backward. The node acknowledges each state, and receives one after
+// every deletion of an intercept on its pods, so that a deletion can be confirmed.
 package nodeapi
 
 import (
@@ -180,6 +181,9 @@ func (s *Service) recvLoop(ctx context.Context, stream grpc.BidiStreamingServer[
 		if err != nil {
 			return err
 		}
+		if revision := r.GetAcceptedRevision(); revision != 0 {
+			s.cfg.Registry.Acknowledge(AttachmentID(authz.Caller(ctx).Name), revision)
+		}
 		if err := s.proposeReport(ctx, r); err != nil {
 			return err
 		}
@@ -254,8 +258,11 @@ func (s *Service) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[
 				return errs.New(codes.Unavailable, "SERVER_STOPPING", "this server is shutting down").WithHint("reconnect to another server")
 			}
 			batch := cursor.Next()
+			if batch.Resync || deletesIntercept(batch.Events, node, root, batch.Root) {
+				last = nil // send even an equal state, for the node to acknowledge
+			}
 			root = batch.Root
-			changed = batch.Resync || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return affectsNode(e, node) })
+			changed = last == nil || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return affectsNode(e, node) })
 		}
 	}
 }

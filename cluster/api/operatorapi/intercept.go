@@ -133,20 +133,20 @@ func (s *Service) CreateIntercept(ctx context.Context, req *operatorv1.CreateInt
 	return s.cfg.Creator.Create(ctx, req.GetRequest(), req.GetForce(), time.Duration(req.GetLease()))
 }
 
-// DeleteIntercept deletes an intercept by ID. Only operators may delete other
-// users' intercepts.
+// DeleteIntercept deletes an intercept by ID and waits briefly for its nodes to confirm.
+// Only operators may delete other users' intercepts.
 func (s *Service) DeleteIntercept(ctx context.Context, req *operatorv1.DeleteInterceptRequest) (*operatorv1.DeleteInterceptResponse, error) {
 	if req.GetId() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "id must not be empty")
 	}
-	disconnected := s.listDisconnectedNodes(req.GetId())
+	nodes := listInterceptNodes(s.cfg.Core.Root(), req.GetId())
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{
 		RemoveIntercept: &commandv1.RemoveIntercept{Id: req.GetId()},
 	}})
 	if err != nil {
 		return nil, err
 	}
-	return &operatorv1.DeleteInterceptResponse{Revision: res.GetRevision(), DisconnectedNodes: disconnected}, nil
+	return &operatorv1.DeleteInterceptResponse{Revision: res.GetRevision(), DisconnectedNodes: s.awaitNodes(ctx, nodes, res.GetRevision())}, nil
 }
 
 func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {

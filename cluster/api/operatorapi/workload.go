@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -89,18 +90,28 @@ func (s *Service) DrainNode(ctx context.Context, req *operatorv1.DrainNodeReques
 	return new(operatorv1.DrainNodeResponse), err
 }
 
-// listDisconnectedNodes returns the nodes of an intercept's workload that have no
-// control stream.
-func (s *Service) listDisconnectedNodes(intercept string) (nodes []string) {
-	root := s.cfg.Core.Root()
+// confirmTimeout bounds the wait for nodes to confirm a change.
+const confirmTimeout = 2 * time.Second
+
+// listInterceptNodes returns the registered nodes of an intercept's workload.
+func listInterceptNodes(root *fsm.Root, intercept string) (nodes []string) {
 	row, _ := root.Intercept(intercept)
 	w, _ := root.Workload(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent())
 	for _, pod := range w.GetPods() {
-		if _, ok := root.Node(pod.GetNode()); ok && len(s.cfg.View.Servers(nodeapi.AttachmentID(pod.GetNode()))) == 0 {
+		if _, ok := root.Node(pod.GetNode()); ok {
 			nodes = append(nodes, pod.GetNode())
 		}
 	}
 	return slices.Compact(nodes) // the pods are sorted by node
+}
+
+// awaitNodes waits for nodes to acknowledge revision, and returns those that did not.
+func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint64) []string {
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	return slices.DeleteFunc(nodes, func(node string) bool {
+		return s.cfg.View.WaitRevision(ctx, nodeapi.AttachmentID(node), revision) == nil
+	})
 }
 
 // ListWorkloads lists the workloads of the catalog.

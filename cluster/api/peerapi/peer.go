@@ -161,6 +161,7 @@ func newUpdate(self *peerv1.ServerInfo, full bool, atts []presence.Attachment) *
 	for _, a := range atts {
 		u.Attachments = append(u.Attachments, &peerv1.Attachment{
 			SessionId: a.SessionID, DialStreams: int32(a.DialStreams), WatchStreams: int32(a.WatchStreams), EndedByPeer: a.EndedByPeer,
+			Revision: a.Revision,
 		})
 	}
 	return u

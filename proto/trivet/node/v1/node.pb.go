@@ -170,9 +170,11 @@ type NodeReport struct {
 	// Replaces the node's workloads. If unset, they are unchanged.
 	Workloads *Workloads `protobuf:"bytes,2,opt,name=workloads,proto3" json:"workloads,omitempty"`
 	// Set once a drain is complete.
-	Drained       *DrainResult `protobuf:"bytes,3,opt,name=drained,proto3" json:"drained,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Drained *DrainResult `protobuf:"bytes,3,opt,name=drained,proto3" json:"drained,omitempty"`
+	// The revision in the fence of a desired state that the node has just accepted.
+	AcceptedRevision uint64 `protobuf:"varint,4,opt,name=accepted_revision,json=acceptedRevision,proto3" json:"accepted_revision,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -224,6 +226,13 @@ func (x *NodeReport) GetDrained() *DrainResult {
 		return x.Drained
 	}
 	return nil
+}
+
+func (x *NodeReport) GetAcceptedRevision() uint64 {
+	if x != nil {
+		return x.AcceptedRevision
+	}
+	return 0
 }
 
 // NodeHello describes a node.
@@ -1874,12 +1883,13 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
 	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xad\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xda\x01\n" +
 	"\n" +
 	"NodeReport\x12/\n" +
 	"\x05hello\x18\x01 \x01(\v2\x19.trivet.node.v1.NodeHelloR\x05hello\x127\n" +
 	"\tworkloads\x18\x02 \x01(\v2\x19.trivet.node.v1.WorkloadsR\tworkloads\x125\n" +
-	"\adrained\x18\x03 \x01(\v2\x1b.trivet.node.v1.DrainResultR\adrained\"\xb6\x03\n" +
+	"\adrained\x18\x03 \x01(\v2\x1b.trivet.node.v1.DrainResultR\adrained\x12+\n" +
+	"\x11accepted_revision\x18\x04 \x01(\x04R\x10acceptedRevision\"\xb6\x03\n" +
 	"\tNodeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +

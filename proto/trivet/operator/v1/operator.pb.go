@@ -1307,7 +1307,8 @@ type DeleteInterceptResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Revision at which the write was applied.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The workload's nodes that are disconnected and may still apply the intercept.
+	// The workload's nodes that did not confirm the deletion within two seconds and
+	// may still apply the intercept.
 	DisconnectedNodes []string `protobuf:"bytes,2,rep,name=disconnected_nodes,json=disconnectedNodes,proto3" json:"disconnected_nodes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache

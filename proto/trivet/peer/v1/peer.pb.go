@@ -890,7 +890,9 @@ type Attachment struct {
 	WatchStreams int32 `protobuf:"varint,3,opt,name=watch_streams,json=watchStreams,proto3" json:"watch_streams,omitempty"`
 	// Whether the client or agent, rather than the server, closed the last
 	// stream.
-	EndedByPeer   bool `protobuf:"varint,4,opt,name=ended_by_peer,json=endedByPeer,proto3" json:"ended_by_peer,omitempty"`
+	EndedByPeer bool `protobuf:"varint,4,opt,name=ended_by_peer,json=endedByPeer,proto3" json:"ended_by_peer,omitempty"`
+	// For a node's control stream, the last revision that the node has accepted.
+	Revision      uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -951,6 +953,13 @@ func (x *Attachment) GetEndedByPeer() bool {
 		return x.EndedByPeer
 	}
 	return false
+}
+
+func (x *Attachment) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // DialOffer is a dial request for a session attached to the receiver.
@@ -2422,14 +2431,15 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05reset\x18\x03 \x01(\bR\x05reset\x12<\n" +
-	"\vattachments\x18\x04 \x03(\v2\x1a.trivet.peer.v1.AttachmentR\vattachments\"\x97\x01\n" +
+	"\vattachments\x18\x04 \x03(\v2\x1a.trivet.peer.v1.AttachmentR\vattachments\"\xb3\x01\n" +
 	"\n" +
 	"Attachment\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12!\n" +
 	"\fdial_streams\x18\x02 \x01(\x05R\vdialStreams\x12#\n" +
 	"\rwatch_streams\x18\x03 \x01(\x05R\fwatchStreams\x12\"\n" +
-	"\rended_by_peer\x18\x04 \x01(\bR\vendedByPeer\"\x7f\n" +
+	"\rended_by_peer\x18\x04 \x01(\bR\vendedByPeer\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\"\x7f\n" +
 	"\tDialOffer\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12;\n" +

@@ -154,7 +154,8 @@ func newDeleteCmd(a *cli.App) *cobra.Command {
 		Short: "Delete an intercept by name or ID",
 		Long: `Delete an intercept by name or ID.
 
-Deleting another user's intercept requires the operator role.`,
+The command warns about each node that does not confirm the deletion within two
+seconds. Deleting another user's intercept requires the operator role.`,
 		Args: cli.OneArg("an intercept NAME or ID"),
 
 		ValidArgsFunction: cli.CompleteFirstArg(a.CompleteIntercepts()),
@@ -168,7 +169,7 @@ Deleting another user's intercept requires the operator role.`,
 				return err
 			}
 			for _, node := range r.GetDisconnectedNodes() {
-				a.Warn("node " + render.Clean(node) + " is disconnected and has not received the deletion; it may still redirect traffic")
+				a.Warn("node " + render.Clean(node) + " did not confirm the deletion; it may still redirect traffic")
 			}
 			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {

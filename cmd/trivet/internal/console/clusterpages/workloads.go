@@ -146,7 +146,7 @@ func sortIntercepts(intercepts []*operatorv1.Intercept) {
 func deleteIntercept(r *console.Request) (console.Result, error) {
 	resp, err := newAPI(r).DeleteIntercept(r.Context(), &operatorv1.DeleteInterceptRequest{Id: r.FormValue("intercept")})
 	if nodes := resp.GetDisconnectedNodes(); len(nodes) > 0 {
-		err = cli.PartialFailuref("deleted the intercept, but disconnected nodes may still apply it: %s", strings.Join(nodes, ", "))
+		err = cli.PartialFailuref("deleted the intercept, but these nodes did not confirm and may still apply it: %s", strings.Join(nodes, ", "))
 	}
 	return console.Result{Message: "Deleted the intercept"}, err
 }
