@@ -1,17 +1,20 @@
 package cluster_test
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 
 	"trivet/cluster/clustertest"
+	"trivet/cluster/engine"
 	"trivet/internal/errs"
 	"trivet/internal/pki"
 	"trivet/proto/telepresence/manager"
@@ -102,10 +105,13 @@ func TestDeletionIsConfirmedByNodes(t *testing.T) {
 	alice := f.manager(0, pki.RoleClient, "alice")
 	sess := f.arriveClient(alice, "alice")
 	operator := operatorsvc.NewOperatorClient(f.Conn(f.Servers[2], pki.RoleOperator, "root"))
-	createAndDelete := func() (unconfirmed []string) {
+	create := func() *operatorv1.DeleteInterceptRequest {
 		i, err := alice.CreateIntercept(f.ctx, &manager.CreateInterceptRequest{Session: sess, InterceptSpec: spec("web")})
 		must(t, err)
-		resp, err := operator.DeleteIntercept(f.ctx, &operatorv1.DeleteInterceptRequest{Id: i.GetId()})
+		return &operatorv1.DeleteInterceptRequest{Id: i.GetId()}
+	}
+	remove := func(ctx context.Context, req *operatorv1.DeleteInterceptRequest) (unconfirmed []string) {
+		resp, err := operator.DeleteIntercept(ctx, req)
 		must(t, err)
 		return resp.GetDisconnectedNodes()
 	}
@@ -115,8 +121,14 @@ func TestDeletionIsConfirmedByNodes(t *testing.T) {
 		return stream.Send(&nodev1.NodeReport{AcceptedRevision: desired.GetFence().GetRevision()})
 	}
 	must(t, acknowledge())
-	if d := cmp.Diff([]string{"node-1"}, createAndDelete()); d != "" {
-		t.Errorf("unconfirmed nodes after an earlier acknowledgment (-want +got):\n%s", d)
+	req, numbered := create(), metadata.AppendToOutgoingContext(f.ctx, engine.MetaRequest, "boot/1/1")
+	// The retry has no time for the whole wait.
+	for _, timeout := range []time.Duration{time.Minute, 2 * time.Second} {
+		ctx, cancel := context.WithTimeout(numbered, timeout)
+		if d := cmp.Diff([]string{"node-1"}, remove(ctx, req)); d != "" {
+			t.Errorf("unconfirmed nodes with a timeout of %s (-want +got):\n%s", timeout, d)
+		}
+		cancel()
 	}
 	go func() {
 		for err := error(nil); err == nil; {
@@ -125,7 +137,7 @@ func TestDeletionIsConfirmedByNodes(t *testing.T) {
 			}
 		}
 	}()
-	wait.Until(t, "a deletion is confirmed through another server", func() bool { return len(createAndDelete()) == 0 })
+	wait.Until(t, "a deletion is confirmed through another server", func() bool { return len(remove(f.ctx, create())) == 0 })
 }
 
 func TestNodeSyncErrors(t *testing.T) {

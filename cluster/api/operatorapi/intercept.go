@@ -139,13 +139,18 @@ func (s *Service) DeleteIntercept(ctx context.Context, req *operatorv1.DeleteInt
 	if req.GetId() == "" {
 		return nil, errs.New(codes.InvalidArgument, "MISSING_FIELD", "id must not be empty")
 	}
-	nodes := listInterceptNodes(s.cfg.Core.Root(), req.GetId())
+	root := s.cfg.Core.Root()
 	res, err := s.propose(ctx, &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{
 		RemoveIntercept: &commandv1.RemoveIntercept{Id: req.GetId()},
 	}})
 	if err != nil {
 		return nil, err
 	}
+	row, ok := root.Intercept(req.GetId())
+	if !ok { // this is a retry, or the server was behind
+		root, row = s.cfg.Core.Root(), res.GetIntercept()
+	}
+	nodes := listInterceptNodes(root, row)
 	return &operatorv1.DeleteInterceptResponse{Revision: res.GetRevision(), DisconnectedNodes: s.awaitNodes(ctx, nodes, res.GetRevision())}, nil
 }
 

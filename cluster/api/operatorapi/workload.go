@@ -94,8 +94,7 @@ func (s *Service) DrainNode(ctx context.Context, req *operatorv1.DrainNodeReques
 const confirmTimeout = 2 * time.Second
 
 // listInterceptNodes returns the registered nodes of an intercept's workload.
-func listInterceptNodes(root *fsm.Root, intercept string) (nodes []string) {
-	row, _ := root.Intercept(intercept)
+func listInterceptNodes(root *fsm.Root, row *commandv1.InterceptRow) (nodes []string) {
 	w, _ := root.Workload(row.GetSpec().GetNamespace(), row.GetSpec().GetAgent())
 	for _, pod := range w.GetPods() {
 		if _, ok := root.Node(pod.GetNode()); ok {
@@ -107,7 +106,11 @@ func listInterceptNodes(root *fsm.Root, intercept string) (nodes []string) {
 
 // awaitNodes waits for nodes to acknowledge revision, and returns those that did not.
 func (s *Service) awaitNodes(ctx context.Context, nodes []string, revision uint64) []string {
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	timeout := confirmTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2) // the caller must learn that the write succeeded
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return slices.DeleteFunc(nodes, func(node string) bool {
 		return s.cfg.View.WaitRevision(ctx, nodeapi.AttachmentID(node), revision) == nil

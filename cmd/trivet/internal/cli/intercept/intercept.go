@@ -146,6 +146,8 @@ type deletedView struct {
 	ID       string `json:"id"`
 	Name     string `json:"name"`
 	Revision uint64 `json:"revision"`
+	// UnconfirmedNodes may still apply the intercept.
+	UnconfirmedNodes []string `json:"unconfirmedNodes,omitempty"`
 }
 
 func newDeleteCmd(a *cli.App) *cobra.Command {
@@ -171,7 +173,7 @@ seconds. Deleting another user's intercept requires the operator role.`,
 			for _, node := range r.GetDisconnectedNodes() {
 				a.Warn("node " + render.Clean(node) + " did not confirm the deletion; it may still redirect traffic")
 			}
-			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision()}
+			v := deletedView{ID: i.GetId(), Name: i.GetName(), Revision: r.GetRevision(), UnconfirmedNodes: r.GetDisconnectedNodes()}
 			return render.Object(a.Printer(), v, func(w io.Writer) error {
 				_, err := fmt.Fprintf(w, "intercept %s (owner %s) deleted\n", render.Clean(i.GetName()), render.Clean(i.GetClient()))
 				return err
