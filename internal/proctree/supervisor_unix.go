@@ -3,11 +3,14 @@
 package proctree
 
 import (
+	"cmp"
 	"encoding/gob"
 	"errors"
+	"maps"
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -185,8 +188,10 @@ func (s *supervisor) stop(sig syscall.Signal) {
 		s.killAt = time.Now().Add(stopGrace)
 	}
 	s.scan()
-	for p, last := range s.members {
-		if last != sig {
+	// Parents come first. A shell whose child ends before it could exit successfully.
+	byAge := func(a, b process) int { return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.pid, b.pid)) }
+	for _, p := range slices.SortedFunc(maps.Keys(s.members), byAge) {
+		if s.members[p] != sig {
 			s.members[p] = sig
 			_ = syscall.Kill(p.pid, sig) // it may have exited
 			_ = syscall.Kill(p.pid, syscall.SIGCONT)

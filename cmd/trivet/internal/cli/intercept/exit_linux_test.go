@@ -141,6 +141,18 @@ func TestProcessTreeEnds(t *testing.T) {
 	}
 }
 
+func TestCommandIsSignaledBeforeItsChildren(t *testing.T) {
+	t.Parallel()
+	// The shell exits with 0 as soon as any of its children has been signaled.
+	p := startProcess(t, false, "--", "sh", "-c", `trap "exit 0" USR1; for i in $(seq 40); do
+		sh -c 'trap "kill -USR1 $PPID" TERM; sleep 600 & echo ready; wait' & done; wait`)
+	for range 40 {
+		p.awaitLine("ready")
+	}
+	sendSignal(syscall.SIGTERM)(p)
+	p.wantExit(143)
+}
+
 func TestInteractiveCommandKeepsTerminal(t *testing.T) {
 	t.Parallel()
 	p := startProcess(t, true, "--", "sh", "-c",
