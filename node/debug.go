@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/experimental"
+	"google.golang.org/grpc/mem"
 
 	"trivet/node/control"
 	nodedebug "trivet/node/debug"
@@ -41,6 +43,9 @@ func (c *Config) forwardLogs(logger *slog.Logger, level slog.Leveler, process st
 // RunDebug runs the debug process until ctx is done or the supervisor exits. It
 // takes ownership of socket.
 func RunDebug(ctx context.Context, socket *os.File) error {
+	// gRPC's default pool keeps a 1 MiB buffer for any message above 32 KiB, such as a log
+	// backlog. This process is mostly idle and needs no pool. It has not used gRPC yet.
+	experimental.SetDefaultBufferPool(mem.NopBufferPool{})
 	return runChild(ctx, socket, debugProcess, func(ctx context.Context, in childEnv) error {
 		logs := logtree.New(logtree.Config{})
 		logger := nodedebug.CaptureLogs(in.logger, in.level, logs, debugProcess)
