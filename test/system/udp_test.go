@@ -182,6 +182,11 @@ func TestLargeDatagrams(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The default buffer holds three of the largest datagrams, and there are four senders.
+	// Linux doubles the value, so the default net.core.rmem_max is enough.
+	if err := echo.(*net.UDPConn).SetReadBuffer(1 << 20); err != nil {
+		t.Fatal(err)
+	}
 	done, hold := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
