@@ -157,7 +157,8 @@ var programs = []struct {
 		act: block("key", Row{}), column: "count", low: 1, high: 1000,
 	},
 	{
-		name: "cpudist", flags: modinfer.Overrides{Params: params{"targ_per_process": "true"}},
+		// Without targ_offcpu, this program counts a process only when it is preempted.
+		name: "cpudist", flags: modinfer.Overrides{Params: params{"targ_per_process": "true", "targ_offcpu": "true"}},
 		act: block("key", Row{}), column: "count", low: 1, high: 1000,
 	},
 	{
