@@ -188,15 +188,28 @@ func (s *supervisor) stop(sig syscall.Signal) {
 		s.killAt = time.Now().Add(stopGrace)
 	}
 	s.scan()
-	// Parents come first. A shell whose child ends before it could exit successfully.
-	byAge := func(a, b process) int { return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.pid, b.pid)) }
-	for _, p := range slices.SortedFunc(maps.Keys(s.members), byAge) {
+	for _, p := range s.sortMembers() {
 		if s.members[p] != sig {
 			s.members[p] = sig
 			_ = syscall.Kill(p.pid, sig) // it may have exited
 			_ = syscall.Kill(p.pid, syscall.SIGCONT)
 		}
 	}
+}
+
+// sortMembers returns the command and then the other members by age, because a shell
+// could exit successfully if its child ended first. Age alone is not enough: start times
+// are coarse on Linux, and PIDs wrap around.
+func (s *supervisor) sortMembers() []process {
+	return slices.SortedFunc(maps.Keys(s.members), func(a, b process) int {
+		switch s.pid {
+		case a.pid:
+			return -1
+		case b.pid:
+			return 1
+		}
+		return cmp.Or(cmp.Compare(a.started, b.started), cmp.Compare(a.pid, b.pid))
+	})
 }
 
 // scan updates s.members. A member remains one if its parent changes.
