@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// debugMemory is the debug process's soft memory limit in bytes, twice the size
-	// of the log tree.
+	// debugMemory is the debug process's soft memory limit in bytes, four times the
+	// size of the log tree.
 	debugMemory = 256 << 20
 	// auxNice and auxOOMScoreAdj make auxiliary processes yield CPU and memory to
 	// workloads.
@@ -45,6 +45,7 @@ func (c *Config) forwardLogs(logger *slog.Logger, level slog.Leveler, process st
 func RunDebug(ctx context.Context, socket *os.File) error {
 	// gRPC's default pool keeps a 1 MiB buffer for any message above 32 KiB, such as a log
 	// backlog. This process is mostly idle and needs no pool. It has not used gRPC yet.
+	// A server's transport keeps the original pool, for frames only.
 	experimental.SetDefaultBufferPool(mem.NopBufferPool{})
 	return runChild(ctx, socket, debugProcess, func(ctx context.Context, in childEnv) error {
 		logs := logtree.New(logtree.Config{})
