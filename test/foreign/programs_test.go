@@ -53,7 +53,8 @@ func exchange(t *testing.T) (from, to int) {
 		_, err = client.Read([]byte{0})
 		must(t, err)
 	}
-	must(t, errors.Join(client.Close(), server.Close()))
+	// Close alone ends no connection while a child of a parallel test has the descriptors.
+	must(t, errors.Join(client.(*net.TCPConn).CloseWrite(), server.(*net.TCPConn).CloseWrite(), client.Close(), server.Close()))
 	return client.LocalAddr().(*net.TCPAddr).Port, ln.Addr().(*net.TCPAddr).Port
 }
 

@@ -122,7 +122,12 @@ func TestEveryEventIsCounted(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var rows, ticks atomic.Uint64
 			b := burstModule(t, c.wasm, "", c.columns...)
+			bursting, endBurst := context.WithCancel(t.Context())
+			defer endBurst()
 			i := start(t, b, func(b rowset.Block) {
+				if c.name == "overload" {
+					<-bursting.Done() // events are dropped even if the reader could keep up
+				}
 				rows.Add(uint64(b.Len))
 				for row := range b.Rows() {
 					// The guest emits the even events, and a 1 for each tick.
@@ -132,6 +137,7 @@ func TestEveryEventIsCounted(t *testing.T) {
 				}
 			})
 			burst(t, c.burst)
+			endBurst()
 			if err := i.Stop(); err != nil {
 				t.Fatal(err)
 			}
@@ -235,9 +241,10 @@ func TestSampling(t *testing.T) {
 			maxWeight.Store(max(maxWeight.Load(), uint32(row[2].Number)))
 		}
 	})
-	for maxWeight.Load() < 2 {
+	wait.Until(t, "the weight has risen", func() bool {
 		burst(t, "burst-w")
-	}
+		return maxWeight.Load() >= 2
+	})
 	if err := i.Stop(); err != nil {
 		t.Fatal(err)
 	}
