@@ -3,7 +3,9 @@ package serverpool
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -137,7 +139,13 @@ func (c *Conn) translateError(ctx context.Context, err error) error {
 	return c.lostError(cause)
 }
 
+var errClosedByServer = errors.New("connection closed by the server")
+
+// lostError never matches io.EOF, which callers take for the end of a complete stream.
 func (c *Conn) lostError(cause error) error {
+	if errors.Is(cause, io.EOF) {
+		cause = errClosedByServer
+	}
 	return errs.New(codes.Unavailable, ReasonConnectionLost, "lost connection to server %s: %w", c, cause)
 }
 

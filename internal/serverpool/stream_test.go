@@ -67,6 +67,31 @@ func TestRunStreamFailsOver(t *testing.T) {
 	})
 }
 
+// Callers take io.EOF for the end of a complete stream.
+func TestLostConnectionIsNotEOF(t *testing.T) {
+	t.Parallel()
+	m := fakemanager.New(t, 1)
+	pool, _ := connect(t, m)
+	conn, err := pool.Current(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream, err := watchHealth(t.Context(), conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.Servers[0].Kill()
+	_, recvErr := stream.Recv()
+	<-conn.Retired()
+	_, openErr := watchHealth(t.Context(), conn)
+	// Recv returns the cause if the pool closes the connection before gRPC does.
+	for name, err := range map[string]error{"Recv": recvErr, "Watch": openErr, "Cause": conn.Cause()} {
+		if errs.Code(err) != codes.Unavailable || errors.Is(err, io.EOF) {
+			t.Errorf("%s() = %v, want Unavailable that does not match io.EOF", name, err)
+		}
+	}
+}
+
 func TestRunStreamLeavesDrainingServer(t *testing.T) {
 	t.Parallel()
 	m := fakemanager.New(t, 2)
