@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -50,28 +51,42 @@ func TestTCPConnect(t *testing.T) {
 }
 
 // readTCPCounter returns a counter of the sandbox's network namespace.
-func (s *sandbox) readTCPCounter(name string) string {
+func (s *sandbox) readTCPCounter(name string) int {
 	var snmp []byte
 	must(s.t, s.net.NS.Do(func() (err error) {
 		snmp, err = os.ReadFile("/proc/thread-self/net/snmp")
 		return err
 	}))
 	lines := strings.Split(string(snmp), "Tcp:")
-	return strings.Fields(lines[2])[slices.Index(strings.Fields(lines[1]), name)]
+	n, err := strconv.Atoi(strings.Fields(lines[2])[slices.Index(strings.Fields(lines[1]), name)])
+	must(s.t, err)
+	return n
 }
 
 func TestTCPRetransmit(t *testing.T) {
 	t.Parallel()
-	s := newSandbox(t)
-	all, selected := s.trace("tcp-retransmit"), s.trace("tcp-retransmit", "port=1001")
-	pid := s.run(activity, "retransmit")
+	var all, selected func() []row
+	var pid, counted int
+	// A retransmission timer interrupts an arbitrary task, and some hosted kernels run no
+	// BPF programs while one of the host's own processes is current. Repeat a run that
+	// lacks rows; the last one must be exact.
+	for range 3 {
+		s := newSandbox(t)
+		all, selected = s.trace("tcp-retransmit"), s.trace("tcp-retransmit", "port=1001")
+		pid = s.run(activity, "retransmit")
+		rows := len(all())
+		if counted = s.readTCPCounter("RetransSegs"); rows >= counted {
+			break
+		}
+		t.Logf("got %d rows for %d retransmissions", rows, counted)
+	}
 	wantDistinct(t, all(), "state local_ip local_port remote_ip remote_port bytes",
 		"ESTABLISHED ::1 80 ::1 1001 5",
 		"SYN_SENT 127.0.0.2 1002 127.0.0.3 80 0",
 		"SYN_RECV 127.0.0.3 80 127.0.0.2 1002 0")
 	wantDistinct(t, all(), "pid command", fmt.Sprint(pid, " activity"))
-	if got, want := fmt.Sprint(len(all())), s.readTCPCounter("RetransSegs"); got != want {
-		t.Errorf("got %s rows, but the kernel counts %s retransmissions", got, want)
+	if got := len(all()); got != counted {
+		t.Errorf("got %d rows, but the kernel counts %d retransmissions", got, counted)
 	}
 	wantDistinct(t, selected(), "state", "ESTABLISHED")
 }
