@@ -22,7 +22,9 @@ type Faults struct {
 	StoreHang bool `json:"storeHang,omitempty"`
 	// StoreError makes Raft log writes fail with this message.
 	StoreError string `json:"storeError,omitempty"`
-	// ClockOffset is added to the wall clock.
+	// ClockOffset is added to the wall clock of the whole process, as time.Now returns it.
+	// As with a real step, timers and the monotonic clock are unaffected. It requires
+	// linux/amd64, and TRIVET_FAULTS must be set when the process starts.
 	ClockOffset time.Duration `json:"clockOffset,omitempty"`
 	// TracePanic makes kernel traces panic when they emit a line.
 	TracePanic bool `json:"tracePanic,omitempty"`
@@ -38,7 +40,7 @@ type Seen struct {
 	Delayed uint64 `json:"delayed"`
 	Hung    uint64 `json:"hung"`
 	Failed  uint64 `json:"failed"`
-	// Clock counts reads of the skewed clock.
+	// Clock counts the steps to a wrong clock.
 	Clock uint64 `json:"clock"`
 }
 

@@ -28,11 +28,8 @@ func TestInjectAndClear(t *testing.T) {
 	if err := fault.Store(); err != nil {
 		t.Fatal(err)
 	}
-	setFaults(t, path, `{"storeError":"no disk","clockOffset":3600000000000}`)
+	setFaults(t, path, `{"storeError":"no disk"}`)
 	wait.Until(t, "Store fails", func() bool { err := fault.Store(); return err != nil && err.Error() == "no disk" })
-	if ahead := time.Until(fault.Now()); ahead < 59*time.Minute {
-		t.Errorf("Now() is %s ahead, want 1h", ahead)
-	}
 	setFaults(t, path, `{"storeHang":true}`)
 	done := make(chan error, 1)
 	wait.Until(t, "Store hangs", func() bool {
@@ -55,7 +52,7 @@ func TestInjectAndClear(t *testing.T) {
 	if err == nil {
 		err = json.Unmarshal(raw, &seen)
 	}
-	if err != nil || seen.Failed == 0 || seen.Hung == 0 || seen.Clock == 0 || seen.Delayed != 0 {
-		t.Errorf("seen = %+v, %v; want failed, hung and clock faults only", seen, err)
+	if err != nil || seen.Failed == 0 || seen.Hung == 0 || seen.Delayed != 0 {
+		t.Errorf("seen = %+v, %v; want failed and hung writes only", seen, err)
 	}
 }

@@ -48,7 +48,7 @@ func flush() {
 	raw, err := json.Marshal(state.seen)
 	if err == nil {
 		// Not fsutil.WriteFile: an fsync would add an unrequested disk delay.
-		next := path + SeenSuffix + ".next"
+		next := fmt.Sprint(path, SeenSuffix, ".", os.Getpid()) // a node's processes share the file
 		if err = os.WriteFile(next, raw, 0o600); err == nil {
 			err = os.Rename(next, path+SeenSuffix)
 		}
@@ -109,15 +109,6 @@ func Store() error {
 		return errors.New(f.StoreError)
 	}
 	return nil
-}
-
-// Now returns the wall clock time, including any injected offset.
-func Now() time.Time {
-	offset := current().ClockOffset
-	if offset != 0 {
-		record(func(s *Seen) { s.Clock++ })
-	}
-	return time.Now().Add(offset)
 }
 
 // Trace is called for each line of a kernel trace. See [Faults.TracePanic].

@@ -16,7 +16,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/fault"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -124,7 +123,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 	l := d.cfg.Local
 	return &peerv1.ServerInfo{
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
-		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: fault.Now().UnixNano(),
+		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		SealKeys: d.cfg.SealKeys(),
 	}
@@ -231,7 +230,7 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 		d.log.Error("unexpected server at peer address", "address", address, "want", wantName, "got", info.GetName())
 		return
 	}
-	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-fault.Now().UnixNano())+rtt/2)
+	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-time.Now().UnixNano())+rtt/2)
 	d.dir.put(info)
 	if info.GetAddress() == address {
 		d.followMove(ctx, info)

@@ -3,8 +3,6 @@ package replica
 import (
 	"sync"
 	"time"
-
-	"trivet/internal/fault"
 )
 
 // stampClock timestamps commands. Each term it starts at the later of the wall
@@ -20,7 +18,7 @@ type stampClock struct {
 func (c *stampClock) start(lastApplied int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	wall := fault.Now().UnixNano()
+	wall := time.Now().UnixNano()
 	if !c.at.IsZero() {
 		wall = max(wall, c.nowLocked())
 	}
@@ -45,7 +43,7 @@ func (c *stampClock) now() int64 {
 
 func (c *stampClock) nowLocked() int64 {
 	if c.at.IsZero() {
-		return fault.Now().UnixNano()
+		return time.Now().UnixNano()
 	}
 	return c.base + int64(time.Since(c.at))
 }
