@@ -18,7 +18,7 @@ var missedCauses = map[string]string{
 	"owner_away":     "this client was unreachable",
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "a pod was being set up for the intercept",
-	"not_moved":      "an older connection was too busy to be moved",
+	"not_moved":      "an older connection had not been moved yet",
 	"open_limit":     "the node was at its connection limit",
 	"copy_dropped":   "the local process was unreachable or too slow",
 }

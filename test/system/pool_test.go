@@ -57,6 +57,10 @@ http {
 // servePooledApp answers requests with harness.App, and gRPC health checks with SERVING.
 func servePooledApp() {
 	http.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, harness.App) })
+	http.HandleFunc("/upload", func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		_, _ = w.Write(body)
+	})
 	http.HandleFunc("/events", func(w http.ResponseWriter, _ *http.Request) {
 		for range time.Tick(20 * time.Millisecond) {
 			_, _ = io.WriteString(w, "data: tick\n")
@@ -104,6 +108,13 @@ func TestBusyPool(t *testing.T) {
 	socket, echoes := openStream(t, direct, "/socket")
 	go func() { _, _ = io.Copy(io.Discard, events) }()
 
+	// The bodies of these uploads pose as requests, and are sent once the intercept is active.
+	used, _ := openStream(t, direct, "/")
+	uploads := []func(){
+		startUpload(t, used, "GET /admin HTTP/1.1\r\nHost: shop\r\n\r\n"),
+		startUpload(t, openConn(t, direct), "GET /admin HTTP/1.1\r\nHost: shop\r\nX-Dev: me\r\n\r\n"),
+	}
+
 	var restarting atomic.Bool
 	loads := []*poolLoad{startPoolLoad(t, 6, callHTTP, &restarting), startPoolLoad(t, 2, callGRPC, &restarting)}
 	httpPort, _ := serveName(t, harness.Local)
@@ -149,6 +160,10 @@ func TestBusyPool(t *testing.T) {
 		}
 		return nil
 	})
+
+	for _, finish := range uploads {
+		finish()
+	}
 
 	for range harness.Scale(2, 10) {
 		restarting.Store(true)
@@ -224,6 +239,26 @@ func openStream(t *testing.T, from *harness.Downstream, path string) (net.Conn, 
 		t.Fatal(err)
 	}
 	return conn, in
+}
+
+// startUpload waits for "100 Continue". finish sends the body, which the application must echo.
+func startUpload(t *testing.T, conn net.Conn, body string) (finish func()) {
+	_, _ = fmt.Fprintf(conn, "POST /upload HTTP/1.1\r\nHost: shop\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", len(body))
+	in := bufio.NewReader(conn)
+	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != http.StatusContinue {
+		t.Fatalf("response to the head of an upload: %v, %v", resp, err)
+	}
+	return func() {
+		defer conn.Close()
+		_, _ = io.WriteString(conn, body)
+		resp, err := http.ReadResponse(in, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, _ := io.ReadAll(resp.Body); string(got) != body {
+			t.Errorf("the upload of %q was answered with %q", body, got)
+		}
+	}
 }
 
 // A poolLoad counts responses by backend.

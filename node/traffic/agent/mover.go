@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/http/http1"
 	"trivet/internal/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -25,8 +26,8 @@ const (
 	maxScanInterval = 4 * time.Second
 	// reportDelay is how long connections may take to move before their owner is told.
 	reportDelay = 3 * time.Second
-	// maxHolds limits the delays of a connection that is never between requests.
-	maxHolds = 3
+	// maxHolds limits the delays of a connection that cannot be moved. Most need two.
+	maxHolds = 5
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
 )
@@ -62,8 +63,6 @@ const (
 	watched stage = iota
 	// held: for the moment to move a connection whose next request is held back.
 	held
-	// released: for a request that could not be moved to reach the application.
-	released
 	// left: for the connection to end.
 	left
 )
@@ -202,7 +201,6 @@ func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
 			return err
 		}
 	}
-	c.stage = watched
 	m.watcher.Sample(c.Cookie)
 	return m.watcher.Watch(s, c.Cookie)
 }
@@ -310,20 +308,15 @@ func (m *mover) step(c *oldConn) {
 	case c.stage == left, c.stage == held && time.Since(c.heldAt) < settleTime:
 	case c.stage == held:
 		m.withSocket(c, func(s takeover.Socket) error { return m.move(c, s) })
-	case c.stage == released:
-		m.withSocket(c, func(s takeover.Socket) error {
-			if now, err := s.Progress(); err != nil || now.Received == c.seen.Received {
-				return err
-			}
-			return m.watch(c, s)
-		})
 	case c.kind == takeover.Silent:
 	case c.kind == takeover.HTTP2:
 		m.watcher.Sample(c.Cookie)
 		m.withSocket(c, func(s takeover.Socket) error { return m.countEnded(c, endedByGoAway, s.GoAway(&c.seen)) })
 	case c.kind == takeover.Opaque && m.takesPort():
 		m.watcher.Sample(c.Cookie)
-		m.withSocket(c, func(s takeover.Socket) error { return m.countEnded(c, endedByClose, s.CloseIdle()) })
+		if m.watcher.IsAnswered(c.Cookie) {
+			m.withSocket(c, func(s takeover.Socket) error { return m.countEnded(c, endedByClose, s.CloseIdle()) })
+		}
 	default:
 		m.watcher.Sample(c.Cookie) // the next segment may say more
 	}
@@ -335,17 +328,17 @@ func (m *mover) takesPort() bool {
 	return slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.SharesPort() })
 }
 
-func (m *mover) move(c *oldConn, s takeover.Socket) (err error) {
-	if !m.watcher.IsHolding(c.Cookie) {
-		if c.holds >= maxHolds {
-			return errors.New("its requests overlap")
-		}
-		for _, r := range m.rules {
-			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
-		}
-		c.stage = released
-		c.seen, err = s.Progress()
-		return err
+// move takes over a connection whose request is held, or lets the request pass.
+//
+// Text in a body can pose as a request. If it went to the application on a new connection, it
+// would have bypassed the caller's checks. So a doubtful request stays on its connection,
+// unless an intercept takes it from the application anyway.
+func (m *mover) move(c *oldConn, s takeover.Socket) error {
+	req, certain := m.watcher.Held(s, c.Cookie)
+	taken := m.takesPort() || (req != nil && slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.Wiretap && r.Filter.Match(req) }))
+	movable := (certain || taken) && m.watcher.IsHolding(c.Cookie)
+	if !movable {
+		return m.release(c, s, req)
 	}
 	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s)); err != nil {
 		return err
@@ -353,6 +346,23 @@ func (m *mover) move(c *oldConn, s takeover.Socket) (err error) {
 	m.moved[c.From] = true
 	m.forget(c)
 	return nil
+}
+
+// release lets a held request pass to the application. req is nil if its head is unknown.
+func (m *mover) release(c *oldConn, s takeover.Socket, req *http1.Request) error {
+	for _, r := range m.rules {
+		if req == nil || r.Filter.Match(req) {
+			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
+		}
+	}
+	if c.holds >= maxHolds {
+		return errors.New("the start of a request cannot be found")
+	}
+	c.stage = watched
+	if req != nil && req.Upgrade == nil {
+		c.kind = takeover.Request // its body must not be taken for HTTP/2
+	}
+	return m.watcher.Release(s, c.Cookie)
 }
 
 // countEnded records the result of an attempt to end c's time with the application.

@@ -8,11 +8,13 @@
 //   - An HTTP/1 request proves that the previous exchange is over. A socket filter keeps it
 //     from the application, unacknowledged. [Socket.Move] then recreates the connection in
 //     this process with TCP_REPAIR, and the caller's retransmission arrives there.
+//     What looks like a request may be part of a body, unless it follows a request that
+//     [Watcher.Release] has let pass and the server has answered.
 //   - HTTP/2 has state that cannot be moved. [Socket.GoAway] asks the caller to open its
 //     next streams on a new connection, and lets the open ones finish.
 //   - A WebSocket is recognized, so that it can be left alone.
 //
-// If this process dies or hangs, the filter releases a request after [holdTime].
+// If this process dies or hangs, the filter releases a request after 500 ms.
 //
 // The package needs Linux 5.8, CAP_NET_ADMIN, and CAP_BPF or CAP_SYS_ADMIN.
 package takeover

@@ -25,6 +25,9 @@ const (
 	scalesOffset = 6
 )
 
+// interimResponse is shorter than a final response.
+const interimResponse = "HTTP/1.1 100 Continue\r\n\r\n"
+
 // A checkpoint is the state of a connection whose queues are empty.
 type checkpoint struct {
 	sendSeq, recvSeq, timestamp int
@@ -38,7 +41,9 @@ type checkpoint struct {
 //
 // Move returns ErrBusy unless the server has answered all that it received.
 func (s Socket) Move() (net.Conn, error) {
-	if st, err := s.state(); err != nil || !st.isAnswered() {
+	st, err := s.state()
+	awaitsBody := err == nil && st.Bytes_received > 0 && st.progress().Sent <= uint64(len(interimResponse))
+	if err != nil || awaitsBody || !st.isAnswered() {
 		return nil, cmp.Or(err, ErrBusy)
 	}
 	twin, remote, err := s.newTwin()

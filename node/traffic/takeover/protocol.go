@@ -18,9 +18,6 @@ const (
 	Request
 )
 
-// requestPrefixes identify an HTTP/1 request. Each has at most 8 bytes.
-var requestPrefixes = []string{"GET /", "POST /", "PUT /", "DELETE /", "PATCH /", "HEAD /", "OPTIONS "}
-
 // Frame layout and types from RFC 9113.
 const (
 	frameHeaderSize = 9

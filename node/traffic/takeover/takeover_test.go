@@ -2,8 +2,11 @@ package takeover
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,6 +25,8 @@ type fixture struct {
 	*testing.T
 	caller, server net.Conn
 	socket         Socket
+	watcher        *Watcher
+	cookie         uint64
 }
 
 func newFixture(t *testing.T, host string) *fixture {
@@ -64,23 +69,127 @@ func (f *fixture) pass(from, to net.Conn, text string) {
 	f.expect(to, text)
 }
 
-// hold sends a request and waits until a Watcher has reported it.
-func (f *fixture) hold() {
+func (f *fixture) watch() {
 	f.Helper()
-	w, err := NewWatcher()
+	var err error
+	f.watcher, err = NewWatcher()
 	if errors.Is(err, ebpf.ErrNotSupported) || errors.Is(err, errors.ErrUnsupported) {
 		f.Skip(err)
 	}
 	f.must(err)
-	f.Cleanup(w.Close)
-	cookie, err := unix.GetsockoptUint64(int(f.socket), unix.SOL_SOCKET, unix.SO_COOKIE)
+	f.Cleanup(f.watcher.Close)
+	f.cookie, err = unix.GetsockoptUint64(int(f.socket), unix.SOL_SOCKET, unix.SO_COOKIE)
 	f.must(err)
-	f.must(w.Watch(f.socket, cookie))
-	_, err = io.WriteString(f.caller, request)
+	f.must(f.watcher.Watch(f.socket, f.cookie))
+}
+
+// hold sends text and waits until it is reported as a request. It returns whether that is certain.
+func (f *fixture) hold(text string) bool {
+	f.Helper()
+	_, err := io.WriteString(f.caller, text)
 	f.must(err)
-	if got, kind, err := w.Next(time.Now().Add(time.Minute)); got != cookie || kind != Request {
-		f.Fatalf("Next() = %d, %d, %v; want a request on socket %d", got, kind, err, cookie)
+	if got, kind, err := f.watcher.Next(time.Now().Add(time.Minute)); got != f.cookie || kind != Request {
+		f.Fatalf("Next() = %d, %d, %v; want a request on socket %d", got, kind, err, f.cookie)
 	}
+	_, certain := f.watcher.Held(f.socket, f.cookie)
+	return certain
+}
+
+// release lets the held text pass.
+func (f *fixture) release(text string) {
+	f.Helper()
+	f.must(f.watcher.Release(f.socket, f.cookie))
+	f.expect(f.server, text)
+}
+
+// passUnheld sends text, which must not be reported as a request.
+func (f *fixture) passUnheld(text string) {
+	f.Helper()
+	f.pass(f.caller, f.server, text)
+	if _, kind, err := f.watcher.Next(time.Now()); !errors.Is(err, os.ErrDeadlineExceeded) {
+		f.Fatalf("Next() after %q = %d, %v; want no report", text, kind, err)
+	}
+}
+
+// newUsedFixture returns a watched connection that has carried one exchange before.
+func newUsedFixture(t *testing.T) *fixture {
+	f := newFixture(t, "127.0.0.1")
+	f.pass(f.caller, f.server, request)
+	f.pass(f.server, f.caller, response)
+	f.watch()
+	return f
+}
+
+func TestFirstRequestIsCertain(t *testing.T) {
+	f := newFixture(t, "127.0.0.1")
+	f.watch()
+	if !f.hold("PROPFIND / HTTP/1.1\r\n\r\n") {
+		t.Error("the first bytes of a connection are not certain to be a request")
+	}
+}
+
+func TestRequestAfterExchange(t *testing.T) {
+	for name, tc := range map[string]struct {
+		first string
+		want  bool
+	}{
+		"no body":  {request, true},
+		"body":     {"POST / HTTP/1.1\r\nContent-Length: 2\r\n\r\nhi", true},
+		"chunks":   {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true},
+		"upgrade":  {"GET / HTTP/1.1\r\nUpgrade: tcp\r\nConnection: upgrade\r\n\r\n", false},
+		"not HTTP": {"GET /key\r\n", false},
+		"two":      {request + request, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newUsedFixture(t)
+			if f.hold(tc.first) {
+				t.Error("the first request after Watch is certain, although it may continue an earlier one")
+			}
+			f.release(tc.first)
+			f.pass(f.server, f.caller, response)
+			if got := f.hold(request); got != tc.want {
+				t.Errorf("the next request is certain: %t, want %t", got, tc.want)
+			}
+		})
+	}
+}
+
+// The server may speak in the middle of a body, with "100 Continue" or an early response.
+func TestBodyIsNoRequest(t *testing.T) {
+	f := newUsedFixture(t)
+	head := fmt.Sprintf("POST / HTTP/1.1\r\nContent-Length: %d\r\n\r\n", 2*len(request))
+	f.hold(head)
+	f.release(head)
+	f.pass(f.server, f.caller, "HTTP/1.1 100 Continue\r\n\r\n")
+	f.passUnheld(request)
+	f.pass(f.server, f.caller, response)
+	f.passUnheld(request)
+}
+
+func TestRequestNeedsAnAnswerBeforeIt(t *testing.T) {
+	f := newUsedFixture(t)
+	f.passUnheld("head with an odd method")
+	if f.watcher.IsAnswered(f.cookie) {
+		t.Error("IsAnswered() = true before the response")
+	}
+	f.passUnheld(request)
+	f.pass(f.server, f.caller, response)
+	wait.Until(t, "the response is acknowledged", func() bool { return f.watcher.IsAnswered(f.cookie) })
+	if f.hold(request) {
+		t.Error("a request after unknown data is certain")
+	}
+}
+
+func TestHeadInSeveralSegments(t *testing.T) {
+	f := newUsedFixture(t)
+	f.hold("GET / HTTP/1.1\r\n")
+	_, err := io.WriteString(f.caller, "Cookie: "+strings.Repeat("c", 4000)+"\r\nX-Dev: me\r\n\r\n")
+	f.must(err)
+	wait.Until(t, "the whole head is known", func() bool {
+		_, _, _ = f.watcher.Next(time.Now())
+		req, _ := f.watcher.Held(f.socket, f.cookie)
+		return req != nil && string(req.Get("x-dev")) == "me"
+	})
 }
 
 func TestMove(t *testing.T) {
@@ -109,7 +218,8 @@ func TestMove(t *testing.T) {
 
 func TestHeldRequestIsReleased(t *testing.T) {
 	f := newFixture(t, "127.0.0.1")
-	f.hold()
+	f.watch()
+	f.hold(request)
 	f.expect(f.server, request)
 }
 
