@@ -1,6 +1,6 @@
-// Package cgroup opens and creates cgroup v2 groups and lists container processes.
-// Each call uses a private mount, so it does not depend on /sys/fs/cgroup. It needs
-// no controllers and therefore also works on hybrid hosts.
+// Package cgroup opens, creates and limits cgroups and lists container processes.
+// Each call uses a private mount, so it does not depend on /sys/fs/cgroup. It also
+// works on hybrid hosts.
 //
 // The package requires CAP_SYS_ADMIN.
 package cgroup
@@ -10,7 +10,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -22,8 +24,31 @@ const RootID = 1
 // holds a cgroup ID.
 const kernfsHandle = 0xfe
 
-// Root opens the root of the hierarchy. The caller closes it.
-func Root() (*os.File, error) { return mount("cgroup2", func(int) error { return nil }) }
+// Root opens the root of this process's cgroup namespace in the version 2 hierarchy. The
+// caller closes it.
+func Root() (*os.File, error) { return mount("cgroup2", keepOptions) }
+
+// keepOptions gives a new mount the options of the hierarchy, such as nsdelegate. A mount
+// in the initial cgroup namespace sets them for the whole machine.
+func keepOptions(fs int) error {
+	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	if err != nil {
+		return err
+	}
+	// The line ends with the type, the source and the options.
+	_, rest, _ := strings.Cut(string(mounts), " - cgroup2 ")
+	line, _, _ := strings.Cut(rest, "\n")
+	_, options, _ := strings.Cut(line, " ")
+	for option := range strings.SplitSeq(options, ",") {
+		if slices.Contains([]string{"", "ro", "rw", "seclabel"}, option) {
+			continue // not an option of the hierarchy
+		}
+		if err := unix.FsconfigSetFlag(fs, option); err != nil {
+			return fmt.Errorf("option %s: %w", option, err)
+		}
+	}
+	return nil
+}
 
 // mount opens the root of a hierarchy.
 func mount(kind string, configure func(fs int) error) (*os.File, error) {

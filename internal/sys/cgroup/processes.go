@@ -18,7 +18,8 @@ import (
 
 // Processes returns the PIDs in container id, given one of them. It walks the v1 or
 // v2 cgroup named after the container, or all processes if that cgroup is outside this
-// cgroup namespace. It returns only pid if there is no such cgroup, and nil if pid has exited.
+// cgroup namespace. If there is no such cgroup, it returns pid and its descendants. It
+// returns nil if pid has exited.
 func Processes(pid int, id string) ([]int, error) {
 	groups, err := readCgroups(pid)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
@@ -42,7 +43,7 @@ func Processes(pid int, id string) ([]int, error) {
 	if inContainer(groups, id) {
 		return scanProcesses(id)
 	}
-	return []int{pid}, nil
+	return listDescendants(pid)
 }
 
 // inContainer reports whether any of groups, in whichever namespace, is that of container id.
@@ -57,6 +58,24 @@ func scanProcesses(id string) (pids []int, err error) {
 		if groups, _ := proc.Cgroups(); inContainer(groups, id) { // the process may have exited
 			pids = append(pids, proc.PID)
 		}
+	}
+	slices.Sort(pids)
+	return pids, err
+}
+
+// listDescendants returns the sorted PIDs of a process and its descendants.
+func listDescendants(pid int) ([]int, error) {
+	procs, err := procfs.AllProcs()
+	children := make(map[int][]int)
+	for _, proc := range procs {
+		// An error means that the process has exited. Leaving out pid rules out cycles.
+		if stat, err := proc.Stat(); err == nil && proc.PID != pid {
+			children[stat.PPID] = append(children[stat.PPID], proc.PID)
+		}
+	}
+	pids := []int{pid}
+	for i := 0; i < len(pids); i++ {
+		pids = append(pids, children[pids[i]]...)
 	}
 	slices.Sort(pids)
 	return pids, err

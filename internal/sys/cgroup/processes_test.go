@@ -1,12 +1,15 @@
 package cgroup
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"syscall"
 	"testing"
 
 	"github.com/prometheus/procfs"
@@ -104,10 +107,42 @@ func TestProcesses(t *testing.T) {
 	}
 }
 
+// TestProcessesFromAnotherNamespace runs itself again in a cgroup namespace beside the
+// container, like a node pod on cgroup v2.
+func TestProcessesFromAnotherNamespace(t *testing.T) {
+	var id string
+	var first, second int
+	if _, err := fmt.Sscan(os.Getenv("TRIVET_TEST_CONTAINER"), &id, &first, &second); err == nil {
+		want := []int{min(first, second), max(first, second)}
+		if got, err := Processes(first, id); err != nil || !slices.Equal(got, want) {
+			t.Errorf("Processes() = %v, %v; want %v", got, err, want)
+		}
+		return
+	}
+	needs.Root(t)
+	create := func(name string) *os.File {
+		dir, err := Make(name)
+		must(t, err)
+		t.Cleanup(func() { must(t, errors.Join(dir.Close(), Remove(name))) })
+		return dir
+	}
+	id = fmt.Sprint("trivet-test-app-", os.Getpid())
+	app, node := fmt.Sprint("/proc/self/fd/", create(id).Fd()), create(id+"-node")
+	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), fmt.Sprintf("TRIVET_TEST_CONTAINER=%s %d %d", id, startSleep(t, app), startSleep(t, app)))
+	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(node.Fd()), Unshareflags: unix.CLONE_NEWCGROUP}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
 func TestProcessesWithoutACgroup(t *testing.T) {
 	pid := startSleep(t, "")
 	if got, err := Processes(pid, "nobody"); err != nil || !slices.Equal(got, []int{pid}) {
 		t.Errorf("Processes() = %v, %v; want only the given PID", got, err)
+	}
+	if got, err := Processes(os.Getpid(), "nobody"); err != nil || !slices.Contains(got, pid) {
+		t.Errorf("Processes(its parent) = %v, %v; want %d among them", got, err, pid)
 	}
 	if got, err := Processes(1<<22+1, "nobody"); err != nil || got != nil {
 		t.Errorf("Processes(missing PID) = %v, %v; want nil, nil", got, err)
