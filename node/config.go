@@ -46,6 +46,7 @@ type Config struct {
 	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Enrollment of a node in a Kubernetes pod. The Helm chart sets it."`
 	StateDir       string                 `json:"stateDir" doc:"Directory for persistent state. Required; nodes cannot share one."`
 	Instance       string                 `json:"instance,omitempty" doc:"ID of this daemon, such as its pod's UID. If set, a daemon with another ID and the same stateDir takes over from this one."`
+	OwnCgroup      bool                   `json:"ownCgroup,omitempty" doc:"The node's cgroup is its own to divide, so that modules get limits as a whole. The Helm chart and the systemd unit set it."`
 	WorkloadsFile  string                 `json:"workloadsFile,omitempty" doc:"File that lists the node's workloads. Required unless containerd is set."`
 	Containerd     *containerd.Settings   `json:"containerd,omitempty" doc:"Enables the discovery of containers. {} selects the defaults."`
 	Listen         string                 `json:"listen" doc:"Listen address for direct client connections. If empty, clients use relays."`
@@ -175,6 +176,9 @@ func (c *Config) Validate() error {
 	}
 	c.Debug.Validate(report)
 	c.Modules.validate(report)
+	if c.Modules.MaxMemoryMiB != 0 && !c.OwnCgroup {
+		report("modules.maxMemoryMiB", "requires ownCgroup")
+	}
 	for _, choice := range []struct {
 		key, value string
 		allowed    []string

@@ -1,11 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 
 	"trivet/internal/module/modpolicy"
+	"trivet/internal/sys/netns"
 	"trivet/node/control"
 	"trivet/node/module"
 	"trivet/node/relayclient"
@@ -20,6 +23,8 @@ type ModulesConfig struct {
 	Enabled       bool     `json:"enabled,omitempty" doc:"Run modules. Requires trust or allowUnsigned."`
 	Trust         []string `json:"trust,omitempty" doc:"Public key files. Modules must be signed by one of the keys."`
 	AllowUnsigned bool     `json:"allowUnsigned,omitempty" doc:"Permit an empty trust list, which disables signature checks."`
+	MaxMemoryMiB  uint32   `json:"maxMemoryMiB,omitempty" doc:"Memory of all modules together, with their maps. Requires ownCgroup. Defaults to half of the node's limit, or 2048 if it has none."`
+	Network       string   `json:"network,omitempty" doc:"Network namespace whose interfaces modules see, such as /proc/1/ns/net. Defaults to the node's own."`
 	module.SinkSettings
 }
 
@@ -48,12 +53,28 @@ const (
 // socket to the supervisor and runs until ctx is done or the supervisor exits.
 func RunModules(ctx context.Context, socket *os.File) error {
 	return runChild(ctx, socket, modulesProcess, func(ctx context.Context, in childEnv) error {
-		if err := lowerPriority(modulesMemory); err != nil {
+		var limited limitedGroup
+		if in.cfg.OwnCgroup {
+			limited = enterLimitedGroup(&in.cfg.Modules)
+			defer limited.close()
+		}
+		// Leave most of a small limit to the workers.
+		softLimit := min(modulesMemory, cmp.Or(int64(limited.memory().LimitMiB)<<20/2, modulesMemory))
+		if err := lowerPriority(softLimit); err != nil {
 			in.logger.Warn("failed to lower process priority", "err", err)
 		}
 		var closeLog func()
 		in.logger, closeLog = in.cfg.forwardLogs(in.logger, in.level, modulesProcess)
 		defer closeLog()
+		var network *netns.Handle
+		if path := in.cfg.Modules.Network; path != "" {
+			var err error
+			network, err = netns.Open(path)
+			if err != nil {
+				return fmt.Errorf("modules.network: %w", err)
+			}
+			defer network.Close()
+		}
 		pool, certs, err := control.Connect(ctx, in.wg, in.cfg.Servers, in.cfg.StateDir, in.cfg.Credentials, in.logger)
 		if err != nil {
 			return err
@@ -68,12 +89,14 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			TrustedKeys:   in.cfg.Modules.Trust,
 			Sinks:         in.cfg.Modules.SinkSettings,
 			WorkerCommand: func() *exec.Cmd { return childCommand(nil, moduleProcess) },
+			Memory:        limited.memory,
+			Network:       network,
 			Pool:          pool,
 			Containerd:    in.cfg.Containerd,
 			WorkloadsFile: in.cfg.WorkloadsFile,
 			Certs:         certs,
 			Listener:      relayclient.Listen(ctx, in.wg, pool, in.logger, carrierv1.Service_SERVICE_ROWS),
-			CheckProcess:  report.CheckCrashes(modulesProcess, in.welcome.Crashes),
+			Checks:        []report.Check{report.CheckCrashes(modulesProcess, in.welcome.Crashes), report.CheckCgroup(limited.err)},
 			Registry:      in.registry,
 			Logger:        in.logger,
 		})

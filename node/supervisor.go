@@ -52,6 +52,9 @@ func Run(ctx context.Context, cfg *Config) error {
 			return err
 		}
 	}
+	if cfg.OwnCgroup {
+		defer cfg.divideCgroup(logger)()
+	}
 	var auxiliary []supervisor.ChildSpec
 	if cfg.Modules.Enabled {
 		auxiliary = append(auxiliary, childSpec(modulesProcess, cfg.ModulesCommand, supervisor.AuxiliaryPolicy()))

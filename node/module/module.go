@@ -28,6 +28,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
 	"trivet/node/module/pods"
 	"trivet/node/module/rowapi"
@@ -60,13 +61,16 @@ type Config struct {
 	Limits modpolicy.Limits
 	// WorkerCommand returns an unstarted command that calls [worker.Run].
 	WorkerCommand func() *exec.Cmd
+	// Memory and Network are as in [worker.Config].
+	Memory  func() worker.Memory
+	Network *netns.Handle
 	// Containerd and WorkloadsFile are the optional sources of the names on rows.
 	Containerd    *containerd.Settings
 	WorkloadsFile string
 	// Actors supervises the module actors.
 	Actors *actor.System
-	// CheckProcess is added to the health reports.
-	CheckProcess report.Check
+	// Checks are added to the health reports.
+	Checks []report.Check
 	// Pool connects to the servers.
 	Pool *serverpool.Pool
 	// Certs holds the node's credentials.
@@ -84,7 +88,9 @@ func Run(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("read trusted keys: %w", err)
 	}
 	resolver := newResolver(cfg)
-	workers := worker.New(worker.Config{Command: cfg.WorkerCommand, Limits: cfg.Limits, LocalPID: resolver.LocalPID, Logger: cfg.Logger})
+	workers := worker.New(worker.Config{
+		Command: cfg.WorkerCommand, Limits: cfg.Limits, Memory: cfg.Memory, Network: cfg.Network, LocalPID: resolver.LocalPID, Logger: cfg.Logger,
+	})
 	defer workers.Close()
 	store, router, closeSinks, err := openSinks(ctx, cfg)
 	if err != nil {
@@ -127,7 +133,7 @@ func Run(ctx context.Context, cfg Config) error {
 			cfg.Logger.Error("rows service failed", "err", err)
 		}
 	})
-	wg.Go(func() { report.Run(ctx, "modules", cfg.Pool, cfg.Certs, cfg.CheckProcess, router.Check) })
+	wg.Go(func() { report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check)...) })
 	var first *serverpool.Conn
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		if fault.Planted(fault.NoModuleFailover) {

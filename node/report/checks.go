@@ -54,6 +54,16 @@ func CheckSupervisor(supervisor *ipc.Client) Check {
 	}
 }
 
+// CheckCgroup reports err, the failure to put the modules into a cgroup with limits, unless it is nil.
+func CheckCgroup(err error) Check {
+	return func() []*nodev1.HealthProblem {
+		if err == nil {
+			return nil
+		}
+		return describe("cgroup", false, "modules can use up what intercepts need, because their limits are not all set: %v", err)
+	}
+}
+
 // CheckDisk reports whether the file system of dir can take more data.
 func CheckDisk(dir string) Check {
 	return func() []*nodev1.HealthProblem {

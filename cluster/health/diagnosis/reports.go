@@ -23,6 +23,7 @@ const (
 // hints nor new names, since operators run the former and metrics carry the latter.
 var nodeHints = map[string]string{
 	"certificate": "see the node's log for renewal errors; if it cannot renew, enroll it again with `trivet token create --role node --name NODE`",
+	"cgroup":      "enable the memory, cpu and pids controllers on the machine and for the node's cgroup, or set modules.enabled to false",
 	"disk":        "free space in the node's state directory, or lower modules.retention.sizeMiB",
 	"process":     "see the node's log and `trivet operator actors --node NODE`; restart the node if this persists",
 	"sink":        "repair the sink's disk, database or settings; `trivet module status` has the details",

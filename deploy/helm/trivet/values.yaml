@@ -90,8 +90,10 @@ modules:
   enabled: true
   # Permits modules that can change the system, such as by dropping packets or sending signals.
   allowPrivileged: false
+  # The memory of all modules of a node together, with their maps. It is part of
+  # node.resources.limits.memory. 0 means half of that, or 2048 without a limit.
+  maxMemoryMiB: 0
   # The kernel memory of each module's maps. 0 means 192 MiB plus 2 MiB for each CPU.
-  # It counts toward node.resources.limits.memory.
   maxMapMiB: 0
   # The largest CPU budget of a module, in percent of one CPU. 0 means two CPUs or a
   # tenth of the machine, whichever is more.

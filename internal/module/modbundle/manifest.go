@@ -3,6 +3,7 @@ package modbundle
 import (
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -153,8 +154,14 @@ var requirements = map[Kind]struct{ target, binary, hertz, every, privileged boo
 	TCXIngress: {target: true, privileged: true}, TCXEgress: {target: true, privileged: true}, XDP: {target: true, privileged: true},
 }
 
-// AnyInterface is the target of a socket filter that sees all interfaces.
+// AnyInterface is the target of a network program that runs on all interfaces.
 const AnyInterface = "any"
+
+// IsNetwork reports whether the program runs on network interfaces. Its target is then a
+// name, a pattern for [path.Match] or [AnyInterface].
+func (p *Program) IsNetwork() bool {
+	return slices.Contains([]Kind{Socket, XDP, TCXIngress, TCXEgress}, p.Attach)
+}
 
 // NeedsPrivilege reports whether programs of this kind can change system behavior.
 func (k Kind) NeedsPrivilege() bool { return requirements[k].privileged }
@@ -248,6 +255,9 @@ func (p *Program) validate(privileged bool) error {
 		errs = append(errs, fmt.Errorf("invalid function name %q", p.Name))
 	}
 	check("target", need.target, p.Target != "", isPathSafe(p.Target))
+	if _, err := path.Match(p.Target, ""); err != nil && p.IsNetwork() {
+		errs = append(errs, fmt.Errorf("target: %w", err))
+	}
 	check("binary", need.binary, p.Binary != "", isPathSafe(p.Binary) && (strings.HasPrefix(p.Binary, "/") || !strings.Contains(p.Binary, "/")))
 	// A perf program has either a frequency or a period.
 	check("hertz", need.hertz && p.Period == 0, p.Hertz != 0, p.Hertz >= 0 && p.Hertz <= MaxHertz)

@@ -24,9 +24,12 @@ type Limits struct {
 // CPUPercent returns MaxCPUPercent or its default.
 func (l Limits) CPUPercent() int { return cmp.Or(int(l.MaxCPUPercent), max(200, 10*runtime.NumCPU())) }
 
+// Modules returns MaxModules or its default.
+func (l Limits) Modules() int { return cmp.Or(int(l.MaxModules), 32) }
+
 // Admit returns an error if a module may not start beside the given number of others.
 func (l Limits) Admit(m *modbundle.Manifest, others int) error {
-	switch limit := cmp.Or(int(l.MaxModules), 32); {
+	switch limit := l.Modules(); {
 	case m.Privileged && !l.AllowPrivileged:
 		return errs.Errorf(codes.PermissionDenied, "module is privileged, but modules.allowPrivileged is off on this node").
 			WithHint("enable it in the node's configuration or the chart's values")
@@ -66,12 +69,17 @@ func (l Limits) CheckMaps(specs map[string]*ebpf.MapSpec, cpus, perfBytes int) (
 
 func (l Limits) mapLimit(cpus int) int { return cmp.Or(int(l.MaxMapMiB), 192+2*cpus) }
 
-// nodeMapFactor relates the map memory of all modules to that of one. By default, it keeps
-// the total well below the memory limit of the chart's node pods.
+// nodeMapFactor relates the map memory of all modules to that of one.
 const nodeMapFactor = 4
 
 // CheckNodeMaps returns an error if a node's modules may not use totalMiB for their maps.
-func (l Limits) CheckNodeMaps(totalMiB, cpus int) error {
+// memoryMiB is all the memory that they share, or 0 if it has no limit.
+func (l Limits) CheckNodeMaps(totalMiB, cpus, memoryMiB int) error {
+	// The OOM killer does not see whose maps fill the memory, and would kill other modules.
+	if memoryMiB > 0 && totalMiB > memoryMiB/4*3 {
+		return errs.Errorf(codes.ResourceExhausted, "maps of all modules need %d MiB of kernel memory, more than three quarters of modules.maxMemoryMiB, which is %d", totalMiB, memoryMiB).
+			WithHint("undeploy a module, set smaller sizes under maps in module.yaml, or raise modules.maxMemoryMiB and the node's own memory limit")
+	}
 	if limit := nodeMapFactor * l.mapLimit(cpus); totalMiB > limit {
 		return errs.Errorf(codes.ResourceExhausted, "maps of all modules need %d MiB of kernel memory, the node's limit is %d MiB", totalMiB, limit).
 			WithHint("undeploy a module, set smaller sizes under maps in module.yaml, or raise modules.maxMapMiB")

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/bits"
 	"os"
 	"slices"
 	"strconv"
@@ -82,15 +81,16 @@ func noopProgram(decl modbundle.Program) (*ebpf.ProgramSpec, error) {
 
 // attach attaches prog to the target that decl names.
 func attach(prog *ebpf.Program, decl modbundle.Program) ([]io.Closer, error) {
-	switch decl.Attach {
-	case modbundle.Perf:
+	var l io.Closer
+	var err error
+	switch {
+	case decl.Attach == modbundle.Perf:
 		return attachPerf(prog, decl)
-	case modbundle.TCXIngress, modbundle.TCXEgress, modbundle.XDP:
-		return attachInterface(prog, decl)
-	case modbundle.Socket:
-		return attachSocket(prog, decl.Target)
+	case decl.IsNetwork():
+		l, err = AttachNetwork(nil, prog, decl)
+	default:
+		l, err = attachLink(prog, decl)
 	}
-	l, err := attachLink(prog, decl)
 	if err != nil {
 		return nil, err
 	}
@@ -158,28 +158,6 @@ func requireLSM() error {
 	return nil
 }
 
-// attachSocket runs prog on a copy of each packet of an interface.
-func attachSocket(prog *ebpf.Program, name string) (_ []io.Closer, err error) {
-	addr := &unix.SockaddrLinklayer{Protocol: bits.ReverseBytes16(unix.ETH_P_ALL)}
-	if name != modbundle.AnyInterface {
-		addr.Ifindex, err = interfaceIndex(name)
-		if err != nil {
-			return nil, err
-		}
-	}
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, fmt.Errorf("open packet socket: %w", err)
-	}
-	socket := os.NewFile(uintptr(fd), "packet socket")
-	// The socket is never read, so accepted packets get the smallest queue.
-	err = errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0), link.AttachSocketFilter(socket, prog), unix.Bind(fd, addr))
-	if err != nil {
-		return nil, errors.Join(err, socket.Close())
-	}
-	return []io.Closer{socket}, nil
-}
-
 // cgroupRoot returns the cgroup v2 mount point of a unified or hybrid hierarchy.
 func cgroupRoot() (string, error) {
 	const magic = unix.CGROUP2_SUPER_MAGIC
@@ -229,24 +207,4 @@ func attachPerf(prog *ebpf.Program, decl modbundle.Program) (links []io.Closer, 
 		links = append(links, l)
 	}
 	return links, nil
-}
-
-func attachInterface(prog *ebpf.Program, decl modbundle.Program) ([]io.Closer, error) {
-	index, err := interfaceIndex(decl.Target)
-	if err != nil {
-		return nil, err
-	}
-	var l link.Link
-	switch decl.Attach {
-	case modbundle.XDP:
-		l, err = link.AttachXDP(link.XDPOptions{Program: prog, Interface: index})
-	case modbundle.TCXIngress:
-		l, err = link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXIngress})
-	default:
-		l, err = link.AttachTCX(link.TCXOptions{Program: prog, Interface: index, Attach: ebpf.AttachTCXEgress})
-	}
-	if err != nil {
-		return nil, err
-	}
-	return []io.Closer{l}, nil
 }

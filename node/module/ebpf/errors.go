@@ -3,7 +3,6 @@ package ebpf
 import (
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"regexp"
 	"strings"
@@ -71,9 +70,12 @@ var programPattern = regexp.MustCompile(`program (\w+):`)
 // logLines is the number of trailing verifier log lines included in errors.
 const logLines = 12
 
-// classify assigns a reason to a kernel or library error. If program is empty, it
-// is taken from the error text.
+// classify assigns a reason to a kernel or library error that has none. If program is
+// empty, it is taken from the error text.
 func classify(program string, err error) *errs.Error {
+	if e := errs.From(err); reasonText[e.Reason] != "" {
+		return e
+	}
 	text := err.Error()
 	if m := programPattern.FindStringSubmatch(text); m != nil && program == "" {
 		program = m[1]
@@ -112,12 +114,4 @@ func classifyRejection(program string, v *ebpf.VerifierError, text string) *errs
 		return newError(ReasonPolicy, program, err)
 	}
 	return newError(ReasonRejected, program, err)
-}
-
-func interfaceIndex(name string) (int, error) {
-	i, err := net.InterfaceByName(name)
-	if err != nil {
-		return 0, fmt.Errorf("interface %s: %w", name, errors.Join(err, os.ErrNotExist))
-	}
-	return i.Index, nil
 }

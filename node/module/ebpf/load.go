@@ -26,8 +26,9 @@ type Host interface {
 	ReserveMaps(mib uint32) error
 	// ShareCounter passes the counter map for [OpenCounter].
 	ShareCounter(fd int) error
-	// AddUprobe passes a program for the host to attach until the result is closed.
-	AddUprobe(decl modbundle.Program, fd int) (io.Closer, error)
+	// Attach passes a uprobe or a network program for the host to attach until the result
+	// is closed. Their targets come and go, and a packet socket would let its owner send.
+	Attach(decl modbundle.Program, fd int) (io.Closer, error)
 }
 
 // Loader loads modules. It is safe for concurrent use.

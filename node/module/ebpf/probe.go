@@ -75,8 +75,8 @@ func (p *Probe) warnf(format string, args ...any) {
 func (p *Probe) Attach() error {
 	p.iterators = make(map[string]*link.Iter)
 	err := p.attachHooks(func(h *hook) error {
-		if h.IsUprobe() {
-			l, err := p.addUprobe(h)
+		if h.IsUprobe() || (h.IsNetwork() && p.host != nil) {
+			l, err := p.passToHost(h)
 			if err == nil {
 				p.links = append(p.links, l)
 			}
@@ -97,11 +97,11 @@ func (p *Probe) Attach() error {
 	return nil
 }
 
-func (p *Probe) addUprobe(h *hook) (io.Closer, error) {
+func (p *Probe) passToHost(h *hook) (io.Closer, error) {
 	if p.host == nil {
 		return nil, errors.New("uprobes require a worker process")
 	}
-	return p.host.AddUprobe(h.Program, p.collection.Programs[h.key].FD())
+	return p.host.Attach(h.Program, p.collection.Programs[h.key].FD())
 }
 
 // attachHooks calls try for each program that is needed, and decides whether the
@@ -189,15 +189,14 @@ func (p *Probe) CheckTargets() error {
 func (p *Probe) attachNoop(h *hook) error {
 	switch h.Attach {
 	case modbundle.Uprobe, modbundle.Uretprobe:
-		_, err := p.addUprobe(h) // during a check, the host only resolves the target
+		_, err := p.passToHost(h) // during a check, the host only resolves the target
 		return err
 	case modbundle.LSM:
 		// Loading has verified the hook, and no verdict is neutral for all hooks.
 		return requireLSM()
 	case modbundle.XDP:
 		// Attaching an XDP program resets some network cards.
-		_, err := interfaceIndex(h.Target)
-		return err
+		return requireInterface(h.Target)
 	}
 	prog, err := noopProgram(h.Program)
 	if err != nil {
@@ -218,15 +217,20 @@ func (p *Probe) attachNoop(h *hook) error {
 func (p *Probe) Detach() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// Close links concurrently, because some types take 100 ms each.
-	errs := make([]error, len(p.links))
+	err := closeAll(p.links)
+	p.links = nil
+	clear(p.iterators)
+	return err
+}
+
+// closeAll closes links concurrently, because some types take 100 ms each.
+func closeAll(links []io.Closer) error {
+	errs := make([]error, len(links))
 	var wg sync.WaitGroup
-	for i, l := range p.links {
+	for i, l := range links {
 		wg.Go(func() { errs[i] = l.Close() })
 	}
 	wg.Wait()
-	p.links = nil
-	clear(p.iterators)
 	return errors.Join(errs...)
 }
 

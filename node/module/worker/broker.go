@@ -8,11 +8,13 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	cilium "github.com/cilium/ebpf"
 
 	"trivet/internal/module/modbundle"
+	"trivet/internal/sys/netns"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
 	"trivet/node/module/uprobe"
@@ -20,14 +22,15 @@ import (
 )
 
 // A broker performs privileged operations for one worker. It takes kernel objects as
-// descriptors, which a worker cannot forge, and uprobe targets from its own manifest.
+// descriptors, which a worker cannot forge, and targets from its own manifest.
 type broker struct {
 	manifest *modbundle.Manifest
 	columns  rowset.Columns
 	opener   *symbols.Opener
+	network  *netns.Handle // as in Config
 	// checking makes the broker resolve uprobes without attaching them.
 	checking bool
-	// warn receives the uprobe warnings that remain at the end.
+	// warn receives the warnings about targets that remain at the end.
 	warn func(string)
 	// reserve implements [ebpf.Host.ReserveMaps].
 	reserve func(mib uint32) error
@@ -36,9 +39,12 @@ type broker struct {
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
 	uprobes atomic.Pointer[uprobe.Set]
+
+	mu    sync.Mutex
+	links []*ebpf.NetworkLink // guarded by mu; only serve changes it
 }
 
-// serve answers calls until the connection fails, and then detaches the uprobes.
+// serve answers calls until the connection fails, and then detaches the programs.
 func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 	defer b.detach()
 	defer conn.Close()
@@ -64,7 +70,7 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
 	var req call
 	err := json.Unmarshal(body, &req)
-	needsFD := req.Op == opCounter || req.Op == opUprobe
+	needsFD := req.Op == opCounter || req.Op == opUprobe || req.Op == opNetwork
 	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
 		closeFD(fd)
 		return nil, fmt.Errorf("host refuses the call %.100q", body)
@@ -84,6 +90,8 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		if err == nil {
 			b.pending = append(b.pending, p) // seal attaches them together
 		}
+	case opNetwork:
+		err = b.attachNetwork(b.manifest.Programs[req.Program], fd)
 	case opReserve:
 		err = b.reserve(req.MapMiB)
 	case opSeal:
@@ -98,17 +106,52 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 
 func (b *broker) permits(req call) bool {
 	programs, setup := b.manifest.Programs, !b.sealed.Load()
+	mayAttach := setup && len(b.pending)+len(b.links) < len(programs) && req.Program >= 0 && req.Program < len(programs)
 	switch req.Op {
 	case opCounter:
 		return setup && b.counter.Load() == nil
 	case opUprobe:
-		return setup && len(b.pending) < len(programs) && req.Program >= 0 && req.Program < len(programs) && programs[req.Program].IsUprobe()
+		return mayAttach && programs[req.Program].IsUprobe()
+	case opNetwork:
+		return mayAttach && !b.checking && programs[req.Program].IsNetwork()
 	case opReserve, opSeal:
 		return setup
 	case opOpen:
 		return slices.ContainsFunc(b.columns, func(c rowset.Column) bool { return c.Type == rowset.Stack })
 	}
 	return req.Op == opDetach
+}
+
+// attachNetwork takes ownership of fd.
+func (b *broker) attachNetwork(decl modbundle.Program, fd int) error {
+	prog, err := cilium.NewProgramFromFD(fd)
+	if err != nil {
+		return err
+	}
+	defer prog.Close()
+	l, err := ebpf.AttachNetwork(b.network, prog, decl)
+	if err != nil {
+		return err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.links = append(b.links, l)
+	return nil
+}
+
+// warnings describes the targets that the programs miss at present.
+func (b *broker) warnings() (warnings []string) {
+	if set := b.uprobes.Load(); set != nil {
+		warnings = set.Warnings()
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, l := range b.links {
+		if message := l.Warning(); message != "" {
+			warnings = append(warnings, message)
+		}
+	}
+	return warnings
 }
 
 func (b *broker) seal(ctx context.Context) error {
@@ -123,12 +166,18 @@ func (b *broker) seal(ctx context.Context) error {
 }
 
 func (b *broker) detach() {
+	for _, message := range b.warnings() {
+		b.warn(message)
+	}
 	if set := b.uprobes.Swap(nil); set != nil {
-		for _, message := range set.Warnings() {
-			b.warn(message)
-		}
 		set.Close()
 	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, l := range b.links {
+		_ = l.Close() // fails only if it is closed
+	}
+	b.links = nil
 	for _, p := range b.pending {
 		_ = p.Program.Close()
 	}

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -99,6 +100,31 @@ func TestMapsShareTheNodeLimit(t *testing.T) {
 	if err := h.Check(t.Context(), b); err != nil {
 		t.Errorf("Check() after a module has stopped = %v", err)
 	}
+	h.cfg.Memory = func() Memory { return Memory{LimitMiB: 8} }
+	if err := h.Check(t.Context(), b); !errtest.Is(err, "RESOURCE_EXHAUSTED: modules.maxMemoryMiB") {
+		t.Errorf("Check() with maps that would fill the modules' memory = %v", err)
+	}
+}
+
+func TestOOMKillIsExplained(t *testing.T) {
+	h := newHost(t, workerArg)
+	var kills atomic.Uint64
+	h.cfg.Memory = func() Memory { return Memory{LimitMiB: 1024, OOMKills: kills.Load()} }
+	// The second worker must not be blamed on the first one's kill.
+	for _, want := range []string{"ABORTED: share 1024 MiB", "ABORTED: exited unexpectedly"} {
+		w, err := h.Start(t.Context(), open(t, bundle(t, "burst", burstObject, burstProgram, nil)), func(rowset.Block) {})
+		if err != nil {
+			t.Fatal(err)
+		}
+		kills.Store(1)
+		if err := w.cmd.Process.Kill(); err != nil {
+			t.Fatal(err)
+		}
+		<-w.Done()
+		if err := w.Err(); !errtest.Is(err, want) {
+			t.Errorf("Err() = %v, want %s", err, want)
+		}
+	}
 }
 
 func TestConfinedUprobe(t *testing.T) {
@@ -139,7 +165,7 @@ func TestConfinedUprobe(t *testing.T) {
 }
 
 func TestBrokerRefusesCalls(t *testing.T) {
-	manifest := &modbundle.Manifest{Programs: []modbundle.Program{{Attach: modbundle.Uprobe}, {Attach: modbundle.Kprobe}}}
+	manifest := &modbundle.Manifest{Programs: []modbundle.Program{{Attach: modbundle.Uprobe}, {Attach: modbundle.Kprobe}, {Attach: modbundle.Socket}}}
 	for _, c := range []struct {
 		body           string
 		withFD, sealed bool
@@ -150,6 +176,8 @@ func TestBrokerRefusesCalls(t *testing.T) {
 		{`{"Op":"uprobe","Program":-1}`, true, false, "refuses"},
 		{`{"Op":"uprobe","Program":1}`, true, false, "refuses"},
 		{`{"Op":"uprobe"}`, true, true, "refuses"},
+		{`{"Op":"network","Program":1}`, true, false, "refuses"},
+		{`{"Op":"network","Program":2}`, true, true, "refuses"},
 		{`{"Op":"counter"}`, true, true, "refuses"},
 		{`{"Op":"counter"}`, false, false, "refuses"},
 		{`{"Op":"counter"}`, true, false, "info"}, // not a map

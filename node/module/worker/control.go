@@ -37,10 +37,12 @@ const (
 	opCounter operation = "counter"
 	// opUprobe passes a uprobe program.
 	opUprobe operation = "uprobe"
+	// opNetwork passes a network program, which the host attaches at once.
+	opNetwork operation = "network"
 	// opSeal attaches the uprobes and ends the setup. From then on, the host accepts only
 	// the following operations.
 	opSeal operation = "seal"
-	// opDetach detaches the uprobes.
+	// opDetach detaches the uprobes and the network programs.
 	opDetach operation = "detach"
 	// opOpen returns a file for the symbolizer.
 	opOpen operation = "open"
@@ -49,7 +51,7 @@ const (
 // A call is a JSON packet from the worker. The reply is a status, as in msgExit.
 type call struct {
 	Op operation
-	// Program is the index in the manifest, for opUprobe.
+	// Program is the index in the manifest, for opUprobe and opNetwork.
 	Program int
 	File    symbols.Request
 	// MapMiB is the size for opReserve.
@@ -143,15 +145,19 @@ func (c *controlClient) ReserveMaps(mib uint32) error {
 // ShareCounter implements ebpf.Host.
 func (c *controlClient) ShareCounter(fd int) error { return c.send(call{Op: opCounter}, fd) }
 
-// AddUprobe implements ebpf.Host.
-func (c *controlClient) AddUprobe(decl modbundle.Program, fd int) (io.Closer, error) {
-	return uprobeLinks{c}, c.send(call{Op: opUprobe, Program: slices.Index(c.programs, decl)}, fd)
+// Attach implements ebpf.Host.
+func (c *controlClient) Attach(decl modbundle.Program, fd int) (io.Closer, error) {
+	op := opUprobe
+	if decl.IsNetwork() {
+		op = opNetwork
+	}
+	return hostLinks{c}, c.send(call{Op: op, Program: slices.Index(c.programs, decl)}, fd)
 }
 
-// uprobeLinks stands for all of the host's links.
-type uprobeLinks struct{ client *controlClient }
+// hostLinks stands for all of the host's links.
+type hostLinks struct{ client *controlClient }
 
-func (l uprobeLinks) Close() error { return l.client.send(call{Op: opDetach}, noFD) }
+func (l hostLinks) Close() error { return l.client.send(call{Op: opDetach}, noFD) }
 
 // confine ends the setup and drops the worker's privileges.
 func (c *controlClient) confine() error {

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
+	"trivet/internal/sys/netns"
 	"trivet/internal/sys/spawn"
 	"trivet/node/module/symbols"
 	"trivet/proto/trivet/row/v1/rowset"
@@ -39,11 +40,24 @@ type Config struct {
 	// Command returns an unstarted command that calls [Run] with file descriptor 3.
 	Command func() *exec.Cmd
 	Limits  modpolicy.Limits
+	// Memory, if set, describes the cgroup that the Host shares with its workers.
+	Memory func() Memory
+	// Network is the namespace whose interfaces and sockets modules see. The default is
+	// that of this process. It must outlive the Host.
+	Network *netns.Handle
 	// LocalPID is as in [symbols.Opener].
 	LocalPID func(uint32) (int, bool)
 	// Output, if set, receives the log lines of workers in place of Logger.
 	Output func(line string)
 	Logger *slog.Logger
+}
+
+// Memory describes what the modules of a node share.
+type Memory struct {
+	// LimitMiB is 0 if there is no limit.
+	LimitMiB int
+	// OOMKills counts the processes that the kernel has killed for lack of memory.
+	OOMKills uint64
 }
 
 // A Host starts worker processes. It is safe for concurrent use.
@@ -59,6 +73,9 @@ type Host struct {
 
 // New returns a Host. The caller must close it after all its workers have exited.
 func New(cfg Config) *Host {
+	if cfg.Memory == nil {
+		cfg.Memory = func() Memory { return Memory{} }
+	}
 	return &Host{
 		cfg: cfg, spawner: spawn.New(), opener: symbols.Opener{LocalPID: cfg.LocalPID},
 		starting: make(chan struct{}, maxStarting), running: make(map[*Worker]int),
@@ -142,7 +159,8 @@ func encodeRequest(kind messageKind, b *modbundle.Bundle, limits modpolicy.Limit
 
 func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sink func(rowset.Block)) *Worker {
 	w := &Worker{sink: sink, logger: h.cfg.Logger.With("module", m.Name), ready: make(chan struct{}), done: make(chan struct{})}
-	w.broker = broker{manifest: m, columns: m.Schema(), opener: &h.opener, checking: kind == msgCheck, warn: w.addWarning}
+	w.broker = broker{manifest: m, columns: m.Schema(), opener: &h.opener, network: h.cfg.Network, checking: kind == msgCheck, warn: w.addWarning}
+	w.memory, w.oomKills = h.cfg.Memory, h.cfg.Memory().OOMKills
 	w.broker.reserve = func(mib uint32) error { return h.reserveMaps(w, int(mib)) }
 	w.stderr.output = h.cfg.Output
 	if h.cfg.Output == nil {
@@ -182,7 +200,7 @@ func (h *Host) reserveMaps(w *Worker, mib int) error {
 			total += used
 		}
 	}
-	err = h.cfg.Limits.CheckNodeMaps(total, cpus)
+	err = h.cfg.Limits.CheckNodeMaps(total, cpus, h.cfg.Memory().LimitMiB)
 	if _, running := h.running[w]; running && err == nil {
 		h.running[w] = mib
 	}
@@ -213,7 +231,7 @@ func (h *Host) startProcess(w *Worker) error {
 	for _, name := range []string{"GODEBUG", "GOTRACEBACK", "GORACE"} {
 		w.cmd.Env = append(w.cmd.Env, name+"="+os.Getenv(name))
 	}
-	if err := h.spawner.Start(w.cmd, nil, syscall.SIGKILL); err != nil {
+	if err := h.spawner.Start(w.cmd, h.cfg.Network, syscall.SIGKILL); err != nil {
 		return errors.Join(fmt.Errorf("start worker: %w", err), conn.Close(), control.Close())
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -36,7 +37,9 @@ type Worker struct {
 	cmd           *exec.Cmd
 	stderr        stderrLogger
 	logger        *slog.Logger
-	started       bool // belongs to serve; ready is closed
+	memory        func() Memory
+	oomKills      uint64 // at the start
+	started       bool   // belongs to serve; ready is closed
 	ready         chan struct{}
 	done          chan struct{}
 
@@ -81,10 +84,8 @@ func (w *Worker) Drain() error {
 }
 
 // Warnings describes the ways in which the module is degraded.
-func (w *Worker) Warnings() (warnings []string) {
-	if set := w.broker.uprobes.Load(); set != nil {
-		warnings = set.Warnings()
-	}
+func (w *Worker) Warnings() []string {
+	warnings := w.broker.warnings()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append(warnings, w.warnings...)
@@ -244,13 +245,22 @@ func (w *Worker) raiseCounters(reported instance.Counters, newRows uint64) {
 // exitErrorLocked returns the error for a worker that exited without sending
 // msgExit.
 func (w *Worker) exitErrorLocked(waitErr error) error {
-	switch {
+	switch memory := w.memory(); {
 	case w.killCause != nil:
 		return w.killCause
 	case w.stderr.sawOOM:
 		return errs.Errorf(codes.ResourceExhausted, "module exceeded the memory limit of %d MiB", memoryLimit>>20)
+	case memory.OOMKills > w.oomKills && wasKilled(waitErr):
+		// Another process may have caused the shortage, so the code is that of a crash, which restarts the module.
+		return errs.Errorf(codes.Aborted, "module was killed for lack of memory; all modules of this node share %d MiB (modules.maxMemoryMiB)", memory.LimitMiB).
+			WithHint("undeploy a module, or raise modules.maxMemoryMiB and the node's own memory limit")
 	}
 	return errs.Errorf(codes.Aborted, "worker exited unexpectedly: %v", waitErr)
+}
+
+func wasKilled(waitErr error) bool {
+	var exit *exec.ExitError
+	return errors.As(waitErr, &exit) && exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL
 }
 
 // A stderrLogger logs each line of a worker's stderr. Its fields may be read after

@@ -78,6 +78,7 @@ observe() {
   trivet module deploy cpu-profile --timeout 2m
   await has_rows
   trivet module undeploy cpu-profile
+  grep -q trivet-limited "/proc/$(</var/lib/trivet-node/state/modules.pid)/cgroup"
   trivet debug logs --node node-1 --tail 1
   trivet debug trace --node node-1 --event sched:sched_switch --max-lines 1
 }

@@ -73,6 +73,7 @@ serviceAccount:
   tokenFile: /etc/trivet-identity/token
   caFile: /etc/trivet-identity/ca.crt
 admin: 0.0.0.0:7411
+ownCgroup: true
 drainTimeout: {{ int .Values.node.drainSeconds }}s
 steal: {{ .Values.node.steal }}
 containerd:
@@ -99,6 +100,8 @@ modules:
   {{- end }}
   {{- end }}
   allowPrivileged: {{ .Values.modules.allowPrivileged }}
+  network: /proc/1/ns/net
+  maxMemoryMiB: {{ int .Values.modules.maxMemoryMiB }}
   maxMapMiB: {{ int .Values.modules.maxMapMiB }}
   maxCPUPercent: {{ int .Values.modules.maxCPUPercent }}
   maxModules: {{ int .Values.modules.maxModules }}

@@ -86,6 +86,7 @@ spec:
                 - SETGID
                 - KILL # stop them
                 - BPF # let them read their maps before Linux 5.19
+                - NET_RAW # run socket programs
                 - SYSLOG # resolve kernel addresses in stack traces
                 {{- end }}
           volumeMounts:
