@@ -16,8 +16,8 @@ import (
 	"trivet/test/kit/needs"
 )
 
-// timeout bounds every wait. Only a failing test reaches it.
-const timeout = 90 * time.Second
+// timeout bounds every wait. Only a failing test reaches it. TestVirtualNode raises it.
+var timeout = 90 * time.Second
 
 var demo = flag.Bool("demo", false, "describe each step of TestLifecycle, and fail instead of skipping")
 
@@ -43,8 +43,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// setup starts the cluster and installs trivet, unless an earlier test has done so.
-func setup(t *testing.T) {
+// startCluster starts the cluster, unless an earlier test has done so.
+func startCluster(t *testing.T) {
 	t.Helper()
 	needs.Kubernetes(t)
 	shared.Lock()
@@ -58,6 +58,15 @@ func setup(t *testing.T) {
 	case shared.err != nil:
 		t.Fatal(shared.err)
 	}
+}
+
+// setup starts the cluster and installs trivet, unless an earlier test has done so.
+func setup(t *testing.T) {
+	t.Helper()
+	startCluster(t)
+	shared.Lock()
+	defer shared.Unlock()
+	must(t, shared.err) // another test may just have failed to install
 	t.Cleanup(func() { logPodsOnFailure(t, kubetest.Namespace) })
 	if !shared.installed {
 		command := append(strings.Fields(loadInstallCommand(t)), "--values", "test/kubernetes/testdata/values.yaml")

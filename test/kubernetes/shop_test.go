@@ -27,7 +27,7 @@ import (
 )
 
 // buildTimeout bounds a wait that includes a compiler with an empty cache.
-const buildTimeout = 4 * timeout
+var buildTimeout = 4 * timeout
 
 // A shopTest is a shop under load, and the README's developer with her projects.
 type shopTest struct {

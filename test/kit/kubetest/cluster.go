@@ -125,7 +125,11 @@ func (c *Cluster) Close() error {
 }
 
 func (c *Cluster) script(ctx context.Context, verb string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "bash", append([]string{filepath.Join(c.source, "test/kit/kubetest/cluster.sh"), verb, c.Dir}, args...)...)
+	return c.scriptNamed(ctx, "cluster.sh", verb, args...)
+}
+
+func (c *Cluster) scriptNamed(ctx context.Context, name, verb string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, "bash", append([]string{filepath.Join(c.source, "test/kit/kubetest", name), verb, c.Dir}, args...)...)
 	cmd.WaitDelay = 5 * time.Second
 	return cmd
 }

@@ -275,6 +275,21 @@ start_laptop() {
 	END
 }
 
+# runtime prints a wrapper of runc that gives trivet's node container a cgroup namespace. containerd does that only on cgroup v2.
+runtime() {
+	cat <<-'END'
+		#!/bin/sh
+		for argument; do
+		  spec=$argument/config.json
+		  if [ "$previous" = --bundle ] && grep -q '"/trivet","node"' "$spec"; then
+		    jq -c '.linux.namespaces |= (. + [{type: "cgroup"}] | unique)' "$spec" >"$spec.new" && mv "$spec.new" "$spec" || exit
+		  fi
+		  previous=$argument
+		done
+		exec runc "$@"
+	END
+}
+
 start_node() {
 	local n=$1 node=node-$1 other
 	start_host "$node"
@@ -305,7 +320,11 @@ start_node() {
 		restrict_oom_score_adj = true
 		disable_apparmor = true
 		cni = {bin_dir = "/usr/lib/cni", conf_dir = "$dir/$node/cni"}
+		[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+		runtime_type = "io.containerd.runc.v2"
+		options = {BinaryName = "$dir/$node/runc"}
 	END
+	runtime | install /dev/stdin "$dir/$node/runc"
 	daemon "$node" containerd --config "$dir/$node/containerd.toml"
 	await 60 on "$node" ctr version
 }

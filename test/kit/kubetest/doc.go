@@ -11,5 +11,8 @@
 //	TRIVET_KUBE=/tmp/kube go test ./test/kubernetes -run TestLifecycle
 //	test/kit/kubetest/cluster.sh down /tmp/kube
 //
+// As on cgroup v2, trivet's node container has a cgroup namespace of its own.
+// [Cluster.StartVM] adds a node that has the rest of cgroup v2 too.
+//
 // The fixtures for tests are in test/kubernetes.
 package kubetest

@@ -56,6 +56,20 @@ func (c *Cluster) LoadTrivet(ctx context.Context, tag string) error {
 	return err
 }
 
+// LoadBinary makes the static binary exe the [Cluster.Binary], and imports its image on
+// every node. The tag depends only on the content.
+func (c *Cluster) LoadBinary(ctx context.Context, exe string) (tag string, err error) {
+	if _, err := output(exec.CommandContext(ctx, "install", "-D", exe, c.Binary())); err != nil {
+		return "", err
+	}
+	content, err := os.ReadFile(exe)
+	if err != nil {
+		return "", err
+	}
+	tag = fmt.Sprintf("sha-%.6x", sha256.Sum256(content))
+	return tag, c.LoadTrivet(ctx, tag)
+}
+
 // AddVolumes adds persistent volumes. A volume is not reused after its claim is deleted.
 func (c *Cluster) AddVolumes(ctx context.Context) error {
 	_, err := output(c.script(ctx, "volumes"))
@@ -75,19 +89,13 @@ func (c *Cluster) InstallWith(ctx context.Context, exe string, command []string)
 	if err := c.purge(ctx); err != nil {
 		return err
 	}
-	if _, err := output(exec.CommandContext(ctx, "install", "-D", exe, c.Binary())); err != nil {
-		return err
-	}
-	content, err := os.ReadFile(exe)
+	tag, err := c.LoadBinary(ctx, exe)
 	if err != nil {
 		return err
 	}
-	tag := fmt.Sprintf("sha-%.6x", sha256.Sum256(content))
-	if err := c.LoadTrivet(ctx, tag); err != nil {
-		return err
-	}
-	_, err = c.Run(ctx, Laptop, slices.Concat([]string{"env", "-C", c.source}, command, []string{
-		"--timeout=2m", "--set", "image.repository=" + repository + ",image.tag=" + tag,
+	// A later --timeout in command takes precedence.
+	_, err = c.Run(ctx, Laptop, slices.Concat([]string{"env", "-C", c.source}, command[:2], []string{"--timeout=2m"}, command[2:], []string{
+		"--set", "image.repository=" + repository + ",image.tag=" + tag,
 	})...)
 	return err
 }

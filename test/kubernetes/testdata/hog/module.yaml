@@ -1,0 +1,1 @@
+wasmPages: 2048
