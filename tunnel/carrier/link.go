@@ -196,6 +196,9 @@ func (s *session) transmitLocked(l *link) {
 	if err != nil {
 		l.fail(err)
 	}
+	if s.endpoint.ctx.Err() != nil {
+		s.progress.notify() // shutdown may be waiting for this write
+	}
 }
 
 // sendLocked gets the output of st's write on its way. A stream that is the only one

@@ -220,11 +220,14 @@ func (s *session) shutdown() {
 	defer cancel()
 	s.mu.Lock()
 	defer s.unlock()
+	// The peer confirms by closing the carrier, which a Kubernetes port-forward reports a second
+	// late. An idle client need not wait: if its last frame is lost, its session expires.
+	idle := s.client && s.flow.NumStreams() == 0
 	for st := range s.streams {
 		st.failLocked(errClosed, true)
 	}
 	s.flow.SendClose()
-	_ = s.waitLocked(ctx, func() bool { return s.link == nil })
+	_ = s.waitLocked(ctx, func() bool { return s.link == nil || (idle && !s.link.writing && !s.flow.HasOutput()) })
 	s.detachLocked(errClosed)
 	s.endLocked(errClosed)
 }
