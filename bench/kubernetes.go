@@ -26,7 +26,8 @@ type KubernetesOptions struct {
 	Exe string
 	// Rounds is the number of intercepts for each kind of login on the idle cluster.
 	Rounds int
-	// Runs is the number of commands at each delay from which round trips are derived.
+	// Runs is the number of commands at each delay from which round trips are derived, and
+	// the number of filters behind a busy pool.
 	Runs int
 	// Nodes and Pods are the simulated objects of the large cluster, and Changes the
 	// writes to its pods per second. Without nodes, that part is skipped.
@@ -102,7 +103,7 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 	defer local.Close()
 	_, b.localPort, _ = net.SplitHostPort(ln.Addr().String())
 
-	for _, step := range []func(context.Context) error{b.createDeveloper, b.install, b.measureLogins, b.measureRoundTrips, b.measureScale} {
+	for _, step := range []func(context.Context) error{b.createDeveloper, b.install, b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureScale} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -66,6 +67,32 @@ func (b *kubernetesBench) measureRoundTrips(ctx context.Context) error {
 	b.res.Targets = append(b.res.Targets, Target{
 		Name: "trivet run: sequential round trips, median", Want: fmt.Sprint("<= ", maxRoundTrips), Got: got, Met: got <= maxRoundTrips,
 	})
+	link.Reset(farRTT)
+	return b.measureExec(ctx, kubeconfig)
+}
+
+// measureExec times "trivet exec" in a session that is farRTT away from its cluster. A command
+// that takes less than that has made no round trip.
+func (b *kubernetesBench) measureExec(ctx context.Context, kubeconfig string) (err error) {
+	run := func(args ...string) error {
+		if err := b.cluster.Net(kubetest.Laptop).Do(b.command(ctx, args...).Run); err != nil {
+			return fmt.Errorf("trivet %s: %w", args[0], err)
+		}
+		return nil
+	}
+	if err := run("run", "-w", "web", "--kubeconfig", kubeconfig, "--detach"); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, run("stop")) }()
+	var samples []float64
+	for range b.Runs {
+		start := time.Now()
+		if err := run("exec", "--", "/bin/sh", "-c", checkVolumes); err != nil {
+			return err
+		}
+		samples = append(samples, time.Since(start).Seconds()*1000)
+	}
+	b.addLimit("trivet exec: median ms, against one round trip", b.res.Add("session", "trivet exec", "ms", samples).Median, farRTT.Seconds()*1000)
 	return nil
 }
 
