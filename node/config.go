@@ -45,7 +45,7 @@ type Config struct {
 	Token          string                 `json:"token,omitempty" doc:"Enrollment token or @FILE, used if the node has no credentials yet."`
 	ServiceAccount *enroll.ServiceAccount `json:"serviceAccount,omitempty" doc:"Enrollment of a node in a Kubernetes pod. The Helm chart sets it."`
 	StateDir       string                 `json:"stateDir" doc:"Directory for persistent state. Required; nodes cannot share one."`
-	Instance       string                 `json:"instance,omitempty" doc:"ID of this daemon, such as its pod's UID. If set, a daemon with another ID and the same stateDir takes over from this one."`
+	Instance       string                 `json:"instance,omitempty" doc:"ID of this daemon. With serviceAccount, it must be the pod's UID. If set, a daemon with another ID and the same stateDir takes over from this one."`
 	OwnCgroup      bool                   `json:"ownCgroup,omitempty" doc:"The node's cgroup is its own to divide, so that modules get limits as a whole. The Helm chart and the systemd unit set it."`
 	WorkloadsFile  string                 `json:"workloadsFile,omitempty" doc:"File that lists the node's workloads. Required unless containerd is set."`
 	Containerd     *containerd.Settings   `json:"containerd,omitempty" doc:"Enables the discovery of containers. {} selects the defaults."`
@@ -101,6 +101,12 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, err
 	}
 	if c.Containerd != nil {
+		if c.ownPod() != "" {
+			c.Containerd.Address, err = containerd.LocateFromContainer(os.Getpid(), c.Containerd.Address)
+			if err != nil {
+				return nil, err
+			}
+		}
 		c.Containerd.SetDefaults()
 	}
 	dir, err := filepath.Abs(filepath.Dir(path))
@@ -116,6 +122,14 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", path, err).WithHint("%s", errs.From(err).Hint)
 	}
 	return c, nil
+}
+
+// ownPod returns the UID of the Kubernetes pod in which the node runs, or "".
+func (c *Config) ownPod() string {
+	if c.ServiceAccount == nil {
+		return ""
+	}
+	return c.Instance
 }
 
 // Validate returns one error that lists all invalid settings.

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"slices"
 
+	"github.com/containerd/containerd/v2/client"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
@@ -18,6 +19,7 @@ import (
 	"trivet/node/debug/logtree"
 	"trivet/node/relayclient"
 	"trivet/node/report"
+	"trivet/node/workload/containerd"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -62,6 +64,9 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 		}
 		if c := in.cfg.Containerd; c != nil {
 			p.Containerd = &image.Loader{Address: c.Address}
+			if uid := in.cfg.ownPod(); uid != "" {
+				p.Containerd.CheckDaemon = func(ctx context.Context, c *client.Client) error { return containerd.CheckOwnPod(ctx, c, uid) }
+			}
 			if c.WatchesDocker() {
 				p.Containerd.Docker, p.Containerd.DockerOnly = c.Docker, !slices.Contains(c.Namespaces, image.DefaultNamespace)
 			}

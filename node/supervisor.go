@@ -91,7 +91,7 @@ func resumeContainers(cfg *Config, logger *slog.Logger) {
 	if cfg.Containerd == nil {
 		return
 	}
-	if err := containerd.ResumeAll(*cfg.Containerd, cfg.StateDir, logger); err != nil {
+	if err := containerd.ResumeAll(cfg.StateDir, logger); err != nil {
 		logger.Error("failed to resume paused containers", "err", err)
 	}
 }

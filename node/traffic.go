@@ -29,6 +29,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		StateDir:        cfg.StateDir,
 		WorkloadsFile:   cfg.WorkloadsFile,
 		Containerd:      cfg.Containerd,
+		OwnPod:          cfg.ownPod(),
 		Advertise:       cfg.Advertise,
 		AgentPort:       cfg.Compat.AgentPort,
 		AgentNamespaces: cfg.Compat.Namespaces,

@@ -59,6 +59,8 @@ type ProcessConfig struct {
 	ModulesEnabled   bool
 	DebugEnabled     bool
 	DrainTimeout     time.Duration
+	// OwnPod is the UID of the node's Kubernetes pod, if it has one.
+	OwnPod string
 
 	Logger   *slog.Logger
 	Level    *loglevel.Var

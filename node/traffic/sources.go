@@ -55,7 +55,7 @@ func openSources(
 	if cfg.Containerd != nil {
 		source, err := containerd.Open(ctx, containerd.Config{
 			Settings: *cfg.Containerd, Node: cfg.Name, Dir: cfg.StateDir, State: onHealth, Logger: logger, Registry: registry,
-			Activated: activated,
+			Activated: activated, OwnPod: cfg.OwnPod,
 		})
 		if err != nil {
 			return nil, err

@@ -178,7 +178,7 @@ func (s *Service) EnsureAgent(ctx context.Context, req *manager.EnsureAgentReque
 		return nil, errs.Errorf(codes.FailedPrecondition, "failed to ensure agent for workload %s: %s", w.GetName(), fsm.ExplainNoAgent(w))
 	case missing:
 		return nil, errs.Errorf(codes.Internal, "failed to ensure agent for workload %s: no agents became active", req.GetName()).
-			WithHint("check that the workload's node is connected with `trivet node list`")
+			WithHint("check that the workload's node is connected and healthy with `trivet doctor`")
 	}
 	if isStockClient(sess) {
 		return s.ensuredForIngest(ctx, sess, root.AgentsOf(ns, w.GetName()))

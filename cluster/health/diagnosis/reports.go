@@ -27,7 +27,7 @@ var nodeHints = map[string]string{
 	"disk":        "free space in the node's state directory, or lower modules.retention.sizeMiB",
 	"process":     "see the node's log and `trivet operator actors --node NODE`; restart the node if this persists",
 	"sink":        "repair the sink's disk, database or settings; `trivet module status` has the details",
-	"workloads":   "start containerd or correct the workload file; the node's log has the error",
+	"workloads":   "start containerd, or correct its socket (node.containerdSocket in the chart) or the workload file; the node's log has the error",
 }
 
 type processKey struct{ node, process string }

@@ -51,6 +51,8 @@ type Loader struct {
 	Docker string
 	// DockerOnly keeps no copy in containerd, which then only verifies the archive.
 	DockerOnly bool
+	// CheckDaemon, if set, must accept the daemon before anything is stored in it.
+	CheckDaemon func(context.Context, *client.Client) error
 }
 
 // Options configures a load. The zero value uses the defaults.
@@ -119,6 +121,11 @@ func (l Loader) Load(ctx context.Context, r io.Reader, o Options) (result Result
 		}
 	}()
 
+	if l.CheckDaemon != nil {
+		if err := l.CheckDaemon(ctx, c); err != nil {
+			return Result{}, wrapStoreError(err)
+		}
+	}
 	in := &countingReader{r: r}
 	index, err := ingest(ctx, s, in, o)
 	if err != nil {

@@ -19,6 +19,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
+	"trivet/node/workload/containerd"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/errtest"
 )
@@ -78,6 +79,22 @@ func TestLoadFormats(t *testing.T) {
 		if strings.HasPrefix(object, "lease") || strings.HasPrefix(object, "half") {
 			t.Errorf("leaked %s", object)
 		}
+	}
+}
+
+func TestLoadChecksDaemon(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	loader := Loader{Address: d.Address, CheckDaemon: func(ctx context.Context, c *client.Client) error {
+		return containerd.CheckOwnPod(ctx, c, "node-pod")
+	}}
+	archive := containerdtest.Tar(t, sample("registry.test/app:1").Docker(t)...)
+	_, err := loader.Load(t.Context(), bytes.NewReader(archive), Options{Namespace: namespace})
+	if err == nil || !strings.Contains(errs.From(err).Hint, "node.containerdSocket") {
+		t.Errorf("Load() = %v, want an error whose hint names the chart's value", err)
+	}
+	if objects := d.Inventory(t, namespace); len(objects) > 0 {
+		t.Errorf("the wrong daemon has %v", objects)
 	}
 }
 

@@ -1,6 +1,7 @@
 package pods
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"strings"
@@ -25,25 +26,10 @@ type Config struct {
 	Registry   prometheus.Registerer
 }
 
-// runtimeSockets lists the usual sockets of containerd: that of k3s and RKE2, of k0s, of
-// MicroK8s, of a Docker daemon that starts its own, and the default.
-var runtimeSockets = []string{
-	"/run/k3s/containerd/containerd.sock",
-	"/run/k0s/containerd.sock",
-	"/var/snap/microk8s/common/run/containerd.sock",
-	"/run/docker/containerd/containerd.sock",
-	containerd.DefaultAddress,
-}
-
 // FindRuntime returns the settings for this machine's container runtime, or nil if there
 // is none. It honors CONTAINERD_ADDRESS and DOCKER_HOST, like ctr and docker.
 func FindRuntime() *containerd.Settings {
-	s := &containerd.Settings{Address: os.Getenv("CONTAINERD_ADDRESS")}
-	for _, socket := range runtimeSockets {
-		if _, err := os.Stat(socket); err == nil && s.Address == "" {
-			s.Address = socket
-		}
-	}
+	s := &containerd.Settings{Address: cmp.Or(os.Getenv("CONTAINERD_ADDRESS"), containerd.FindSocket(""))}
 	if s.Address == "" {
 		return nil
 	}

@@ -28,5 +28,5 @@
 //
 // [Source.Replace] pauses containers for intercepts that replace the application.
 // Each pause is recorded on disk first, so the next Source can resume the container
-// after a crash.
+// after a crash. Neither pausing nor resuming involves containerd.
 package containerd

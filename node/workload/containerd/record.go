@@ -43,6 +43,8 @@ type record struct {
 	Ports []workload.Port `json:"ports,omitempty"`
 	// Mounts lists the container paths of volumes.
 	Mounts []string `json:"mounts,omitempty"`
+	// Cgroups is as in [Entry].
+	Cgroups []string `json:"cgroups,omitempty"`
 	// Env is the environment in the spec. It may hold secrets, so it is not cached.
 	Env []string `json:"-"`
 	// Files comes from the spec too, and matters once the container has stopped.
@@ -85,6 +87,11 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 	hostNet, err := daemonNetns(ctx, s.cfg.Address)
 	if err != nil {
 		return nil, err
+	}
+	if s.cfg.OwnPod != "" {
+		if err := CheckOwnPod(ctx, s.client, s.cfg.OwnPod); err != nil {
+			return nil, err
+		}
 	}
 	var out []*record
 	for _, ns := range s.cfg.Namespaces {
@@ -131,7 +138,7 @@ const annotationPorts = "io.kubernetes.container.ports"
 func newRecord(namespace string, c containers.Container, prev *record) *record {
 	r := &record{key: key{namespace, c.ID}, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt}
 	if prev != nil && prev.Env != nil && prev.Updated.Equal(c.UpdatedAt) {
-		r.Ports, r.Mounts, r.Env, r.Files = prev.Ports, prev.Mounts, prev.Env, prev.Files
+		r.Ports, r.Mounts, r.Env, r.Files, r.Cgroups = prev.Ports, prev.Mounts, prev.Env, prev.Files, prev.Cgroups
 		return r
 	}
 	if ext := c.Extensions[extensionCRI]; ext != nil {
@@ -139,7 +146,7 @@ func newRecord(namespace string, c containers.Container, prev *record) *record {
 	}
 	if c.Spec != nil {
 		r.Mounts, r.Env = parseSpec(c.Spec.GetValue())
-		r.Files = parseFiles(c.Spec.GetValue())
+		r.Files, r.Cgroups = parseFiles(c.Spec.GetValue()), parseCgroups(c)
 	}
 	return r
 }

@@ -10,21 +10,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/containerd/containerd/api/services/tasks/v1"
-	"github.com/containerd/containerd/api/types/task"
-	"github.com/containerd/containerd/v2/client"
-	"github.com/containerd/containerd/v2/pkg/namespaces"
-	"github.com/containerd/errdefs"
-	"github.com/containerd/errdefs/pkg/errgrpc"
-
 	"trivet/internal/config"
+	"trivet/internal/sys/cgroup"
 )
 
 const (
-	// pauseTimeout limits pausing or resuming one container.
+	// pauseTimeout limits pausing one container.
 	pauseTimeout = 5 * time.Second
-	// resumeAllTimeout limits resuming all containers at shutdown.
-	resumeAllTimeout = 5 * time.Second
 	// inheritGrace is the time that agents have to claim the previous Source's pauses.
 	inheritGrace = 5 * time.Second
 )
@@ -39,6 +31,8 @@ type pauseRequest struct {
 type pauseRecord struct {
 	key
 	PID int `json:"pid"`
+	// Cgroups is as in [Entry].
+	Cgroups []string `json:"cgroups"`
 	// inherited is set until Replace has claimed a pause of the previous Source.
 	inherited bool
 }
@@ -76,20 +70,13 @@ func (s *Source) Release() {
 
 // ResumeAll resumes the containers that an earlier Source with the directory dir left
 // paused. No Source may be using dir.
-func ResumeAll(settings Settings, dir string, logger *slog.Logger) (err error) {
+func ResumeAll(dir string, logger *slog.Logger) (err error) {
 	s := &Source{cfg: Config{Dir: dir, Logger: logger}, paused: map[key]pauseRecord{}}
-	if err := s.loadPaused(); err != nil || len(s.paused) == 0 {
+	if err := s.loadPaused(); err != nil {
 		return err
 	}
-	s.client, err = client.New(settings.Address, client.WithTimeout(redialInterval))
-	if err != nil {
-		return err
-	}
-	defer s.client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), resumeAllTimeout)
-	defer cancel()
 	for _, p := range s.paused {
-		err = errors.Join(err, s.resumeContainer(ctx, p))
+		err = errors.Join(err, s.resumeContainer(p))
 	}
 	return err
 }
@@ -152,36 +139,27 @@ func (s *Source) reconcilePauses(ctx context.Context) (done bool) {
 	s.mu.Unlock()
 
 	done = true
-	// Stop calling an unreachable daemon, to avoid one timeout per container.
-	unreachable := s.lastErr
 	for _, p := range slices.Collect(maps.Values(s.paused)) {
 		if r := s.byKey[p.key]; wanted[p.key] != "" && r.PID == p.PID {
 			p.inherited = false
 			s.paused[p.key] = p
 			continue
 		}
-		mayBeClaimed := p.inherited && time.Now().Before(s.inheritedUntil)
-		if unreachable != nil || mayBeClaimed {
+		if p.inherited && time.Now().Before(s.inheritedUntil) { // its agent may yet claim it
 			done = false
 			continue
 		}
-		if err := s.resumeContainer(ctx, p); err != nil {
+		if err := s.resumeContainer(p); err != nil {
 			s.cfg.Logger.Error("cannot resume container; retrying", "container", p.String(), "err", err)
-			unreachable, done = unreachableError(err), false
+			done = false
 		}
 	}
 	failed := map[string]error{}
 	for k, uid := range wanted {
 		r := s.byKey[k]
-		if unreachable != nil {
-			if s.paused[k].PID != r.PID { // otherwise assume that it is still paused
-				failed[uid], done = unreachable, false
-			}
-			continue
-		}
 		if err := s.pauseContainer(ctx, r); err != nil {
 			s.cfg.Logger.Error("cannot pause container; retrying", "container", r.String(), "err", err)
-			failed[uid], unreachable, done = err, unreachableError(err), false
+			failed[uid], done = err, false
 		}
 	}
 	s.metrics.paused.Set(float64(len(s.paused)))
@@ -193,54 +171,43 @@ func (s *Source) reconcilePauses(ctx context.Context) (done bool) {
 	return done
 }
 
-// unreachableError returns err if it indicates that containerd is unreachable, and
-// nil otherwise.
-func unreachableError(err error) error {
-	if errdefs.IsUnavailable(err) || errdefs.IsDeadlineExceeded(err) || errors.Is(err, context.DeadlineExceeded) {
+// pauseContainer records and pauses r unless it is already paused.
+//
+// It freezes the cgroup itself. After a pause through containerd, the task would have a
+// status that the CRI plug-in does not expect when it starts, and the kubelet would replace
+// the container (containerd/containerd#11281).
+func (s *Source) pauseContainer(ctx context.Context, r *record) error {
+	freezer, err := cgroup.OpenFreezer(r.PID, r.Cgroups)
+	if err != nil {
+		return fmt.Errorf("pause container %s: %w", r, err)
+	}
+	defer freezer.Close()
+	if frozen, err := freezer.IsFrozen(); frozen || err != nil {
 		return err
 	}
-	return nil
-}
-
-// pauseContainer records and pauses r unless it is already paused. It queries the
-// status because the last relist may be stale.
-func (s *Source) pauseContainer(ctx context.Context, r *record) error {
-	ctx, cancel := context.WithTimeout(namespaces.WithNamespace(ctx, r.Namespace), pauseTimeout)
-	defer cancel()
-	found, err := s.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: r.ID})
-	if err != nil {
-		return fmt.Errorf("get task of container %s: %w", r, errgrpc.ToNative(err))
-	}
-	if found.GetProcess().GetStatus() == task.Status_PAUSED {
-		return nil
-	}
-	s.paused[r.key] = pauseRecord{key: r.key, PID: r.PID}
+	s.paused[r.key] = pauseRecord{key: r.key, PID: r.PID, Cgroups: r.Cgroups}
 	if err := s.savePaused(); err != nil {
 		delete(s.paused, r.key)
 		return err // without the record, a crash would leave it paused
 	}
-	if _, err := s.client.TaskService().Pause(ctx, &tasks.PauseTaskRequest{ContainerID: r.ID}); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	if err := freezer.Freeze(ctx); err != nil {
 		// Keep the record: the pause may have taken effect.
-		return fmt.Errorf("pause container %s: %w", r, errgrpc.ToNative(err))
+		return fmt.Errorf("pause container %s: %w", r, err)
 	}
 	s.cfg.Logger.Info("container paused for a replace intercept", "container", r.String())
 	return nil
 }
 
 // resumeContainer resumes a container that this node paused and deletes its record.
-func (s *Source) resumeContainer(ctx context.Context, p pauseRecord) error {
-	ctx, cancel := context.WithTimeout(namespaces.WithNamespace(ctx, p.Namespace), pauseTimeout)
-	defer cancel()
-	found, err := s.client.TaskService().Get(ctx, &tasks.GetRequest{ContainerID: p.ID})
-	err = errgrpc.ToNative(err)
-	t := found.GetProcess()
-	// A different PID means that the container restarted and this node did not pause
-	// it.
-	if err == nil && int(t.GetPid()) == p.PID && (t.GetStatus() == task.Status_PAUSED || t.GetStatus() == task.Status_PAUSING) {
-		_, err = s.client.TaskService().Resume(ctx, &tasks.ResumeTaskRequest{ContainerID: p.ID})
-		err = errgrpc.ToNative(err)
+func (s *Source) resumeContainer(p pauseRecord) error {
+	freezer, err := cgroup.OpenFreezer(p.PID, p.Cgroups)
+	if err == nil {
+		err = errors.Join(freezer.Thaw(), freezer.Close())
 	}
-	if err != nil && !errdefs.IsNotFound(err) {
+	// Without its process, the container has ended or restarted.
+	if err != nil && !errors.Is(err, cgroup.ErrNotInContainer) {
 		return fmt.Errorf("resume container %s: %w", p, err)
 	}
 	s.cfg.Logger.Info("container resumed", "container", p.String())
@@ -269,12 +236,7 @@ func (s *Source) resumeAll() {
 	s.mu.Unlock()
 	s.inheritPauses()
 	s.inheritedUntil = time.Time{}
-	s.lastErr = nil // try once more even if containerd was unreachable
-	ctx, cancel := context.WithTimeout(context.Background(), resumeAllTimeout)
-	defer cancel()
-	if !s.reconcilePauses(ctx) {
+	if !s.reconcilePauses(context.Background()) {
 		s.cfg.Logger.Error("containers remain paused until the node restarts", "containers", len(s.paused))
 	}
 }
-
-var errUnreachable = errors.New("containerd unreachable")

@@ -34,11 +34,16 @@ const (
 	redialInterval = time.Second
 )
 
+var errUnreachable = errors.New("containerd unreachable")
+
 // Config configures a Source.
 type Config struct {
 	Settings
 	// Node is this node's name.
 	Node string
+	// OwnPod is the UID of the node's own Kubernetes pod, if it has one. A daemon that does
+	// not run it counts as unreachable.
+	OwnPod string
 	// Dir holds state that survives a restart. If empty, nothing is stored.
 	Dir string
 	// State, if not nil, is called with an error when containerd becomes unreachable
@@ -252,9 +257,10 @@ func (s *Source) relist(ctx context.Context, timeout time.Duration) {
 func (s *Source) recordHealth(err error) {
 	if err != nil {
 		s.metrics.up.Set(0)
-		if s.lastErr == nil {
+		// A daemon that was down may turn out to be the wrong one.
+		if s.lastErr == nil || isForeign(err) != isForeign(s.lastErr) {
 			s.cfg.Logger.Error("containerd unreachable; using cached workloads", "address", s.cfg.Address, "err", err)
-			s.notifyState(fmt.Errorf("%w at %s: %w", errUnreachable, s.cfg.Address, err))
+			s.notifyState(describeFailure(s.cfg.Address, err))
 		}
 		s.lastErr = err
 		return
@@ -265,6 +271,15 @@ func (s *Source) recordHealth(err error) {
 		s.notifyState(nil)
 	}
 	s.lastErr = nil
+}
+
+func isForeign(err error) bool { return errors.Is(err, errForeign) }
+
+func describeFailure(address string, err error) error {
+	if isForeign(err) {
+		return fmt.Errorf("%s: %w", address, err)
+	}
+	return fmt.Errorf("%w at %s: %w", errUnreachable, address, err)
 }
 
 func (s *Source) notifyState(err error) {

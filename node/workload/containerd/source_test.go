@@ -3,6 +3,7 @@ package containerd_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -225,7 +226,8 @@ func TestReplacedAppsArePaused(t *testing.T) {
 		t.Errorf("the container is %s", c.Status(t))
 	}
 	// An external resume is undone while the request stands.
-	c.Resume(t)
+	c.Runc(t, "resume")
+	r.Reload()
 	wait.Until(r.t, "the next pause", is("paused"))
 	r.replace(uid)
 	if !is("running")() {
@@ -250,7 +252,7 @@ func TestReplacedAppsArePaused(t *testing.T) {
 		t.Errorf("container is %s after Run returned, want running", c.Status(t))
 	}
 	// Simulate a crash that left a paused container and its record.
-	c.Pause(t)
+	c.Runc(t, "pause")
 	if err := os.WriteFile(filepath.Join(dir, "paused.yaml"), records, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -258,6 +260,77 @@ func TestReplacedAppsArePaused(t *testing.T) {
 	wait.Until(r.t, "container is resumed", is("running"))
 	if n := gauge(t, r.registry, "trivet_node_containers_paused"); n != 0 {
 		t.Errorf("%v containers are counted as paused", n)
+	}
+}
+
+// The CRI plug-in gives up on a task that is paused when containerd starts, and the kubelet
+// then replaces the container.
+func TestPauseIsIndependentOfContainerd(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	r := startSource(t, d, t.TempDir())
+	c, _ := runContainer(t, d, "web", map[string]string{"trivet/workload": "web"})
+	uid := r.awaitPod("web", "a pod", exists).UID
+	r.replace(uid, "web")
+	if task, processes := c.TaskStatus(t), c.Status(t); task != "running" || processes != "paused" {
+		t.Errorf("the task is %s and its processes are %s, want running and paused", task, processes)
+	}
+
+	d.Kill(t)
+	r.replace(uid)
+	if got := c.Status(t); got != "running" {
+		t.Errorf("the container is %s after an intercept that ended without containerd", got)
+	}
+	r.replace(uid, "web")
+	if got := c.Status(t); got != "paused" {
+		t.Errorf("the container is %s during an intercept that began without containerd", got)
+	}
+
+	// A paused container can still be killed.
+	d.Launch(t)
+	c.Stop(t)
+	r.awaitPod("web", "pod removal", isGone)
+	r.replace(uid)
+	if containerd.HasPaused(r.dir) {
+		t.Error("HasPaused() = true after the container has ended")
+	}
+}
+
+func TestNodeFindsItsContainerd(t *testing.T) {
+	t.Parallel()
+	// Neither daemon has a usual socket or state directory.
+	own, other := containerdtest.Start(t), containerdtest.Start(t)
+	const uid = "node-pod"
+	c := own.Run(t, containerdtest.Spec{Namespace: "k8s.io", ID: "node", Labels: map[string]string{"io.kubernetes.pod.uid": uid}})
+	link := filepath.Join(t.TempDir(), "run")
+	if err := os.Symlink(filepath.Dir(own.Address), link); err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct{ name, socket, wantErr string }{
+		{"default", "", ""},
+		{"absolute link", filepath.Join(link, filepath.Base(own.Address)), ""},
+		{"another daemon", other.Address, "does not run the node's own pod"},
+		{"no daemon", "/nonexistent/containerd.sock", "unreachable"},
+	} {
+		address, err := containerd.LocateFromContainer(c.PID, tt.socket)
+		if err != nil || strings.Contains(address, link) {
+			t.Fatalf("%s: LocateFromContainer() = %q, %v; want a path without links", tt.name, address, err)
+		}
+		var problem string
+		source, err := containerd.Open(t.Context(), containerd.Config{
+			Settings: containerd.Settings{Address: address, Namespaces: []string{"k8s.io"}}, OwnPod: uid,
+			State:  func(err error) { problem = fmt.Sprint(err) },
+			Logger: slog.New(slog.DiscardHandler), Registry: prometheus.NewRegistry(),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		source.Run(ended)
+		if (problem == "") != (tt.wantErr == "") || !strings.Contains(problem, tt.wantErr) {
+			t.Errorf("%s: problem = %q, want %q", tt.name, problem, tt.wantErr)
+		}
 	}
 }
 
@@ -294,7 +367,7 @@ func TestPausesAreHandedOver(t *testing.T) {
 	if !containerd.HasPaused(dir) {
 		t.Error("HasPaused() = false with a paused container")
 	}
-	if err := containerd.ResumeAll(containerd.Settings{Address: d.Address}, dir, slog.New(slog.DiscardHandler)); err != nil {
+	if err := containerd.ResumeAll(dir, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	expect("running", "after ResumeAll")

@@ -3,6 +3,7 @@ package containerdtest
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -59,6 +60,7 @@ type Container struct {
 
 	container client.Container
 	task      client.Task
+	runcRoot  string
 }
 
 // greeter returns the greeter binary, which is built once per test process.
@@ -141,7 +143,7 @@ func (d *Daemon) Run(t testing.TB, s Spec) *Container {
 	if err != nil {
 		t.Fatalf("create container %s: %v", s.ID, err)
 	}
-	c := &Container{Spec: s, container: container}
+	c := &Container{Spec: s, container: container, runcRoot: filepath.Join(runc.Root, s.Namespace)}
 	c.Start(t)
 	return c
 }
@@ -197,14 +199,39 @@ func (c *Container) Remove(t testing.TB) {
 	}
 }
 
-// Status returns the task status, such as "running", "paused" or "stopped".
+// Status returns the state of the container's processes, such as "running", "paused" or
+// "stopped". It asks runc, which also notices a pause that containerd did not make.
 func (c *Container) Status(t testing.TB) string {
+	t.Helper()
+	var state struct{ Status string }
+	if err := json.Unmarshal(c.Runc(t, "state"), &state); err != nil {
+		t.Fatalf("status of container %s: %v", c.ID, err)
+	}
+	return state.Status
+}
+
+// TaskStatus is like Status, but returns what containerd believes.
+func (c *Container) TaskStatus(t testing.TB) string {
 	t.Helper()
 	s, err := c.task.Status(In(t, c.Namespace))
 	if err != nil {
 		t.Fatalf("status of container %s: %v", c.ID, err)
 	}
 	return string(s.Status)
+}
+
+// Runc applies a command of runc, such as "pause", to the container and returns its output.
+func (c *Container) Runc(t testing.TB, command string) []byte {
+	t.Helper()
+	path, err := lookPath("runc")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), path, "--root", c.runcRoot, command, c.ID).Output()
+	if err != nil {
+		t.Fatalf("runc %s %s: %v", command, c.ID, err)
+	}
+	return out
 }
 
 // Pause freezes the container's processes.

@@ -1,0 +1,92 @@
+package containerd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/containerd/containerd/v2/client"
+	"github.com/containerd/containerd/v2/pkg/namespaces"
+	"github.com/containerd/continuity/fs"
+	"github.com/prometheus/procfs"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+)
+
+// kubernetesNamespace is the containerd namespace that the kubelet uses.
+const kubernetesNamespace = "k8s.io"
+
+var errForeign error = errs.Errorf(codes.FailedPrecondition, "wrong containerd: it does not run the node's own pod").
+	WithHint("remove or correct the chart's value node.containerdSocket")
+
+// usualSockets lists the sockets of k3s and RKE2, of k0s, of MicroK8s, of a Docker daemon
+// that starts its own containerd, and the default.
+var usualSockets = []string{
+	"/run/k3s/containerd/containerd.sock",
+	"/run/k0s/containerd.sock",
+	"/var/snap/microk8s/common/run/containerd.sock",
+	"/run/docker/containerd/containerd.sock",
+	DefaultAddress,
+}
+
+// FindSocket returns the first of containerd's usual sockets that exists below the
+// directory root, without that prefix. It returns "" if there is none.
+func FindSocket(root string) string {
+	for _, socket := range usualSockets {
+		if _, err := os.Stat(root + socket); err == nil {
+			return socket
+		}
+	}
+	return ""
+}
+
+// LocateFromContainer returns the path at which process pid, which runs in a container with
+// the host's PID namespace, reaches the host's socket. If socket is empty, it is that of the
+// containerd that started the container. The path is valid for as long as the container runs.
+func LocateFromContainer(pid int, socket string) (string, error) {
+	shim, announced, err := findShim(pid)
+	if err != nil {
+		return "", fmt.Errorf("find the container's runtime: %w", err)
+	}
+	root := fmt.Sprintf("/proc/%d/root", shim)
+	// The kernel would resolve a link such as /var/run against the container's root.
+	return fs.RootPath(root, cmp.Or(socket, announced, FindSocket(root), DefaultAddress))
+}
+
+// findShim returns the ancestor of pid that containerd started, and the socket that it was
+// given. Under another runtime, it returns the first process and no socket.
+func findShim(pid int) (shim int, socket string, err error) {
+	for pid > 1 {
+		proc, err := procfs.NewProc(pid)
+		if err != nil {
+			return 0, "", err
+		}
+		args, err := proc.CmdLine()
+		if err != nil {
+			return 0, "", err
+		}
+		if i := slices.Index(args, "-address"); i > 0 && i+1 < len(args) && slices.Contains(args, "-namespace") {
+			return pid, args[i+1], nil
+		}
+		stat, err := proc.Stat()
+		if err != nil {
+			return 0, "", err
+		}
+		pid = stat.PPID
+	}
+	return 1, "", nil
+}
+
+// CheckOwnPod returns an error unless the daemon behind c runs the Kubernetes pod with the
+// given UID. A machine that also has Docker often has two daemons.
+func CheckOwnPod(ctx context.Context, c *client.Client, uid string) error {
+	ctx = namespaces.WithNamespace(ctx, kubernetesNamespace)
+	found, err := c.ContainerService().List(ctx, fmt.Sprintf("labels.%q==%q", criPodUID, uid))
+	if err != nil || len(found) > 0 {
+		return err
+	}
+	return errForeign
+}
