@@ -86,7 +86,7 @@ func (c Context) Login(ctx context.Context) (Context, error) {
 	if err := c.Validate(); err != nil {
 		return c, err
 	}
-	login, err := c.Kubernetes.cluster.Login(ctx, c.Kubernetes.roles)
+	login, err := c.Kubernetes.cluster.Login(ctx, c.loginRequest())
 	if err != nil {
 		return c, err
 	}
@@ -103,6 +103,10 @@ func (c Context) WithRoles(roles ...Role) Context {
 		}
 	}
 	return c
+}
+
+func (c Context) loginRequest() kubeaccess.Request {
+	return kubeaccess.Request{Roles: c.Kubernetes.roles, Namespace: cmp.Or(c.Namespace, DefaultNamespace)}
 }
 
 func (c Context) withLogin(login *kubeaccess.Login) Context {
@@ -125,7 +129,7 @@ func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Con
 		if p.opts.expectsRelay(c) {
 			conns++
 		}
-		p.kubernetes, err = k.cluster.Connect(ctx, k.roles, p.opts.Dialer, conns)
+		p.kubernetes, err = k.cluster.Connect(ctx, c.loginRequest(), p.opts.Dialer, conns)
 		if err != nil {
 			return cfg, err
 		}

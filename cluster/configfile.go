@@ -221,6 +221,7 @@ type kubernetesConfig struct {
 	Namespace   string         `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
 	PodIP       netip.Addr     `json:"podAddress,omitzero" doc:"IP address of the server's pod."`
 	ClusterName string         `json:"clusterName" doc:"Cluster name in the certificates of a new installation."`
+	Ephemeral   bool           `json:"ephemeral,omitempty" doc:"Start an empty cluster if all servers have lost their data, instead of waiting for an administrator."`
 	PodEgress   []netip.Prefix `json:"podEgress,omitempty" doc:"Subnets outside the cluster that users with the verb connect may reach, in addition to those in telepresence/cluster.yaml."`
 }
 
@@ -238,7 +239,7 @@ func (f *ConfigFile) openKubernetes(ctx context.Context, logger *slog.Logger) (c
 		servers = append(servers, p.Address)
 	}
 	installation, err := bootstrap.Open(ctx, bootstrap.Config{
-		Client: client, Namespace: k.Namespace, Cluster: k.ClusterName, Servers: servers, DataDir: f.DataDir, Logger: logger,
+		Client: client, Namespace: k.Namespace, Cluster: k.ClusterName, Servers: servers, DataDir: f.DataDir, Ephemeral: k.Ephemeral, Logger: logger,
 	})
 	if err != nil {
 		return cfg, err

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
 )
 
 // installation is the namespace of trivet's own pods.
@@ -31,11 +33,21 @@ func TestChartValues(t *testing.T) {
 	needs.Long(t)
 	t.Parallel()
 	setup(t)
-	for _, tt := range []struct{ set, want, wantErr string }{
+	for _, tt := range []struct{ set, want, unwanted, wantErr string }{
 		{set: "", want: `image: "trivet:dev"`},
 		{set: "image.tag=20261225", want: `image: "trivet:20261225"`},
-		{set: "clusterDomain=corp.example", want: "traffic-manager-2.tools.svc.corp.example:7400"},
-		{set: "node.containerdSocket=/run/k3s/containerd/containerd.sock", want: `"/run/k3s/containerd"`},
+		{set: "", want: "traffic-manager-2.tools.svc:7400"}, // fewer dots than a pod's ndots
+		{set: "", unwanted: "system:authenticated"},
+		{set: "login.groups={sso}", want: `kind: Group, name: "sso"`},
+		{set: "", unwanted: "kind: ConfigMap"}, // an upgrade would change it under the old pods
+		{set: "server.replicas=1", unwanted: "traffic-manager-1"},
+		{set: "server.replicas=1", unwanted: "PodDisruptionBudget"},
+		{set: "server.disruptionBudget=false", unwanted: "PodDisruptionBudget"},
+		{set: "server.storage.enabled=false", unwanted: "volumeClaimTemplates"},
+		{set: "networkPolicy.enabled=true", unwanted: "port: 8081"},
+		{set: "networkPolicy.enabled=true,tricorder.enabled=true", want: "ports: [{port: 8081}]"},
+		{set: "networkPolicy.enabled=true,networkPolicy.clients[0].ipBlock.cidr=10.8.0.0/16", want: "ports: [{port: 7410}]"},
+		{set: "node.containerdSocket=/run/k3s/containerd/containerd.sock", want: `address: "/run/k3s/containerd/containerd.sock"`},
 		{set: "metrics.podMonitor.enabled=true", want: "kind: PodMonitor"},
 		{set: "metrics.prometheusRule.enabled=true,metrics.prometheusRule.runbookURL=https://wiki/r", want: "https://wiki/r#the-quorum-is-lost"},
 		{set: "metrics.prometheusRule.enabled=true,metrics.prometheusRule.disabled={TrivetNodeDown,Typo}", wantErr: "unknown alerts [Typo]"},
@@ -46,8 +58,8 @@ func TestChartValues(t *testing.T) {
 		{set: "telepresence.namespaces={shop,tools}", wantErr: "trivet's own namespace"},
 		{set: "telepresence.namespaces={*}", wantErr: "namespaces"},
 		{set: "telepresence.namespaces={shop},telepresence.sidecarAgents=true", want: `listen: ":8081"`},
-		{set: "telepresence.namespaces={shop},tricorder.enabled=true", want: "modules: true\n      clients: true\n      agents: false"},
-		{set: "tricorder.enabled=true,telepresence.sidecarAgents=true", want: "listen: \":8081\"\n      modules: true\n    modules:"},
+		{set: "telepresence.namespaces={shop},tricorder.enabled=true", want: "modules: true\n            clients: true\n            agents: false"},
+		{set: "tricorder.enabled=true,telepresence.sidecarAgents=true", want: "listen: \":8081\"\n            modules: true\n          modules:"},
 		{set: "tricorder.enabled=true", want: "port: 50051, targetPort: 8081"},
 		{set: "tricorder.enabled=true,tricorder.postgres.secret=db,tricorder.postgres.key=uri", want: "urlFile: /etc/trivet-postgres/uri"},
 		{set: "tricorder.enabled=true,tricorder.namespaces={*}", want: `namespaces: ["*"]`},
@@ -68,7 +80,50 @@ func TestChartValues(t *testing.T) {
 		if (err != nil) != (tt.wantErr != "") || !strings.Contains(string(out), tt.want+tt.wantErr) {
 			t.Errorf("helm template --set %s: %v, want %q in:\n%.500s", tt.set, err, tt.want+tt.wantErr, out)
 		}
+		if tt.unwanted != "" && strings.Contains(string(out), tt.unwanted) {
+			t.Errorf("helm template --set %s: the output has %q", tt.set, tt.unwanted)
+		}
 	}
+}
+
+// TestSmallInstallation also covers upgrades that fail, because it has an installation of its own.
+func TestSmallInstallation(t *testing.T) {
+	needs.Proof(t)
+	setup(t)
+	t.Cleanup(discardInstallation)
+	// That socket is right on node-2, and leads to an idle daemon on node-1.
+	must(t, cluster.Install(t.Context(), harness.Binary(t), "--set",
+		"server.replicas=1,server.storage.enabled=false,networkPolicy.enabled=true,node.containerdSocket=/var/run/containerd/containerd.sock"))
+	admin := newAdmin(t)
+	awaitDoctor := func(what string, ok func(harness.Result) bool) {
+		t.Helper()
+		wait.For(t, timeout, what, func() error {
+			if r := admin.trivet(t, "doctor"); !ok(r) {
+				return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+			}
+			return nil
+		})
+	}
+	awaitDoctor("doctor finds the wrong containerd", func(r harness.Result) bool {
+		return r.Code != 0 && strings.Count(r.Out, "wrong containerd") == 1 && strings.Contains(r.Out, "node.containerdSocket")
+	})
+	archive := filepath.Join(admin.home, "image.tar")
+	run(t, kubetest.Node2, "ctr", "-n", "k8s.io", "images", "export", archive, "localhost/pause:1")
+	if r := admin.trivet(t, "debug", "load-image", "--node", kubetest.Node1, archive); r.Code == 0 || !strings.Contains(r.Err, "node.containerdSocket") {
+		t.Errorf("load-image into the wrong containerd: exit %d, %s%s", r.Code, r.Out, r.Err)
+	}
+
+	out, err := cluster.Command(t.Context(), kubetest.Laptop,
+		"helm", "upgrade", kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "server.replicas=3").CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "server.replicas must stay 1") {
+		t.Errorf("changing the number of servers: %v, %s", err, out)
+	}
+
+	// The upgrade replaces the server, and with it the state.
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "node.containerdSocket=,log.format=text")
+	awaitTrivet(t)
+	awaitDoctor("the installation is healthy", func(r harness.Result) bool { return r.Code == 0 })
+	checkIntercept(t)
 }
 
 func TestPodsCanBeScraped(t *testing.T) {

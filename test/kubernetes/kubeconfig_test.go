@@ -99,6 +99,7 @@ func TestKubeconfigCredentials(t *testing.T) {
 	u.awaitLogin(t, u.name, pki.RoleOperator)
 	u.checkFailure(t, 3, "not running in namespace default", "status", "--manager-namespace", "default")
 	u.editKubeconfig(t, func(_ *clientcmdapi.Cluster, a *clientcmdapi.AuthInfo) { a.Impersonate = "Zoë Example" })
+	ns.kubectl(t, "create", "rolebinding", "team", "--clusterrole=trivet-developer", "--user", "Zoë Example", "--group", "system:serviceaccounts:"+ns.name)
 	u.awaitLogin(t, "Zoë Example", pki.RoleClient)
 	u.checkFailure(t, 4, "resources: [configmaps]", "status", "--manager-namespace", "default")
 
@@ -204,7 +205,7 @@ func TestKubeconfigWithoutWebSockets(t *testing.T) {
 func TestKubeconfigProxy(t *testing.T) {
 	needs.Long(t)
 	t.Parallel()
-	setup(t)
+	ns := newNamespace(t)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		up, err := cluster.Dialer(kubetest.Laptop)(r.Context(), "tcp", r.Host)
 		if err != nil {
@@ -220,7 +221,7 @@ func TestKubeconfigProxy(t *testing.T) {
 		}
 	}))
 	defer proxy.Close()
-	u := newUser(t, "sdk", "default")
+	u := ns.newDeveloper(t, "sdk")
 	u.editKubeconfig(t, func(c *clientcmdapi.Cluster, _ *clientcmdapi.AuthInfo) { c.ProxyURL = proxy.URL })
 
 	c, err := client.LoadContext(client.LoadOptions{Kubeconfig: u.kubeconfig, Getenv: func(string) string { return "" }})
@@ -237,6 +238,7 @@ func TestKubeconfigAbsentInPod(t *testing.T) {
 	t.Parallel()
 	ns := newNamespace(t)
 	image := namespace{kubetest.Namespace}.pods(t, "app.kubernetes.io/component=server")[0].Spec.Containers[0].Image
+	ns.kubectl(t, "create", "rolebinding", "cli", "--clusterrole=trivet-connect", "--serviceaccount", ns.name+":default")
 	ns.kubectl(t, "run", "cli", "--image", image, "--restart=Never", "--command", "--", "/trivet", "status")
 	ns.kubectl(t, "wait", "pod/cli", "--for=jsonpath={.status.phase}=Succeeded", "--timeout", timeout.String())
 	if out, want := ns.kubectl(t, "logs", "cli"), "user system:serviceaccount:"+ns.name+":default"; !strings.Contains(out, want) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -142,8 +143,8 @@ func TestProbesOfReplacedContainer(t *testing.T) {
 	ns.stayHealthy(t, 0)
 }
 
-// TestProbesDuringOutages stops the local process, then the traffic processes, and then
-// all servers.
+// TestProbesDuringOutages stops the local process, then containerd, then the traffic
+// processes, and then all servers.
 func TestProbesDuringOutages(t *testing.T) {
 	needs.Long(t)
 	ns := newNamespace(t)
@@ -156,6 +157,11 @@ func TestProbesDuringOutages(t *testing.T) {
 	alice.intercept(t, "plain", "-w", "plain", "-p", local.port)
 	i := alice.intercept(t, "replaced", "-w", "replaced", "-p", local.port, "--replace")
 	suspend(t, local)
+
+	ns.awaitPaused(t, replaced, true)
+	restartContainerd(t, replaced.Spec.NodeName)
+	ns.awaitPaused(t, replaced, true)
+	ns.stayHealthy(t, 0)
 
 	for _, node := range kubetest.Nodes {
 		// The supervisor replaces a process that hangs.
@@ -173,4 +179,20 @@ func TestProbesDuringOutages(t *testing.T) {
 	scale("0")
 	ns.awaitPaused(t, replaced, false)
 	ns.stayHealthy(t, probeFailureTime)
+}
+
+// restartContainerd restarts the kubelet's containerd, as a package update does. It fails if
+// containerd gives up on a container, which the kubelet would replace a minute later.
+func restartContainerd(t *testing.T, node string) {
+	t.Helper()
+	const script = `pid=$(pgrep -fx "containerd --config $0/containerd.toml")
+		kill $pid
+		while [ -e /proc/$pid ]; do sleep 0.1; done
+		cd /
+		setsid --fork containerd --config "$0/containerd.toml" </dev/null >"$0/restart.log" 2>&1
+		until grep -q 'Start streaming server' "$0/restart.log"; do sleep 0.1; done
+		cat "$0/restart.log"`
+	if log := run(t, node, "sh", "-ec", script, filepath.Join(cluster.Dir, node)); strings.Contains(log, "Failed to load container") {
+		t.Errorf("containerd lost a container:\n%s", log)
+	}
 }

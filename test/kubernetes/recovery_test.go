@@ -79,7 +79,7 @@ func awaitUnready(t *testing.T, server, message string) {
 
 func testTwoLostVolumes(t *testing.T) {
 	must(t, cluster.AddVolumes(t.Context()))
-	admin, developer := newAdmin(t), newUser(t, "alice", "default")
+	admin, developer := newAdmin(t), newNamespace(t).newDeveloper(t, "alice")
 	epoch := awaitHealthy(t, admin)
 	developer.mustTrivet(t, "doctor")
 	loseVolumes(t, 1, 2)

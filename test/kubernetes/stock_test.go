@@ -43,7 +43,9 @@ func newStockUser(t *testing.T, u *user) stockUser {
 	api, err := kube.NewClient(config)
 	must(t, err)
 	var svc corev1.Service
-	must(t, api.Get(t.Context(), kube.Services, kubetest.Namespace, "traffic-manager", &svc))
+	wait.For(t, timeout, "the user may log in", func() error {
+		return api.Get(t.Context(), kube.Services, kubetest.Namespace, "traffic-manager", &svc)
+	})
 	if p := svc.Spec.Ports[0]; p.Name != "api" || p.Port != 8081 {
 		t.Fatalf("Service port = %v, want api and 8081", p)
 	}

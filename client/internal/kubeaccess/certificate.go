@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +15,7 @@ import (
 	authenticationv1 "k8s.io/api/authentication/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	certificatesv1 "k8s.io/api/certificates/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"trivet/internal/auth/pki"
@@ -26,6 +29,11 @@ const (
 	// may include an election. Each is shorter than a command's default timeout.
 	requestTimeout = 10 * time.Second
 	signTimeout    = 12 * time.Second
+	// bindingGrace is the time that the servers have to let a new grantee log in.
+	bindingGrace = 3 * time.Second
+	// requestNames is the number of signing requests that a tenant may have at once. The
+	// chart's admission policy trivet-login sets it, and the form of their names.
+	requestNames = 64
 	// credentialID is the user attribute that differs between the tokens of one user.
 	credentialID = "authentication.kubernetes.io/credential-id"
 )
@@ -48,28 +56,69 @@ type grant struct {
 	credentials  *pki.Credentials
 }
 
-// obtain returns credentials for the first of roles that the user has.
-func (c *Cluster) obtain(ctx context.Context, roles []pki.Role, revoked *pki.Revocations, prepare func(*Installation)) (grant, error) {
+// A Request describes a login.
+type Request struct {
+	// Roles lists the acceptable roles. The first one that the user has applies.
+	Roles []pki.Role
+	// Namespace is where the user means to work. It only appears in errors.
+	Namespace string
+}
+
+// obtain returns credentials for req.
+func (c *Cluster) obtain(ctx context.Context, req Request, revoked *pki.Revocations, prepare func(*Installation)) (grant, error) {
 	if err := c.Authenticate(ctx); err != nil {
 		return grant{}, err
 	}
+	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: time.Second}
+	for end := time.Now().Add(bindingGrace); ; {
+		g, err := c.obtainOnce(ctx, req.Roles, revoked, prepare)
+		if !apierrors.IsForbidden(err) {
+			return g, err
+		}
+		if time.Now().After(end) || backoff.Wait(ctx) != nil {
+			return g, c.explainForbidden(req, g.user, err)
+		}
+		prepare = func(*Installation) {} // the port-forwards would be refused too
+	}
+}
+
+// explainForbidden names the grant that would let user log in. The right to log in follows
+// from any grant, so the rule in err is not the one to ask for.
+func (c *Cluster) explainForbidden(req Request, user string, err error) error {
+	if user == "" || c.opts.ManagerNamespace != "" { // the namespace may be wrong
+		return err
+	}
+	rule, role, namespace := kube.WorkloadRule("steal, copy, replace, connect, env, files", req.Namespace, ""), "developer", req.Namespace
+	if len(req.Roles) > 0 && !slices.Contains(req.Roles, pki.RoleClient) {
+		// Suggest the least privilege that suffices.
+		least := max(0, slices.IndexFunc(req.Roles, func(r pki.Role) bool { return r != pki.RoleOperator }))
+		role, namespace = string(req.Roles[least]), ""
+		rule = kube.RoleRule(role)
+	}
+	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "trivet is not installed in %s, or user %q has no grant: missing RBAC rule %s", c, user, rule).
+		WithHint("a cluster administrator can grant it with: %s", kube.BindCommand("trivet-"+role, namespace, user))
+}
+
+// obtainOnce is one attempt of obtain. After an error, the grant has at most the user.
+func (c *Cluster) obtainOnce(ctx context.Context, roles []pki.Role, revoked *pki.Revocations, prepare func(*Installation)) (grant, error) {
 	reviewCtx, cancel := context.WithTimeoutCause(ctx, requestTimeout, fmt.Errorf("no response within %s", requestTimeout))
 	defer cancel()
 	var (
-		user    *authenticationv1.UserInfo
+		user    authenticationv1.UserInfo
+		userErr error
 		role    pki.Role
 		reviews sync.WaitGroup
 	)
-	reviews.Go(func() { user = c.reviewUser(reviewCtx) })
+	reviews.Go(func() { user, userErr = c.reviewUser(reviewCtx) })
 	reviews.Go(func() { role = c.reviewRoles(reviewCtx, roles) })
 	in, err := c.discover(reviewCtx, prepare)
 	reviews.Wait()
-	if err != nil {
-		return grant{}, err
+	if err := cmp.Or(err, userErr); err != nil {
+		return grant{user: user.Username}, err
 	}
 	// A cached certificate is safe to use only for the same cluster, user and role.
 	var key any
-	if user != nil && role != "" {
+	if role != "" {
 		key = []any{c.Server, in, user, role}
 	}
 	var cert certificate
@@ -79,14 +128,14 @@ func (c *Cluster) obtain(ctx context.Context, roles []pki.Role, revoked *pki.Rev
 			return grant{in, cert.User, creds}, nil
 		}
 	}
-	if cert, err = c.requestCertificate(ctx, in, roles); err != nil {
-		return grant{}, err
+	if cert, err = c.requestCertificate(ctx, in, user.Username, roles); err != nil {
+		return grant{user: user.Username}, err
 	}
 	creds, err := pki.ParseCredentials([]byte(in.CA), cert.Chain, cert.Key)
 	if err != nil {
 		return grant{}, fmt.Errorf("verify the certificate against ConfigMap %s/%s: %w", in.Namespace, kube.ClusterConfigMap, err)
 	}
-	if user != nil && user.Username == cert.User {
+	if user.Username == cert.User {
 		c.cache.put(key, cert)
 	}
 	return grant{in, cert.User, creds}, nil
@@ -98,15 +147,12 @@ func refreshTime(creds *pki.Credentials) time.Time {
 	return creds.NotAfter.Add(-max(0, creds.NotAfter.Sub(issued)/2))
 }
 
-// reviewUser returns the user as the API server sees it, or nil if it does not say, as
-// before Kubernetes 1.28.
-func (c *Cluster) reviewUser(ctx context.Context) *authenticationv1.UserInfo {
+// reviewUser returns the user as the API server sees it.
+func (c *Cluster) reviewUser(ctx context.Context) (authenticationv1.UserInfo, error) {
 	var review authenticationv1.SelfSubjectReview
-	if c.client.Load().Create(ctx, selfReviews, "", &review) != nil {
-		return nil
-	}
+	err := c.client.Load().Create(ctx, selfReviews, "", &review)
 	delete(review.Status.UserInfo.Extra, credentialID)
-	return &review.Status.UserInfo
+	return review.Status.UserInfo, err
 }
 
 // reviewRoles predicts the signer's choice among roles. It returns "" if it cannot.
@@ -131,7 +177,7 @@ func (c *Cluster) reviewRoles(ctx context.Context, roles []pki.Role) pki.Role {
 }
 
 // requestCertificate creates a CertificateSigningRequest and waits for the servers' response.
-func (c *Cluster) requestCertificate(ctx context.Context, in *Installation, roles []pki.Role) (certificate, error) {
+func (c *Cluster) requestCertificate(ctx context.Context, in *Installation, user string, roles []pki.Role) (certificate, error) {
 	ctx, cancel := context.WithTimeout(ctx, signTimeout)
 	defer cancel()
 	request, key, err := pki.NewCSR()
@@ -139,32 +185,64 @@ func (c *Cluster) requestCertificate(ctx context.Context, in *Installation, role
 		return certificate{}, err
 	}
 	csr := newSigningRequest(request, roles)
-	if err := c.client.Load().Create(ctx, kube.SigningRequests, "", csr); err != nil {
+	if err := c.createRequest(ctx, user, csr); err != nil {
 		return certificate{}, err
 	}
 	chain, err := c.awaitChain(ctx, in, csr)
 	return certificate{User: csr.Spec.Username, Chain: chain, Key: key}, err
 }
 
-// awaitChain watches csr, through failures of the API server, until it is answered.
-func (c *Cluster) awaitChain(ctx context.Context, in *Installation, csr *certificatesv1.CertificateSigningRequest) ([]byte, error) {
-	var outage error
-	for backoff := new(retry.Backoff); ; {
-		chain, err := c.watchRequest(ctx, csr)
-		switch {
-		case len(chain) > 0:
-			return chain, err
-		case ctx.Err() != nil:
-			// The wait below reports the timeout.
-		case err == nil || errs.Reason(err) == kube.ReasonUnavailable:
-			outage = err
-		default:
-			return nil, err
+// createRequest creates csr under one of the user's names, waiting until one is free.
+func (c *Cluster) createRequest(ctx context.Context, user string, csr *certificatesv1.CertificateSigningRequest) error {
+	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 200 * time.Millisecond}
+	for n, taken := rand.N(requestNames), false; ; n, taken = (n+1)%requestNames, true {
+		csr.Name = requestName(user, n)
+		err := c.client.Load().Create(ctx, kube.SigningRequests, "", csr)
+		if apierrors.IsAlreadyExists(err) && backoff.Wait(ctx) == nil {
+			continue
 		}
-		if backoff.Wait(ctx) != nil {
-			return nil, cmp.Or(outage, notReady(in.Namespace, "the login request "+csr.Name+" was not answered"))
+		if apierrors.IsAlreadyExists(err) || (taken && ctx.Err() != nil) {
+			return errs.New(codes.ResourceExhausted, "ENROLL_RATE", "too many logins of %q are in progress", user).WithHint("try again shortly")
+		}
+		return err
+	}
+}
+
+// requestName returns the nth name for the signing requests of user. The ServiceAccounts of
+// a namespace share theirs.
+func requestName(user string, n int) string {
+	tenant := strings.NewReplacer("/", "_", "%", "_").Replace(user)
+	if account, ok := strings.CutPrefix(user, "system:serviceaccount:"); ok {
+		namespace, _, _ := strings.Cut(account, ":")
+		tenant = "system:serviceaccounts:" + namespace
+	}
+	return fmt.Sprintf("trivet-%d-%s", n, tenant)
+}
+
+// awaitChain reads csr, through failures of the API server, until it is answered. It polls,
+// because the right to watch would reveal all requests and let a user hold endless watches.
+func (c *Cluster) awaitChain(ctx context.Context, in *Installation, csr *certificatesv1.CertificateSigningRequest) ([]byte, error) {
+	unanswered := notReady(in.Namespace, "the login request "+csr.Name+" was not answered")
+	var outage error
+	for backoff := (retry.Backoff{Min: 10 * time.Millisecond, Max: 250 * time.Millisecond}); backoff.Wait(ctx) == nil; {
+		var now certificatesv1.CertificateSigningRequest
+		err := c.client.Load().Get(ctx, kube.SigningRequests, "", csr.Name, &now)
+		switch {
+		case ctx.Err() != nil:
+			// The loop ends and reports the timeout.
+		case errs.Reason(err) == kube.ReasonUnavailable:
+			outage = err
+		case apierrors.IsNotFound(err), err == nil && now.UID != csr.UID: // the servers have deleted it
+			return nil, cmp.Or(outage, unanswered)
+		case err != nil:
+			return nil, err
+		case len(now.Status.Certificate) > 0, refusal(&now) != nil:
+			return now.Status.Certificate, refusal(&now)
+		default:
+			outage = nil
 		}
 	}
+	return nil, cmp.Or(outage, unanswered)
 }
 
 func newSigningRequest(request []byte, roles []pki.Role) *certificatesv1.CertificateSigningRequest {
@@ -173,34 +251,12 @@ func newSigningRequest(request []byte, roles []pki.Role) *certificatesv1.Certifi
 		names[i] = string(role)
 	}
 	return &certificatesv1.CertificateSigningRequest{
-		ObjectMeta: metav1.ObjectMeta{GenerateName: "trivet-", Annotations: map[string]string{kube.RolesAnnotation: strings.Join(names, ",")}},
+		ObjectMeta: metav1.ObjectMeta{Annotations: map[string]string{kube.RolesAnnotation: strings.Join(names, ",")}},
 		Spec: certificatesv1.CertificateSigningRequestSpec{
 			Request: request, SignerName: kube.SignerName,
 			Usages: []certificatesv1.KeyUsage{certificatesv1.UsageDigitalSignature, certificatesv1.UsageClientAuth},
 		},
 	}
-}
-
-// watchRequest returns the chain that is issued for csr, or nil if the watch ends first.
-func (c *Cluster) watchRequest(ctx context.Context, csr *certificatesv1.CertificateSigningRequest) ([]byte, error) {
-	resource := kube.SigningRequests
-	w, err := c.client.Load().REST(resource).Get().Resource(resource.Resource).Param("watch", "true").
-		Param("fieldSelector", "metadata.name="+csr.Name).Param("resourceVersion", csr.ResourceVersion).Watch(ctx)
-	if err != nil {
-		return nil, kube.Explain(err, kube.Rule{Verb: "watch", Group: resource.Group, Resource: resource.Resource})
-	}
-	defer w.Stop()
-	for event := range w.ResultChan() {
-		update, ok := event.Object.(*certificatesv1.CertificateSigningRequest)
-		if !ok {
-			csr.ResourceVersion = "0" // too old after a restart of the API server
-			break
-		}
-		if err := refusal(update); err != nil || len(update.Status.Certificate) > 0 {
-			return update.Status.Certificate, err
-		}
-	}
-	return nil, nil
 }
 
 // refusal returns the error in the conditions of csr, if any.

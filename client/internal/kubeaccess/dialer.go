@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/internal/kubeforward"
-	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/rpc/dialer"
@@ -49,10 +48,10 @@ func (l *Login) NewDialer(other dialer.Dialer) *Dialer {
 
 // Connect combines [Cluster.Login] and [Login.NewDialer]. It is faster, because it
 // prepares the port-forwards for n connections to the first server meanwhile.
-func (c *Cluster) Connect(ctx context.Context, roles []pki.Role, other dialer.Dialer, n int) (*Dialer, error) {
+func (c *Cluster) Connect(ctx context.Context, req Request, other dialer.Dialer, n int) (*Dialer, error) {
 	d := &Dialer{forwarder: kubeforward.New(c.client.Load), other: other}
 	var err error
-	d.Login, err = c.login(ctx, roles, func(in *Installation) {
+	d.Login, err = c.login(ctx, req, func(in *Installation) {
 		for range n {
 			d.prepare(in, in.Servers[0])
 		}

@@ -77,14 +77,9 @@ func (c *Cluster) findNamespace(ctx context.Context) (string, error) {
 	var role rbacv1.ClusterRole
 	err := c.client.Load().Get(ctx, kube.ClusterRoles, "", kube.LoginClusterRole, &role)
 	namespace := role.Annotations[kube.NamespaceAnnotation]
-	switch {
-	case apierrors.IsNotFound(err), err == nil && namespace == "":
+	if apierrors.IsNotFound(err) || (err == nil && namespace == "") {
 		return "", errs.New(codes.NotFound, ReasonNotInstalled, "trivet is not installed in %s", c).
 			WithHint("install it with `helm install`, or select another cluster with --kube-context")
-	case apierrors.IsForbidden(err):
-		// The permission is part of the installation, so the two cases look the same.
-		return "", errs.New(codes.PermissionDenied, kube.ReasonForbidden, "trivet is not installed in %s, or you may not log in: %w", c, err).
-			WithHint("ask a cluster administrator to install trivet or to bind you to the ClusterRole %s", kube.LoginClusterRole)
 	}
 	return namespace, err
 }

@@ -24,6 +24,7 @@ type Login struct {
 	Source *pki.Source
 
 	cluster      *Cluster
+	namespace    string // of the Request
 	installation atomic.Pointer[Installation]
 	rejected     atomic.Bool
 
@@ -32,17 +33,17 @@ type Login struct {
 	lastErr     error     // guarded by lock
 }
 
-// Login obtains a certificate for the first of roles that the user has.
-func (c *Cluster) Login(ctx context.Context, roles []pki.Role) (*Login, error) {
-	return c.login(ctx, roles, func(*Installation) {})
+// Login obtains a certificate for req.
+func (c *Cluster) Login(ctx context.Context, req Request) (*Login, error) {
+	return c.login(ctx, req, func(*Installation) {})
 }
 
-func (c *Cluster) login(ctx context.Context, roles []pki.Role, prepare func(*Installation)) (*Login, error) {
-	g, err := c.obtain(ctx, roles, new(pki.Revocations), prepare)
+func (c *Cluster) login(ctx context.Context, req Request, prepare func(*Installation)) (*Login, error) {
+	g, err := c.obtain(ctx, req, new(pki.Revocations), prepare)
 	if err != nil {
 		return nil, err
 	}
-	l := &Login{User: g.user, Source: pki.NewSource(g.credentials), cluster: c, lock: make(chan struct{}, 1)}
+	l := &Login{User: g.user, Source: pki.NewSource(g.credentials), cluster: c, namespace: req.Namespace, lock: make(chan struct{}, 1)}
 	l.installation.Store(g.installation)
 	return l, nil
 }
@@ -95,7 +96,8 @@ func (l *Login) refresh(ctx context.Context) error {
 	if time.Since(l.attemptedAt) < refreshInterval {
 		return l.lastErr
 	}
-	g, err := l.cluster.obtain(ctx, []pki.Role{l.Source.Credentials().ID.Role}, l.Source.Revocations(), func(*Installation) {})
+	req := Request{Roles: []pki.Role{l.Source.Credentials().ID.Role}, Namespace: l.namespace}
+	g, err := l.cluster.obtain(ctx, req, l.Source.Revocations(), func(*Installation) {})
 	if err == nil {
 		err = l.Source.Set(g.credentials)
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -35,7 +36,9 @@ type fakeAPI struct {
 	namespace string // empty if trivet is not installed
 	ca        *pki.CA
 	age       time.Duration // of new certificates
-	onWatch   func()        // replaces the signer's response
+	onRead    func()        // replaces the signer's response
+	forbidden int           // the number of reads of the ClusterRole to refuse
+	taken     int           // the number of names of requests to refuse
 	csr       certificatesv1.CertificateSigningRequest
 }
 
@@ -84,24 +87,31 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch name := path.Base(r.URL.Path); {
 	case name == "selfsubjectreviews":
 		fmt.Fprintf(w, `{"status": {"userInfo": {"username": %q, "groups": [%q], "extra": {%q: [%q]}}}}`, token[0], token[1], credentialID, token[2])
+	case name == kube.LoginClusterRole && f.forbidden > 0:
+		f.forbidden--
+		w.WriteHeader(http.StatusForbidden)
 	case name == kube.LoginClusterRole && f.namespace != "":
 		fmt.Fprintf(w, `{"metadata": {"annotations": {%q: %q}}}`, kube.NamespaceAnnotation, f.namespace)
 	case strings.Contains(r.URL.Path, "/"+f.namespace+"/configmaps/"):
 		fmt.Fprintf(w, `{"data": {%q: %q, %q: "server-0.svc:7400"}}`, kube.KeyCA, f.ca.RootPEM(), kube.KeyServers)
 	case name == "portforward" && token[2] == "1":
 		w.WriteHeader(http.StatusUnauthorized)
-	case name != kube.SigningRequests.Resource:
+	case !strings.Contains(r.URL.Path, kube.SigningRequests.Resource):
 		w.WriteHeader(http.StatusNotFound)
+	case r.Method == http.MethodPost && f.taken > 0:
+		f.taken--
+		w.WriteHeader(http.StatusConflict)
 	case r.Method == http.MethodPost:
 		_ = json.NewDecoder(r.Body).Decode(&f.csr)
 		f.csr.Spec.Username = token[0]
 		_ = json.NewEncoder(w).Encode(f.csr)
-	case f.onWatch != nil:
-		f.onWatch()
+	case f.onRead != nil:
+		f.onRead()
+		w.WriteHeader(http.StatusServiceUnavailable)
 	default:
 		csr, id := f.csr, pki.ID{Cluster: "test", Role: pki.RoleClient, Name: token[0]}
 		csr.Status.Certificate, _ = f.ca.SignCSR(csr.Spec.Request, pki.Template{ID: id, TTL: time.Hour}, time.Now().Add(-f.age))
-		_ = json.NewEncoder(w).Encode(map[string]any{"type": "MODIFIED", "object": csr})
+		_ = json.NewEncoder(w).Encode(csr)
 	}
 }
 
@@ -109,7 +119,7 @@ func (f *fakeAPI) login(ctx context.Context) (*Login, error) {
 	env := map[string]string{"HOME": f.home, "KUBECONFIG": filepath.Join(f.home, "config")}
 	c, err := Load(Options{Getenv: func(name string) string { return env[name] }})
 	f.must(err)
-	return c.Login(ctx, []pki.Role{pki.RoleClient})
+	return c.Login(ctx, Request{Roles: []pki.Role{pki.RoleClient}, Namespace: "shop"})
 }
 
 func (f *fakeAPI) mustLogin() *Login {
@@ -144,7 +154,9 @@ func TestCertificateCache(t *testing.T) {
 		{"unchanged", func() {}, true},
 		{"deleted", func() { f.editCache(os.Remove); f.update(func() { f.age = 31 * time.Minute }) }, false},
 		{"half expired", func() {}, false},
-		{"watch interrupted", func() { f.update(func() { f.onWatch = func() { f.onWatch = nil } }) }, false},
+		{"granted a moment ago", func() { f.update(func() { f.forbidden = 1 }) }, false},
+		{"names taken", func() { f.update(func() { f.taken = 3 }) }, false},
+		{"read interrupted", func() { f.update(func() { f.onRead = func() { f.onRead = nil } }) }, false},
 	} {
 		step.change()
 		leaf := f.mustLogin().Source.Credentials().Leaf()
@@ -159,10 +171,15 @@ func TestLoginErrors(t *testing.T) {
 	f := newFakeAPI(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	f.update(func() { f.onWatch = cancel })
+	f.update(func() { f.onRead = cancel })
 	if _, err := f.login(ctx); !errtest.Is(err, "UNAVAILABLE: no trivet server is ready") {
 		t.Errorf("without a signer: error = %v, want %s", err, "UNAVAILABLE: no trivet server is ready")
 	}
+	f.update(func() { f.forbidden = math.MaxInt })
+	if _, err := f.login(t.Context()); err == nil || !strings.HasSuffix(errs.From(err).Hint, "--clusterrole trivet-developer --user alice -n shop") {
+		t.Errorf("without a grant: error = %v, want a hint with the RoleBinding", err)
+	}
+	f.update(func() { f.forbidden = 0 })
 	f.install("")
 	if _, err := f.login(t.Context()); errs.Reason(err) != ReasonNotInstalled {
 		t.Errorf("after uninstalling: error = %v, want %s", err, ReasonNotInstalled)

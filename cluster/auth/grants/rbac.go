@@ -108,6 +108,9 @@ func (a *Authorizer) reviewAll(ctx context.Context, user kube.User, rules []kube
 	return allowed, group.Wait()
 }
 
+// VerbNames lists the verbs on workloads that RBAC can grant.
+func VerbNames() []string { return verbNames(grantable) }
+
 func verbNames(verbs []Verb) []string {
 	names := make([]string, len(verbs))
 	for i, v := range verbs {

@@ -28,7 +28,7 @@ const (
 	retryMax       = 5 * time.Second
 )
 
-// Config configures [Open]. All fields are required.
+// Config configures [Open]. All fields but Ephemeral are required.
 type Config struct {
 	Client    *kube.Client
 	Namespace string
@@ -38,7 +38,9 @@ type Config struct {
 	Servers []string
 	// DataDir is the server's data directory.
 	DataDir string
-	Logger  *slog.Logger
+	// Ephemeral means that DataDir is expected to vanish with the pod.
+	Ephemeral bool
+	Logger    *slog.Logger
 }
 
 // An Installation is one server's view of the objects that the servers share. It is

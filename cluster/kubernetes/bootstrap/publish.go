@@ -114,9 +114,12 @@ func (in *Installation) readConfigMap(ctx context.Context) (cm *corev1.ConfigMap
 	return cm, err == nil, nil
 }
 
-// AllowBootstrap returns nil if the installation has never had a Raft cluster. The
-// error has the reason STATE_LOST if it has had one.
+// AllowBootstrap returns nil if the installation is ephemeral or has never had a Raft
+// cluster. Otherwise the error has the reason STATE_LOST.
 func (in *Installation) AllowBootstrap(ctx context.Context) error {
+	if in.cfg.Ephemeral {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	cm, _, err := in.readConfigMap(ctx)

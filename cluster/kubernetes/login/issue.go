@@ -125,7 +125,7 @@ func (s *Signer) auditLogin(ctx context.Context, id pki.ID, req *request) {
 		Detail: fmt.Sprintf("groups %.200s", strings.Join(req.Spec.Groups, ",")),
 	}
 	if id.Role == pki.RoleClient {
-		// Any ServiceAccount can log in, and must not displace security records.
+		// Every developer and CI job logs in, and must not displace security records.
 		record.Class = commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE
 	}
 	if err := s.cfg.Audit(ctx, id.String(), record); err != nil {

@@ -29,8 +29,9 @@ const (
 	workers = 8
 	// followerDelay is how long the other servers leave a request to the leader.
 	followerDelay = 500 * time.Millisecond
-	// retention is how long a user has to read the answer.
-	retention   = 30 * time.Second
+	// retention is how long a user has to read the answer. A tenant has a fixed number of
+	// names for its requests, so this also limits the rate at which it writes to etcd.
+	retention   = 10 * time.Second
 	taskTimeout = 10 * time.Second
 	retryDelay  = time.Second
 )
@@ -108,8 +109,8 @@ func (s *Signer) Run(ctx context.Context) {
 	wg.Wait()
 }
 
-// trimRequest bounds the memory that a request occupies, since any user can create one.
-// The API server ignores the spec in updates.
+// trimRequest bounds the memory that a request occupies, since its creator may be exempt
+// from the chart's admission policy. The API server ignores the spec in updates.
 func trimRequest(obj any) (any, error) {
 	if req, ok := obj.(*request); ok {
 		const maxRoles, maxCSR = 100, 4 << 10

@@ -21,7 +21,7 @@ import (
 
 const bySubject = "subject"
 
-// bindings mirrors the parts of the cluster's RBAC objects that concern workloads.
+// bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
 type bindings struct {
 	roles, clusterRoles, local, clusterWide cache.Indexer
 
@@ -32,7 +32,8 @@ type bindings struct {
 // An entry is a role or a binding, reduced to the fields in use.
 type entry struct {
 	metav1.ObjectMeta
-	rules    []rbacv1.PolicyRule
+	rules    []rbacv1.PolicyRule // on workloads
+	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []rbacv1.Subject
 }
@@ -44,7 +45,7 @@ func newBindings(client *kube.Client) *bindings {
 		store, informer := cache.NewInformerWithOptions(cache.InformerOptions{
 			ListerWatcher: cache.NewListWatchFromClient(client.REST(kube.ClusterRoles), resource, "", fields.Everything()),
 			ObjectType:    obj, Transform: toEntry, Indexers: cache.Indexers{bySubject: subjectKeys},
-			Handler: cache.ResourceEventHandlerFuncs{AddFunc: changed, UpdateFunc: func(_, obj any) { changed(obj) }},
+			Handler: cache.ResourceEventHandlerFuncs{AddFunc: changed, DeleteFunc: changed, UpdateFunc: func(_, obj any) { changed(obj) }},
 		})
 		b.informers = append(b.informers, informer)
 		return store.(cache.Indexer)
@@ -69,6 +70,10 @@ func toEntry(obj any) (any, error) {
 		return obj, nil
 	}
 	e.Labels, e.Annotations, e.ManagedFields = nil, nil, nil
+	use := kube.RoleRule("")
+	e.usesRole = slices.ContainsFunc(e.rules, func(r rbacv1.PolicyRule) bool {
+		return covers(r.APIGroups, use.Group) && covers(r.Resources, use.Resource) && covers(r.Verbs, use.Verb)
+	})
 	want := kube.WorkloadRule("", "", "")
 	e.rules = slices.DeleteFunc(e.rules, func(r rbacv1.PolicyRule) bool {
 		return !covers(r.APIGroups, want.Group) || !covers(r.Resources, want.Resource)
@@ -138,27 +143,36 @@ func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []strin
 func (b *bindings) awaitSync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	for _, informer := range b.informers {
-		if !cache.WaitForCacheSync(ctx.Done(), informer.HasSynced) {
-			rule := kube.Rule{Verb: "list, watch", Group: rbacv1.GroupName, Resource: "roles, rolebindings, clusterroles, clusterrolebindings"}
-			return unavailable(errs.New(codes.Unavailable, kube.ReasonUnavailable, "roles and bindings are not loaded").
-				WithHint("check that the Kubernetes API server is up and that trivet's ServiceAccount has the RBAC rule %s", rule))
-		}
+	if !cache.WaitForCacheSync(ctx.Done(), b.hasSynced) {
+		rule := kube.Rule{Verb: "list, watch", Group: rbacv1.GroupName, Resource: "roles, rolebindings, clusterroles, clusterrolebindings"}
+		return unavailable(errs.New(codes.Unavailable, kube.ReasonUnavailable, "roles and bindings are not loaded").
+			WithHint("check that the Kubernetes API server is up and that trivet's ServiceAccount has the RBAC rule %s", rule))
 	}
 	return nil
 }
 
-// findRule returns a rule with one of verbs that binding grants.
-func (b *bindings) findRule(binding *entry, verbs []string) (kube.Rule, bool) {
+func (b *bindings) hasSynced() bool {
+	return !slices.ContainsFunc(b.informers, func(c cache.Controller) bool { return !c.HasSynced() })
+}
+
+// findRole returns the role of binding, or nil if it does not exist.
+func (b *bindings) findRole(binding *entry) *entry {
 	store, key := b.clusterRoles, binding.role.Name
 	if binding.role.Kind == "Role" {
 		store, key = b.roles, binding.Namespace+"/"+key
 	}
-	role, ok, err := store.GetByKey(key)
-	if !ok || err != nil {
+	obj, _, _ := store.GetByKey(key) // an informer's store cannot fail
+	role, _ := obj.(*entry)
+	return role
+}
+
+// findRule returns a rule with one of verbs that binding grants.
+func (b *bindings) findRule(binding *entry, verbs []string) (kube.Rule, bool) {
+	role := b.findRole(binding)
+	if role == nil {
 		return kube.Rule{}, false
 	}
-	for _, rule := range role.(*entry).rules {
+	for _, rule := range role.rules {
 		for _, verb := range verbs {
 			if covers(rule.Verbs, verb) {
 				return kube.WorkloadRule(verb, binding.Namespace, cmp.Or(rule.ResourceNames...)), true

@@ -10,8 +10,6 @@ imagePullSecrets: []
 
 # The cluster name in trivet's certificates. Only the first installation uses it.
 clusterName: kubernetes
-# The DNS domain of the Kubernetes cluster.
-clusterDomain: cluster.local
 # Subnets outside the cluster, such as [10.20.0.0/24] for a managed database, that everyone with
 # the verb connect may reach. Leave out the nodes, whose NodePorts lead to every namespace.
 podEgress: []
@@ -28,6 +26,11 @@ log:
   format: json
 
 server:
+  # The number of servers, 3 or 1. It cannot change after the installation.
+  replicas: 3
+  # Keeps two of three servers running while nodes are drained. A node that has two
+  # servers on local volumes then cannot be drained.
+  disruptionBudget: true
   # Scales the Raft timeouts, from 1 to 10. The default tolerates shared CPUs and
   # network volumes. Failover after a crash does not wait for these timeouts.
   raftMultiplier: 5
@@ -38,6 +41,9 @@ server:
     interval: 24h
     retain: 7
   storage:
+    # Gives each server a persistent volume. Without, the cluster starts empty whenever
+    # the pods of all servers are replaced at once.
+    enabled: true
     # The size of each server's volume.
     size: 2Gi
     # The StorageClass of the volumes. Defaults to the cluster's default.
@@ -57,8 +63,8 @@ server:
   priorityClassName: ""
 
 node:
-  # The host's containerd socket. On k3s and RKE2: /run/k3s/containerd/containerd.sock.
-  containerdSocket: /run/containerd/containerd.sock
+  # The host's containerd socket. Defaults to that of the containerd that runs the node pod.
+  containerdSocket: ""
   # The host directory for credentials, module bundles and rows.
   stateDir: /var/lib/trivet
   # The backend that redirects connections: auto, sk_lookup or nftables.
@@ -71,7 +77,7 @@ node:
   # The resources of each node pod, including its modules. On a busy node, the CPU request
   # is all that intercepted connections get. A CPU limit would stall them.
   resources:
-    requests: {cpu: 100m, memory: 128Mi}
+    requests: {cpu: 250m, memory: 128Mi}
     limits: {memory: 2Gi}
   # The labels of the nodes that run trivet. Only their pods can be intercepted.
   nodeSelector: {kubernetes.io/os: linux}
@@ -82,8 +88,18 @@ node:
   priorityClassName: ""
 
 login:
-  # The groups that may log in. Logging in gives access to no namespace.
-  groups: [system:authenticated]
+  # Groups that may log in without an RBAC rule of trivet, because a policy or a webhook
+  # authorizer grants their access. Whoever has such a rule may log in anyway.
+  groups: []
+
+networkPolicy:
+  # Closes the ports of trivet's pods to other pods, and allows what trivet needs in a
+  # namespace that denies by default. Users still connect through the API server.
+  enabled: false
+  # The NetworkPolicy peers that may connect directly, such as [{ipBlock: {cidr: 10.8.0.0/16}}] for a VPN.
+  clients: []
+  # The NetworkPolicy peers that may read metrics. The default is every pod.
+  metrics: [{namespaceSelector: {}}]
 
 modules:
   # Lets operators run eBPF modules on the nodes, which amounts to root there.
@@ -170,12 +186,12 @@ applicationAPI:
 
 telepresence:
   # The namespaces that stock Telepresence clients may use. Clients without a token
-  # bypass RBAC there, and every member of login.groups can be one: see docs/guides/integrate/peers.md.
+  # bypass RBAC there, and everyone who may log in can be one: see docs/guides/integrate/peers.md.
   namespaces: []
   # Rejects clients that send no Kubernetes token, such as Telepresence 2.22.
   requireToken: false
-  # Lets stock clients run "telepresence replace". Without requireToken, every member of
-  # login.groups can then pause any container in those namespaces, whatever RBAC says.
+  # Lets stock clients run "telepresence replace". Without requireToken, everyone who
+  # may log in can then pause any container in those namespaces, whatever RBAC says.
   allowReplace: false
   # Accepts stock traffic-agent sidecars, which opens port 8081 to the pod network.
   sidecarAgents: false

@@ -126,6 +126,9 @@ boot() {
 	exec catatonit -P
 }
 
+# containerd_state HOST prints the directory of the kubelet's containerd. node-1 has the layout of k3s.
+containerd_state() { if [[ $1 == node-1 ]]; then echo /run/k3s/containerd; else echo /run/containerd; fi; }
+
 # enter HOST CMD... replaces the current (sub)shell.
 enter() {
 	local host=$1 pids=()
@@ -135,7 +138,7 @@ enter() {
 	[[ -s $dir/$host/pid ]] || die "no host $host in $dir"
 	join_cgroups "$host/system"
 	unset http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY
-	PATH=$(<"$dir/path") KUBECONFIG=$dir/admin.conf KUBECACHEDIR=$dir/cache \
+	PATH=$(<"$dir/path") KUBECONFIG=$dir/admin.conf KUBECACHEDIR=$dir/cache CONTAINERD_ADDRESS=$(containerd_state "$host")/containerd.sock \
 		exec nsenter --target "$(<"$dir/$host/pid")" --net --mount --uts --ipc --cgroup "${pids[@]}" --wdns="$PWD" "$@"
 }
 on() { (enter "$@"); }
@@ -314,6 +317,8 @@ start_node() {
 	END
 	cat >"$dir/$node/containerd.toml" <<-END
 		version = 2
+		state = "$(containerd_state "$node")"
+		grpc = {address = "$(containerd_state "$node")/containerd.sock"}
 		disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs"]
 		[plugins."io.containerd.grpc.v1.cri"]
 		sandbox_image = "localhost/pause:1"
@@ -327,6 +332,11 @@ start_node() {
 	runtime | install /dev/stdin "$dir/$node/runc"
 	daemon "$node" containerd --config "$dir/$node/containerd.toml"
 	await 60 on "$node" ctr version
+	if ((n == 1)); then # as if Docker were installed too
+		printf '%s\n' 'version = 2' 'root = "/var/lib/other-containerd"' \
+			'disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs"]' >"$dir/$node/other.toml"
+		daemon "$node" containerd --config "$dir/$node/other.toml"
+	fi
 }
 
 start_kubelet() {
@@ -336,7 +346,7 @@ start_kubelet() {
 	cat >"$dir/$node/kubelet.yaml" <<-END
 		apiVersion: kubelet.config.k8s.io/v1beta1
 		kind: KubeletConfiguration
-		containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+		containerRuntimeEndpoint: unix://$(containerd_state "$node")/containerd.sock
 		authentication: {x509: {clientCAFile: $pki/ca.crt}}
 		tlsCertFile: $pki/$node.crt
 		tlsPrivateKeyFile: $pki/$node.key

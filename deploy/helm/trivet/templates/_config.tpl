@@ -5,7 +5,7 @@
 dataDir: /data/server
 admin: ":7401"
 peers:
-  {{- range until 3 }}
+  {{- range until (int .Values.server.replicas) }}
   - name: traffic-manager-{{ . }}
     address: traffic-manager-{{ . }}{{ include "trivet.addressSuffix" $ }}
   {{- end }}
@@ -19,6 +19,7 @@ limits:
 kubernetes:
   namespace: {{ .Release.Namespace | quote }}
   clusterName: {{ .Values.clusterName | quote }}
+  ephemeral: {{ not .Values.server.storage.enabled }}
   {{- with .Values.podEgress }}
   podEgress: {{ toJson . }}
   {{- end }}
@@ -64,7 +65,7 @@ tricorder:
 
 {{- define "trivet.nodeConfig" -}}
 servers:
-  {{- range until 3 }}
+  {{- range until (int .Values.server.replicas) }}
   - traffic-manager-{{ . }}{{ include "trivet.addressSuffix" $ }}
   {{- end }}
 stateDir: /var/lib/trivet
@@ -77,7 +78,7 @@ ownCgroup: true
 drainTimeout: {{ int .Values.node.drainSeconds }}s
 steal: {{ .Values.node.steal }}
 containerd:
-  address: /run/containerd/{{ base .Values.node.containerdSocket }}
+  address: {{ quote .Values.node.containerdSocket }}
   namespaces: [k8s.io]
 {{- if .Values.telepresence.namespaces }}
 compat:

@@ -18,17 +18,22 @@ app.kubernetes.io/component: {{ . }}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
 {{- end }}
 
-{{/* Follows a server's name in its address. */}}
+{{/*
+Follows a server's name in its address. The cluster's own search domains complete it. With the
+cluster domain, it would be tried under the node's search domains first, which go upstream.
+*/}}
 {{- define "trivet.addressSuffix" -}}
-.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7400
+.{{ .Release.Namespace }}.svc:7400
 {{- end }}
 
 {{/* Takes a list of the root context, the component and its admin port. */}}
 {{- define "trivet.podMetadata" -}}
 {{- $root := index . 0 }}
 {{- $component := index . 1 }}
-{{- $config := include (printf "trivet.%sConfig" $component) $root }}
-{{- $annotations := dict "checksum/config" (print $config $root.Values.modules.trustedKeys | sha256sum) }}
+{{- $annotations := dict "trivet.dev/config" (include (printf "trivet.%sConfig" $component) $root) }}
+{{- range $i, $name := keys $root.Values.modules.trustedKeys | sortAlpha }}
+{{- $_ := set $annotations (printf "trivet.dev/trusted-key-%d" $i) (get $root.Values.modules.trustedKeys $name) }}
+{{- end }}
 {{- if $root.Values.metrics.annotations }}
 {{- $annotations = merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" (index . 2)) }}
 {{- end }}
@@ -39,6 +44,20 @@ labels:
   {{- merge (include "trivet.selector" $component | fromYaml) (include "trivet.labels" $root | fromYaml) $root.Values.podLabels | toYaml | nindent 2 }}
 annotations:
   {{- toYaml $annotations | nindent 2 }}
+{{- end }}
+
+{{/*
+Takes a list of the root context and the component. Each pod carries its own configuration in its
+annotations. A ConfigMap would be changed or deleted by an upgrade while old containers can still restart.
+*/}}
+{{- define "trivet.configVolume" -}}
+name: config
+downwardAPI:
+  items:
+    - {path: {{ index . 1 }}.yaml, fieldRef: {fieldPath: "metadata.annotations['trivet.dev/config']"}}
+    {{- range $i, $name := keys (index . 0).Values.modules.trustedKeys | sortAlpha }}
+    - {path: {{ $name }}.pub, fieldRef: {fieldPath: "metadata.annotations['trivet.dev/trusted-key-{{ $i }}']"}}
+    {{- end }}
 {{- end }}
 
 {{/* The startup probe allows ten minutes to obtain credentials and load the state. */}}

@@ -43,7 +43,7 @@ spec:
       # Handing over and cleaning up take time too.
       terminationGracePeriodSeconds: {{ add .Values.node.drainSeconds 60 }}
       enableServiceLinks: false
-      # The node reaches the namespaces of other pods through /proc.
+      # The node reaches containerd and the namespaces of other pods through /proc.
       hostPID: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.node.nodeSelector }}
@@ -95,7 +95,6 @@ spec:
             - {name: state, mountPath: /var/lib/trivet}
             - {name: run, mountPath: /run/trivet}
             - {name: tmp, mountPath: /tmp}
-            - {name: containerd, mountPath: /run/containerd, readOnly: true, mountPropagation: HostToContainer}
             - {name: cgroups, mountPath: /sys/fs/cgroup, readOnly: true}
             - {name: pod-logs, mountPath: /var/log/pods, readOnly: true}
             {{- if .Values.modules.postgres.secret }}
@@ -114,8 +113,7 @@ spec:
         - name: postgres-ca
           secret: {secretName: {{ quote . }}, optional: true, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
-        - name: config
-          configMap: {name: trivet-config}
+        - {{ include "trivet.configVolume" (list . "node") | indent 10 | trim }}
         - name: identity
           projected:
             defaultMode: 0400
@@ -139,9 +137,6 @@ spec:
           hostPath: {path: /run/trivet, type: DirectoryOrCreate}
         - name: tmp
           emptyDir: {}
-        # A mount of the socket itself would go stale when containerd restarts.
-        - name: containerd
-          hostPath: {path: {{ dir .Values.node.containerdSocket | quote }}, type: Directory}
         - name: cgroups
           hostPath: {path: /sys/fs/cgroup, type: Directory}
         - name: pod-logs

@@ -42,7 +42,16 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [roles, rolebindings, clusterroles, clusterrolebindings]
     verbs: [list, watch]
-  # User logins.
+  # Who may log in. The servers can bind no other role.
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterrolebindings]
+    resourceNames: [trivet-login]
+    verbs: [get, update]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    resourceNames: [trivet-login]
+    verbs: [bind]
+  # User logins. The admission policy trivet-server protects the requests of other signers.
   - apiGroups: [certificates.k8s.io]
     resources: [certificatesigningrequests]
     verbs: [list, watch, delete]
@@ -74,7 +83,7 @@ metadata:
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
 rules:
-  # RBAC cannot restrict create by name.
+  # RBAC cannot restrict create by name, so the admission policy trivet-server does.
   - apiGroups: [""]
     resources: [configmaps, secrets]
     verbs: [create]
@@ -86,6 +95,14 @@ rules:
     resources: [configmaps]
     resourceNames: [trivet-cluster]
     verbs: [get, update]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [rolebindings]
+    resourceNames: [trivet-login]
+    verbs: [get, update]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [roles]
+    resourceNames: [trivet-login]
+    verbs: [bind]
   # The owner of the ConfigMap.
   - apiGroups: [""]
     resources: [serviceaccounts]

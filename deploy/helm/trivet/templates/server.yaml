@@ -1,3 +1,8 @@
+{{- $replicas := int .Values.server.replicas }}
+{{- $installed := dig "metadata" "annotations" "trivet.dev/servers" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace "traffic-manager") }}
+{{- if and $installed (ne $installed (toString $replicas)) }}
+{{- fail (printf "server.replicas must stay %s; see \"Small clusters\" in docs/guides/kubernetes/install.md" $installed) }}
+{{- end }}
 # Stock Telepresence clients expect the name traffic-manager.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -6,8 +11,10 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "trivet.labels" $ | nindent 4 }}
+  annotations:
+    trivet.dev/servers: {{ quote $replicas }}
 spec:
-  replicas: 3
+  replicas: {{ $replicas }}
   serviceName: traffic-manager
   # No server is ready alone. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
@@ -92,8 +99,11 @@ spec:
         - name: postgres-ca
           secret: {secretName: {{ quote . }}, optional: true, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
-        - name: config
-          configMap: {name: trivet-config}
+        - {{ include "trivet.configVolume" (list . "server") | indent 10 | trim }}
+  {{- if not .Values.server.storage.enabled }}
+        - name: data
+          emptyDir: {}
+  {{- else }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -105,6 +115,8 @@ spec:
         resources:
           requests:
             storage: {{ .Values.server.storage.size }}
+  {{- end }}
+{{- if and .Values.server.disruptionBudget (gt $replicas 1) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -118,7 +130,8 @@ spec:
   selector:
     matchLabels:
       {{- include "trivet.selector" "server" | nindent 6 }}
-{{- range until 3 }}
+{{- end }}
+{{- range until $replicas }}
 ---
 # A ClusterIP follows a new pod at once. A headless name would wait for DNS caches.
 apiVersion: v1

@@ -1,5 +1,4 @@
 {{- /* The roles that docs/guides/kubernetes/access.md describes. */ -}}
-{{- $groups := .Values.login.groups -}}
 # Bind this role in each namespace that a developer works in.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -51,7 +50,16 @@ rules:
     verbs: [get]
   - apiGroups: [certificates.k8s.io]
     resources: [certificatesigningrequests]
-    verbs: [create, get, watch]
+    verbs: [get]
+  # A POST has no name when it is authorized, so this allows any. It lets the admission
+  # policy trivet-login tell this right from one that the user has anyway.
+  - apiGroups: [certificates.k8s.io]
+    resources: [certificatesigningrequests]
+    resourceNames: [""]
+    verbs: [create]
+  - apiGroups: [authentication.k8s.io]
+    resources: [selfsubjectreviews]
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -67,7 +75,7 @@ rules:
   - apiGroups: [""]
     resources: [pods/portforward]
     resourceNames:
-      {{- range until 3 }}
+      {{- range until (int .Values.server.replicas) }}
       - traffic-manager-{{ . }}
       {{- end }}
     verbs: [get, create]
@@ -82,8 +90,8 @@ rules:
     verbs: [get, list]
   {{- end }}
 {{- range $kind := list "ClusterRole" "Role" }}
-{{- if $groups }}
 ---
+# The servers maintain the subjects: everyone to whom another binding gives a rule of trivet.dev.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}Binding
 metadata:
@@ -93,8 +101,19 @@ metadata:
   {{- end }}
   labels: {app.kubernetes.io/name: trivet}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: trivet-login}
+{{- with $.Values.login.groups }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: trivet-login-groups
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
+  labels: {app.kubernetes.io/name: trivet}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: trivet-login}
 subjects:
-  {{- range $groups }}
+  {{- range . }}
   - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote . }}}
   {{- end }}
 {{- end }}

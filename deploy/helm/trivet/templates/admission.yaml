@@ -1,0 +1,78 @@
+{{- /* RBAC cannot limit the content or the number of objects, so these policies do. */ -}}
+# A login is a signing request. No quota applies to those, and each can take 1.5 MiB of etcd.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: trivet-login
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
+  matchConditions:
+    # The ClusterRole trivet-login does not pass this check, because it names no object.
+    # Kubelets and others who have the right from elsewhere keep all of it.
+    - name: right-comes-from-trivet
+      expression: >-
+        !authorizer.group('certificates.k8s.io').resource('certificatesigningrequests').name('any').check('create').allowed()
+  variables:
+    # Whoever controls a namespace can create ServiceAccounts, so those count as one user.
+    - name: tenant
+      expression: >-
+        request.userInfo.username.startsWith('system:serviceaccount:')
+        ? 'system:serviceaccounts:' + request.userInfo.username.split(':')[2]
+        : request.userInfo.username.replace('/', '_').replace('%', '_')
+  validations:
+    - expression: object.spec.signerName == 'trivet.dev/user'
+      message: the signer must be trivet.dev/user
+    # Names are unique, so this allows a tenant 64 requests. The servers delete each after 10 s.
+    - expression: >-
+        object.metadata.name.matches('^trivet-([1-5]?[0-9]|6[0-3])-') &&
+        object.metadata.name.split('-', 3)[2] == variables.tenant
+      messageExpression: "'the name must be trivet-N-' + variables.tenant + ', with N from 0 to 63'"
+    - expression: "!has(object.metadata.finalizers) && !has(object.metadata.ownerReferences)"
+      message: only trivet may decide when the request is deleted
+    # The request is in base64. Formatting also counts managedFields, which a client can supply.
+    - expression: >-
+        size(object.spec.request) <= 2400 &&
+        size('%s'.format([object.metadata])) <= 1024 + size(object.metadata.name)
+      message: the request or its metadata is too large
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: trivet-server
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [certificates.k8s.io]
+        apiVersions: [v1]
+        resources: [certificatesigningrequests, certificatesigningrequests/approval, certificatesigningrequests/status]
+        operations: [UPDATE, DELETE]
+      - {apiGroups: [""], apiVersions: [v1], resources: [configmaps, secrets], operations: [CREATE]}
+  matchConditions:
+    - name: server
+      expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:trivet-server'
+  validations:
+    - expression: >-
+        request.operation == 'CREATE'
+        ? object.metadata.name in ['trivet-ca', 'trivet-cluster']
+        : oldObject.spec.signerName == 'trivet.dev/user'
+      message: trivet's servers may change only their own objects
+{{- range list "trivet-login" "trivet-server" }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ . }}
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+spec:
+  policyName: {{ . }}
+  validationActions: [Deny]
+{{- end }}

@@ -1,0 +1,139 @@
+package kubernetes
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	certificatesv1 "k8s.io/api/certificates/v1"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/kube"
+	"trivet/test/kit/kubetest"
+	"trivet/test/kit/wait"
+)
+
+type signingRequest = certificatesv1.CertificateSigningRequest
+
+// impersonate returns a client with the rights of a user.
+func impersonate(t *testing.T, name string) *kube.Client {
+	config := cluster.Admin.Config()
+	config.Impersonate.UserName = name
+	api, err := kube.NewClient(config)
+	must(t, err)
+	return api
+}
+
+func newSigningRequest(t *testing.T, name string) *signingRequest {
+	request, _, err := pki.NewCSR()
+	must(t, err)
+	return &signingRequest{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: certificatesv1.CertificateSigningRequestSpec{
+		Request: request, SignerName: kube.SignerName, Usages: []certificatesv1.KeyUsage{certificatesv1.UsageClientAuth},
+	}}
+}
+
+// tryCreate returns the API server's answer to the creation of obj, without storing it.
+func tryCreate(t *testing.T, api *kube.Client, r kube.Resource, namespace string, obj runtime.Object) error {
+	return api.REST(r).Post().NamespaceIfScoped(namespace, namespace != "").Resource(r.Resource).Param("dryRun", "All").Body(obj).Do(t.Context()).Error()
+}
+
+func wantRefused(t *testing.T, what string, err error, message string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), message) {
+		t.Errorf("%s: error = %.300v, want %q", what, err, message)
+	}
+}
+
+// awaitLoginRights waits until a user has, or lacks, the two rights that cost Kubernetes something.
+func awaitLoginRights(t *testing.T, user string, want bool) {
+	t.Helper()
+	for _, right := range []string{"certificatesigningrequests", "pods/traffic-manager-0 --subresource=portforward -n " + kubetest.Namespace} {
+		wait.For(t, timeout, fmt.Sprintf("%s may create %s = %v", user, right, want), func() error {
+			out, _ := cluster.Kubectl(t.Context(), nil, append([]string{"auth", "can-i", "--as", user, "create"}, strings.Fields(right)...)...)
+			if answer := map[bool]string{true: "yes", false: "no"}[want]; !strings.HasPrefix(out, answer) {
+				return fmt.Errorf("the answer is %q", out)
+			}
+			return nil
+		})
+	}
+}
+
+func TestLoginCannotFillEtcd(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	accounts, prefix := "system:serviceaccounts:"+ns.name, "system:serviceaccount:"+ns.name+":"
+	name := func(n int) string { return fmt.Sprintf("trivet-%d-%s", n, accounts) }
+	api := impersonate(t, prefix+"default")
+	awaitLoginRights(t, prefix+"default", false)
+	ns.kubectl(t, "create", "rolebinding", "all", "--clusterrole=trivet-developer", "--group", accounts)
+	awaitLoginRights(t, prefix+"default", true)
+
+	padding := strings.Repeat("x", 100_000)
+	for _, tt := range []struct {
+		name    string
+		change  func(*signingRequest)
+		wantErr string
+	}{
+		{"another signer", func(r *signingRequest) { r.Spec.SignerName = "example.com/x" }, "the signer must be"},
+		{"padding", func(r *signingRequest) { r.Spec.Request = append(r.Spec.Request, bytes.Repeat([]byte("\n"), 1<<20)...) }, "too large"},
+		{"annotation", func(r *signingRequest) { r.Annotations = map[string]string{"a": padding} }, "too large"},
+		{"managed fields", func(r *signingRequest) {
+			r.ManagedFields = []metav1.ManagedFieldsEntry{{
+				Manager: "x", Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "certificates.k8s.io/v1",
+				FieldsType: "FieldsV1", FieldsV1: metav1.NewFieldsV1(`{"f:` + padding + `": {}}`),
+			}}
+		}, "too large"},
+		{"finalizer", func(r *signingRequest) { r.Finalizers = []string{"example.com/keep"} }, "when the request is deleted"},
+		{"generated name", func(r *signingRequest) { r.Name, r.GenerateName = "", "trivet-" }, "the name must be"},
+		{"one name too many", func(r *signingRequest) { r.Name = name(64) }, "the name must be"},
+		{"leading zero", func(r *signingRequest) { r.Name = "trivet-01-" + accounts }, "the name must be"},
+		{"another tenant's name", func(r *signingRequest) { r.Name = "trivet-0-alice" }, "the name must be"},
+	} {
+		req := newSigningRequest(t, name(0))
+		tt.change(req)
+		wantRefused(t, tt.name, tryCreate(t, api, kube.SigningRequests, "", req), tt.wantErr)
+	}
+	wantRefused(t, "watch", api.REST(kube.SigningRequests).Get().Resource(kube.SigningRequests.Resource).
+		Param("watch", "true").Param("timeoutSeconds", "1").Do(t.Context()).Error(), "forbidden")
+
+	// More ServiceAccounts give no more names, and the servers free them all.
+	for n := range 64 {
+		must(t, api.Create(t.Context(), kube.SigningRequests, "", newSigningRequest(t, name(n))))
+	}
+	other := impersonate(t, prefix+"other")
+	wantRefused(t, "an account's own name", tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, "trivet-0-"+prefix+"other")), "the name must be")
+	ns.newDeveloper(t, "alice").mustTrivet(t, "workload", "list")
+	wait.For(t, timeout, "the name is free again", func() error { return tryCreate(t, other, kube.SigningRequests, "", newSigningRequest(t, name(63))) })
+
+	ns.kubectl(t, "delete", "rolebinding", "all")
+	awaitLoginRights(t, prefix+"default", false)
+}
+
+func TestOtherSigningRequestsAreLeftAlone(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	issuer := ns.newDeveloper(t, "issuer").name
+	kubectl(t, "create", "clusterrole", ns.name, "--verb=create", "--resource=certificatesigningrequests")
+	kubectl(t, "create", "clusterrolebinding", ns.name, "--clusterrole", ns.name, "--user", issuer)
+	t.Cleanup(func() { kubectl(t, "delete", "clusterrolebinding,clusterrole,csr", ns.name, "--ignore-not-found") })
+	req := newSigningRequest(t, ns.name)
+	req.Spec.SignerName = "example.com/x"
+	wait.For(t, timeout, "a user with a right of its own creates any request", func() error {
+		return impersonate(t, issuer).Create(t.Context(), kube.SigningRequests, "", req)
+	})
+
+	const message = "only their own objects"
+	server := impersonate(t, "system:serviceaccount:"+kubetest.Namespace+":trivet-server")
+	wantRefused(t, "update by a server", server.Update(t.Context(), kube.SigningRequests, "", req.Name, req, "status"), message)
+	wantRefused(t, "deletion by a server",
+		server.REST(kube.SigningRequests).Delete().Resource(kube.SigningRequests.Resource).Name(req.Name).Do(t.Context()).Error(), message)
+	wantRefused(t, "another Secret", tryCreate(t, server, kube.Secrets, kubetest.Namespace, &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "x"}}), message)
+	if err := server.Get(t.Context(), kube.Secrets, ns.name, "x", new(corev1.Secret)); !apierrors.IsForbidden(err) {
+		t.Errorf("a server reads a tenant's Secret: %v", err)
+	}
+}
