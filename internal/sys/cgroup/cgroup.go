@@ -1,6 +1,6 @@
-// Package cgroup opens, creates and limits cgroups and lists container processes.
-// Each call uses a private mount, so it does not depend on /sys/fs/cgroup. It also
-// works on hybrid hosts.
+// Package cgroup opens, creates, limits and freezes cgroups and lists container processes.
+// It uses private mounts or those of the container runtime, so it does not depend on the
+// caller's /sys/fs/cgroup. It also works on hybrid hosts.
 //
 // The package requires CAP_SYS_ADMIN.
 package cgroup
