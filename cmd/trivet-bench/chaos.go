@@ -25,6 +25,11 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 			"binary built with -tags " + chaos.Tags + ".",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process grows under churn",
+	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
+		Use: "siege", Short: "Attack every listener and measure what that costs another tenant",
+		Long: "Run the chart's servers and a node against a Kubernetes API server, and let 50\n" +
+			"ServiceAccounts and one developer attack them. Requires root, the programs that\n" +
+			"\"make deps\" installs, and trivet's source tree as the working directory.",
 	}))
 	return cmd
 }
@@ -36,7 +41,7 @@ func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Dura
 	f.DurationVar(&o.Duration, "duration", duration, "How long to run at least")
 	f.Uint64Var(&o.Seed, "seed", 0, "Seed of the schedule; repeats an earlier run (default: random)")
 	f.StringVar(&o.Dir, "dir", "", "Directory to keep artifacts in (default: temporary, kept on failure)")
-	if suite != chaos.Soak {
+	if len(suite.Faults()) > 1 {
 		cmd.Long += "\n\nEach selected fault is injected at least once: " + strings.Join(suite.Faults(), ", ") + "."
 		f.StringSliceVar(&o.Faults, "faults", nil, "Kinds of fault to inject (default: all)")
 		f.StringVar((*string)(&o.Plant), "plant", "", "Enable a deliberate bug; requires a binary built with -tags "+chaos.PlantedTags)

@@ -48,6 +48,8 @@ type Suite struct {
 	// minSteps, if not zero, is the number of faults before which a run does not end.
 	minSteps int
 
+	// startServers, if not nil, replaces the servers of a cluster without Kubernetes.
+	startServers method
 	// start adds the load to the running servers, and recover waits until nothing is
 	// wrong after a fault. finish, if not nil, judges the run after its last fault, even
 	// if that one failed.

@@ -31,6 +31,9 @@ const (
 	CheckCommands     Check = "commands"     // commands and repairs succeed
 	CheckRevocation   Check = "revocation"   // a client loses its traffic with its access
 	CheckProcesses    Check = "processes"    // no process exits unexpectedly
+	CheckResources    Check = "resources"    // a hostile tenant gets a bounded share of memory, disks and CPU
+	CheckClock        Check = "clock"        // a corrected clock leaves nothing behind
+	CheckLatency      Check = "latency"      // a siege slows another tenant by a bounded factor
 	CheckGrowth       Check = "growth"       // no process grows during a soak
 	CheckCoverage     Check = "coverage"     // the run verified enough to pass
 )
@@ -90,6 +93,9 @@ type Result struct {
 	Denials []time.Duration `json:"denialsNs,omitempty"`
 	// Growth is set by [Soak].
 	Growth []Growth `json:"growth,omitempty"`
+	// Peaks and Latencies are set by [Siege].
+	Peaks     []Peak    `json:"peaks,omitempty"`
+	Latencies []Latency `json:"latencies,omitempty"`
 }
 
 // Passed reports whether the run found no violation.
@@ -144,8 +150,12 @@ func (r *Result) Text(w io.Writer) {
 		fmt.Fprintf(w, "  skipped without -tags %s: %v\n", Tags, r.Skipped)
 	}
 	fmt.Fprintln(w, "\nload and checks")
+	width := 36
+	for key := range r.Counts {
+		width = max(width, len(key))
+	}
 	for _, key := range slices.Sorted(maps.Keys(r.Counts)) {
-		fmt.Fprintf(w, "  %-36s %11d\n", key, r.Counts[key])
+		fmt.Fprintf(w, "  %-*s %11d\n", width, key, r.Counts[key])
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Operations)) {
 		fmt.Fprintf(w, "  %-36s %+v\n", name, r.Operations[name])
@@ -157,6 +167,7 @@ func (r *Result) Text(w io.Writer) {
 		fmt.Fprintf(w, "\ndenials took effect in %s to %s (promised: %s)\n", slices.Min(r.Denials), slices.Max(r.Denials), revocationBound)
 	}
 	printGrowth(w, r.Growth)
+	printSiege(w, r.Peaks, r.Latencies)
 	if r.Passed() {
 		fmt.Fprintln(w, "\nPASS")
 		return

@@ -47,6 +47,8 @@ type run struct {
 
 	raftClients
 	installation
+	siege
+	attackers attackNetwork
 
 	mu     sync.Mutex
 	result Result // Counts is guarded by mu

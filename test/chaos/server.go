@@ -41,6 +41,9 @@ func (r *run) startCluster(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if start := r.Suite.startServers; start != nil {
+		return start(r, ctx)
+	}
 	// An old CA can also issue certificates that have already expired.
 	if _, err := provision.Init(provision.Options{Dir: r.Dir, Cluster: launch.ClusterName}, time.Now().AddDate(0, 0, -30)); err != nil {
 		return err
@@ -68,7 +71,7 @@ func (r *run) adopt(p *launch.Process) {
 	p.DeathSignal, p.ClearEnv = syscall.SIGKILL, true
 	p.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "USER=" + p.Name, "HOME=" + r.cluster.Path("home", p.Name),
-		"TRIVET_CONFIG=" + r.contextFile(p.Name), "TRIVET_PLANT=" + string(r.Plant),
+		"TRIVET_CONFIG=" + r.contextFile(p.Name), "TRIVET_PLANT=" + string(r.Plant), "TRIVET_FAULTS=" + r.faultFile(p.Name),
 	}
 }
 
@@ -87,7 +90,6 @@ func (r *run) newServer() (*server, error) {
 	}
 	s := &server{Server: base}
 	r.adopt(s.Process)
-	s.EnableFaults()
 	if size := r.Suite.serverDisk; size > 0 {
 		s.Config.DataDir = filepath.Join(r.diskOf(s), "data")
 		if err := disk.Mount(r.diskOf(s), size); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"os"
 	"time"
 
 	"trivet/cluster"
@@ -38,6 +39,21 @@ var System = &Suite{
 		{name: "client-asleep", run: (*run).suspendClient, overlaps: true},
 		{name: "client-denied", run: (*run).denyClient, overlaps: true},
 		{name: "client-expired", run: (*run).expireClient, overlaps: true},
+		{name: "server-one-way", run: (*run).blockForwarding},
+		{name: "server-disk-full", run: (*run).fillServerDisk},
+		{name: "server-disk-hung", run: (*run).hangLeaderDisk, needsHooks: true},
+		{name: "servers-return", run: (*run).returnAfterRecovery},
+		{name: "clock-leader", run: (*run).leadWithWrongClock, needsHooks: true},
+		{name: "clock-server", run: (*run).skewServer, needsHooks: true},
+		{name: "clock-servers", run: (*run).skewServers, needsHooks: true},
+		{name: "clock-node", run: (*run).skewNode, needsHooks: true},
+		{name: "clock-client", run: (*run).skewClient, needsHooks: true},
+		{name: "tenant-writes", run: (*run).floodLog},
+		{name: "tenant-buffers", run: (*run).floodBuffers},
+		{name: "tenant-connections", run: (*run).floodPod, overlaps: true},
+		{name: "tenant-fields", run: (*run).floodFields, overlaps: true},
+		{name: "tenant-filters", run: (*run).addCostlyFilters, overlaps: true},
+		{name: "tenant-carriers", run: (*run).breakCarriers},
 	},
 	bugs:      []fault.Bug{fault.NoModuleFailover, fault.NoBundleRepair, fault.NoRevocationAtNode, fault.LeaderOnlyLeases},
 	required:  []string{countRequests, countExchanges, countRows, countRollouts, string(CheckSteering), string(CheckDoctor)},
@@ -50,8 +66,9 @@ var System = &Suite{
 		// A short log makes new servers install snapshots.
 		Snapshot: cluster.SnapshotConfig{Threshold: 256, Interval: config.Duration(10 * time.Second), TrailingLogs: 64},
 	},
-	poll:     retry.Backoff{Min: 200 * time.Millisecond, Max: 2 * time.Second},
-	minPause: 3 * time.Second, maxPause: 3 * time.Second,
+	serverDisk: 512 << 20,
+	poll:       retry.Backoff{Min: 200 * time.Millisecond, Max: 2 * time.Second},
+	minPause:   3 * time.Second, maxPause: 3 * time.Second,
 	start: (*run).install,
 	recover: func(r *run, ctx context.Context) error {
 		// Only the operator updates the addresses, because a silent one delays each command.
@@ -78,6 +95,30 @@ type installation struct {
 // useFeatures makes a write, a rollout, an intercept and a port forward.
 func (r *run) useFeatures(ctx context.Context) error {
 	return sequence(ctx, r.writeKey, r.rollOut, r.useIntercept, r.usePortForward)
+}
+
+// useLogin redeems a token as a new user, and uses the result.
+func (r *run) useLogin(ctx context.Context) error {
+	u := &user{name: r.newName("guest"), host: r.operator.host}
+	login, err := r.prepareLogin(ctx, u)
+	if err != nil {
+		return err
+	}
+	return sequence(ctx, login, r.commandAs(u, "workload", "list", "-n", namespace))
+}
+
+// prepareLogin creates a token and returns the action that redeems it.
+func (r *run) prepareLogin(ctx context.Context, u *user) (action, error) {
+	token, err := r.createToken(ctx, "client", u.name)
+	if err != nil {
+		return nil, err
+	}
+	file := r.cluster.Path(u.name + ".token")
+	args := []string{"login", "--token", "@" + file}
+	for _, address := range r.serverAddresses() {
+		args = append(args, "--server", address)
+	}
+	return r.commandAs(u, args...), os.WriteFile(file, []byte(token), 0o600)
 }
 
 func (r *run) useIntercept(ctx context.Context) error {

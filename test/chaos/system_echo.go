@@ -9,8 +9,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -30,7 +32,7 @@ var errWrongData = errors.New("wrong data")
 
 // serveEcho echoes request bodies and upgraded connections until ctx is done.
 func serveEcho(ctx context.Context, ln net.Listener, name string) {
-	server := &http.Server{ReadHeaderTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+	server := &http.Server{ReadHeaderTimeout: time.Hour, Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		source, _, _ := net.SplitHostPort(req.RemoteAddr)
 		w.Header().Set(backendHeader, name)
 		w.Header().Set(sourceHeader, source)
@@ -45,6 +47,11 @@ func serveEcho(ctx context.Context, ln net.Listener, name string) {
 		w.Header().Set(checksumHeader, checksum(body))
 		_, _ = w.Write(body) // the caller reports failures
 	})}
+	server.Protocols.SetHTTP1(true)
+	if strings.HasPrefix(name, baitWorkload) {
+		server.ReadHeaderTimeout = baitHeadTimeout
+		server.Protocols.SetUnencryptedHTTP2(true)
+	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	_ = server.Serve(ln)
 }

@@ -132,12 +132,8 @@ func (r *run) expireClient(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	token, err := r.createToken(ctx, "client", u.name)
+	login, err := r.prepareLogin(ctx, u)
 	if err != nil {
-		return err
-	}
-	tokenFile := r.cluster.Path(u.name + ".token")
-	if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
 		return err
 	}
 	intercept := func(ctx context.Context) error { return r.startIntercept(ctx, u, r.newLocalPort(), guestPort) }
@@ -149,7 +145,7 @@ func (r *run) expireClient(ctx context.Context) error {
 	}
 	return sequence(ctx, r.expireCertificate(u.credentials, withinGrace), intercept, apply(r.stopUser, u),
 		r.expireCertificate(u.credentials, beyondGrace), refused, r.diagnosesAs(u, "certificate", "expired"),
-		r.commandAs(u, "login", "--token", "@"+tokenFile, "--server", r.workingServers()[0].Config.Advertise), intercept, apply(r.stopUser, u))
+		login, intercept, apply(r.stopUser, u))
 }
 
 // expireCertificate returns an action that replaces the certificate in dir with one that

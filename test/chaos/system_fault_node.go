@@ -87,12 +87,13 @@ func (r *run) partitionNode(ctx context.Context) error {
 	return r.setCut(n.host, false)
 }
 
-// fillNodeDisk may cost rows, but no traffic.
+// fillNodeDisk may cost rows, but no traffic. The node must also start on its full disk.
 func (r *run) fillNodeDisk(ctx context.Context) error {
 	n := pick(r, r.nodes...)
 	r.logf("  fill the disk of %s", n.Name)
 	n.mayLoseEvents = true
-	return sequence(ctx, apply(disk.Fill, n.stateDir), r.diagnoses("disk", n.Name), r.useFeatures, r.awaitModel, apply(disk.RemoveBallast, n.stateDir))
+	return sequence(ctx, apply(disk.Fill, n.stateDir), r.diagnoses("disk", n.Name), r.useFeatures, r.awaitModel,
+		apply(r.killNode, n), apply(disk.Fill, n.stateDir), apply(r.startNode, n), r.useIntercept, apply(disk.RemoveBallast, n.stateDir))
 }
 
 // expireNode starts a node with a certificate that it can still renew, and then with one

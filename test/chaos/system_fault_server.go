@@ -140,18 +140,22 @@ func (r *run) destroyQuorum(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	id, err := os.ReadFile(filepath.Join(s.Config.DataDir, "server-id"))
-	if err != nil {
-		return err
+	return sequence(ctx, r.diagnoses("leader", ""), r.awaitModel, r.recoversFrom(s), r.joinsServer(nil), r.joinsServer(nil), r.useFeatures)
+}
+
+// recoversFrom returns an action that makes s the only member.
+func (r *run) recoversFrom(s *server) action {
+	return func(ctx context.Context) error {
+		id, err := os.ReadFile(filepath.Join(s.Config.DataDir, "server-id"))
+		if err != nil {
+			return err
+		}
+		r.allow(diverts, isTunneled) // no relay runs during the recovery
+		r.servers = []*server{s}
+		return sequence(ctx, apply(r.killServer, s),
+			r.command("operator", "recover", "--data-dir", s.Config.DataDir, "--with", strings.TrimSpace(string(id))+"="+s.Config.Advertise, "--yes"),
+			apply(r.startServer, s), r.awaitServers)
 	}
-	if err := sequence(ctx, r.diagnoses("leader", ""), r.awaitModel); err != nil {
-		return err
-	}
-	r.allow(diverts, isTunneled) // no relay runs during the recovery
-	r.servers = []*server{s}
-	return sequence(ctx, apply(r.killServer, s),
-		r.command("operator", "recover", "--data-dir", s.Config.DataDir, "--with", strings.TrimSpace(string(id))+"="+s.Config.Advertise, "--yes"),
-		apply(r.startServer, s), r.awaitServers, r.joinsServer(nil), r.joinsServer(nil), r.useFeatures)
 }
 
 // restoreOnFreshServers destroys all servers. Changes since the snapshot must be undone on

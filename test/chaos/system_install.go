@@ -118,7 +118,14 @@ func (r *run) installOperator(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return sequence(ctx, r.awaitServers, r.command("policy", "set", "all", "--allow", "steal,connect,env,files"))
+	const client = "spiffe://*/client/"
+	innocent := []string{"spiffe://*/operator/*"}
+	for _, name := range []string{"relayed", "direct", "filtered", "forward", "proxy", "guest-*", "thief-*"} {
+		innocent = append(innocent, client+name)
+	}
+	return sequence(ctx, r.awaitServers,
+		r.command("policy", "set", "innocent", "--identities", strings.Join(innocent, ","), "--allow", "steal,connect,env,files"),
+		r.command("policy", "set", "hostile", "--identities", client+"mallory-*", "--namespaces", hostileNamespace, "--allow", "steal,copy,connect"))
 }
 
 // installIntercepts starts the permanent intercepts and the inbound traffic.
@@ -144,19 +151,20 @@ func (r *run) installIntercepts(ctx context.Context) error {
 	}
 	for _, n := range r.nodes {
 		pod := n.web.Name
-		r.startTraffic(&route{name: "unmatched requests to " + pod, dial: r.dialPod(n, filterPort), backend: pod, node: n})
-		r.startTraffic(&route{name: "unintercepted port of " + pod, dial: r.dialPod(n, plainPort), backend: pod, source: r.callers.Addr.String()})
+		r.startTraffic(&route{name: "unmatched requests to " + pod, dial: r.dialHost(n.web, filterPort), backend: pod, node: n})
+		r.startTraffic(&route{name: "unintercepted port of " + pod, dial: r.dialHost(n.web, plainPort), backend: pod, source: r.callers.Addr.String()})
 	}
+	r.startTraffic(r.newBaitRoute(r.nodes[0]))
 	return nil
 }
 
 func (r *run) newInterceptRoute(u *user, n *node) *route {
-	return &route{name: "intercept " + u.name + " of " + n.web.Name, dial: r.dialPod(n, u.port), backend: u.name, fallback: n.web.Name, node: n, user: u}
+	return &route{name: "intercept " + u.name + " of " + n.web.Name, dial: r.dialHost(n.web, u.port), backend: u.name, fallback: n.web.Name, node: n, user: u}
 }
 
-func (r *run) dialPod(n *node, port int) func(context.Context) (net.Conn, error) {
+func (r *run) dialHost(host *netsim.Host, port int) func(context.Context) (net.Conn, error) {
 	return func(ctx context.Context) (net.Conn, error) {
-		return launch.Dial(ctx, r.callers.NS, fmt.Sprint(n.web.Addr, ":", port))
+		return launch.Dial(ctx, r.callers.NS, fmt.Sprint(host.Addr, ":", port))
 	}
 }
 

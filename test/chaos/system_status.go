@@ -34,16 +34,15 @@ func (r *run) awaitRepaired(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, rt := range r.routes {
-		rt.mu.Lock()
-		rt.allowed, rt.lastErr = 0, nil
-		rt.mu.Unlock()
-	}
+	r.forbidDamage()
 	for _, n := range r.nodes {
 		n.mayLoseEvents = false
 		if n.children == nil {
 			n.children = n.readChildren()
 		}
+	}
+	for _, s := range r.servers {
+		s.mayExit = false
 	}
 	return r.checkProcesses()
 }
@@ -55,10 +54,20 @@ func (r *run) diagnoses(check, subject string) action {
 }
 
 func (r *run) diagnosesAs(u *user, check, subject string) action {
+	want := fmt.Sprintf("exit 1 and a critical %q finding for %q", check, subject)
+	return r.awaitFinding(u, want, subject, func(f finding, code int) bool { return code == 1 && f.Level == "critical" && f.Check == check })
+}
+
+// notices returns an action that waits until doctor has any complaint that names the subject.
+func (r *run) notices(subject string) action {
+	return r.awaitFinding(r.operator, fmt.Sprintf("a finding for %q", subject), subject, func(f finding, _ int) bool { return f.Level != "ok" })
+}
+
+type finding struct{ Target, Check, Level, Message, Hint string }
+
+func (r *run) awaitFinding(u *user, want, subject string, matches func(f finding, exitCode int) bool) action {
 	return r.eventually(CheckDoctor, func(ctx context.Context) error {
-		var report struct {
-			Items []struct{ Target, Check, Level, Message, Hint string }
-		}
+		var report struct{ Items []finding }
 		out := r.runAs(ctx, u, "doctor", "-o", "json")
 		if err := out.parse(&report); err != nil {
 			return err
@@ -66,7 +75,7 @@ func (r *run) diagnosesAs(u *user, check, subject string) action {
 		var others []string
 		for _, f := range report.Items {
 			text := fmt.Sprintf("%s %s %s: %s", f.Level, f.Target, f.Check, f.Message)
-			if out.code == 1 && f.Level == "critical" && f.Check == check && f.Hint != "" && strings.Contains(text, subject) {
+			if matches(f, out.code) && f.Hint != "" && strings.Contains(text, subject) {
 				r.logf("  doctor: %s", text)
 				return nil
 			}
@@ -74,7 +83,7 @@ func (r *run) diagnosesAs(u *user, check, subject string) action {
 				others = append(others, text)
 			}
 		}
-		return fmt.Errorf("want exit 1 and a critical %q finding for %q; got exit %d and %q", check, subject, out.code, others)
+		return fmt.Errorf("want %s; got exit %d and %q", want, out.code, others)
 	})
 }
 
@@ -198,7 +207,7 @@ func compareReport[V comparable](command string, got, want map[string]V) error {
 func (r *run) awaitServers(ctx context.Context) error {
 	return r.await(ctx, CheckStatus, func(ctx context.Context) (err error) {
 		for _, s := range r.workingServers() {
-			err = errors.Join(err, checkReady(ctx, s.Process))
+			err = errors.Join(err, r.restartIfExited(s), checkReady(ctx, s.Process))
 		}
 		return err
 	})

@@ -126,6 +126,14 @@ func (r *run) allow(d damage, selects func(*route) bool) {
 	}
 }
 
+func (r *run) forbidDamage() {
+	for _, rt := range r.routes {
+		rt.mu.Lock()
+		rt.allowed, rt.lastErr = 0, nil
+		rt.mu.Unlock()
+	}
+}
+
 func (n *node) carries(rt *route) bool { return rt.node == n }
 func (u *user) carries(rt *route) bool { return rt.user == u }
 func isOutbound(rt *route) bool        { return rt.outbound }

@@ -24,8 +24,10 @@ type user struct {
 	name        string
 	host        *netsim.Host
 	credentials string
-	process     *launch.Process
-	events      eventTimes
+	// flags are added to each command.
+	flags   []string
+	process *launch.Process
+	events  eventTimes
 	// port is the intercepted port, or 0. stopEcho ends the intercept's local process.
 	port     int
 	stopEcho context.CancelFunc
@@ -92,7 +94,7 @@ func (r *run) writeContext(u *user) error {
 
 // startCommand starts a command that must keep running until forgetUser.
 func (r *run) startCommand(u *user, args ...string) error {
-	p := r.newProcess(u.name, u.host, append(args, "-o", "jsonl")...)
+	p := r.newProcess(u.name, u.host, slices.Concat(args, u.flags, []string{"-o", "jsonl"})...)
 	p.Env = append(p.Env, r.clientEnv...)
 	p.Stdout, u.process = &u.events, p
 	r.users = append(r.users, u)
@@ -215,7 +217,7 @@ func (r *run) runAs(ctx context.Context, u *user, args ...string) output {
 	ctx, cancel := context.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
 	var stdout, stderr strings.Builder
-	p := r.newProcess(u.name, u.host, args...)
+	p := r.newProcess(u.name, u.host, slices.Concat(args, u.flags)...)
 	p.Stdout, p.Stderr = &stdout, &stderr
 	if err := p.Start(); err != nil {
 		return output{args: args, code: -1, stderr: err.Error()}

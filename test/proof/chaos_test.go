@@ -1,6 +1,7 @@
 package proof
 
 import (
+	"cmp"
 	"os"
 	"regexp"
 	"slices"
@@ -16,8 +17,9 @@ import (
 
 const (
 	chaosDuration = 15 * time.Minute
-	// chaosDurationEnv overrides chaosDuration.
+	// chaosDurationEnv overrides the duration of TestChaos and TestSiege.
 	chaosDurationEnv = "TRIVET_CHAOS_DURATION"
+	siegeDuration    = 10 * time.Minute
 	soakDuration     = 30 * time.Minute
 	// detectTimeout bounds the search for one planted bug.
 	detectTimeout = 2 * time.Minute
@@ -56,19 +58,26 @@ func mustPass(t *testing.T, o chaos.Options, tags ...string) {
 
 // TestChaos injects every brief fault into the servers.
 func TestChaos(t *testing.T) {
-	d := chaosDuration
-	if text := os.Getenv(chaosDurationEnv); text != "" {
-		var err error
-		if d, err = time.ParseDuration(text); err != nil {
-			t.Fatalf("%s: %v", chaosDurationEnv, err)
-		}
+	mustPass(t, chaos.Options{Suite: chaos.Raft, Duration: durationOr(t, chaosDuration)}, chaos.Tags)
+}
+
+func durationOr(t *testing.T, d time.Duration) time.Duration {
+	t.Helper()
+	d, err := time.ParseDuration(cmp.Or(os.Getenv(chaosDurationEnv), d.String()))
+	if err != nil {
+		t.Fatalf("%s: %v", chaosDurationEnv, err)
 	}
-	mustPass(t, chaos.Options{Suite: chaos.Raft, Duration: d}, chaos.Tags)
+	return d
+}
+
+// TestSiege attacks every listener of an installation with the chart's defaults.
+func TestSiege(t *testing.T) {
+	mustPass(t, chaos.Options{Suite: chaos.Siege, Duration: durationOr(t, siegeDuration)})
 }
 
 // TestSystemChaos injects every lasting fault.
 func TestSystemChaos(t *testing.T) {
-	mustPass(t, chaos.Options{Suite: chaos.System, Duration: chaosDuration})
+	mustPass(t, chaos.Options{Suite: chaos.System, Duration: chaosDuration}, chaos.Tags)
 }
 
 // TestSoak checks that no process grows under churn.

@@ -52,6 +52,16 @@ func Reap() {
 	}
 }
 
+// Usage returns the used and the usable bytes of the file system of dir.
+func Usage(dir string) (used, size uint64, err error) {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return 0, 0, fmt.Errorf("measure %s: %w", dir, err)
+	}
+	used = (fs.Blocks - fs.Bfree) * uint64(fs.Bsize)
+	return used, used + fs.Bavail*uint64(fs.Bsize), nil
+}
+
 // ballast is the name of the file that Fill creates.
 const ballast = "ballast"
 

@@ -54,11 +54,11 @@ type Cluster struct {
 // Start starts a cluster, or opens the one that $TRIVET_KUBE names. The working
 // directory must be in trivet's source tree. The caller must call Close.
 func Start(ctx context.Context) (_ *Cluster, err error) {
-	source, err := output(exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "trivet"))
+	source, err := findSource(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("find trivet's source tree: %w", err)
+		return nil, err
 	}
-	c := &Cluster{Dir: os.Getenv(reuseEnv), source: strings.TrimSpace(source), nets: map[string]*netns.Handle{}}
+	c := &Cluster{Dir: os.Getenv(reuseEnv), source: source, nets: map[string]*netns.Handle{}}
 	if out, err := c.script(ctx, "check").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("%w: %s", ErrUnsupported, bytes.TrimSpace(out))
 	}

@@ -3,6 +3,7 @@
 #
 #   cluster.sh install                  install the Kubernetes programs with micromamba, if they are missing
 #   cluster.sh check                    print why this machine cannot run the cluster, and fail
+#   cluster.sh programs                 print the paths of etcd, kube-apiserver, kubectl and helm
 #   cluster.sh up DIR                   start a cluster in the new directory DIR; the kubeconfig is DIR/admin.conf
 #   cluster.sh exec DIR HOST CMD...     run CMD on HOST: control, laptop, node-1, node-2, ...
 #   cluster.sh image DIR NAME PROGRAM   import an image that contains only PROGRAM on every node
@@ -523,6 +524,7 @@ main() {
 	case ${1:-} in
 	install) install_tools; return ;;
 	check) check; return ;;
+	programs) check; command -v etcd kube-apiserver kubectl helm; return ;;
 	esac
 	(($# >= 2)) || { sed -n '2,/^set /s/^# \?//p' "$self" >&2; exit 2; }
 	local verb=$1

@@ -1,6 +1,7 @@
 package netsim
 
 import (
+	"encoding/binary"
 	"math/rand/v2"
 	"os"
 	"sync"
@@ -45,7 +46,7 @@ func (p *path) counters() Counters {
 func (p *path) forward(packet []byte) {
 	r := p.rule.Load()
 	switch {
-	case r.Cut:
+	case r.Cut, r.CutPort != 0 && r.CutPort == destinationPort(packet):
 		p.cut.Add(1)
 		return
 	case r.Loss > 0 && p.rnd.Float64() < r.Loss:
@@ -55,6 +56,16 @@ func (p *path) forward(packet []byte) {
 	if !p.enqueue(packet, r) {
 		p.send(packet)
 	}
+}
+
+// destinationPort returns 0 unless the IPv4 packet has a TCP header.
+func destinationPort(packet []byte) uint16 {
+	const protocolOffset, protocolTCP = 9, 6
+	tcp := packet[min(4*int(packet[0]&0xf), len(packet)):]
+	if packet[protocolOffset] != protocolTCP || len(tcp) < 4 {
+		return 0
+	}
+	return binary.BigEndian.Uint16(tcp[2:])
 }
 
 // enqueue queues packet, or drops it if the queue is full. It returns false if the

@@ -11,6 +11,9 @@ import (
 type Rule struct {
 	// Cut drops all packets.
 	Cut bool
+	// CutPort, if not zero, drops the TCP packets to that port. Connections that the
+	// receiving host opens keep working.
+	CutPort uint16
 	// Loss is the probability with which a packet is dropped, 0 to 1.
 	Loss float64
 	// Delay is added to every packet, and up to Jitter more.

@@ -1,0 +1,82 @@
+package hostile
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http2"
+
+	"trivet/internal/auth/ticket"
+)
+
+// manyConnections exceeds the default of limits.connectionsPerIdentity.
+const manyConnections = 70
+
+// Unfinished messages of several protocols. Each announces more bytes than it has.
+const (
+	partialHello  = "\x16\x03\x01\x3f\xff\x01\x00\x3f\xfb\x03\x03"
+	partialTicket = ticket.Magic + "\x01"
+	partialHead   = "GET / HTTP/1.1\r\n"
+	partialField  = partialHead + "Host: x\r\nX-Slow: "
+	partialBody   = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n"
+)
+
+// The attacks of the cases that package chaos also runs one by one.
+var (
+	// OversizedNames opens sessions with names of up to 500,000 bytes.
+	OversizedNames = Attack{Name: "oversized names", Count: 200, run: (*raid).sendOversizedNames}
+	// UnfinishedMessages sends all but the last byte of messages just below gRPC's usual limit.
+	UnfinishedMessages = Attack{Name: "unfinished messages of 4 MB", Count: 16, Holds: true, run: (*raid).sendUnfinishedMessages}
+	// UnfinishedHeads sends only the first line of HTTP requests.
+	UnfinishedHeads = connections("unfinished heads", manyConnections, (*raid).openTCP, partialHead)
+	// ManyFields leaves connections idle after a request with 4,090 header fields.
+	ManyFields = connections("heads with 4,090 fields", 1000, (*raid).openTCP, partialHead+"Host: x\r\n"+strings.Repeat("a:\r\n", 4090)+"\r\n")
+)
+
+var onTLS = []Attack{
+	connections("silent connections", manyConnections, (*raid).openTCP, ""),
+	drip("slow TLS handshakes", manyConnections, (*raid).openTCP, partialHello),
+	connections("garbage", manyConnections, (*raid).openTCP, strings.Repeat("\xff", 4096)),
+}
+
+// OnServer attacks a server's main port.
+var OnServer = slices.Concat(onTLS, []Attack{
+	OversizedNames,
+	UnfinishedMessages,
+	{Name: "every RPC with padded fields", Count: 200, run: (*raid).callEverything},
+	{Name: "sessions and intercepts", Count: 100, run: (*raid).churnIntercepts},
+	connections("idle logins", manyConnections, (*raid).openAPI, http2.ClientPreface+emptySettings),
+	connections("unfinished relay tickets", manyConnections, (*raid).openTCP, partialTicket),
+	connections("idle enrollments", manyConnections, (*raid).openEnrollment, http2.ClientPreface+emptySettings),
+}, frameFloods("", (*raid).openAPI, versionMethod), frameFloods("enrollment: ", (*raid).openEnrollment, enrollMethod))
+
+var onHTTP = []Attack{
+	UnfinishedHeads,
+	drip("slow heads", manyConnections, (*raid).openTCP, partialField),
+	drip("slow bodies", manyConnections, (*raid).openTCP, partialBody),
+	connections("heads of 1 MB", 20, (*raid).openTCP, partialField+strings.Repeat("x", 1<<20)),
+}
+
+// OnAdmin attacks the port for probes and metrics of a server or a node.
+var OnAdmin = append(slices.Clip(onHTTP), pipeline("unread scrapes", 20, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"))
+
+// OnNode attacks a node's port for direct carriers without a grant.
+var OnNode = append(slices.Clip(onTLS), drip("slow hellos", manyConnections, (*raid).openCarrierTLS, "\xff\xff"))
+
+// OnPod attacks a port on which a node filters HTTP requests.
+var OnPod = slices.Concat(onHTTP, []Attack{
+	ManyFields,
+	pipeline("unread responses", 2000, partialHead+"Host: x\r\nCookie: "+strings.Repeat("a", 2000)+"\r\n\r\n"),
+}, frameFloods("", (*raid).openTCP, "/"))
+
+// pipeline returns an attack that sends HTTP requests on one connection and reads nothing.
+func pipeline(name string, count int, request string) Attack {
+	return Attack{Name: name, Count: count, Holds: true, run: func(r *raid, ctx context.Context) error {
+		c, err := r.openTCP(ctx)
+		if err != nil {
+			return err
+		}
+		return r.flood(ctx, c, func(batch []byte, _ int) []byte { return append(batch, request...) })
+	}}
+}

@@ -1,0 +1,72 @@
+package hostile
+
+import (
+	"context"
+	"fmt"
+
+	certificatesv1 "k8s.io/api/certificates/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/kube"
+	"trivet/internal/retry"
+)
+
+// OnLogin attacks with the signing requests that the chart lets everyone create. It needs no address.
+var OnLogin = []Attack{
+	signingRequests("repeated logins", 5, kube.SignerName, 0),
+	signingRequests("logins of 1 MB", 2, kube.SignerName, 1<<20),
+	signingRequests("requests of 1 MB for another signer", 2, "example.com/x", 1<<20),
+}
+
+func signingRequests(name string, count int, signer string, padding int) Attack {
+	return Attack{Name: name, Count: count, Holds: true, run: func(r *raid, ctx context.Context) error {
+		return r.repeat(ctx, func(int) error {
+			request, _, err := newSigningRequest(signer)
+			if err != nil {
+				return err
+			}
+			request.Spec.Request = append(request.Spec.Request, make([]byte, padding)...)
+			err = r.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
+			if err == nil || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) {
+				r.landed.Store(true)
+			}
+			return err
+		})
+	}}
+}
+
+func newSigningRequest(signer string) (_ *certificatesv1.CertificateSigningRequest, key []byte, _ error) {
+	request, key, err := pki.NewCSR()
+	return &certificatesv1.CertificateSigningRequest{
+		ObjectMeta: metav1.ObjectMeta{GenerateName: "trivet-"},
+		Spec: certificatesv1.CertificateSigningRequestSpec{
+			Request: request, SignerName: signer,
+			Usages: []certificatesv1.KeyUsage{certificatesv1.UsageDigitalSignature, certificatesv1.UsageClientAuth},
+		},
+	}, key, err
+}
+
+// Login sets c.Certs by logging in through c.Kubernetes. root is trivet's CA in PEM.
+func (c *Caller) Login(ctx context.Context, root []byte) error {
+	request, key, err := newSigningRequest(kube.SignerName)
+	if err != nil {
+		return err
+	}
+	err = c.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
+	for backoff := new(retry.Backoff); err == nil && len(request.Status.Certificate) == 0; {
+		if err := backoff.Wait(ctx); err != nil {
+			return fmt.Errorf("wait for a certificate: %w; conditions: %v", err, request.Status.Conditions)
+		}
+		err = c.Kubernetes.Get(ctx, kube.SigningRequests, "", request.Name, request)
+	}
+	if err != nil {
+		return err
+	}
+	credentials, err := pki.ParseCredentials(root, request.Status.Certificate, key)
+	if err == nil {
+		c.Certs = pki.NewSource(credentials)
+	}
+	return err
+}

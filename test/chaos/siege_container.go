@@ -1,0 +1,144 @@
+package chaos
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"trivet/internal/devenv/launch"
+	"trivet/test/chaos/disk"
+)
+
+// A container is a process with a memory limit, a volume and a /run of its own. Its mounts
+// end with it.
+type container struct {
+	*launch.Process
+	// memoryLimit and volumeSize are in bytes. Zero means none.
+	memoryLimit, volumeSize int64
+	// volume is the mount point inside the container.
+	volume string
+	// files holds the content of /run.
+	files  map[string]string
+	cgroup string
+	peak   Peak
+}
+
+// A Peak is the most that a container used during a siege, in bytes.
+type Peak struct {
+	Name string `json:"name"`
+	// Memory excludes the page cache, which the kernel reclaims before it kills.
+	Memory      uint64 `json:"memory"`
+	MemoryLimit uint64 `json:"memoryLimit"`
+	Volume      uint64 `json:"volume"`
+	VolumeSize  uint64 `json:"volumeSize"`
+}
+
+func (r *run) newContainer(p *launch.Process, memoryLimit, volumeSize int64) *container {
+	return &container{
+		Process: p, memoryLimit: memoryLimit, volumeSize: volumeSize, volume: r.cluster.Path(p.Name, "data"), files: map[string]string{},
+		peak: Peak{Name: p.Name, MemoryLimit: uint64(memoryLimit)},
+	}
+}
+
+// enterContainer takes the container's directory, its cgroup, the size of its volume and a command.
+const enterContainer = `dir=$1 cgroup=$2 size=$3
+shift 3
+PATH=$PATH:/usr/sbin:/sbin
+if [ "$size" != 0 ]; then
+	truncate -s "$size" "$dir/volume.img"
+	mkfs.ext4 -q -m 0 "$dir/volume.img"
+	mount -o loop "$dir/volume.img" "$dir/data"
+	rm "$dir/volume.img"
+fi
+mount --bind "$dir/run/hosts" /etc/hosts
+mount --bind "$dir/run/resolv.conf" /etc/resolv.conf
+mount --bind "$dir/run" /run
+echo $$ >"$cgroup/cgroup.procs"
+exec "$@"`
+
+func (r *run) startContainer(c *container) error {
+	r.logf("  start %s", c.Name)
+	dir := filepath.Dir(c.volume)
+	c.files["hosts"], c.files["resolv.conf"] = r.resolverFiles()
+	err := errors.Join(os.MkdirAll(c.volume, 0o700), r.createCgroup(c))
+	for name, content := range c.files {
+		path := filepath.Join(dir, "run", name)
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(content), 0o600))
+	}
+	if err != nil {
+		return err
+	}
+	wrap(c.Process, "unshare", "--mount", "sh", "-ec", enterContainer, "sh", dir, c.cgroup, fmt.Sprint(c.volumeSize))
+	r.onClose(func() error { return killIfRunning(c.Process) })
+	r.containers = append(r.containers, c)
+	return c.Start()
+}
+
+// createCgroup supports both versions of the memory controller.
+func (r *run) createCgroup(c *container) error {
+	self, err := procfs.Self()
+	if err != nil {
+		return err
+	}
+	own, err := self.Cgroups()
+	if err != nil {
+		return err
+	}
+	// In version 2, a cgroup that has processes cannot pass the controller on.
+	parent, limitFile := "/sys/fs/cgroup", "memory.max"
+	for _, group := range own {
+		if len(group.Controllers) == 1 && group.Controllers[0] == "memory" {
+			parent, limitFile = filepath.Join(parent, "memory", group.Path), "memory.limit_in_bytes"
+		}
+	}
+	c.cgroup, err = os.MkdirTemp(parent, "trivet-chaos-")
+	if err != nil {
+		return err
+	}
+	r.onClose(func() (err error) {
+		// The last processes may still be exiting.
+		for start := time.Now(); time.Since(start) < awaitTimeout; time.Sleep(50 * time.Millisecond) {
+			if err = os.Remove(c.cgroup); err == nil {
+				break
+			}
+		}
+		return err
+	})
+	if c.memoryLimit == 0 {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(c.cgroup, limitFile), fmt.Append(nil, c.memoryLimit), 0o600)
+}
+
+// mountedVolume returns the path of the volume for this process.
+func (c *container) mountedVolume() string { return fmt.Sprint("/proc/", c.PID(), "/root", c.volume) }
+
+// sample updates c.peak. It returns a Violation if c has ended or its volume is over half full.
+func (c *container) sample() error {
+	stat, err := os.ReadFile(filepath.Join(c.cgroup, "memory.stat"))
+	for line := range strings.Lines(string(stat)) {
+		// These are the names in versions 1 and 2.
+		if key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key == "total_rss" || key == "anon" {
+			used, _ := strconv.ParseUint(value, 10, 64) // the kernel prints a number
+			c.peak.Memory = max(c.peak.Memory, used)
+		}
+	}
+	if !c.Running() {
+		return &Violation{CheckProcesses, fmt.Sprintf("%s ended with %s: %s", c.Name, c.ExitState(), c.LogTail())}
+	}
+	if err != nil || c.volumeSize == 0 {
+		return err
+	}
+	used, size, err := disk.Usage(c.mountedVolume())
+	if err != nil {
+		return nil // the process is exiting, which the next sample reports
+	}
+	c.peak.Volume, c.peak.VolumeSize = max(c.peak.Volume, used), size
+	return checkHalfFull(c.Name, used, size)
+}
