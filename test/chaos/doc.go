@@ -14,9 +14,12 @@
 //     connections that it may break. The kernel, the traffic, PostgreSQL and the CLI's
 //     reports must match the model, once during the fault and once after the documented
 //     repair. Any other broken connection is a violation, as is a wrong byte at any time.
+//     In some faults a tenant attacks (package hostile), and may break nothing at all.
 //   - [Soak] churns the same installation without faults, and fails if a process grows.
+//   - [Siege] runs the chart's configuration, limits and RBAC against a Kubernetes API
+//     server, and lets all attacks loose at once. It times another tenant's commands.
 //
 // Runs need root. They share no names, ports or namespaces, so several can proceed at the
 // same time, and the checks allow for a busy machine. If a run is killed, only its mounts
-// remain, and the next run removes them.
+// remain, which the next run removes, and the empty cgroups of a siege.
 package chaos

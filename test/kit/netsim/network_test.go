@@ -1,6 +1,7 @@
 package netsim_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -104,6 +105,37 @@ func waitCounters(t *testing.T, n *netsim.Network, from, to string, ok func(nets
 		return nil
 	})
 	return c
+}
+
+func TestCutPort(t *testing.T) {
+	n, h := newNetwork(t, netsim.Options{}, "a", "b")
+	if err := n.Set("a", "b", netsim.Rule{CutPort: 80}); err != nil {
+		t.Fatal(err)
+	}
+	connect := func(ctx context.Context, from, to *netsim.Host, port string) error {
+		ln, err := netns.Listen(ctx, to.NS, "tcp4", ":"+port)
+		if err != nil {
+			return err
+		}
+		defer ln.Close()
+		c, err := netns.Dial(ctx, from.NS, "tcp", to.Addr.String()+":"+port, nil)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}
+	if err := errors.Join(connect(t.Context(), h[0], h[1], "81"), connect(t.Context(), h[1], h[0], "80")); err != nil {
+		t.Errorf("another port or direction: %v", err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- connect(ctx, h[0], h[1], "80") }()
+	waitCounters(t, n, "a", "b", func(c netsim.Counters) bool { return c.Cut > 0 })
+	cancel()
+	if <-result == nil {
+		t.Error("a connection to the cut port succeeded")
+	}
 }
 
 func TestTCPBetweenHosts(t *testing.T) {
