@@ -235,7 +235,7 @@ func (b *unfinishedBody) Close() error {
 func (r *raid) sendUnfinishedMessages(ctx context.Context) error {
 	c := r.newChannel(ctx, r.address)
 	// The first call opens the connection that the others share.
-	if err := c.abuse(ctx, patience, versionMethod, &manager.ClientInfo{}, nil); !r.landed.Load() {
+	if err := c.abuse(ctx, patience, versionMethod, &manager.ClientInfo{}, nil); err != nil && !errors.Is(err, errRefused) {
 		return err
 	}
 	var sending atomic.Int64
