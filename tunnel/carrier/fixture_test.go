@@ -226,6 +226,8 @@ const (
 type relay struct {
 	// wrap, if not nil, intercepts the writes in one direction of a new carrier.
 	wrap func(direction int, w io.Writer) io.Writer
+	// endDelay is the time that the end of a connection takes to reach the other side.
+	endDelay time.Duration
 
 	mu    sync.Mutex
 	down  bool
@@ -265,6 +267,7 @@ func (r *relay) forward(direction int, dst, src net.Conn) {
 			<-hung
 		}
 		if err != nil {
+			time.Sleep(r.endDelay)
 			return
 		}
 		if _, err := w.Write(buf[:n]); err != nil {

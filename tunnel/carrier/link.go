@@ -106,6 +106,9 @@ func (s *session) serve(l *link) error {
 	err := s.readLoop(l)
 
 	s.mu.Lock()
+	if errors.Is(err, flow.ErrClosed) {
+		s.confirmCloseLocked(l)
+	}
 	l.fail(err)
 	s.output.Signal()
 	s.mu.Unlock()
@@ -123,6 +126,14 @@ func (s *session) serve(l *link) error {
 		s.setStateLocked(stateSuspended)
 	}
 	return l.err
+}
+
+// confirmCloseLocked answers the peer's close, unless the link is busy. The end of the
+// connection confirms it too, but containerd's port forwarding delays that by a second.
+func (s *session) confirmCloseLocked(l *link) {
+	if l.err == nil && !l.writing && s.flow.SendClose() && l.conn.SetWriteDeadline(time.Now().Add(closeTimeout)) == nil {
+		s.transmitLocked(l)
+	}
 }
 
 func (s *session) readLoop(l *link) error {

@@ -347,3 +347,16 @@ func checkWithdrawal(f *fixture, caller, conn net.Conn, size int) {
 		t.Errorf("recovered %d+%d bytes, %v; want the request of %d bytes", len(undelivered.Data), len(rest), err, size)
 	}
 }
+
+func TestCloseDoesNotAwaitEndOfConnection(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		f.eachRelay(func(r *relay) { r.endDelay = time.Second })
+		f.start().inbound() // an idle client awaits nothing
+		synctest.Wait()
+		start := time.Now()
+		f.client.Close()
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("Close waited for %s of simulated time", waited)
+		}
+	})
+}

@@ -220,8 +220,8 @@ func (s *session) shutdown() {
 	defer cancel()
 	s.mu.Lock()
 	defer s.unlock()
-	// The peer confirms by closing the carrier, which a Kubernetes port-forward reports a second
-	// late. An idle client need not wait: if its last frame is lost, its session expires.
+	// An idle client need not wait for the peer to confirm: if its last frame is lost, its
+	// session expires.
 	idle := s.client && s.flow.NumStreams() == 0
 	for st := range s.streams {
 		st.failLocked(errClosed, true)

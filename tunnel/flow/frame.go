@@ -24,7 +24,7 @@ const (
 	kindPing   kind = iota + 1 // requests an immediate ack
 	kindAck                    // log offset, arrival time of the last ping, streams closed
 	kindGoAway                 // asks the peer to use another session for new streams
-	kindClose                  // ends the session
+	kindClose                  // ends the session; the peer answers in kind
 
 	kindOpen      // metadata
 	kindWithdrawn // an open that was canceled before delivery

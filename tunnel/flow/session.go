@@ -65,6 +65,7 @@ type Session struct {
 	local, remote          streamCounts
 	advertised             uint64 // remote.closed as of the last ack
 	sharedUntil, nextSweep time.Duration
+	closeSent              bool
 }
 
 // streamCounts enforces a stream limit. A stream counts as closed once the side that
@@ -138,10 +139,16 @@ func (s *Session) GoAway() { s.appendFrame(kindGoAway, 0, nil) }
 // GoingAway reports whether the peer has called GoAway.
 func (s *Session) GoingAway() bool { return s.goingAway }
 
-// SendClose tells the peer that the session is ending and will not be resumed.
-func (s *Session) SendClose() {
+// SendClose tells the peer that the session is ending and will not be resumed. It
+// reports whether this is the first call. Later ones do nothing.
+func (s *Session) SendClose() bool {
+	if s.closeSent {
+		return false
+	}
+	s.closeSent = true
 	s.appendAck()
 	s.appendFrame(kindClose, 0, nil)
+	return true
 }
 
 // Release returns the session's share of the budget once it has no carrier and will
