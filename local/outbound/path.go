@@ -12,6 +12,9 @@ type path int
 const (
 	pathLocal path = iota
 	pathPod
+	// pathLink is like pathLocal for a private address in a subnet of one of this machine's
+	// interfaces, which the pod's network may use too. A failure is therefore explained.
+	pathLink
 	// pathLikelyLocal tries the pod too if this machine gets no answer.
 	pathLikelyLocal
 	// pathUnknown is like pathLikelyLocal, but gives up on this machine after headStart.
@@ -47,7 +50,7 @@ func (r *Router) choosePath(ip netip.Addr) path {
 	onLink := link.IsValid() && link.Bits() >= max(cluster.Bits(), external.Bits())
 	switch {
 	case onLink && !routed && !o.fromPod:
-		return pathLocal
+		return pathLink
 	case onLink:
 		return pathLikelyLocal
 	case cluster.IsValid():

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"google.golang.org/grpc/codes"
 	"k8s.io/utils/lru"
 
 	"trivet/client"
@@ -29,6 +30,9 @@ const (
 	// headStart is how long only this machine tries an address that may be on either side.
 	// It allows for one lost SYN.
 	headStart = 1500 * time.Millisecond
+	// privateTimeout is how long this machine tries a private address that has not answered it
+	// before. It allows for two lost SYNs, and for Linux to give up on ARP.
+	privateTimeout = 4 * time.Second
 	// findingLifetime is how long the side that has reached an address is preferred.
 	findingLifetime = 5 * time.Minute
 	// maxEntries bounds each table of a Router. The least recently used entry is dropped.
@@ -117,6 +121,8 @@ func (r *Router) dial(ctx context.Context, network string, to netip.AddrPort, lo
 	switch p := r.findPath(network, to.Addr()); p {
 	case pathLocal:
 		return local(dialCtx)
+	case pathLink:
+		return r.dialLink(dialCtx, to, local)
 	case pathPod:
 		conn, err = r.pod().Dial(dialCtx, network, to)
 		if err != nil {
@@ -139,9 +145,8 @@ func (r *Router) findPath(network string, ip netip.Addr) path {
 	if p == pathLocal || p == pathPod {
 		return p
 	}
-	value, _ := r.findings.Get(ip)
-	if f, ok := value.(finding); ok && time.Since(f.at) < findingLifetime {
-		p = f.path
+	if found, ok := r.recall(ip); ok {
+		p = found
 	}
 	switch {
 	case network == "tcp", p == pathPod:
@@ -153,10 +158,43 @@ func (r *Router) findPath(network string, ip netip.Addr) path {
 	return pathLocal
 }
 
+// recall returns the path that has recently reached ip, if any.
+func (r *Router) recall(ip netip.Addr) (path, bool) {
+	value, _ := r.findings.Get(ip)
+	f, ok := value.(finding)
+	return f.path, ok && time.Since(f.at) < findingLifetime
+}
+
+// limitLocal returns the context for this machine's attempt at an address that may be the
+// pod's to reach. A VPN drops the packets for what it does not serve, and says nothing.
+func (r *Router) limitLocal(ctx context.Context, ip netip.Addr) (context.Context, context.CancelFunc) {
+	if _, answered := r.recall(ip); answered || !isPrivate(ip) {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, privateTimeout)
+}
+
+// dialLink connects over TCP from this machine, and warns if no host answers.
+func (r *Router) dialLink(ctx context.Context, to netip.AddrPort, local dialFunc) (net.Conn, error) {
+	ip := to.Addr()
+	localCtx, cancel := r.limitLocal(ctx, ip)
+	defer cancel()
+	conn, err := local(localCtx)
+	switch {
+	case err == nil, errors.Is(err, sockerr.ConnRefused):
+		r.findings.Add(ip, finding{pathLink, time.Now()})
+	case !errors.Is(ctx.Err(), context.Canceled):
+		r.warn(errs.Errorf(codes.Unavailable, "cannot reach %s on this machine's network %s (%s)",
+			r.describe(to), longestMatch(r.host.links(), ip), describeLocal(err)).
+			WithHint("if it is on the pod's side, pass --also-proxy %s; to wait longer, pass --never-proxy %[1]s", ip))
+	}
+	return conn, err
+}
+
 // dialEither connects over TCP from this machine or else from the pod. If it fails,
 // localErr is set, and podErr is if the pod was tried.
 func (r *Router) dialEither(ctx context.Context, to netip.AddrPort, p path, local dialFunc) (conn net.Conn, localErr, podErr error) {
-	localCtx, stopLocal := context.WithCancel(ctx)
+	localCtx, stopLocal := r.limitLocal(ctx, to.Addr())
 	defer stopLocal()
 	var localConn net.Conn
 	localDone := make(chan struct{})
@@ -200,15 +238,19 @@ func describeLocal(err error) string {
 	return "no answer"
 }
 
+// describe returns an address as the command has named it.
+func (r *Router) describe(to netip.AddrPort) string {
+	if names := r.originOf(to.Addr()).names; len(names) > 0 {
+		return net.JoinHostPort(strings.TrimSuffix(names[0], "."), strconv.Itoa(int(to.Port())))
+	}
+	return to.String()
+}
+
 // reportFailure warns that the pod could not connect. sides names what was tried, unless
 // that was only the pod.
 func (r *Router) reportFailure(ctx context.Context, to netip.AddrPort, sides string, err error) {
 	ip, o := to.Addr(), r.originOf(to.Addr())
-	name, local := ip.String(), ip.String()
-	if len(o.names) > 0 {
-		name = strings.TrimSuffix(o.names[0], ".")
-	}
-	address := net.JoinHostPort(name, strconv.Itoa(int(to.Port())))
+	address, local := r.describe(to), ip.String()
 	if ctx.Err() != nil {
 		r.warn(fmt.Errorf("a connection to %s was abandoned before the cluster answered", address))
 		return
@@ -246,7 +288,10 @@ func (r *Router) DialName(ctx context.Context, address string) (net.Conn, error)
 		return nil, fmt.Errorf("invalid port %q", portText)
 	}
 	ips, firstErr := r.resolveHost(ctx, host)
-	known := slices.ContainsFunc(ips, func(ip netip.Addr) bool { return r.choosePath(ip) != pathLocal })
+	known := slices.ContainsFunc(ips, func(ip netip.Addr) bool {
+		p := r.choosePath(ip)
+		return p != pathLocal && p != pathLink
+	})
 	// The upstream may resolve a name that failed here, unless it is one of the cluster's.
 	failedClusterName := firstErr != nil && (isShort(dns.Fqdn(host)) || isService(dns.Fqdn(host)))
 	if r.Upstream != nil && !known && !failedClusterName {

@@ -182,7 +182,11 @@ func TestPrivateDestinations(t *testing.T) {
 		{name: "neverProxy", address: "10.0.8.1:1", side: "local"},
 		{name: "bridge in the Service subnet", address: "10.0.5.2:1", side: "local"},
 		{name: "Service in the bridge's subnet", address: "10.0.5.1:1", side: "pod"},
-		{name: "neither", address: "10.0.5.2:80", first: dialTimeout, second: dialTimeout, warning: "--never-proxy 10.0.5.0/24"},
+		{name: "neither", address: "10.0.5.2:80", first: privateTimeout, second: privateTimeout, warning: "--never-proxy 10.0.5.0/24"},
+		{name: "dropped by the VPN", address: "10.50.0.2:80", first: privateTimeout, second: privateTimeout, warning: "otherwise, open 10.50.0.2"},
+		{name: "hidden by the LAN", address: "192.168.1.2:80", first: privateTimeout, second: privateTimeout, warning: "--also-proxy 192.168.1.2"},
+		{name: "closed port on the LAN", address: "192.168.1.2:3"},
+		{name: "LAN over UDP", address: "192.168.1.2:53/udp", side: "local"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
