@@ -11,12 +11,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/retry"
@@ -243,9 +246,43 @@ func TestLocalhostIsShared(t *testing.T) {
 	}
 }
 
+// needsNotifications skips a test if the kernel is too old for seccomp notifications, or an
+// ancestor of this process uses them.
+func needsNotifications(t *testing.T) {
+	t.Helper()
+	filter, errno := buildFilter()
+	if errno == 0 {
+		result := make(chan syscall.Errno)
+		go func() {
+			runtime.LockOSThread() // the thread ends with this goroutine, and the filter with it
+			must(0, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+			fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER, uintptr(unsafe.Pointer(filter)))
+			if errno == 0 {
+				_ = unix.Close(int(fd))
+			}
+			result <- errno
+		}()
+		errno = <-result
+	}
+	if errno != 0 {
+		t.Skipf("seccomp notifications are unavailable: %v", errno)
+	}
+}
+
+func needsIPv6(t *testing.T) {
+	t.Helper()
+	ln, err := net.Listen("tcp6", "[::1]:0")
+	if err != nil {
+		t.Skipf("IPv6 is unavailable: %v", err)
+	}
+	_ = ln.Close()
+}
+
 // Each attempt would fail almost certainly if it had to wait for the periodic update.
 func TestNewPortWorksAtOnce(t *testing.T) {
 	needs.Programs(t, "python3")
+	needsIPv6(t)
+	needsNotifications(t)
 	f := start(t, Config{})
 	// A thread listens, as in Delve and the JVM.
 	const server = `import socket, sys, threading
@@ -292,6 +329,10 @@ func TestEphemeralUDPPortIsShared(t *testing.T) {
 
 func TestPodAddress(t *testing.T) {
 	needs.Programs(t, "ip")
+	needsIPv6(t)
+	if out, err := exec.Command("sh", "-c", "ip -4 rule && ip -6 rule").CombinedOutput(); err != nil {
+		t.Skipf("the kernel has no policy routing: %s", out)
+	}
 	addresses := []netip.Addr{netip.MustParseAddr("10.9.8.7"), netip.MustParseAddr("2001:db8::7")}
 	f := start(t, Config{Addresses: addresses})
 	f.expect("ip -4 -o address show scope global | grep -o 'inet [^/]*'", "inet 10.9.8.7")
