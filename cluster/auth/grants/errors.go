@@ -66,8 +66,12 @@ func (r Request) describe() string {
 
 func deniedByRBAC(sub Subject, req Request) error {
 	rule := kube.WorkloadRule(strings.Join(verbNames(req.Verb.sufficient()), ", "), req.Namespace, "")
+	hint := "an administrator can grant it with: " + kube.BindCommand("trivet-developer", req.Namespace, sub.username())
+	if req.Namespace == "default" { // which the user has probably not chosen
+		hint = "if you meant another namespace, pass -n NAMESPACE; otherwise, " + hint
+	}
 	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "user %q is not allowed %s: missing RBAC rule %s", sub.username(), req.describe(), rule).
-		WithHint("an administrator can grant it with: %s", kube.BindCommand("trivet-developer", req.Namespace, sub.username()))
+		WithHint("%s", hint)
 }
 
 func deniedByDefault(sub Subject, req Request) *errs.Error {
