@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -46,9 +45,15 @@ type Process struct {
 	Pid  int    `json:"pid"`
 	Log  string `json:"log"`
 	// Warnings are those that the process has logged while starting.
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []Warning `json:"warnings,omitempty"`
 	// Summary holds the messages of its [SummaryEvent]s.
 	Summary []string `json:"-"`
+}
+
+// A Warning is a problem and, optionally, its fix.
+type Warning struct {
+	Message string `json:"message"`
+	Hint    string `json:"hint,omitempty"`
 }
 
 // Start runs this executable with args, which must make it print events as JSON lines. It
@@ -138,7 +143,7 @@ func readLog(p *Process) (ready bool, failure error) {
 		ready = ready || line.Event == ReadyEvent
 		switch line.Event {
 		case "warning":
-			p.Warnings = append(p.Warnings, strings.TrimSuffix(line.Message+"; "+line.Hint, "; "))
+			p.Warnings = append(p.Warnings, Warning{line.Message, line.Hint})
 		case SummaryEvent:
 			p.Summary = append(p.Summary, line.Message)
 		}

@@ -16,7 +16,7 @@ func TestReadLogKeepsWarnings(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 { // Start polls
-		if ready, err := readLog(p); !ready || err != nil || p.ID != "s:web" || !slices.Equal(p.Warnings, []string{"nothing listens"}) {
+		if ready, err := readLog(p); !ready || err != nil || p.ID != "s:web" || !slices.Equal(p.Warnings, []Warning{{Message: "nothing listens"}}) {
 			t.Errorf("readLog() = %t, %v; process = %+v", ready, err, p)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/detach"
 	"trivet/local/session"
@@ -120,7 +121,7 @@ func runDetached(ctx context.Context, a *cli.App, specs []client.InterceptSpec, 
 	}
 	return render.Object(a.Printer(), p, func(w io.Writer) error {
 		for _, warning := range p.Warnings {
-			a.Warn(warning)
+			PrintWarning(a, &errs.Error{Message: warning.Message, Hint: warning.Hint})
 		}
 		var stop []string
 		for _, spec := range specs {

@@ -103,6 +103,12 @@ func newReporter(a *cli.App, v verbosity, reserved, named bool) *reporter {
 	return r
 }
 
+// PrintWarning prints the message and the hint of err as a session in the foreground does.
+func PrintWarning(a *cli.App, err error) {
+	r := &reporter{out: a.Err, log: newTextLog(quiet), broken: make(chan struct{})}
+	r.event(warningEvent("", err))
+}
+
 // start prints the session's events in the background until closeSession is called.
 func (r *reporter) start(s *client.Session) {
 	starting, cancel := context.WithCancel(context.Background())

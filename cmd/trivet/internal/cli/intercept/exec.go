@@ -108,7 +108,7 @@ func (rt *Runtime) openToCommands(specs []client.InterceptSpec, settings string)
 		Settings:  settings, Log: detach.OwnLog(),
 	}
 	rt.report.observe = func(e client.Event) {
-		if e.Kind == client.EventWarning || e.Kind == client.EventFallback || e.Kind == client.EventRefused {
+		if e.Kind == client.EventWarning || e.Kind == client.EventRefused || countsMissed(e) {
 			rt.server.Warn(&errs.Error{Message: e.Message, Hint: e.Hint})
 		}
 	}

@@ -62,8 +62,7 @@ func (l *textLog) rank(e client.Event) verbosity {
 	case client.EventWarning:
 		return showIf(remember(l.warned, e.Message), quiet)
 	case client.EventFallback:
-		// Without a count, the node only knows that a pod was briefly not intercepted.
-		return showIf(e.Count > 0, quiet)
+		return showIf(countsMissed(e), quiet)
 	case client.EventRefused:
 		return showIf(!l.stopped && remember(l.refused, e.Message), quiet)
 	case client.EventConnection:
@@ -92,6 +91,10 @@ func (l *textLog) rank(e client.Event) verbosity {
 	}
 	return normal
 }
+
+// countsMissed reports whether e says that traffic went to the application. Without a count,
+// the node only knows that a pod was briefly not intercepted.
+func countsMissed(e client.Event) bool { return e.Kind == client.EventFallback && e.Count > 0 }
 
 // rankStateLocked is rank for the events that say whether an intercept is active.
 func (l *textLog) rankStateLocked(e client.Event) verbosity {

@@ -151,7 +151,7 @@ func (c *connector) choosePod(ctx context.Context) (*client.Pod, error) {
 	names, firstErr := c.listCandidates(ctx)
 	for _, name := range names {
 		pod, err := openPod(ctx, c.app, c.pool, client.PodOptions{
-			Namespace: c.namespace, Workload: name, Route: c.route, Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn),
+			Namespace: c.namespace, Workload: name, Route: c.route, Verbs: []client.Verb{client.VerbConnect}, OnStatus: reportMoves(c.warn, c.warn),
 		})
 		if err == nil || ctx.Err() != nil {
 			return pod, err

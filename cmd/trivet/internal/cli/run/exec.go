@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -68,13 +69,7 @@ trivet. It ends with the session.
 }
 
 func execute(ctx context.Context, a *cli.App, s *session.Session, command *intercept.Command) error {
-	warn := conngroup.Throttle(func(err error) {
-		e := errs.From(err)
-		a.Warn(e.Message)
-		if e.Hint != "" {
-			a.Printer().Notef("  %s", e.Hint)
-		}
-	})
+	warn := conngroup.Throttle(func(err error) { intercept.PrintWarning(a, err) })
 	signals, stopSignals := intercept.CatchSignals()
 	defer stopSignals()
 	joinCtx, cancel := a.LocalTimeout(ctx, cli.DefaultTimeout)
@@ -90,7 +85,7 @@ func execute(ctx context.Context, a *cli.App, s *session.Session, command *inter
 	}
 	code, err := p.Supervise(member.Ending, signals, warn)
 	if member.Ending.Err() != nil {
-		a.Warn("the command was stopped because its session has ended")
+		intercept.PrintWarning(a, errors.New("the command was stopped because its session has ended"))
 	}
 	return cmp.Or[error](err, cli.ExitStatus(code))
 }
@@ -172,9 +167,20 @@ func (s *selector) find(ctx context.Context, a *cli.App) (*session.Session, erro
 	}
 	if len(found) > 1 {
 		return nil, render.Usagef("%d sessions are running: %s", len(found), describeAll(found)).
-			WithHint("choose one with --workload NAME or --pid ID")
+			WithHint("choose one with %s", strings.Join(suggestFlags(found), " or "))
 	}
 	return found[0], nil
+}
+
+// suggestFlags returns, for each session, the flag that selects it among sessions.
+func suggestFlags(sessions []*session.Session) []string {
+	return render.Map(sessions, func(s *session.Session) string {
+		name := s.Workloads[0]
+		if slices.ContainsFunc(sessions, func(o *session.Session) bool { return o != s && slices.Contains(o.Workloads, name) }) {
+			return fmt.Sprint("--pid ", s.Pid)
+		}
+		return "-w " + name
+	})
 }
 
 func (s *selector) matches(c *session.Session, namespace string) bool {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/local/session"
 )
@@ -55,5 +56,26 @@ func TestSelectSession(t *testing.T) {
 		if !strings.HasPrefix(got, tt.want) {
 			t.Errorf("%+v: got %s", tt, got)
 		}
+	}
+}
+
+func TestSuggestedFlagsTellSessionsApart(t *testing.T) {
+	var sessions []*session.Session
+	for pid, workload := range []string{"cart", "web", "web"} {
+		sessions = append(sessions, &session.Session{Info: session.Info{Pid: pid, Workloads: []string{workload}}})
+	}
+	if got, want := strings.Join(suggestFlags(sessions), ", "), "-w cart, --pid 1, --pid 2"; got != want {
+		t.Errorf("flags = %s, want %s", got, want)
+	}
+}
+
+func TestMoveIsOnlyNoted(t *testing.T) {
+	var got []string
+	report := reportMoves(func(error) { got = append(got, "warning") }, func(error) { got = append(got, "note") })
+	for _, s := range []client.PortStatus{{Pod: "a"}, {Pod: "b"}, {Err: io.EOF}, {Pod: "c"}, {Pod: "d"}} {
+		report(s)
+	}
+	if got, want := strings.Join(got, " "), "note warning warning note"; got != want {
+		t.Errorf("reports = %s, want %s", got, want)
 	}
 }

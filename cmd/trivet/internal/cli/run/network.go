@@ -51,17 +51,20 @@ func openPod(ctx context.Context, a *cli.App, pool *client.Pool, opts client.Pod
 	return pod, nil
 }
 
-// reportMoves returns an OnStatus function that reports all changes after the first pod.
-func reportMoves(warn func(error)) func(client.PortStatus) {
-	reached := false
+// reportMoves returns an OnStatus function that reports all changes after the first pod. A
+// move needs no action, so it is only a note unless it ends an outage.
+func reportMoves(warn, note func(error)) func(client.PortStatus) {
+	reached, report := false, note
 	return func(s client.PortStatus) {
 		switch {
 		case !reached:
 			reached = s.Err == nil
 		case s.Err != nil:
 			warn(outbound.Explain(s.Err, "the cluster is unreachable"))
+			report = warn
 		default:
-			warn(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))
+			report(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))
+			report = note
 		}
 	}
 }

@@ -138,7 +138,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup session.Setup, err error) {
 	warn, cfg := conngroup.Throttle(rt.Warn), rt.Pod
 	pod, err := openPod(ctx, r.app, rt.Pool, client.PodOptions{
-		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn),
+		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Note),
 		Verbs: []client.Verb{client.VerbConnect, client.VerbEnv, client.VerbFiles},
 	})
 	if err != nil {
