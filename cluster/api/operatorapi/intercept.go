@@ -41,7 +41,9 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 			if row.GetParent() != "" || otherNamespace || (ownOnly && !own) {
 				return nil, false
 			}
-			return convert(row), true
+			i := convert(row)
+			i.OtherWorkloads = listOtherWorkloads(root, row)
+			return i, true
 		})
 	return out, err
 }
@@ -59,18 +61,38 @@ func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref
 		return nil, err
 	}
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
-	for row := range root.InterceptsFor(namespace, target.Workload.GetName()) {
-		i := convert(row)
-		// Users know an additional port only by the intercept that it belongs to.
-		parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
-		out.Intercepts = append(out.Intercepts, &operatorv1.Intercept{
-			Name: parent.GetSpec().GetName(), Client: fsm.OwnerName(parent), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
-			ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
-			HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(), Traffic: i.GetTraffic(),
-			Bypassing: i.GetBypassing(),
-		})
+	for _, w := range append([]*commandv1.WorkloadRow{target.Workload}, target.Others...) {
+		out.Workloads = append(out.Workloads, w.GetName())
+		for row := range root.InterceptsFor(namespace, w.GetName()) {
+			i := convert(row)
+			if target.Pod != "" {
+				if !fsm.Selects(row.GetSpec(), target.Pod) {
+					continue
+				}
+				i.OnlyPod = "" // it covers all that the caller has asked about
+			}
+			// Users know an additional port only by the intercept that it belongs to.
+			parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
+			out.Intercepts = append(out.Intercepts, &operatorv1.Intercept{
+				Name: parent.GetSpec().GetName(), Client: fsm.OwnerName(parent), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
+				ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
+				HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(), Traffic: i.GetTraffic(),
+				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(),
+			})
+		}
 	}
 	return out, nil
+}
+
+// listOtherWorkloads returns the further workloads that an intercept of a Service covers.
+func listOtherWorkloads(root *fsm.Root, row *commandv1.InterceptRow) (names []string) {
+	for _, member := range root.Family(row) {
+		name := member.GetSpec().GetWorkload()
+		if name != row.GetSpec().GetWorkload() && fsm.ClaimsTraffic(member.GetDisposition()) && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // isOwn reports whether row belongs to the caller and is not denied to its current login.
@@ -97,7 +119,8 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 			continue
 		}
 		if row.GetId() == req.GetName() {
-			return toIntercept(row), nil // IDs are unique, unlike names
+			found = []*commandv1.InterceptRow{row} // IDs are unique, unlike names
+			break
 		}
 		if row.GetSpec().GetName() == req.GetName() {
 			found = append(found, row)
@@ -110,7 +133,9 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	})
 	switch len(found) {
 	case 1:
-		return toIntercept(found[0]), nil
+		i := toIntercept(found[0])
+		i.OtherWorkloads = listOtherWorkloads(root, found[0])
+		return i, nil
 	case 0:
 		return nil, errs.New(codes.NotFound, "INTERCEPT_NOT_FOUND", "intercept %q not found", req.GetName()).
 			WithHint("run `trivet intercept list` to list intercepts")
@@ -171,7 +196,7 @@ func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		PodName: row.GetPodName(), PodIp: row.GetPodIp(), ContainerPort: spec.GetContainerPort(),
 		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), ServicePortName: spec.GetServicePortName(),
 		CreatedAt: toTimestamp(row.GetCreatedAt()), ModifiedAt: toTimestamp(row.GetModifiedAt()), LeaseUntil: toTimestamp(row.GetLeaseUntil()),
-		ModifyRevision: row.GetModifyRevision(), Parent: row.GetParent(), Bypassing: bypassing,
+		ModifyRevision: row.GetModifyRevision(), Parent: row.GetParent(), Bypassing: bypassing, OnlyPod: spec.GetPodName(),
 		Protocol: spec.GetProtocol(), HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(),
 	}
 }

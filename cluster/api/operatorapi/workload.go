@@ -1,6 +1,7 @@
 package operatorapi
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -193,8 +194,10 @@ func toWorkload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
 		x.Agents++
 	}
 	for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
-		if row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE && row.GetParent() == "" && !slices.Contains(x.InterceptedBy, fsm.OwnerName(row)) {
-			x.InterceptedBy = append(x.InterceptedBy, fsm.OwnerName(row))
+		// The further workloads of a Service have only children.
+		parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
+		if owner := fsm.OwnerName(parent); row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE && !slices.Contains(x.InterceptedBy, owner) {
+			x.InterceptedBy = append(x.InterceptedBy, owner)
 		}
 	}
 	return x

@@ -714,6 +714,8 @@ type ListInterceptsResponse struct {
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Token for the next page. Empty on the last page.
 	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// If the request has a workload, the workloads that it stands for. A Service can have several.
+	Workloads     []string `protobuf:"bytes,4,rep,name=workloads,proto3" json:"workloads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -767,6 +769,13 @@ func (x *ListInterceptsResponse) GetNextPageToken() string {
 		return x.NextPageToken
 	}
 	return ""
+}
+
+func (x *ListInterceptsResponse) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
 }
 
 // GetInterceptRequest is the request of GetIntercept.
@@ -875,9 +884,13 @@ type Intercept struct {
 	// The number of pods that have reported that they cannot serve the intercept.
 	FailedPods uint32 `protobuf:"varint,27,opt,name=failed_pods,json=failedPods,proto3" json:"failed_pods,omitempty"`
 	// Describes the older connections that the intercept does not get, with an entry for each pod that has any.
-	Bypassing     []string `protobuf:"bytes,28,rep,name=bypassing,proto3" json:"bypassing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Bypassing []string `protobuf:"bytes,28,rep,name=bypassing,proto3" json:"bypassing,omitempty"`
+	// If set, the intercept is limited to the pod with this name.
+	OnlyPod string `protobuf:"bytes,29,opt,name=only_pod,json=onlyPod,proto3" json:"only_pod,omitempty"`
+	// The further workloads that an intercept of a Service covers.
+	OtherWorkloads []string `protobuf:"bytes,30,rep,name=other_workloads,json=otherWorkloads,proto3" json:"other_workloads,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Intercept) Reset() {
@@ -1102,6 +1115,20 @@ func (x *Intercept) GetFailedPods() uint32 {
 func (x *Intercept) GetBypassing() []string {
 	if x != nil {
 		return x.Bypassing
+	}
+	return nil
+}
+
+func (x *Intercept) GetOnlyPod() string {
+	if x != nil {
+		return x.OnlyPod
+	}
+	return ""
+}
+
+func (x *Intercept) GetOtherWorkloads() []string {
+	if x != nil {
+		return x.OtherWorkloads
 	}
 	return nil
 }
@@ -2349,15 +2376,16 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x03own\x18\x02 \x01(\bR\x03own\x12,\n" +
 	"\x04page\x18\x03 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x12\x1a\n" +
 	"\bworkload\x18\x04 \x01(\tR\bworkload\x12\x18\n" +
-	"\atraffic\x18\x05 \x01(\bR\atraffic\"\x9b\x01\n" +
+	"\atraffic\x18\x05 \x01(\bR\atraffic\"\xb9\x01\n" +
 	"\x16ListInterceptsResponse\x12=\n" +
 	"\n" +
 	"intercepts\x18\x01 \x03(\v2\x1d.trivet.operator.v1.InterceptR\n" +
 	"intercepts\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\")\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12\x1c\n" +
+	"\tworkloads\x18\x04 \x03(\tR\tworkloads\")\n" +
 	"\x13GetInterceptRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xd6\b\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x9a\t\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -2394,7 +2422,9 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\atraffic\x18\x1a \x01(\v2$.trivet.operator.v1.InterceptTrafficR\atraffic\x12\x1f\n" +
 	"\vfailed_pods\x18\x1b \x01(\rR\n" +
 	"failedPods\x12\x1c\n" +
-	"\tbypassing\x18\x1c \x03(\tR\tbypassing\x1a@\n" +
+	"\tbypassing\x18\x1c \x03(\tR\tbypassing\x12\x19\n" +
+	"\bonly_pod\x18\x1d \x01(\tR\aonlyPod\x12'\n" +
+	"\x0fother_workloads\x18\x1e \x03(\tR\x0eotherWorkloads\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x02\n" +

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,6 +21,8 @@ type interceptView struct {
 	ID              string     `json:"id"`
 	Name            string     `json:"name"`
 	Workload        string     `json:"workload"`
+	OnlyPod         string     `json:"onlyPod,omitempty"`
+	OtherWorkloads  []string   `json:"otherWorkloads,omitempty"`
 	Namespace       string     `json:"namespace"`
 	Client          string     `json:"client"`
 	ClientSessionID string     `json:"clientSessionId"`
@@ -48,6 +51,7 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 	}
 	return interceptView{
 		ID: i.GetId(), Name: i.GetName(), Workload: i.GetWorkload(), Namespace: i.GetNamespace(),
+		OnlyPod: i.GetOnlyPod(), OtherWorkloads: i.GetOtherWorkloads(),
 		Client: i.GetClient(), ClientSessionID: i.GetClientSessionId(), Identity: i.GetIdentity(),
 		Disposition: disposition, OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
 		PodName: i.GetPodName(), PodIP: i.GetPodIp(), ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(),
@@ -66,6 +70,14 @@ func effectiveDisposition(i *operatorv1.Intercept) string {
 	return i.GetDisposition()
 }
 
+// scope names the pods that the intercept covers.
+func (i interceptView) scope() string {
+	if i.OnlyPod != "" {
+		return "pod/" + i.OnlyPod
+	}
+	return strings.Join(append([]string{i.Workload}, i.OtherWorkloads...), ",")
+}
+
 func (i interceptView) port() string {
 	text := strconv.Itoa(int(i.ContainerPort))
 	if i.ServicePortName != "" {
@@ -77,7 +89,7 @@ func (i interceptView) port() string {
 func interceptColumns(a *cli.App) []render.Column[interceptView] {
 	return []render.Column[interceptView]{
 		{Name: "NAME", Value: func(i interceptView) string { return i.Name }},
-		{Name: "WORKLOAD", Value: func(i interceptView) string { return i.Workload }},
+		{Name: "WORKLOAD", Value: interceptView.scope},
 		{Name: "NAMESPACE", Value: func(i interceptView) string { return i.Namespace }},
 		{Name: "CLIENT", Value: func(i interceptView) string { return i.Client }},
 		{Name: "STATE", Value: func(i interceptView) string { return i.Disposition }},

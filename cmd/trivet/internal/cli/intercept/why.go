@@ -16,6 +16,7 @@ import (
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/render"
+	"trivet/local/project"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -28,20 +29,27 @@ type whyOptions struct {
 func newWhyCmd(a *cli.App) *cobra.Command {
 	var o whyOptions
 	cmd := &cobra.Command{
-		Use:   "why --workload WORKLOAD [flags]",
+		Use:   "why [--workload WORKLOAD] [flags]",
 		Short: "Explain where a request would go",
 		Long: `Explain where a request would go.
 
 The flags describe an HTTP request, which is not sent. For each intercepted port
 of the workload, the output names its destination and lists the intercepts of
-all users in the order in which they are tried.
+all users in the order in which they are tried. Pods and workloads whose
+intercepts differ are explained separately.
 
 Connections that predate an intercept and still bypass it are listed with their
 callers. Filters cannot see TLS connections, and health probes always stay with
-the application.`,
+the application.
+
+Without --workload, the nearest trivet.yaml supplies the workload, its namespace
+and its cluster.`,
 		Example: `  trivet intercept why -w api --http-path /cart --http-header x-dev=me`,
 		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.applyProject(a, cmd); err != nil {
+				return err
+			}
 			req, err := o.request()
 			if err != nil {
 				return err
@@ -59,6 +67,39 @@ the application.`,
 	f.StringVar(&o.key, "key", "", "Add trivet=`KEY` to the request's W3C baggage")
 	f.SortFlags = false
 	return cmd
+}
+
+// applyProject takes the first workload of the project file, unless the user has named one.
+// The file's filters do not describe the request.
+func (o *whyOptions) applyProject(a *cli.App, cmd *cobra.Command) error {
+	if o.workload != "" {
+		return nil
+	}
+	file, err := new(Options).openProject(a)
+	if file == nil {
+		return err
+	}
+	if err := checkKeys(file, cmd.Root()); err != nil {
+		return err
+	}
+	if err := checkTrust(a, file, cmd.Root()); err != nil {
+		return err
+	}
+	entries, err := selectEntries(file, "", "")
+	if err != nil {
+		return err
+	}
+	l := &projectLoader{file: file, flags: cmd.Flags()}
+	settings := slices.DeleteFunc(slices.Concat(entries[0].Settings, file.Settings), func(s project.Setting) bool {
+		locates := s.Name == "workload" || s.Name == "namespace" || slices.Contains(clusterFlags, s.Name)
+		return !locates || !l.isRelevant(s.Name, Job{})
+	})
+	if err := l.apply(l.flags, settings); err != nil {
+		return err
+	}
+	o.workload = cmp.Or(o.workload, entries[0].Name)
+	a.Printer().Notef("%s", render.Clean(l.formatNotice()))
+	return nil
 }
 
 // request validates the flags and builds the request that they describe.
@@ -93,23 +134,71 @@ func (o *whyOptions) run(a *cli.App, q cli.Request, req *http1.Request) error {
 	if err != nil {
 		return err
 	}
-	byPort := map[int32][]*operatorv1.Intercept{}
-	for _, i := range list.GetIntercepts() {
-		if !strings.EqualFold(i.GetProtocol(), "UDP") {
-			byPort[i.GetContainerPort()] = append(byPort[i.GetContainerPort()], i)
-		}
-	}
-	view, ports := whyView{Ports: []routeView{}}, slices.Sorted(maps.Keys(byPort))
-	for _, port := range ports {
-		if slices.ContainsFunc(byPort[port], o.selectsPort) {
-			view.Ports = append(view.Ports, explainRoute(port, byPort[port], req))
-		}
-	}
-	if len(view.Ports) == 0 && len(ports) > 0 {
-		// The user may have named a Service port that maps to one of these.
-		return render.Usagef("--container-port %s is not among the intercepted container ports %v", o.port, ports).WithHint("omit --container-port to see all of them")
+	view, err := o.explain(list, req)
+	if err != nil {
+		return err
 	}
 	return render.Object(a.Printer(), view, func(w io.Writer) error { return view.print(a, w) })
+}
+
+func (o *whyOptions) explain(list *operatorv1.ListInterceptsResponse, req *http1.Request) (whyView, error) {
+	view, all := whyView{Ports: []routeView{}}, map[int32]bool{}
+	groups := groupPods(list)
+	for _, group := range groups {
+		byPort := map[int32][]*operatorv1.Intercept{}
+		for _, i := range group.intercepts {
+			if port := i.GetContainerPort(); !strings.EqualFold(i.GetProtocol(), "UDP") {
+				byPort[port], all[port] = append(byPort[port], i), true
+			}
+		}
+		before := len(view.Ports)
+		for _, port := range slices.Sorted(maps.Keys(byPort)) {
+			if slices.ContainsFunc(byPort[port], o.selectsPort) {
+				route := explainRoute(port, byPort[port], req)
+				if len(groups) > 1 {
+					route.Pods = group.name
+				}
+				view.Ports = append(view.Ports, route)
+			}
+		}
+		if len(view.Ports) == before && len(groups) > 1 {
+			view.NotIntercepted = append(view.NotIntercepted, group.name)
+		}
+	}
+	if len(view.Ports) == 0 && len(all) > 0 {
+		// The user may have named a Service port that maps to one of these.
+		return view, render.Usagef("--container-port %s is not among the intercepted container ports %v", o.port, slices.Sorted(maps.Keys(all))).
+			WithHint("omit --container-port to see all of them")
+	}
+	return view, nil
+}
+
+// A podGroup is a set of pods to which the same intercepts apply.
+type podGroup struct {
+	name       string
+	intercepts []*operatorv1.Intercept
+}
+
+// groupPods returns a group for each pod with intercepts of its own, and one for the rest of each workload.
+func groupPods(list *operatorv1.ListInterceptsResponse) (groups []podGroup) {
+	for _, workload := range list.GetWorkloads() {
+		listFor := func(pod string) []*operatorv1.Intercept {
+			return slices.DeleteFunc(slices.Clone(list.GetIntercepts()), func(i *operatorv1.Intercept) bool {
+				return i.GetWorkload() != workload || cmp.Or(i.GetOnlyPod(), pod) != pod
+			})
+		}
+		pods, rest := map[string]bool{}, "workload "+workload
+		for _, i := range list.GetIntercepts() {
+			if i.GetWorkload() == workload && i.GetOnlyPod() != "" {
+				pods[i.GetOnlyPod()], rest = true, "any other pod of "+workload
+			}
+		}
+		for _, pod := range slices.Sorted(maps.Keys(pods)) {
+			groups = append(groups, podGroup{"pod " + pod, listFor(pod)})
+		}
+		groups = append(groups, podGroup{rest, listFor("")})
+	}
+	return groups
 }
 
 func (o *whyOptions) selectsPort(i *operatorv1.Intercept) bool {
@@ -119,9 +208,13 @@ func (o *whyOptions) selectsPort(i *operatorv1.Intercept) bool {
 // whyView is the output of "intercept why".
 type whyView struct {
 	Ports []routeView `json:"ports"`
+	// NotIntercepted describes the pods that have none of the routes in Ports.
+	NotIntercepted []string `json:"notIntercepted,omitempty"`
 }
 
 type routeView struct {
+	// Pods describes the pods that have this route, unless that is all of them.
+	Pods        string     `json:"pods,omitempty"`
 	Port        int32      `json:"port"`
 	Destination string     `json:"destination"`
 	Rules       []ruleView `json:"rules"`
@@ -185,7 +278,11 @@ func (v whyView) print(a *cli.App, w io.Writer) error {
 		return err
 	}
 	for _, route := range v.Ports {
-		if _, err := fmt.Fprintf(w, "port %d: the request goes to %s\n", route.Port, render.Clean(route.Destination)); err != nil {
+		where := fmt.Sprint("port ", route.Port)
+		if route.Pods != "" {
+			where += " of " + render.Clean(route.Pods)
+		}
+		if _, err := fmt.Fprintf(w, "%s: the request goes to %s\n", where, render.Clean(route.Destination)); err != nil {
 			return err
 		}
 		for _, conns := range route.Bypassing {
@@ -194,6 +291,11 @@ func (v whyView) print(a *cli.App, w io.Writer) error {
 			}
 		}
 		if err := render.List(a.Printer(), route.Rules, 0, "intercepts", ruleColumns); err != nil {
+			return err
+		}
+	}
+	for _, pods := range v.NotIntercepted {
+		if _, err := fmt.Fprintf(w, "%s: the request goes to the application\n", render.Clean(pods)); err != nil {
 			return err
 		}
 	}
