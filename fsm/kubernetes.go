@@ -81,8 +81,10 @@ func ExpectsAgent(pod *commandv1.Pod) bool {
 
 func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	w := op.GetWorkload()
-	_, res := t.clientSession(op.GetSessionId())
-	if res := firstRejection(t.checkKubernetesWorkload(w), res); res != nil {
+	if res := t.checkKubernetesWorkload(w); res != nil {
+		return res
+	}
+	if _, res := t.clientSession(op.GetSessionId()); res != nil && op.GetSessionId() != "" {
 		return res
 	}
 	old, _ := t.work.Workload(w.GetNamespace(), w.GetName())
@@ -91,7 +93,9 @@ func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	}
 	row := edit(cmp.Or(old, w))
 	row.Holders = t.work.liveHolders(old)
-	if !slices.Contains(row.Holders, op.GetSessionId()) {
+	if op.GetSessionId() == "" {
+		row.AgentWanted = true
+	} else if !slices.Contains(row.Holders, op.GetSessionId()) {
 		row.Holders = append(row.Holders, op.GetSessionId())
 	}
 	row.Pods = slices.SortedStableFunc(slices.Values(row.GetPods()), comparePods)

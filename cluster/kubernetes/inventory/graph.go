@@ -46,6 +46,8 @@ type graph struct {
 	byIP      index[netip.Addr]
 	// bySubnet groups pods and Services by [catalog.SubnetOf].
 	bySubnet index[subnet]
+	// routed has the pods with routed ports, by namespace.
+	routed index[string]
 }
 
 type subnet struct {
@@ -58,6 +60,7 @@ func newGraph() *graph {
 		objects: map[id]*object{}, byKind: index[string]{}, byName: index[scoped]{}, byNamespace: index[string]{},
 		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
 		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
+		routed: index[string]{},
 	}
 }
 
@@ -106,6 +109,9 @@ func (g *graph) link(o *object, add bool) {
 	}
 	if node := o.pod.GetNode(); node != "" {
 		g.byNode.link(node, o, add)
+	}
+	if o.routed {
+		g.routed.link(o.namespace, o, add)
 	}
 	for _, ip := range o.ips {
 		g.byIP.link(ip, o, add)

@@ -28,6 +28,9 @@ const (
 	linger = settings.PortLinger
 	// maxDiffBytes keeps a command well below the size limit of a log entry.
 	maxDiffBytes = 256 << 10
+	// maxRoutedBytes bounds the rows that annotations keep stored for one namespace, because
+	// writing an annotation takes no grant. It allows for about two thousand pods.
+	maxRoutedBytes = 1 << 20
 	// maxProposals is the number of concurrent commands, which Raft commits together.
 	maxProposals   = 16
 	proposeTimeout = 10 * time.Second
@@ -40,10 +43,13 @@ type Mirror struct {
 	isLeader  func() bool
 	connected func(node string) bool
 
-	// Both maps have only keys of stored workloads.
+	// These maps have only keys of stored workloads.
 	dirty     sets.Set[catalog.Key]
 	idleSince map[catalog.Key]time.Time
-	leading   bool
+	// started has those with routed ports whose agents have been requested. A user may have
+	// uninstalled them since.
+	started sets.Set[catalog.Key]
+	leading bool
 }
 
 // NewMirror returns a Mirror. connected reports whether a node has a control stream.
@@ -171,20 +177,59 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	}
 	m.syncRows(ctx, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
-		m.propose(ctx, slices.Concat(m.planDrops(now), m.planNodeRemovals(), m.planTerminations()))
+		routed := m.inventory.listRouted()
+		m.propose(ctx, slices.Concat(m.planStarts(routed), m.planDrops(now, routed), m.planNodeRemovals(), m.planTerminations()))
 	}
 }
 
-func (m *Mirror) planDrops(now time.Time) (cmds []*commandv1.Command) {
-	root, idle := m.core.Root(), make(map[catalog.Key]time.Time)
-	for row := range root.Workloads {
-		if root.InUse(row) {
+// listRouted returns the workloads with routed ports, as far as they fit in maxRoutedBytes.
+func (v *Inventory) listRouted() map[catalog.Key]*commandv1.WorkloadRow {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	rows := make(map[catalog.Key]*commandv1.WorkloadRow)
+	for _, pods := range v.graph.routed {
+		workloads, size := make(map[string]id), 0
+		for pod := range pods {
+			if w, ok := v.graph.workloadOf(pod); ok {
+				workloads[w.ref().String()] = w
+			}
+		}
+		for _, ref := range slices.Sorted(maps.Keys(workloads)) {
+			row := v.graph.assemble(workloads[ref], v.nameLocked(workloads[ref]))
+			size += proto.Size(row)
+			if size > maxRoutedBytes {
+				break
+			}
+			rows[keyOf(row)] = row
+		}
+	}
+	return rows
+}
+
+// planStarts stores the workloads with routed ports and requests their agents.
+func (m *Mirror) planStarts(routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
+	root, started := m.core.Root(), sets.New[catalog.Key]()
+	for key, w := range routed {
+		if row, stored := root.Workload(key.Namespace, key.Name); stored && (row.GetAgentWanted() || m.started.Has(key)) {
+			started.Insert(key)
 			continue
 		}
+		op := &commandv1.HoldWorkload{Workload: diff(nil, w).GetWorkload()}
+		cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
+	}
+	m.started = started
+	return cmds
+}
+
+func (m *Mirror) planDrops(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
+	root, idle := m.core.Root(), make(map[catalog.Key]time.Time)
+	for row := range root.Workloads {
 		key := keyOf(row)
+		if root.InUse(row) || routed[key] != nil {
+			continue
+		}
 		idle[key] = cmp.Or(m.idleSince[key], now)
-		expired := now.Sub(idle[key]) >= linger && !slices.ContainsFunc(row.GetPods(), hasRoutedPorts)
-		if expired || len(row.GetPods()) == 0 {
+		if now.Sub(idle[key]) >= linger || len(row.GetPods()) == 0 {
 			op := &commandv1.DropWorkload{Namespace: key.Namespace, Name: key.Name}
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_DropWorkload{DropWorkload: op}})
 		}

@@ -50,6 +50,8 @@ type object struct {
 	defaultContainer string
 	// declared has the containers of a template, or those of a pod that have not been created.
 	declared []*carrierv1.DeclaredContainer
+	// routed marks a scheduled pod that needs its agent although nobody uses its workload.
+	routed bool
 	// templateFrom is a Rollout's workloadRef.
 	templateFrom *id
 

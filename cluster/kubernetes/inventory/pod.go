@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"path"
 	"regexp"
@@ -33,6 +34,10 @@ func (o *object) setPod(p *corev1.Pod) {
 		Phase: phaseOf(p), Containers: o.containers, Spec: encodeSpec(p), QosClass: string(p.Status.QOSClass),
 	}
 	o.state, o.defaultContainer = stateOf(isReady(o), false), p.Annotations[defaultContainerAnnotation]
+	if p.Annotations[routedPortsAnnotation] != "" {
+		ports, _ := parseRoutedPorts(p)
+		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
+	}
 	if hash := p.Annotations[corev1.MirrorPodAnnotationKey]; staticPodUID.MatchString(hash) {
 		o.pod.Uid = hash
 	}
@@ -116,34 +121,43 @@ const routedPortsAnnotation = kube.Group + "/routed-ports"
 // maxRoutedPorts bounds what an annotation can ask of a node.
 const maxRoutedPorts = 16
 
-// parseRoutedPorts skips the entries that are not ports of p.
-func parseRoutedPorts(p *corev1.Pod) (ports []uint32) {
+// parseRoutedPorts returns the valid entries, and describes the first that it has ignored.
+func parseRoutedPorts(p *corev1.Pod) (ports []uint32, problem string) {
+	named := map[string]uint64{}
+	for _, c := range servingContainers(&p.Spec) {
+		for _, port := range c.Ports {
+			if cmp.Or(port.Protocol, corev1.ProtocolTCP) == corev1.ProtocolTCP {
+				named[port.Name] = uint64(port.ContainerPort)
+			}
+		}
+	}
 	for entry := range strings.SplitSeq(p.Annotations[routedPortsAnnotation], ",") {
 		entry = strings.TrimSpace(entry)
 		number, err := strconv.ParseUint(entry, 10, 16)
-		for _, c := range servingContainers(&p.Spec) {
-			for _, port := range c.Ports {
-				if entry != "" && port.Name == entry {
-					number, err = uint64(port.ContainerPort), nil
-				}
-			}
+		if err != nil {
+			number = named[entry]
 		}
-		if err == nil && number != 0 && len(ports) < maxRoutedPorts {
+		var cause string
+		switch {
+		case entry == "", slices.Contains(ports, uint32(number)):
+		case number == 0:
+			cause = "it is neither a port number nor the name of a TCP port"
+		case len(ports) == maxRoutedPorts:
+			cause = fmt.Sprintf("the limit is %d ports", maxRoutedPorts)
+		default:
 			ports = append(ports, uint32(number))
 		}
+		if cause != "" && problem == "" {
+			problem = fmt.Sprintf("the entry %.32q of the annotation %s is ignored: %s", entry, routedPortsAnnotation, cause)
+		}
 	}
-	return ports
-}
-
-// hasRoutedPorts reports whether a pod needs its agent although nobody uses its workload.
-func hasRoutedPorts(pod *commandv1.Pod) bool {
-	spec := new(nodev1.PodSpec)
-	return proto.Unmarshal(pod.GetSpec(), spec) == nil && len(spec.GetRoutedPorts()) > 0
+	return ports, problem
 }
 
 // encodeSpec returns a nodev1.PodSpec without its kind. Equal specs have equal encodings.
 func encodeSpec(p *corev1.Pod) []byte {
-	spec, out := &p.Spec, &nodev1.PodSpec{RoutedPorts: parseRoutedPorts(p)}
+	spec, out := &p.Spec, new(nodev1.PodSpec)
+	out.RoutedPorts, out.RoutedPortsProblem = parseRoutedPorts(p)
 	for _, c := range servingContainers(spec) {
 		container := &nodev1.ContainerSpec{Name: c.Name}
 		container.Probes = slices.DeleteFunc([]*nodev1.Probe{

@@ -2232,8 +2232,9 @@ func (x *ReportWorkloads) GetWorkloads() []*WorkloadReport {
 
 // HoldWorkload keeps a Kubernetes workload stored for as long as a session lasts.
 type HoldWorkload struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty for a workload that needs agents although nobody uses it.
+	SessionId string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// The initial row, which is ignored if the workload is already stored.
 	Workload      *WorkloadRow `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -1957,9 +1957,11 @@ type PodSpec struct {
 	// The regular containers and the native sidecars.
 	Containers []*ContainerSpec `protobuf:"bytes,2,rep,name=containers,proto3" json:"containers,omitempty"`
 	// The TCP ports that stay on the routing path without an intercept.
-	RoutedPorts   []uint32 `protobuf:"varint,3,rep,packed,name=routed_ports,json=routedPorts,proto3" json:"routed_ports,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RoutedPorts []uint32 `protobuf:"varint,3,rep,packed,name=routed_ports,json=routedPorts,proto3" json:"routed_ports,omitempty"`
+	// Says which entry of the annotation for routed_ports was ignored, if any.
+	RoutedPortsProblem string `protobuf:"bytes,4,opt,name=routed_ports_problem,json=routedPortsProblem,proto3" json:"routed_ports_problem,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PodSpec) Reset() {
@@ -2011,6 +2013,13 @@ func (x *PodSpec) GetRoutedPorts() []uint32 {
 		return x.RoutedPorts
 	}
 	return nil
+}
+
+func (x *PodSpec) GetRoutedPortsProblem() string {
+	if x != nil {
+		return x.RoutedPortsProblem
+	}
+	return ""
 }
 
 // ContainerSpec is one container of a PodSpec.
@@ -3143,13 +3152,14 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x04spec\x18\x04 \x01(\v2\x17.trivet.node.v1.PodSpecR\x04spec\x125\n" +
 	"\tlog_level\x18\t \x01(\v2\x18.trivet.node.v1.LogLevelR\blogLevel\x12\x18\n" +
 	"\apending\x18\n" +
-	" \x01(\bR\apending\"\x7f\n" +
+	" \x01(\bR\apending\"\xb1\x01\n" +
 	"\aPodSpec\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12=\n" +
 	"\n" +
 	"containers\x18\x02 \x03(\v2\x1d.trivet.node.v1.ContainerSpecR\n" +
 	"containers\x12!\n" +
-	"\frouted_ports\x18\x03 \x03(\rR\vroutedPorts\"\x89\x01\n" +
+	"\frouted_ports\x18\x03 \x03(\rR\vroutedPorts\x120\n" +
+	"\x14routed_ports_problem\x18\x04 \x01(\tR\x12routedPortsProblem\"\x89\x01\n" +
 	"\rContainerSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
 	"\x06probes\x18\x02 \x03(\v2\x15.trivet.node.v1.ProbeR\x06probes\x125\n" +
