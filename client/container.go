@@ -9,14 +9,17 @@ import (
 	"net"
 	"strings"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/kube"
+	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
 // maxContainerInfo exceeds the 6 MiB of environment that Linux passes to a program.
 const maxContainerInfo = 8 << 20
+
+const envHint = "set the missing variables with --env"
 
 // A Volume is a directory or a file that is mounted in a container.
 type Volume struct {
@@ -24,6 +27,11 @@ type Volume struct {
 	Path string
 	// HostPath is set for a hostPath volume of Kubernetes.
 	HostPath bool
+	// Declared is set if the workload has no replicas. The content is then built from the
+	// specification, and only [Pod.Snapshot] has it.
+	Declared bool
+	// Missing, if not nil, says what a declared volume lacks. Volumes may share it.
+	Missing error
 }
 
 // DefaultContainer returns the container that an empty name stands for, or "" while no pod is
@@ -45,17 +53,16 @@ func (p *Pod) Lender() string { return p.currentGrants().GetLender() }
 //
 // If the container has not been created, the variables come from its specification, and
 // ConfigMaps and Secrets are read with the user's own rights in Kubernetes.
-func (p *Pod) Environment(ctx context.Context, container string) (env map[string]string, warnings []string, err error) {
+func (p *Pod) Environment(ctx context.Context, container string) (env map[string]string, warnings []error, err error) {
 	if err := p.Check(VerbEnv); err != nil {
 		return nil, nil, err
 	}
 	if declared, err := p.findDeclared(container); err != nil {
 		return nil, nil, err
 	} else if declared != nil {
-		env, warnings = resolveVariables(declared, func(r kube.Resource, name string) (map[string]string, error) {
-			return p.pool.readData(ctx, r, p.opts.Namespace, name)
-		})
-		return env, warnings, nil
+		r := p.newResolver(ctx)
+		env, warning := r.resolveEnvironment(declared)
+		return env, []error{warning.WithHint("%s", p.suggestFixes(r, envHint))}, nil
 	}
 	info, err := p.describeContainer(ctx, &carrierv1.PodStream{
 		Action: &carrierv1.PodStream_Environment{Environment: p.selectContainer(container)},
@@ -68,13 +75,18 @@ func (p *Pod) Environment(ctx context.Context, container string) (env map[string
 		name, value, _ := strings.Cut(string(pair), "=")
 		env[name] = value
 	}
-	return env, info.GetWarnings(), nil
+	for _, text := range info.GetWarnings() {
+		warnings = append(warnings, errs.Errorf(codes.FailedPrecondition, "%s", text).WithHint(envHint))
+	}
+	return env, warnings, nil
 }
 
-// Volumes lists the volumes of a container. It requires VerbFiles.
+// Volumes lists the volumes of a container. It requires VerbFiles, or VerbEnv for a workload
+// without replicas.
 func (p *Pod) Volumes(ctx context.Context, container string) ([]Volume, error) {
 	if p.Lender() != "" {
-		return nil, p.explainUnmounted(container)
+		built, err := p.buildVolumes(ctx, container)
+		return built.volumes, err
 	}
 	info, err := p.describeContainer(ctx, &carrierv1.PodStream{
 		Action: &carrierv1.PodStream_Volumes{Volumes: p.selectContainer(container)},
@@ -100,7 +112,8 @@ type VolumeFile struct {
 // [Pod.DialSFTP] for the others. It requires VerbFiles. The result is untrusted.
 func (p *Pod) Snapshot(ctx context.Context, container string, skip []string) ([]VolumeFile, error) {
 	if p.Lender() != "" {
-		return nil, nil // Volumes says why
+		built, err := p.buildVolumes(ctx, container)
+		return built.files, err
 	}
 	req := &carrierv1.PodSnapshot{Container: p.selectContainer(container), Skip: skip}
 	info, err := p.describeContainer(ctx, &carrierv1.PodStream{Action: &carrierv1.PodStream_Snapshot{Snapshot: req}})

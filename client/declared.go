@@ -1,10 +1,16 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
+	"path"
 	"regexp"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -33,91 +39,95 @@ func (p *Pod) findDeclared(container string) (*carrierv1.DeclaredContainer, erro
 	return nil, nil
 }
 
-// explainUnmounted names the volumes of a workload without replicas. It returns nil if there are none.
-func (p *Pod) explainUnmounted(container string) error {
-	what := "its volumes"
-	if declared, err := p.findDeclared(container); err == nil && declared != nil {
-		what = strings.Join(declared.GetVolumes(), ", ")
-	}
-	if what == "" {
-		return nil
-	}
-	return errs.Errorf(codes.FailedPrecondition, "workload %s has no replicas, so no pod has mounted %.400s", p.opts.Workload, what).
-		WithHint("scale it to one replica, or confirm with --skip-volume /")
-}
-
 // readData returns the keys of a ConfigMap or a Secret, as the user's kubeconfig may read them.
 func (p *Pool) readData(ctx context.Context, r kube.Resource, namespace, name string) (map[string]string, error) {
 	if p.kubernetes == nil {
 		return nil, errors.New("this context has no kubeconfig")
 	}
+	data := map[string]string{}
+	var raw map[string][]byte
+	var err error
 	if r == kube.ConfigMaps {
 		var configMap corev1.ConfigMap
-		err := p.kubernetes.Client().Get(ctx, r, namespace, name, &configMap)
-		return configMap.Data, err
+		err = p.kubernetes.Client().Get(ctx, r, namespace, name, &configMap)
+		maps.Copy(data, configMap.Data)
+		raw = configMap.BinaryData
+	} else {
+		var secret corev1.Secret
+		err = p.kubernetes.Client().Get(ctx, r, namespace, name, &secret)
+		raw = secret.Data
 	}
-	var secret corev1.Secret
-	err := p.kubernetes.Client().Get(ctx, r, namespace, name, &secret)
-	data := make(map[string]string, len(secret.Data))
-	for key, value := range secret.Data {
+	for key, value := range raw {
 		data[key] = string(value)
 	}
 	return data, err
 }
 
-// resolveVariables builds the environment of c as the kubelet would. read returns the keys
-// of a ConfigMap or a Secret, and is called once for each. There is at most one warning.
-func resolveVariables(c *carrierv1.DeclaredContainer, read func(kube.Resource, string) (map[string]string, error)) (env map[string]string, warnings []string) {
-	type object struct {
-		data map[string]string
-		err  error
-	}
-	objects := map[string]object{}
-	env = map[string]string{}
-	var missing []string
-	for _, v := range c.GetVariables() {
+// A resolver builds an environment or volumes from a specification, as the kubelet would.
+type resolver struct {
+	// read returns the keys of a ConfigMap or a Secret, and is called once for each.
+	read    func(kube.Resource, string) (map[string]string, error)
+	objects map[string]dataObject // by KIND/NAME
+	// forbidden has the objects that the user may not read, as KIND/NAME.
+	forbidden []string
+}
+
+type dataObject struct {
+	data map[string]string
+	err  error
+}
+
+func (p *Pod) newResolver(ctx context.Context) *resolver {
+	return &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, name string) (map[string]string, error) {
+		return p.pool.readData(ctx, r, p.opts.Namespace, name)
+	}}
+}
+
+// resolve returns the values of variables or files by name, and describes the missing ones.
+func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[string]string, missing []string) {
+	values = map[string]string{}
+	for _, v := range entries {
 		var resource kube.Resource
 		var name string
 		switch source := v.GetSource().(type) {
 		case *carrierv1.DeclaredVariable_Value:
-			env[v.GetName()] = expandReferences(source.Value, env)
+			values[v.GetName()] = expandReferences(source.Value, values)
 			continue
 		case *carrierv1.DeclaredVariable_ConfigMap:
 			resource, name = kube.ConfigMaps, source.ConfigMap
 		case *carrierv1.DeclaredVariable_Secret:
 			resource, name = kube.Secrets, source.Secret
 		default:
-			missing = append(missing, fmt.Sprintf("%s (%s)", v.GetName(), v.GetField()))
+			missing = append(missing, fmt.Sprintf("%s (%s)", cmp.Or(v.GetName(), "the content"), v.GetField()))
 			continue
 		}
 		ref := strings.TrimSuffix(resource.Resource, "s") + "/" + name
-		o, known := objects[ref]
+		o, known := r.objects[ref]
 		if !known {
-			o.data, o.err = read(resource, name)
-			objects[ref] = o
+			o.data, o.err = r.read(resource, name)
+			r.objects[ref] = o
+			if errs.Reason(o.err) == kube.ReasonForbidden {
+				r.forbidden = append(r.forbidden, ref)
+			}
 		}
 		value, found := o.data[v.GetKey()]
 		absent := apierrors.IsNotFound(o.err) || (o.err == nil && !found)
 		switch {
 		case o.err == nil && v.GetKey() == "":
 			for key, value := range o.data {
-				env[v.GetName()+key] = value
+				values[v.GetName()+key] = value
 			}
 		case found:
-			env[v.GetName()] = value
+			values[v.GetName()] = value
 		case absent && v.GetOptional():
 		case v.GetKey() == "":
 			missing = append(missing, fmt.Sprintf("the keys of %s (%s)", ref, explainUnread(o.err)))
 		default:
-			delete(env, v.GetName()) // an earlier value would be the wrong one
+			delete(values, v.GetName()) // an earlier value would be the wrong one
 			missing = append(missing, fmt.Sprintf("%s (%s: %s)", v.GetName(), ref, explainUnread(o.err)))
 		}
 	}
-	text := fmt.Sprintf("container %s has not been created, so its environment lacks the variables of its image", c.GetName())
-	if len(missing) > 0 {
-		text += ", and " + strings.Join(missing, ", ")
-	}
-	return env, []string{text}
+	return values, missing
 }
 
 func explainUnread(err error) string {
@@ -130,6 +140,113 @@ func explainUnread(err error) string {
 		return "not found"
 	}
 	return errs.From(err).Message
+}
+
+// resolveEnvironment returns the variables of c, and a warning about those that it lacks.
+func (r *resolver) resolveEnvironment(c *carrierv1.DeclaredContainer) (map[string]string, *errs.Error) {
+	env, missing := r.resolve(c.GetVariables())
+	text := fmt.Sprintf("container %s has not been created, so its environment lacks the variables of its image", c.GetName())
+	if len(missing) > 0 {
+		text += ", and " + strings.Join(missing, ", ")
+	}
+	return env, errs.Errorf(codes.FailedPrecondition, "%s", text)
+}
+
+// resolveVolume returns the files and directories of v, and describes what is missing. There
+// are no files if all of it is.
+func (r *resolver) resolveVolume(v *carrierv1.DeclaredVolume) (files []VolumeFile, missing []string) {
+	values, missing := r.resolve(v.GetFiles())
+	mounted, dirs := path.Join("/", v.GetSubPath()), map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		inVolume := path.Join("/", name)
+		if mounted != "/" && !strings.HasPrefix(inVolume+"/", mounted+"/") {
+			continue
+		}
+		below := path.Join("/", strings.TrimPrefix(inVolume, mounted))
+		files = append(files, VolumeFile{path.Join(v.GetPath(), below), 0o600, []byte(values[name])})
+		for below != "/" {
+			below = path.Dir(below)
+			dirs[below] = true
+		}
+	}
+	if len(files) == 0 && len(missing) == 0 {
+		dirs["/"] = true
+	}
+	for _, dir := range slices.Sorted(maps.Keys(dirs)) {
+		files = append(files, VolumeFile{Path: path.Join(v.GetPath(), dir), Mode: fs.ModeDir | 0o700})
+	}
+	return files, missing
+}
+
+// declaredVolumes are the volumes of a workload without replicas.
+type declaredVolumes struct {
+	volumes []Volume
+	files   []VolumeFile
+}
+
+// buildVolumes returns the volumes that the specification of a container describes. It reads
+// their ConfigMaps and Secrets only at the first call.
+func (p *Pod) buildVolumes(ctx context.Context, container string) (declaredVolumes, error) {
+	if err := p.Check(VerbEnv); err != nil { // which reveals the specification
+		return declaredVolumes{}, err
+	}
+	c, err := p.findDeclared(container)
+	if err != nil {
+		return declaredVolumes{}, err
+	}
+	p.builtMu.Lock()
+	defer p.builtMu.Unlock()
+	if out, ok := p.built[c.GetName()]; ok {
+		return out, nil
+	}
+	var out declaredVolumes
+	var gaps []string
+	// All incomplete volumes share one warning.
+	r, warning := p.newResolver(ctx), new(errs.Error)
+	for _, v := range c.GetVolumes() {
+		files, missing := r.resolveVolume(v)
+		volume := Volume{Path: v.GetPath(), Declared: true}
+		if len(missing) > 0 {
+			volume.Missing = warning
+			gaps = append(gaps, v.GetPath()+" lacks "+strings.Join(missing, " and "))
+		}
+		out.volumes, out.files = append(out.volumes, volume), append(out.files, files...)
+	}
+	*warning = *errs.Errorf(codes.FailedPrecondition, "workload %s has no replicas, so %.1000s", p.opts.Workload, strings.Join(gaps, "; ")).
+		WithHint("%s", p.suggestFixes(r, "confirm with --skip-volume PATH"))
+	p.built[c.GetName()] = out
+	return out, nil
+}
+
+// suggestFixes returns a hint that starts with own, which is what the user can do alone.
+func (p *Pod) suggestFixes(r *resolver, own string) string {
+	hint := own
+	if command := p.currentGrants().GetStartCommand(); command != "" {
+		hint += ", or start a pod: " + command
+	}
+	if len(r.forbidden) > 0 {
+		hint += "; or an administrator can let you read them: " + suggestReadGrant(p.opts.Namespace, p.pool.kubernetes.User, r.forbidden)
+	}
+	return hint
+}
+
+// suggestReadGrant returns the commands that let user read the objects in refs, which have
+// the form KIND/NAME. Each kind gets a Role, which would otherwise cover namesakes.
+func suggestReadGrant(namespace, user string, refs []string) string {
+	var commands []string
+	byKind := map[string][]string{}
+	for _, ref := range refs {
+		kind, name, _ := strings.Cut(ref, "/")
+		byKind[kind] = append(byKind[kind], name)
+	}
+	for _, kind := range slices.Sorted(maps.Keys(byKind)) {
+		names := errs.ShellQuote(strings.Join(byKind[kind], ","))
+		role := fmt.Sprintf("get-%s-%.4x", kind, sha256.Sum256([]byte(user+names)))
+		commands = append(commands,
+			fmt.Sprintf("kubectl create role %s --verb get --resource %s --resource-name %s -n %s", role, kind, names, errs.ShellQuote(namespace)),
+			fmt.Sprintf("kubectl create rolebinding %s --role %[1]s --user %s -n %s", role, errs.ShellQuote(user), errs.ShellQuote(namespace)))
+	}
+	return strings.Join(commands, " && ")
 }
 
 var referencePattern = regexp.MustCompile(`\$\$|\$\([^)]*\)`)

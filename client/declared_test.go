@@ -25,7 +25,7 @@ func TestResolveVariables(t *testing.T) {
 		t.Fatal(err)
 	}
 	var reads []string
-	env, warnings := resolveVariables(c, func(r kube.Resource, name string) (map[string]string, error) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, name string) (map[string]string, error) {
 		reads = append(reads, name)
 		switch {
 		case r == kube.Secrets:
@@ -34,12 +34,52 @@ func TestResolveVariables(t *testing.T) {
 			return nil, kube.Explain(apierrors.NewNotFound(r.GroupResource(), name), kube.Rule{})
 		}
 		return map[string]string{"host": "db", "port": "1"}, nil
-	})
+	}}
+	env, warning := r.resolveEnvironment(c)
 	if got, want := fmt.Sprint(env, reads), "map[HOST:db P_host:db URL:db/$(HOST)/$(UNKNOWN)] [settings db gone]"; got != want {
 		t.Errorf("environment and reads = %s, want %s", got, want)
 	}
 	const want = "the keys of secret/db (you may not get it), P_port (secret/db: you may not get it), UID (metadata.uid)"
-	if len(warnings) != 1 || !strings.HasSuffix(warnings[0], want) {
-		t.Errorf("warnings = %q, want one that ends with %q", warnings, want)
+	if !strings.HasSuffix(warning.Message, want) {
+		t.Errorf("warning = %q, want one that ends with %q", warning, want)
+	}
+	if got := suggestReadGrant("shop", "ann", r.forbidden); !strings.Contains(got, "--verb get --resource secret --resource-name db -n shop && ") {
+		t.Errorf("grant = %s, want one for only the Secret", got)
+	}
+}
+
+func TestResolveVolume(t *testing.T) {
+	r := &resolver{objects: map[string]dataObject{}, read: func(r kube.Resource, _ string) (map[string]string, error) {
+		if r == kube.Secrets {
+			return nil, errs.New(codes.PermissionDenied, kube.ReasonForbidden, "forbidden")
+		}
+		return map[string]string{"a": "1", "b": "$$"}, nil
+	}}
+	for spec, want := range map[string]string{
+		``:                                      "/v/",
+		`files {config_map: "c"}`:               "/v/a=1 /v/b=$$ /v/",
+		`files {config_map: "c"} sub_path: "a"`: "/v=1",
+		`files {name: "d/x" config_map: "c" key: "a"}`:                               "/v/d/x=1 /v/ /v/d/",
+		`files {name: "d/x" value: "1"} files {name: "dx" value: "2"} sub_path: "d"`: "/v/x=1 /v/",
+		`files {name: "../x" value: "1"}`:                                            "/v/x=1 /v/",
+		`files {name: "x" value: "1"} files {secret: "s"}`:                           "/v/x=1 /v/ the keys of secret/s (you may not get it)",
+		`files {field: "storage"}`:                                                   "the content (storage)",
+	} {
+		v := new(carrierv1.DeclaredVolume)
+		if err := prototext.Unmarshal([]byte(`path: "/v" `+spec), v); err != nil {
+			t.Fatal(err)
+		}
+		var words []string
+		files, missing := r.resolveVolume(v)
+		for _, f := range files {
+			if f.Mode.IsDir() {
+				words = append(words, f.Path+"/")
+			} else {
+				words = append(words, f.Path+"="+string(f.Data))
+			}
+		}
+		if got := strings.Join(append(words, missing...), " "); got != want {
+			t.Errorf("%s: got %q, want %q", spec, got, want)
+		}
 	}
 }

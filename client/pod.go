@@ -64,6 +64,9 @@ type Pod struct {
 	mu     sync.Mutex
 	grants *carrierv1.WatchPodGrantsResponse // guarded by mu
 	route  *podRoute                         // guarded by mu
+
+	builtMu sync.Mutex
+	built   map[string]declaredVolumes // guarded by builtMu; by container
 }
 
 // A podRoute is the immutable destination of new connections.
@@ -97,7 +100,7 @@ func (p *Pool) openPod(ctx context.Context, opts PortForwardOptions, verbs []str
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid route %q: must be one of %v", opts.Route, Routes())
 	}
 	opts.Ports = slices.Clone(opts.Ports)
-	pod := &Pod{pool: p, verbs: verbs, opts: opts, podsChanged: make(chan struct{}, 1)}
+	pod := &Pod{pool: p, verbs: verbs, opts: opts, podsChanged: make(chan struct{}, 1), built: map[string]declaredVolumes{}}
 	pod.ctx, pod.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	pod.setRoute(podRoute{err: errs.Errorf(codes.Unavailable, "timed out connecting to workload %s/%s", opts.Namespace, opts.Workload)})
 	pod.wg.Go(func() { pod.stop(p.RunStream(pod.ctx, pod.watchPods, nil)) })

@@ -23,7 +23,10 @@ import (
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 	sessionv1 "trivet/proto/trivet/session/v1"
+	"trivet/test/kit/wait"
 )
 
 // apiVersions has the kinds that a server requires of the API server.
@@ -102,10 +105,11 @@ func (k *kubeFixture) send(event, kind, name, metadata, fields string) {
 func (k *kubeFixture) addSet(name string, replicas, port int) {
 	containers := fmt.Sprintf(`containers: [{name: istio-proxy}, {name: app, ports: [{name: http, containerPort: %d}],
 		env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]}]`, port)
-	k.send("ADDED", "StatefulSet", name, "", fmt.Sprintf("spec: {replicas: %d, template: {metadata: {labels: {app: web}}, spec: {%s}}}", replicas, containers))
+	k.send("ADDED", "StatefulSet", name, "",
+		fmt.Sprintf("spec: {replicas: %d, template: {metadata: {labels: {app: web, set: %s}}, spec: {%s}}}", replicas, name, containers))
 	for i := range replicas {
 		k.send("ADDED", "Pod", fmt.Sprint(name, "-", i),
-			fmt.Sprintf("labels: {app: web}, ownerReferences: [{controller: true, apiVersion: apps/v1, kind: StatefulSet, name: %s, uid: %[1]s}]", name),
+			fmt.Sprintf("labels: {app: web, set: %s}, ownerReferences: [{controller: true, apiVersion: apps/v1, kind: StatefulSet, name: %[1]s, uid: %[1]s}]", name),
 			"spec: {nodeName: node-1, "+containers+`}, status: {podIP: 10.0.0.5, conditions: [{type: Ready, status: "True"}],
 			containerStatuses: [{name: app, containerID: x, state: {running: {}}}]}`)
 	}
@@ -144,6 +148,17 @@ func (k *kubeFixture) acceptAt(pod, id string) {
 	must(k.t, errOf(api.ReviewIntercept(k.ctx, review)))
 }
 
+func (k *kubeFixture) operator() operatorsvc.OperatorClient {
+	return operatorsvc.NewOperatorClient(k.Conn(k.Servers[0], pki.RoleOperator, "admin"))
+}
+
+func (k *kubeFixture) listIntercepts(ref string) *operatorv1.ListInterceptsResponse {
+	k.t.Helper()
+	resp, err := k.operator().ListIntercepts(k.ctx, &operatorv1.ListInterceptsRequest{Namespace: "default", Workload: ref})
+	must(k.t, err)
+	return resp
+}
+
 func onWorkload(ref string) func(*sessionv1.CreateInterceptRequest) {
 	return func(r *sessionv1.CreateInterceptRequest) { r.Workload = ref }
 }
@@ -171,6 +186,13 @@ func TestInterceptOfOnePod(t *testing.T) {
 	k.awaitDesired(func(all []*nodev1.Intercept) bool {
 		return len(all) == 2 && all[0].GetPodName() != all[1].GetPodName()
 	})
+
+	if all := k.listIntercepts("kv").GetIntercepts(); len(all) != 2 || all[0].GetOnlyPod() == all[1].GetOnlyPod() {
+		t.Errorf("intercepts of the workload = %v, want one for each pod", all)
+	}
+	if all := k.listIntercepts("pod/kv-1").GetIntercepts(); len(all) != 1 {
+		t.Errorf("intercepts of kv-1 = %v, want one", all)
+	}
 
 	k.acceptAt("kv-0", created.GetId())
 	if row, _ := k.Servers[0].Server.Root().Intercept(created.GetId()); row.GetPodName() != "" {
@@ -209,6 +231,16 @@ func TestInterceptOfWholeService(t *testing.T) {
 	s.await(stream, func(i *sessionv1.Intercept) bool {
 		return i.GetState() == sessionv1.Intercept_STATE_ACTIVE && len(i.GetPods()) == 2
 	})
+	if all := k.listIntercepts("").GetIntercepts(); len(all) != 1 || !slices.Equal(all[0].GetOtherWorkloads(), []string{"canary"}) {
+		t.Errorf("intercepts = %v, want one that also covers the canary", all)
+	}
+	if routes := k.listIntercepts("svc/web"); len(routes.GetIntercepts()) != 2 || len(routes.GetWorkloads()) != 2 {
+		t.Errorf("routes of the Service = %v, want those of both workloads", routes)
+	}
+	listed, err := k.operator().ListWorkloads(k.ctx, new(operatorv1.ListWorkloadsRequest))
+	if all := listed.GetWorkloads(); len(all) != 2 || len(all[0].GetInterceptedBy()) != 1 || len(all[1].GetInterceptedBy()) != 1 {
+		t.Errorf("workloads = %v, %v; want both marked as intercepted", all, err)
+	}
 	must(t, errOf(s.api.DeleteIntercept(k.ctx, &sessionv1.DeleteInterceptRequest{SessionId: s.id, Name: "web"})))
 	k.awaitDesired(func(all []*nodev1.Intercept) bool { return len(all) == 0 })
 	must(t, k.Servers[0].Server.Root().Verify())
@@ -220,6 +252,70 @@ func TestInterceptOfWholeService(t *testing.T) {
 	}
 	must(t, errOf(s.create(onWorkload("svc/web"))))
 	s.await(stream, warnsOf("sends to workload stable are not intercepted: conflicts"))
+}
+
+// A StatefulSet usually has a headless Service of its own, besides the one that callers use.
+func TestEveryServiceOfPortIsChecked(t *testing.T) {
+	k := newKubeFixture(t)
+	const ports = "ports: [{port: 80, protocol: TCP, targetPort: http}]"
+	k.send("ADDED", "Service", "kv", "", "spec: {selector: {set: kv}, "+ports+"}")
+	k.send("ADDED", "Service", "web", "", "spec: {selector: {app: web}, "+ports+"}")
+	k.addSet("kv", 1, 8080)
+	k.addSet("canary", 1, 8080)
+	k.awaitGrants("svc/web", "connect")
+	s := k.openSession(k.Servers[0])
+	created, err := s.create(onWorkload("kv"))
+	if !warnsOf("svc/web also sends requests to canary")(created) {
+		t.Errorf("intercept = %v, %v; want a warning about the canary", created, err)
+	}
+	created, err = s.create(onWorkload("pod/canary-0"), func(r *sessionv1.CreateInterceptRequest) { r.Name = "pod" })
+	must(t, err)
+	if got := created.GetPorts()[0].GetAddress(); got != "10.0.0.5:8080" {
+		t.Errorf("address of an intercept of one pod = %s, want the pod's", got)
+	}
+	created, err = s.create(onWorkload("kv"), func(r *sessionv1.CreateInterceptRequest) {
+		r.Name, r.Ports, r.Container = "queue", nil, "app"
+		r.Filter = &sessionv1.HttpFilter{Headers: map[string]string{"x-dev": "me"}}
+	})
+	if err != nil || warnsOf("is paused")(created) {
+		t.Errorf("filter without a port = %v, %v; want no word of a paused container", created, err)
+	}
+}
+
+func TestRoutedPortsAnnotation(t *testing.T) {
+	k := newKubeFixture(t)
+	k.send("ADDED", "Pod", "web", `annotations: {trivet.dev/routed-ports: "8080,htp"}`,
+		`spec: {nodeName: node-1, containers: [{name: app, ports: [{containerPort: 8080}]}]}, status: {podIP: 10.0.0.5}`)
+	wait.Until(t, "agents for the unused workload", func() bool {
+		row, _ := k.Servers[0].Server.Root().Workload("default", "web")
+		return row.GetAgentWanted()
+	})
+	created, err := k.openSession(k.Servers[0]).create(onWorkload("web"))
+	if !warnsOf("of the annotation trivet.dev/routed-ports is ignored")(created) {
+		t.Errorf("intercept = %v, %v; want a warning about the annotation", created, err)
+	}
+}
+
+func TestBorrowedNetworkLastsUntilPodRuns(t *testing.T) {
+	k := newKubeFixture(t)
+	k.addSet("idle", 0, 8080)
+	k.addSet("other", 1, 8080)
+	k.awaitGrants("idle", "connect", "env")
+	stream, err := carriersvc.NewCarriersClient(k.Conn(k.Servers[0], pki.RoleClient, "alice")).WatchPodGrants(k.ctx,
+		&carrierv1.WatchPodGrantsRequest{Workload: &carrierv1.Workload{Namespace: "default", Name: "idle"}, Verbs: []string{"connect", "env"}})
+	must(t, err)
+	resp, err := stream.Recv()
+	if want := "kubectl scale statefulset/idle -n default --replicas 1"; resp.GetStartCommand() != want {
+		t.Fatalf("grants = %v, %v; want the command %s", resp, err, want)
+	}
+	k.send("MODIFIED", "StatefulSet", "idle", "", "spec: {replicas: 1, template: {spec: {containers: [{name: app}]}}}")
+	for resp.GetStartCommand() != "" {
+		resp, err = stream.Recv()
+		must(t, err)
+	}
+	if resp.GetLender() != "other" {
+		t.Errorf("grants while the first pod is pending = %v, want the borrowed pod", resp)
+	}
 }
 
 func TestWorkloadWithoutReplicas(t *testing.T) {

@@ -2,7 +2,9 @@ package catalog
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
+	"strings"
 
 	"trivet/fsm"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -114,6 +116,22 @@ func Addresses(c Catalog, namespace, name string) (ips []netip.Addr) {
 		}
 	}
 	return ips
+}
+
+// StartCommand returns the kubectl command that gives a workload without replicas a pod. It
+// returns "" for any other workload, and if there is no such command.
+func StartCommand(w *commandv1.WorkloadRow) string {
+	if !fsm.HasNoReplicas(w) {
+		return ""
+	}
+	name := fsm.ObjectName(w)
+	switch w.GetKind() {
+	case Deployment, StatefulSet, ReplicaSet, Rollout:
+		return fmt.Sprintf("kubectl scale %s/%s -n %s --replicas 1", strings.ToLower(w.GetKind()), name, w.GetNamespace())
+	case CronJob:
+		return fmt.Sprintf("kubectl create job %s-manual -n %s --from cronjob/%[1]s", name, w.GetNamespace())
+	}
+	return ""
 }
 
 // Replicas returns the number of ready pods that a workload has and should have.

@@ -147,11 +147,17 @@ func (c *copier) run(ctx context.Context) {
 		if revoked {
 			failing = outage{}
 		}
-		if failing.isNews(err) {
-			c.cfg.Warn(explain(reasonVolume, "volumes are not available", err))
+		if news := failing.isNews(err); first {
+			current.unlisted = err // the start may fail for the same cause, and say so
+		} else if news {
+			c.warnUnlisted(err)
 		}
 		changed := err == nil && (first || !slices.Equal(listed, current.listed))
-		if revoked || changed {
+		if !first && slices.ContainsFunc(listed, func(v client.Volume) bool { return v.Declared }) {
+			// The copies from the last pod are better than those from its specification.
+			current.stopWorkers()
+			current.listed = listed
+		} else if revoked || changed {
 			current = c.switchPlan(ctx, current, c.makePlan(listed, first))
 		}
 		if first {
@@ -159,6 +165,10 @@ func (c *copier) run(ctx context.Context) {
 		}
 		_ = retry.Sleep(ctx, refreshInterval) // the loop checks ctx
 	}
+}
+
+func (c *copier) warnUnlisted(cause error) {
+	c.cfg.Warn(explain(reasonVolume, "volumes are not available", cause))
 }
 
 func (c *copier) listVolumes(ctx context.Context) ([]client.Volume, error) {
@@ -203,6 +213,9 @@ func (c *copier) refresh(ctx context.Context, v volume, seed bool) {
 				WithHint("ignore files that you do not need with --skip-volume PATH"))
 		}
 		attempted()
+		if v.declared {
+			return // until there is a pod, and with it another plan
+		}
 		_ = retry.Sleep(ctx, min(max(restFactor*took, refreshInterval), maxPause)) // the loop checks ctx
 	}
 }
@@ -235,6 +248,9 @@ func (c *copier) awaitFirstCopy(parent context.Context) []Bind {
 			c.cfg.Warn(warningf(reasonVolume, "volumes are not available yet and will appear only in %s", c.dir.Path()))
 		}
 		return nil
+	}
+	if p.unlisted != nil {
+		c.warnUnlisted(p.unlisted)
 	}
 	for _, v := range p.volumes {
 		select {

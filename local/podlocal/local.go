@@ -29,7 +29,7 @@ const requestTimeout = 30 * time.Second
 
 // A Source reads from the containers of a workload. See [client.Pod].
 type Source interface {
-	Environment(ctx context.Context, container string) (env map[string]string, warnings []string, err error)
+	Environment(ctx context.Context, container string) (env map[string]string, warnings []error, err error)
 	Volumes(ctx context.Context, container string) ([]client.Volume, error)
 	DialSFTP(ctx context.Context, container string) (net.Conn, error)
 }
@@ -130,7 +130,7 @@ func (l *Local) loadEnv(ctx context.Context) (map[string]string, error) {
 	defer cancel()
 	env, warnings, err := l.cfg.Source.Environment(ctx, l.cfg.Container)
 	for _, w := range warnings {
-		l.cfg.Warn(warningf(reasonEnv, "%s", w).WithHint("set the missing variables with --env"))
+		l.cfg.Warn(relabel(reasonEnv, w))
 	}
 	if errs.Code(err) == codes.PermissionDenied && l.opts.envFile == "" {
 		l.cfg.Warn(explain(reasonEnv, "the workload's environment is not available", err))
@@ -161,6 +161,12 @@ func (l *Local) Close() {
 // warningf formats a message that may contain text from the pod.
 func warningf(reason, format string, args ...any) *errs.Error {
 	return errs.New(codes.FailedPrecondition, reason, "%.4000s", render.Clean(fmt.Sprintf(format, args...)))
+}
+
+// relabel returns a warning with the message and the hint of err.
+func relabel(reason string, err error) *errs.Error {
+	e := errs.From(err)
+	return warningf(reason, "%s", e.Message).WithHint("%s", e.Hint)
 }
 
 // explain returns a warning about the effect of cause, with the hint of cause.

@@ -11,7 +11,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pkg/sftp"
 	"github.com/spf13/pflag"
@@ -39,7 +42,7 @@ type fakePod struct {
 	warnings string
 }
 
-func (p *fakePod) Environment(context.Context, string) (map[string]string, []string, error) {
+func (p *fakePod) Environment(context.Context, string) (map[string]string, []error, error) {
 	return p.env, nil, p.err
 }
 
@@ -221,4 +224,87 @@ func TestUnsafeRealPaths(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestFailedStartDoesNotWarn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &slowEnvPod{listed: make(chan struct{})}
+		_, err := Start(t.Context(), parseFlags(t), Config{Source: p, FetchEnv: true, Command: true, RealPaths: true, Warn: func(err error) {
+			t.Errorf("got the warning %q before the error", err)
+		}})
+		if !errors.Is(err, errNoContainer) {
+			t.Errorf("Start() = %v, want %v", err, errNoContainer)
+		}
+	})
+}
+
+var errNoContainer = errs.Errorf(codes.NotFound, "no such container")
+
+// A slowEnvPod lacks the container, and says so for the volumes first.
+type slowEnvPod struct {
+	fakePod
+	listed chan struct{}
+}
+
+func (p *slowEnvPod) Volumes(context.Context, string) ([]client.Volume, error) {
+	close(p.listed)
+	return nil, errNoContainer
+}
+
+func (p *slowEnvPod) Environment(context.Context, string) (map[string]string, []error, error) {
+	<-p.listed
+	synctest.Wait()
+	return nil, nil, errNoContainer
+}
+
+// An idlePod stands for a workload without replicas.
+type idlePod struct{ *fakePod }
+
+func (idlePod) Snapshot(context.Context, string, []string) ([]client.VolumeFile, error) {
+	return []client.VolumeFile{{Path: "/declared", Mode: os.ModeDir | 0o700}, {Path: "/declared/f", Mode: 0o600, Data: []byte("text")}}, nil
+}
+
+func TestDeclaredVolumes(t *testing.T) {
+	missing := errors.New("incomplete")
+	p := &fakePod{volumes: []client.Volume{{Path: "/declared", Declared: true, Missing: missing}, {Path: "/absent", Declared: true, Missing: missing}}}
+	l, err := Start(t.Context(), parseFlags(t), Config{Source: idlePod{p}, RealPaths: true, Warn: func(err error) { p.warnings += err.Error() + "\n" }})
+	must(t, err)
+	defer l.Close()
+	p.wantWarnings(t, "incomplete")
+	if len(l.Binds()) != 1 {
+		t.Fatalf("Binds() = %v, want only the volume that has content", l.Binds())
+	}
+	if data, err := os.ReadFile(l.Binds()[0].Local + "/f"); string(data) != "text" {
+		t.Errorf("content = %q, %v", data, err)
+	}
+}
+
+// A scaledPod loses its last replica at the second listing, and serves no files from then on.
+type scaledPod struct {
+	fakePod
+	listings, lateDials atomic.Int32
+}
+
+func (p *scaledPod) Volumes(context.Context, string) ([]client.Volume, error) {
+	return []client.Volume{{Path: "/scaled", Declared: p.listings.Add(1) > 1}}, nil
+}
+
+func (p *scaledPod) DialSFTP(context.Context, string) (net.Conn, error) {
+	if p.listings.Load() > 2 {
+		p.lateDials.Add(1)
+	}
+	return nil, errDenied
+}
+
+func TestRefreshEndsWithLastReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := new(scaledPod)
+		l, err := Start(t.Context(), parseFlags(t), Config{Source: p, RealPaths: true, Warn: func(error) {}})
+		must(t, err)
+		time.Sleep(10 * refreshInterval)
+		l.Close()
+		if n := p.lateDials.Load(); n > 0 {
+			t.Errorf("asked %d times for the files of a workload without replicas", n)
+		}
+	})
 }

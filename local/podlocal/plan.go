@@ -35,6 +35,8 @@ type plan struct {
 	volumes []volume
 	// first marks the plan from which the binds are made.
 	first bool
+	// unlisted says why the first plan is empty.
+	unlisted error
 
 	stop    context.CancelFunc
 	workers sync.WaitGroup
@@ -44,6 +46,8 @@ type volume struct {
 	mirror.Volume
 	// target is Bind.Real, or "" if the volume is only copied.
 	target string
+	// declared is [client.Volume.Declared].
+	declared bool
 	// attempted is closed after the first pass.
 	attempted chan struct{}
 }
@@ -73,7 +77,7 @@ func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 			c.warnOnce("count", warningf(reasonVolume, "only %d volumes are copied", maxVolumes).WithHint("choose with --skip-volume PATH"))
 		default:
 			if target, ok := c.chooseVolume(v, local); ok {
-				p.volumes = append(p.volumes, volume{mirror.Volume{Path: v.Path}, target, make(chan struct{})})
+				p.volumes = append(p.volumes, volume{mirror.Volume{Path: v.Path}, target, v.Declared, make(chan struct{})})
 			}
 		}
 	}
@@ -101,7 +105,12 @@ func (c *copier) warnMissing(listed []client.Volume) {
 // chooseVolume reports whether to copy v, and where to bind it.
 func (c *copier) chooseVolume(v client.Volume, local func() *host) (target string, ok bool) {
 	forced := slices.Contains(c.opts.volumes, v.Path)
+	if v.Missing != nil {
+		c.warnOnce("missing", relabel(reasonVolume, v.Missing))
+	}
 	switch {
+	case v.Missing != nil && !c.snapshot().Has(v.Path):
+		return "", false
 	case !path.IsAbs(v.Path) || path.Clean(v.Path) != v.Path || v.Path == "/":
 		c.warnOnce(v.Path, warningf(reasonVolume, "skipped volume %q: invalid path", v.Path))
 		return "", false

@@ -59,7 +59,7 @@ func (p *lazyPod) close() {
 	}
 }
 
-func (p *lazyPod) Environment(ctx context.Context, container string) (map[string]string, []string, error) {
+func (p *lazyPod) Environment(ctx context.Context, container string) (map[string]string, []error, error) {
 	pod, err := p.get(ctx)
 	if err != nil {
 		return nil, nil, err

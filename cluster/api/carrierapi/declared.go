@@ -39,11 +39,11 @@ func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) {
 	}
 }
 
-// borrowPod gives a workload without replicas the network of another pod in its namespace,
+// borrowPod gives a workload without a running pod the network of another pod in its namespace,
 // from which sub may connect. It returns any other destination unchanged.
 func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destination) destination {
 	row, root := d.target.Workload, s.cfg.Core.Root()
-	if len(d.pods) > 0 || d.target.Pod != "" || !fsm.HasNoReplicas(row) {
+	if len(d.pods) > 0 || d.target.Pod != "" || row == nil {
 		return d
 	}
 	usable := func(p *commandv1.Pod) bool {

@@ -17,6 +17,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
+	"trivet/fsm"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -59,7 +60,8 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	mayBorrow := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
 	find := func() destination {
 		d := s.findDestination(w, req.GetPorts())
-		if mayBorrow {
+		// A borrowed network lasts until the first replica has one.
+		if mayBorrow && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
 			return s.borrowPod(ctx, sub, d)
 		}
 		return d

@@ -196,14 +196,32 @@ func redirects(state sessionv1.Intercept_State) bool {
 	return state == sessionv1.Intercept_STATE_ACTIVE || state == sessionv1.Intercept_STATE_PARTIAL
 }
 
+// listServices returns the names of the Services that lead to the intercepted ports of w. A
+// StatefulSet usually has two.
+func listServices(w *commandv1.WorkloadRow, ports []*commandv1.InterceptRow) (names []string) {
+	for _, row := range ports {
+		spec := row.GetSpec()
+		if spec.GetServiceUid() != "" {
+			names = append(names, spec.GetServiceName())
+		}
+		for _, p := range fsm.ListPorts(w) {
+			if p.Service != nil && p.Port.GetPort() == spec.GetContainerPort() {
+				names = append(names, p.Service.GetName())
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // checkBackends reports a Service that also leads to other workloads than the one that
 // the user has named.
-func (s *Service) checkBackends(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
-	if w == nil || spec.GetServiceUid() == "" || spec.GetWholeService() || spec.GetPodName() != "" {
+func (s *Service) checkBackends(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, service string) *errs.Error {
+	if w == nil || spec.GetWholeService() || spec.GetPodName() != "" {
 		return nil
 	}
 	var names []string
-	for _, backend := range s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName()) {
+	for _, backend := range s.cfg.Sessions.Backends(spec.GetNamespace(), service) {
 		if backend.GetName() != w.GetName() && len(backend.GetPods()) > 0 {
 			names = append(names, backend.GetName())
 		}
@@ -212,6 +230,6 @@ func (s *Service) checkBackends(w *commandv1.WorkloadRow, spec *commandv1.Interc
 		return nil
 	}
 	slices.Sort(names)
-	return errs.Errorf(codes.FailedPrecondition, "svc/%s also sends requests to %.300s, which this intercept does not get", spec.GetServiceName(), strings.Join(names, ", ")).
-		WithHint("to intercept all of them, use -w svc/%s", spec.GetServiceName())
+	return errs.Errorf(codes.FailedPrecondition, "svc/%s also sends requests to %.300s, which this intercept does not get", service, strings.Join(names, ", ")).
+		WithHint("to intercept all of them, use -w svc/%s", service)
 }

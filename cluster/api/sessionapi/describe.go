@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/carrierapi"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/http/appapi"
@@ -73,7 +75,10 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 	}
 	out.Warnings = appendProblem(out.Warnings, checkService(w, spec))
 	out.Warnings = appendProblem(out.Warnings, checkCrashing(w, spec))
-	out.Warnings = appendProblem(out.Warnings, s.checkBackends(w, spec))
+	out.Warnings = appendProblem(out.Warnings, checkRoutedPorts(w))
+	for _, service := range listServices(w, ports) {
+		out.Warnings = appendProblem(out.Warnings, s.checkBackends(w, spec, service))
+	}
 	out.Pods = s.describePods(root, w, ports)
 	if row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE {
 		out.Message = row.GetMessage()
@@ -108,7 +113,8 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 
 // findAddress returns where callers reach an intercepted port of w, which may be nil.
 func findAddress(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) string {
-	if spec.GetServiceUid() != "" && spec.GetServicePort() != 0 {
+	// A Service would send most requests past an intercept of one pod.
+	if spec.GetServiceUid() != "" && spec.GetServicePort() != 0 && spec.GetPodName() == "" {
 		return fmt.Sprintf("%s.%s:%d", spec.GetServiceName(), spec.GetNamespace(), spec.GetServicePort())
 	}
 	for _, pod := range w.GetPods() {
@@ -204,8 +210,12 @@ func explainNoPods(root *fsm.Root, w *commandv1.WorkloadRow, name string) *errs.
 	case w.GetKubernetes() != nil:
 		cause = fsm.ExplainNoAgent(w)
 	}
+	advice := "check `trivet workload list` and `trivet node list`"
+	if command := catalog.StartCommand(w); command != "" {
+		advice = "to start one: " + command
+	}
 	return errs.Errorf(codes.Unavailable, "no pod of workload %s can be intercepted: %s", name, cause).
-		WithHint("the intercept becomes active as soon as one can; check `trivet workload list` and `trivet node list`")
+		WithHint("the intercept becomes active as soon as one can; %s", advice)
 }
 
 // describePods returns the state of the running pods of w.
@@ -303,10 +313,21 @@ func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *err
 		WithHint(`connections to the pod's address are intercepted; for the Service's too, run: kubectl patch svc %s -p '{"spec":{"publishNotReadyAddresses":true}}'`, spec.GetServiceName())
 }
 
+// checkRoutedPorts reports a mistake in the annotation that keeps ports on the routing path.
+// One pod stands for all, because they share a template.
+func checkRoutedPorts(w *commandv1.WorkloadRow) *errs.Error {
+	spec := new(nodev1.PodSpec)
+	if len(w.GetPods()) == 0 || proto.Unmarshal(w.GetPods()[0].GetSpec(), spec) != nil || spec.GetRoutedPortsProblem() == "" {
+		return nil
+	}
+	return errs.Errorf(codes.InvalidArgument, "%s", spec.GetRoutedPortsProblem()).
+		WithHint(`correct it in the pod template of workload %s, as in "8080,http"`, w.GetName())
+}
+
 // checkUnanswered reports a container that is replaced without a port although a Service leads to it.
 func checkUnanswered(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
 	for _, p := range fsm.ListPorts(w) {
-		if p.Service != nil && p.Container == spec.GetContainerName() {
+		if spec.GetReplace() && p.Service != nil && p.Container == spec.GetContainerName() {
 			return errs.Errorf(codes.FailedPrecondition, "container %s is paused, so nothing answers the callers of svc/%s", p.Container, p.Service.GetName()).
 				WithHint("to answer them yourself, add --port %d", p.Port.GetPort())
 		}

@@ -3,6 +3,7 @@ package inventory
 import (
 	"cmp"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -72,9 +73,79 @@ func declare(meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container)
 		out.Variables = append(out.Variables, v)
 	}
 	for _, m := range c.VolumeMounts {
-		out.Volumes = append(out.Volumes, path.Join("/", m.MountPath))
+		out.Volumes = append(out.Volumes, declareVolume(m, meta, spec, c))
 	}
 	return out
+}
+
+// declareVolume describes the content of a volume, as far as it exists without a pod.
+func declareVolume(m corev1.VolumeMount, meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container) *carrierv1.DeclaredVolume {
+	out := &carrierv1.DeclaredVolume{Path: path.Join("/", m.MountPath), SubPath: m.SubPath}
+	projections, needsPod := listProjections(m, spec)
+	if needsPod != "" {
+		out.Files = append(out.Files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: needsPod}})
+	}
+	addKeys := func(from *carrierv1.DeclaredVariable, items []corev1.KeyToPath, optional *bool) {
+		if len(items) == 0 {
+			items = []corev1.KeyToPath{{}} // all keys
+		}
+		for _, item := range items {
+			out.Files = append(out.Files, &carrierv1.DeclaredVariable{Name: item.Path, Key: item.Key, Source: from.GetSource(), Optional: ptr.Deref(optional, false)})
+		}
+	}
+	for _, p := range projections {
+		switch {
+		case p.ConfigMap != nil:
+			addKeys(&carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_ConfigMap{ConfigMap: p.ConfigMap.Name}}, p.ConfigMap.Items, p.ConfigMap.Optional)
+		case p.Secret != nil:
+			addKeys(&carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Secret{Secret: p.Secret.Name}}, p.Secret.Items, p.Secret.Optional)
+		case p.DownwardAPI != nil:
+			for _, item := range p.DownwardAPI.Items {
+				file := &carrierv1.DeclaredVariable{Name: item.Path}
+				if item.FieldRef != nil {
+					setField(file, item.FieldRef.FieldPath, meta, spec)
+				} else if item.ResourceFieldRef != nil {
+					setResource(file, item.ResourceFieldRef, c, spec)
+				}
+				out.Files = append(out.Files, file)
+			}
+		default:
+			out.Files = append(out.Files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "a token or a certificate"}})
+		}
+	}
+	return out
+}
+
+// listProjections returns the sources of a volume, or what keeps it from existing without a pod.
+func listProjections(m corev1.VolumeMount, spec *corev1.PodSpec) (_ []corev1.VolumeProjection, needsPod string) {
+	var v corev1.Volume
+	if i := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name }); i >= 0 {
+		v = spec.Volumes[i]
+	}
+	mounts := func(c corev1.Container) bool {
+		return slices.ContainsFunc(c.VolumeMounts, func(other corev1.VolumeMount) bool { return other.Name == m.Name })
+	}
+	var p corev1.VolumeProjection
+	switch {
+	case m.SubPathExpr != "":
+		return nil, "subPathExpr"
+	case v.Projected != nil:
+		return v.Projected.Sources, ""
+	case v.ConfigMap != nil:
+		p.ConfigMap = &corev1.ConfigMapProjection{LocalObjectReference: v.ConfigMap.LocalObjectReference, Items: v.ConfigMap.Items, Optional: v.ConfigMap.Optional}
+	case v.Secret != nil:
+		p.Secret = &corev1.SecretProjection{Items: v.Secret.Items, Optional: v.Secret.Optional}
+		p.Secret.Name = v.Secret.SecretName
+	case v.DownwardAPI != nil:
+		p.DownwardAPI = &corev1.DownwardAPIProjection{Items: v.DownwardAPI.Items}
+	case v.EmptyDir == nil:
+		return nil, "storage"
+	case slices.ContainsFunc(spec.InitContainers, mounts):
+		return nil, "filled by an init container"
+	default:
+		return nil, ""
+	}
+	return []corev1.VolumeProjection{p}, ""
 }
 
 // setField sets v to a field of the downward API, if the metadata or the spec has it.

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -124,7 +125,7 @@ func TestDeclared(t *testing.T) {
 			{name: NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}, {name: TIER, valueFrom: {fieldRef: {fieldPath: "metadata.labels['tier']"}}},
 			{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}, {name: CPUS, valueFrom: {resourceFieldRef: {resource: limits.cpu}}},
 			{name: MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory}}}]}]}}}`)
-	expectProto(t, fx.inv.Declared(fx.find("kv"), nil)[0], `name: "app" volumes: "/etc/app" variables {name: "P_" config_map: "all"}
+	expectProto(t, fx.inv.Declared(fx.find("kv"), nil)[0], `name: "app" volumes {path: "/etc/app" files {field: "storage"}} variables {name: "P_" config_map: "all"}
 		variables {name: "LITERAL" value: "$(NAME)"} variables {name: "SECRET" secret: "db" key: "password" optional: true}
 		variables {name: "NAME" value: "kv-0"} variables {name: "TIER" value: "a$$b"} variables {name: "IP" field: "status.podIP"}
 		variables {name: "CPUS" value: "2"} variables {name: "MEMORY" field: "limits.memory"}`)
@@ -310,16 +311,59 @@ func TestMirror(t *testing.T) {
 func TestMirrorKeepsWorkloadWithRoutedPorts(t *testing.T) {
 	fx := newFixture(t)
 	fx.put("Pod", "web", `annotations: {trivet.dev/routed-ports: "8080, 70000,x"}, `, running("10.0.0.1", ""))
-	fx.propose(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: fx.hold("pod/web")}}})
 	now := time.Now()
+	fx.mirror.sweep(t.Context(), now)
 	fx.mirror.sweep(t.Context(), now)
 	fx.mirror.sweep(t.Context(), now.Add(2*linger))
 	row, _ := fx.Root().Workload("shop", "web")
 	spec := new(nodev1.PodSpec)
-	if len(row.GetPods()) != 1 || proto.Unmarshal(row.GetPods()[0].GetSpec(), spec) != nil {
-		t.Fatalf("row = %v, want one pod with a spec", row)
+	if !row.GetAgentWanted() || len(row.GetPods()) != 1 || proto.Unmarshal(row.GetPods()[0].GetSpec(), spec) != nil {
+		t.Fatalf("row = %v, want one pod with a spec and an agent", row)
 	}
 	fx.expect("routed ports", spec.GetRoutedPorts(), "[8080]")
+	fx.expect("problem", spec.GetRoutedPortsProblem(),
+		`the entry "70000" of the annotation trivet.dev/routed-ports is ignored: it is neither a port number nor the name of a TCP port`)
+
+	session := fx.hold("pod/web")
+	fx.propose(&commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: &commandv1.UninstallAgents{SessionId: session, Namespace: "shop"}}})
+	fx.propose(&commandv1.Command{Op: &commandv1.Command_Depart{Depart: &commandv1.Depart{SessionId: session}}})
+	fx.mirror.sweep(t.Context(), now)
+	row, _ = fx.Root().Workload("shop", "web")
+	fx.expect("agents wanted after they were uninstalled", row.GetAgentWanted(), "false")
+
+	fx.put("Pod", "web", "", running("10.0.0.1", ""))
+	fx.mirror.sweep(t.Context(), now)
+	fx.mirror.sweep(t.Context(), now.Add(linger))
+	fx.expect("workloads without the annotation", fx.Root().Len(fsm.TableWorkloads), "0")
+}
+
+func TestAnnotationsCannotFillState(t *testing.T) {
+	fx := newFixture(t)
+	const pods, parts = 8, 5
+	for i := range pods {
+		fx.put("Pod", fmt.Sprint("web-", i), `annotations: {trivet.dev/routed-ports: "80"}, `,
+			fmt.Sprintf("spec: {nodeName: n1, containers: [{name: app, livenessProbe: {exec: {command: [%s]}}}]}", strings.Repeat("x", maxRoutedBytes/parts)))
+	}
+	fx.mirror.sweep(t.Context(), time.Now())
+	fx.expect("stored workloads", fx.Root().Len(fsm.TableWorkloads), fmt.Sprint(parts-1))
+}
+
+func TestDeclaredVolumes(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Pod", "web", "", `spec: {nodeName: n1, initContainers: [{name: init, volumeMounts: [{name: filled, mountPath: /x}]}],
+		volumes: [{name: config, configMap: {name: c, items: [{key: k, path: p}]}}, {name: secret, secret: {secretName: s}},
+			{name: empty, emptyDir: {}}, {name: filled, emptyDir: {}}, {name: disk, persistentVolumeClaim: {claimName: d}},
+			{name: mixed, projected: {sources: [{serviceAccountToken: {path: t}}, {downwardAPI: {items: [{path: ns, fieldRef: {fieldPath: metadata.namespace}}]}}]}}],
+		containers: [{name: app, volumeMounts: [{name: config, mountPath: /config}, {name: secret, mountPath: /secret}, {name: empty, mountPath: /empty},
+			{name: filled, mountPath: /filled}, {name: disk, mountPath: /disk}, {name: mixed, mountPath: /mixed}]}]}`)
+	var words []string
+	for _, v := range fx.inv.Declared(fx.find("web"), nil)[0].GetVolumes() {
+		words = append(words, v.GetPath())
+		for _, f := range v.GetFiles() {
+			words = append(words, f.GetName()+"="+cmp.Or(f.GetConfigMap(), f.GetSecret(), f.GetValue(), f.GetField())+f.GetKey())
+		}
+	}
+	fx.expect("volumes", words, "[/config p=ck /secret =s /empty /filled =filled by an init container /disk =storage /mixed =a token or a certificate ns=shop]")
 }
 
 func TestMirrorTerminatesStockAgents(t *testing.T) {

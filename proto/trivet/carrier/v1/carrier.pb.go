@@ -1735,7 +1735,9 @@ type WatchPodGrantsResponse struct {
 	AlsoSubnets []string `protobuf:"bytes,9,rep,name=also_subnets,json=alsoSubnets,proto3" json:"also_subnets,omitempty"`
 	// In the first response, the tickets for the node of the first pod, which save a call
 	// of GetRelayTickets.
-	Tickets       *GetRelayTicketsResponse `protobuf:"bytes,10,opt,name=tickets,proto3" json:"tickets,omitempty"`
+	Tickets *GetRelayTicketsResponse `protobuf:"bytes,10,opt,name=tickets,proto3" json:"tickets,omitempty"`
+	// With a lender, the kubectl command that gives the workload a pod, if there is one.
+	StartCommand  string `protobuf:"bytes,11,opt,name=start_command,json=startCommand,proto3" json:"start_command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1840,6 +1842,13 @@ func (x *WatchPodGrantsResponse) GetTickets() *GetRelayTicketsResponse {
 	return nil
 }
 
+func (x *WatchPodGrantsResponse) GetStartCommand() string {
+	if x != nil {
+		return x.StartCommand
+	}
+	return ""
+}
+
 // DeclaredContainer is a container as a pod's specification describes it.
 type DeclaredContainer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1847,8 +1856,8 @@ type DeclaredContainer struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The entries of envFrom and then those of env. A later one takes precedence.
 	Variables []*DeclaredVariable `protobuf:"bytes,2,rep,name=variables,proto3" json:"variables,omitempty"`
-	// The paths of its volumes.
-	Volumes       []string `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The mounted volumes.
+	Volumes       []*DeclaredVolume `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1897,9 +1906,74 @@ func (x *DeclaredContainer) GetVariables() []*DeclaredVariable {
 	return nil
 }
 
-func (x *DeclaredContainer) GetVolumes() []string {
+func (x *DeclaredContainer) GetVolumes() []*DeclaredVolume {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+// DeclaredVolume is a volume mount as a pod's specification describes it.
+type DeclaredVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The absolute path in the container.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The file or directory of the volume that is mounted. Empty for all of it.
+	SubPath string `protobuf:"bytes,2,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
+	// The content. A name is a path in the volume, and is empty for all keys. What only a pod
+	// can have is a field, such as "persistentVolumeClaim".
+	Files         []*DeclaredVariable `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeclaredVolume) Reset() {
+	*x = DeclaredVolume{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeclaredVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeclaredVolume) ProtoMessage() {}
+
+func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
+func (*DeclaredVolume) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DeclaredVolume) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *DeclaredVolume) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
+}
+
+func (x *DeclaredVolume) GetFiles() []*DeclaredVariable {
+	if x != nil {
+		return x.Files
 	}
 	return nil
 }
@@ -1928,7 +2002,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2014,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2027,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2069,7 +2143,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2155,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2168,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2148,7 +2222,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2234,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2247,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -2239,7 +2313,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +2325,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +2338,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -2310,7 +2384,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2322,7 +2396,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2335,7 +2409,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Access) GetClient() string {
@@ -2414,7 +2488,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2500,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2513,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -2469,7 +2543,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2555,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2568,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -2526,7 +2600,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2612,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2625,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -2597,7 +2671,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2683,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2696,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -2777,7 +2851,7 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x15WatchPodGrantsRequest\x127\n" +
 	"\bworkload\x18\x01 \x01(\v2\x1b.trivet.carrier.v1.WorkloadR\bworkload\x12\x14\n" +
 	"\x05ports\x18\x02 \x03(\tR\x05ports\x12\x14\n" +
-	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\xd6\x04\n" +
+	"\x05verbs\x18\x03 \x03(\tR\x05verbs\"\xfb\x04\n" +
 	"\x16WatchPodGrantsResponse\x121\n" +
 	"\x04pods\x18\x01 \x03(\v2\x1d.trivet.carrier.v1.GrantedPodR\x04pods\x124\n" +
 	"\aproblem\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\aproblem\x12M\n" +
@@ -2789,14 +2863,19 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\x0eegress_subnets\x18\b \x03(\tR\regressSubnets\x12!\n" +
 	"\falso_subnets\x18\t \x03(\tR\valsoSubnets\x12D\n" +
 	"\atickets\x18\n" +
-	" \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\x1aU\n" +
+	" \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\x12#\n" +
+	"\rstart_command\x18\v \x01(\tR\fstartCommand\x1aU\n" +
 	"\vDeniedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"\x84\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"\xa7\x01\n" +
 	"\x11DeclaredContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12A\n" +
-	"\tvariables\x18\x02 \x03(\v2#.trivet.carrier.v1.DeclaredVariableR\tvariables\x12\x18\n" +
-	"\avolumes\x18\x03 \x03(\tR\avolumes\"\xc9\x01\n" +
+	"\tvariables\x18\x02 \x03(\v2#.trivet.carrier.v1.DeclaredVariableR\tvariables\x12;\n" +
+	"\avolumes\x18\x03 \x03(\v2!.trivet.carrier.v1.DeclaredVolumeR\avolumes\"z\n" +
+	"\x0eDeclaredVolume\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x19\n" +
+	"\bsub_path\x18\x02 \x01(\tR\asubPath\x129\n" +
+	"\x05files\x18\x03 \x03(\v2#.trivet.carrier.v1.DeclaredVariableR\x05files\"\xc9\x01\n" +
 	"\x10DeclaredVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x1f\n" +
@@ -2883,7 +2962,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -2910,21 +2989,22 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*WatchPodGrantsRequest)(nil),   // 22: trivet.carrier.v1.WatchPodGrantsRequest
 	(*WatchPodGrantsResponse)(nil),  // 23: trivet.carrier.v1.WatchPodGrantsResponse
 	(*DeclaredContainer)(nil),       // 24: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVariable)(nil),        // 25: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 26: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 27: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 28: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 29: trivet.carrier.v1.Access
-	(*HoldAccessResponse)(nil),      // 30: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 31: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 32: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 33: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 34: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 35: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 36: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 37: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 38: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 39: trivet.node.v1.PodSpec
+	(*DeclaredVolume)(nil),          // 25: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 26: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 27: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 28: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 29: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 30: trivet.carrier.v1.Access
+	(*HoldAccessResponse)(nil),      // 31: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 32: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 33: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 34: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 35: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 36: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 37: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 38: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 39: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 40: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -2945,31 +3025,33 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	17, // 15: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
 	18, // 16: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
 	17, // 17: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	38, // 18: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	39, // 18: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
 	19, // 19: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
 	21, // 20: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	27, // 21: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	26, // 22: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	34, // 23: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	28, // 21: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	27, // 22: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	35, // 23: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
 	24, // 24: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
 	2,  // 25: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	25, // 26: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	35, // 27: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	36, // 28: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	21, // 29: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	37, // 30: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	26, // 31: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	14, // 32: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	21, // 33: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	39, // 34: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	26, // 35: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	29, // 36: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	31, // 37: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	38, // [38:38] is the sub-list for method output_type
-	38, // [38:38] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	26, // 26: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	25, // 27: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	26, // 28: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	36, // 29: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	37, // 30: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	21, // 31: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	38, // 32: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	27, // 33: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	14, // 34: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	21, // 35: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	40, // 36: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	27, // 37: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	30, // 38: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	32, // 39: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -2993,7 +3075,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_Files)(nil),
 		(*PodStream_Snapshot)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[24].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[25].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -3005,7 +3087,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
