@@ -195,7 +195,7 @@ func TestAuditFloodRaisesAlarm(t *testing.T) {
 		}
 		return ""
 	}
-	if got, want := alarm(), "5 action records were evicted before their export, the latest from spiffe://test/operator/eve"; got != want {
+	if got, want := alarm(), "5 action records were evicted before their export, the latest from operator eve"; got != want {
 		t.Errorf("finding = %q, want %q", got, want)
 	}
 	a := listAudit(ctx, t, op, &operatorv1.ListAuditRequest{Class: "action"})

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -48,6 +49,10 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 	row := old
 	// An arrival that changes nothing must not wake the watchers.
 	if !live || !proto.Equal(old.GetAgent(), info) || !bytes.Equal(old.GetSealedEnvironments(), sealed) {
+		grows := proto.Size(info)+len(sealed) > proto.Size(old.GetAgent())+len(old.GetSealedEnvironments())
+		if res := t.checkTenantBytes(tenant.Namespace(info.GetNamespace()), forPods); res != nil && grows {
+			return res
+		}
 		row = t.putAgent(id, old, op, sealed)
 	}
 	lostAgent := ""
@@ -145,7 +150,7 @@ func (t *tx) agentID(op *commandv1.ArriveAgent) (string, *commandv1.Result) {
 
 // checkPodReported restricts a node to agents for pods that it has reported.
 func (t *tx) checkPodReported(info *commandv1.AgentInfo) *commandv1.Result {
-	role, node := roleOf(t.cmd.GetIdentity())
+	role, node := RoleOf(t.cmd.GetIdentity())
 	if role != roleNode {
 		return nil
 	}
@@ -212,7 +217,7 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 	var firstRole string
 	consistent := true
 	for session := range r.AgentsOf(namespace, workload) {
-		role, _ := roleOf(session.GetIdentity())
+		role, _ := RoleOf(session.GetIdentity())
 		if first == nil {
 			first, firstRole = session.GetAgent(), role
 			continue

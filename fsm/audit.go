@@ -62,9 +62,13 @@ var auditKind = &kind[*commandv1.AuditRow]{
 	silent: true,
 }
 
-// audit appends an audit record for the applied command, if it needs one.
-func (t *tx) audit(op *applier, res *commandv1.Result) {
-	class := op.class
+// planAudit returns the class and the text of the applied command's audit record. The
+// action is empty if the command needs none.
+func (t *tx) planAudit(op *applier, res *commandv1.Result) (class commandv1.AuditClass, text auditText) {
+	if op == nil || res.GetRepeated() {
+		return class, text
+	}
+	class = op.class
 	if x := t.cmd.GetRecordAudit(); x != nil {
 		class = x.GetClass()
 	}
@@ -72,26 +76,33 @@ func (t *tx) audit(op *applier, res *commandv1.Result) {
 		class = action
 	}
 	if auditCapacity(class) == 0 {
-		return
+		return class, text
 	}
 	suffix := ""
 	switch res.GetCode() {
 	case commandv1.Code_CODE_OK:
 		if !t.shouldAudit() {
-			return
+			return class, text
 		}
 	case commandv1.Code_CODE_PERMISSION_DENIED:
 		n := t.countRecentDenials(class)
 		if n >= maxDenials || res.GetReason() == ReasonIdentityDenied {
-			return
+			return class, text
 		}
 		if n == maxDenials-1 {
 			suffix = denialsSuppressed
 		}
 	default:
-		return
+		return class, text
 	}
-	text := t.describeCommand(res)
+	text = t.describeCommand(res)
+	text.detail = truncate(text.detail, maxAuditText) + suffix
+	return class, text
+}
+
+// audit appends an audit record for the applied command, if it needs one.
+func (t *tx) audit(op *applier, res *commandv1.Result) {
+	class, text := t.planAudit(op, res)
 	if text.action == "" {
 		return
 	}
@@ -99,7 +110,7 @@ func (t *tx) audit(op *applier, res *commandv1.Result) {
 	row := &commandv1.AuditRow{
 		Class: class, Number: head.GetNumber() + 1, Revision: t.revision(), Time: t.now(), Identity: t.cmd.GetIdentity(),
 		Action: truncate(text.action, maxAuditText), Subject: truncate(text.subject, maxAuditText), Code: res.GetCode(), Reason: res.GetReason(),
-		Detail: truncate(text.detail, maxAuditText) + suffix, PreviousHash: head.GetHash(),
+		Detail: text.detail, PreviousHash: head.GetHash(),
 	}
 	row.Hash = auditchain.Hash(row)
 	put(t, &t.work.audit, row)

@@ -5,8 +5,8 @@ import (
 	"cmp"
 	"container/heap"
 	"slices"
-	"strings"
 
+	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -57,21 +57,15 @@ func (t *tx) isOutdated(head *commandv1.AuditHead, row *commandv1.AuditRow) bool
 }
 
 // auditSource returns the name of the share that a record counts against. That is its
-// identity, except where one party can make up any number of identities.
+// tenant, except that the holder of a token can make up names.
 func auditSource(row *commandv1.AuditRow) string {
-	if row.GetAction() == actionUseToken {
+	switch {
+	case row.GetAction() == actionUseToken:
 		return "token " + row.GetSubject()
+	case row.GetIdentity() == "":
+		return "the leader"
 	}
-	_, path, _ := strings.Cut(strings.TrimPrefix(row.GetIdentity(), "spiffe://"), "/")
-	_, name, _ := strings.Cut(path, "/")
-	if strings.HasPrefix(name, "compat:") {
-		return "the compat port"
-	}
-	if account, ok := strings.CutPrefix(name, "k8s:system:serviceaccount:"); ok {
-		namespace, _, _ := strings.Cut(account, ":")
-		return "the ServiceAccounts of namespace " + namespace
-	}
-	return cmp.Or(row.GetIdentity(), "the leader")
+	return tenant.Of(row.GetIdentity())
 }
 
 // auditShares indexes the records of a full class by source and action. Its choices

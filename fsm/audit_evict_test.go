@@ -88,7 +88,7 @@ func TestAuditCountsUnexportedDrops(t *testing.T) {
 	recordMany(r, action, 1, "evidence", cycleIdentities(pki.RoleOperator, "olga", 1))
 	r.advance(89 * 24 * time.Hour)
 	head := flood(auditLong + 4)
-	if head.GetOldest() != 1 || head.GetDropped() != 5 || head.GetDroppedSource() != "spiffe://c/viewer/eve0" {
+	if head.GetOldest() != 1 || head.GetDropped() != 5 || head.GetDroppedSource() != "viewer eve0" {
 		t.Fatalf("head = %v, want 5 of the viewer's records dropped", head)
 	}
 	for _, foreign := range []*commandv1.AuditHead{

@@ -5,25 +5,26 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // dedupeBounds limits the dedupe table. When the whole table is full, the
-// identities that use the most are evicted first.
+// tenants that use the most are evicted first.
 type dedupeBounds struct {
 	// writerBytes bounds the stored results of one writer. serverBytes is the same
 	// for a server, and fits maxStoredResults results of the maximum size.
 	writerBytes, serverBytes int
-	// Per-identity limits. Exceeding one evicts the identity's least recently used
+	// Per-tenant limits. Exceeding one evicts the tenant's least recently used
 	// writer.
-	identityWriters, identityBytes int
+	tenantWriters, tenantBytes int
 	// Limits of the whole table.
 	writers, bytes int
 }
 
 var defaultBounds = dedupeBounds{
 	writerBytes: 4 << 20, serverBytes: maxStoredResults * maxResultBytes,
-	identityWriters: 256, identityBytes: 8 << 20,
+	tenantWriters: 256, tenantBytes: 8 << 20,
 	writers: 4096, bytes: 64 << 20,
 }
 
@@ -34,7 +35,9 @@ func (t *tx) maxBytesOf(w *writer) int {
 	return t.work.bounds.writerBytes
 }
 
-// A share is one identity's usage of the dedupe table.
+func (w *writer) tenant() string { return tenant.Of(w.identity) }
+
+// A share is one tenant's usage of the dedupe table.
 type share struct{ writers, bytes int }
 
 // updateShares accounts for replacing old with w. Either may be nil. Servers have
@@ -44,14 +47,14 @@ func (r *Root) updateShares(old, w *writer) {
 		if w == nil || w.isServer() {
 			return
 		}
-		s := r.shares[w.identity]
+		s := r.shares[w.tenant()]
 		s.writers += sign
 		s.bytes += sign * w.bytes
 		if s.writers == 0 {
-			delete(r.shares, w.identity)
+			delete(r.shares, w.tenant())
 			return
 		}
-		r.shares[w.identity] = s
+		r.shares[w.tenant()] = s
 	}
 	add(w, 1)
 	add(old, -1)
@@ -72,8 +75,8 @@ func (t *tx) dropWriter(key string) {
 // makeRoomFor evicts a writer if adding w would exceed a limit.
 func (t *tx) makeRoomFor(w *writer) {
 	b := t.work.bounds
-	if w.identity != "" && t.work.shares[w.identity].writers >= b.identityWriters {
-		t.evictFromIdentity(w.identity, w.key())
+	if w.identity != "" && t.work.shares[w.tenant()].writers >= b.tenantWriters {
+		t.evictFromTenant(w)
 	}
 	if t.work.writers.rows.Len() >= b.writers {
 		t.evictFromLargest(w, func(s share) int { return s.writers })
@@ -83,8 +86,8 @@ func (t *tx) makeRoomFor(w *writer) {
 // enforceByteLimits evicts writers other than w until the stored results fit.
 func (t *tx) enforceByteLimits(w *writer) {
 	b := t.work.bounds
-	for w.identity != "" && t.work.shares[w.identity].bytes > b.identityBytes &&
-		t.evictFromIdentity(w.identity, w.key()) {
+	for w.identity != "" && t.work.shares[w.tenant()].bytes > b.tenantBytes &&
+		t.evictFromTenant(w) {
 		continue
 	}
 	for t.work.dedupeBytes > b.bytes && t.evictFromLargest(w, func(s share) int { return s.bytes }) {
@@ -92,52 +95,44 @@ func (t *tx) enforceByteLimits(w *writer) {
 	}
 }
 
-// evictFromIdentity evicts the identity's least recently used writer other than
-// keep, and reports whether it found one.
-func (t *tx) evictFromIdentity(identity, keep string) bool {
-	var victim *writer
-	t.work.writers.ascend(keyPart(identity), func(w *writer) bool {
-		if w.identity != identity {
-			return false
-		}
-		if w.key() != keep && (victim == nil || w.usedAt < victim.usedAt) {
-			victim = w
-		}
-		return true
-	})
-	if victim == nil {
-		return false
-	}
-	t.deleteWriter(victim.key())
-	return true
+// evictFromTenant evicts the least recently used writer, other than keep, of the tenant
+// of keep. It reports whether it found one.
+func (t *tx) evictFromTenant(keep *writer) bool {
+	name := keep.tenant()
+	return t.evictOldest(keep, func(w *writer) bool { return !w.isServer() && w.tenant() == name })
 }
 
 // evictFromLargest evicts the least recently used writer, other than keep, of the
-// identities with the largest share by measure. It reports whether it found one.
+// tenants with the largest share by measure. It reports whether it found one.
 func (t *tx) evictFromLargest(keep *writer, measure func(share) int) bool {
 	// Exclude keep's own usage, which cannot be evicted.
 	own := share{}
 	if known, ok := t.work.writers.get(keep.key()); ok && !keep.isServer() {
 		own = share{1, known.bytes}
 	}
-	usage := func(identity string) int {
-		s := t.work.shares[identity]
-		if identity == keep.identity {
+	usage := func(name string) int {
+		s := t.work.shares[name]
+		if name == keep.tenant() {
 			s.writers -= own.writers
 			s.bytes -= own.bytes
 		}
 		return measure(s)
 	}
 	largest := 0
-	for identity := range t.work.shares { // the maximum does not depend on map order
-		largest = max(largest, usage(identity))
+	for name := range t.work.shares { // the maximum does not depend on map order
+		largest = max(largest, usage(name))
 	}
+	// If only servers are left, fall back to plain LRU.
+	return t.evictOldest(keep, func(w *writer) bool { return largest == 0 || (!w.isServer() && usage(w.tenant()) == largest) })
+}
+
+// evictOldest evicts the least recently used writer, other than keep, that matches. It
+// reports whether it found one.
+func (t *tx) evictOldest(keep *writer, matches func(*writer) bool) bool {
 	victim := ""
 	t.work.writers.indexes[writersByUse].Scan(func(_, key string) bool {
 		w, _ := t.work.writers.get(key)
-		// If only servers are left, fall back to plain LRU.
-		ofLargest := largest == 0 || (!w.isServer() && usage(w.identity) == largest)
-		if ofLargest && key != keep.key() {
+		if matches(w) && key != keep.key() {
 			victim = key
 		}
 		return victim == ""

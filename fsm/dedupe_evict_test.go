@@ -22,14 +22,14 @@ func TestIdentityEvictsOnlyItsOwnResults(t *testing.T) {
 		return r.applyEntry(r.stamp(c))[0]
 	}
 	first := send("spiffe://c/client/alice", "client/a", 1)
-	for i := range 4 * defaultBounds.identityWriters {
+	for i := range 4 * defaultBounds.tenantWriters {
 		send("spiffe://c/client/mallory", fmt.Sprintf("client/%d", i), 1)
 	}
 	again := send("spiffe://c/client/alice", "client/a", 1)
 	if !again.GetRepeated() || again.GetRevision() != first.GetRevision() {
 		t.Errorf("alice's result was evicted: %v", again)
 	}
-	if n := r.m.Root().Len(TableDedupe); n > defaultBounds.identityWriters+1 {
+	if n := r.m.Root().Len(TableDedupe); n > defaultBounds.tenantWriters+1 {
 		t.Errorf("%d writers exceed the per-identity limit", n)
 	}
 	if err := r.m.Root().Verify(); err != nil {
@@ -151,7 +151,7 @@ func TestEvictionSparesLightUsers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		bounds := dedupeBounds{
-			writerBytes: 6 << 10, serverBytes: 6 << 10, identityWriters: 4, identityBytes: 12 << 10, writers: 14, bytes: 40 << 10,
+			writerBytes: 6 << 10, serverBytes: 6 << 10, tenantWriters: 4, tenantBytes: 12 << 10, writers: 14, bytes: 40 << 10,
 		}
 		m.work.bounds = bounds
 		now := epoch
@@ -194,8 +194,8 @@ func checkShares(t *rapid.T, r *Root, b dedupeBounds) {
 	want := map[string]share{}
 	for w := range r.writers.all {
 		if !w.isServer() {
-			s := want[w.identity]
-			want[w.identity] = share{s.writers + 1, s.bytes + w.bytes}
+			s := want[w.tenant()]
+			want[w.tenant()] = share{s.writers + 1, s.bytes + w.bytes}
 		}
 	}
 	if len(want) != len(r.shares) {
@@ -205,7 +205,7 @@ func checkShares(t *rapid.T, r *Root, b dedupeBounds) {
 		if r.shares[identity] != s {
 			t.Fatalf("%s uses %+v, but its share is %+v", identity, s, r.shares[identity])
 		}
-		if s.writers > b.identityWriters || s.bytes > b.identityBytes {
+		if s.writers > b.tenantWriters || s.bytes > b.tenantBytes {
 			t.Fatalf("%s exceeds its bounds: %+v", identity, s)
 		}
 	}

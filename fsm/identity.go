@@ -13,9 +13,9 @@ const (
 	roleServer   = "server"
 )
 
-// roleOf parses spiffe://<cluster>/<role>/<name>. It returns empty strings for any
+// RoleOf parses spiffe://<cluster>/<role>/<name>. It returns empty strings for any
 // other URI.
-func roleOf(uri string) (role, name string) {
+func RoleOf(uri string) (role, name string) {
 	rest, ok := strings.CutPrefix(uri, "spiffe://")
 	if !ok {
 		return "", ""
@@ -42,7 +42,7 @@ func sessionNotOwned(sessionID string) *commandv1.Result {
 
 // checkNodeIdentity rejects a node's command on behalf of another node.
 func (t *tx) checkNodeIdentity(name string) *commandv1.Result {
-	if role, own := roleOf(t.cmd.GetIdentity()); role == roleNode && own != name {
+	if role, own := RoleOf(t.cmd.GetIdentity()); role == roleNode && own != name {
 		return errorf(commandv1.Code_CODE_PERMISSION_DENIED,
 			"node %q may not act for node %q", own, name)
 	}
@@ -86,7 +86,7 @@ const kubernetesPrefix = "k8s:"
 // aliasesOf returns the identities of the same person. A Kubernetes user chooses a role at
 // each login.
 func aliasesOf(uri string) []string {
-	role, name := roleOf(uri)
+	role, name := RoleOf(uri)
 	if !strings.HasPrefix(name, kubernetesPrefix) {
 		return []string{uri}
 	}
@@ -100,7 +100,7 @@ func aliasesOf(uri string) []string {
 // OwnerName returns the name to show for an intercept's owner: the Kubernetes user or else
 // the name that the client chose.
 func OwnerName(row *commandv1.InterceptRow) string {
-	_, name := roleOf(row.GetIdentity())
+	_, name := RoleOf(row.GetIdentity())
 	if user, ok := strings.CutPrefix(name, kubernetesPrefix); ok {
 		return user
 	}

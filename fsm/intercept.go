@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -204,7 +205,7 @@ func (t *tx) hasAgents(namespace, workload string) bool {
 	return false
 }
 
-// checkInterceptLimits enforces the per-identity and per-namespace limits.
+// checkInterceptLimits enforces the limits of the identity, its tenant and the namespace.
 func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1.InterceptSpec) *commandv1.Result {
 	l := t.work.limits
 	if session.GetIdentity() == "" {
@@ -226,6 +227,7 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1
 		checkCount(rows, withoutChildren(t.work.intercepts.byIndex(interceptsByWorkload, keyPart(spec.GetNamespace()))), l.GetInterceptsPerNamespace(),
 			"interceptsPerNamespace",
 			"namespace %q has reached its limit of %d intercepts", spec.GetNamespace(), l.GetInterceptsPerNamespace()),
+		t.checkTenantBytes(tenant.Of(session.GetIdentity()), forUsers),
 	)
 }
 
@@ -302,7 +304,7 @@ func (t *tx) removeByID(id string) *commandv1.Result {
 		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound,
 			"intercept %q not found", id)
 	}
-	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleOperator &&
+	if role, _ := RoleOf(t.cmd.GetIdentity()); role != roleOperator &&
 		!t.mayActFor(row.GetIdentity()) {
 		return sessionNotOwned(row.GetSessionId())
 	}

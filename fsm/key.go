@@ -16,7 +16,7 @@ const (
 
 // mayChangeKeys reports whether the caller is the leader, a server or an operator.
 func (t *tx) mayChangeKeys() bool {
-	role, _ := roleOf(t.cmd.GetIdentity())
+	role, _ := RoleOf(t.cmd.GetIdentity())
 	return t.cmd.GetIdentity() == "" || role == roleServer || role == roleOperator
 }
 

@@ -91,6 +91,9 @@ func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	if same, _ := t.work.WorkloadOfKind(w.GetNamespace(), ObjectName(w), w.GetKind()); same != old {
 		return withHint(staleGeneration("another workload named %q was just created or deleted", ObjectName(w)), "retry the request")
 	}
+	if res := t.checkTenantBytes(workloadTenant(w), forUsers); res != nil && old == nil {
+		return res
+	}
 	row := edit(cmp.Or(old, w))
 	row.Holders = t.work.liveHolders(old)
 	if op.GetSessionId() == "" {
@@ -125,6 +128,9 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	row.Pods = append(row.Pods, w.GetPods()...)
 	slices.SortStableFunc(row.Pods, comparePods)
 	if res := checkWorkloadSize(row); res != nil {
+		return res
+	}
+	if res := t.checkTenantBytes(workloadTenant(row), forPods); res != nil && proto.Size(row) > proto.Size(old) {
 		return res
 	}
 	t.storeWorkload(row)
@@ -163,7 +169,7 @@ func checkWorkloadSize(row *commandv1.WorkloadRow) *commandv1.Result {
 // removeStrayAgents ends the sessions of nodes' agents whose pod or address is not in row.
 func (t *tx) removeStrayAgents(row *commandv1.WorkloadRow) {
 	for _, session := range slices.Collect(t.work.AgentsOf(row.GetNamespace(), row.GetName())) {
-		role, node := roleOf(session.GetIdentity())
+		role, node := RoleOf(session.GetIdentity())
 		if role == roleNode && !slices.ContainsFunc(PodsOn(row, node), func(p *commandv1.Pod) bool {
 			return p.GetUid() == session.GetAgent().GetPodUid() && mayHaveIP(p, session.GetAgent().GetPodIp())
 		}) {

@@ -22,12 +22,18 @@ func DefaultLimits() *commandv1.Limits {
 		WorkloadsPerNode:       2000,
 		Nodes:                  10_000,
 		AgentsPerNode:          2000,
+		StateBytesPerTenant:    16 << 20,
+		WriteBytesPerTenant:    1 << 20,
 	}
 }
 
 // EffectiveLimits returns a copy of the cluster's limits with the defaults filled
 // in.
 func (r *Root) EffectiveLimits() *commandv1.Limits { return proto.CloneOf(r.limits) }
+
+// WriteBytesPerTenant returns the effective limit of that name, which the proposing server
+// enforces.
+func (r *Root) WriteBytesPerTenant() uint64 { return r.limits.GetWriteBytesPerTenant() }
 
 func limitsOf(meta *commandv1.MetaRow) *commandv1.Limits {
 	l := DefaultLimits()

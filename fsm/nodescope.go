@@ -9,7 +9,7 @@ import (
 )
 
 func checkNodeScope(uri string, scope *commandv1.NodeScope) *commandv1.Result {
-	if role, _ := roleOf(uri); role != roleNode {
+	if role, _ := RoleOf(uri); role != roleNode {
 		return invalid("%s is not a node", uri)
 	}
 	if len(scope.GetNamespaces()) > maxPolicyGlobs || len(scope.GetSubnets()) > maxPolicyGlobs {
@@ -76,7 +76,7 @@ func (t *tx) evictClaims(identity string) {
 			t.removeSession(row)
 		}
 	}
-	role, node := roleOf(identity)
+	role, node := RoleOf(identity)
 	if role != roleNode {
 		return
 	}

@@ -46,7 +46,7 @@ func (t *tx) deletePolicy(op *commandv1.DeletePolicy) *commandv1.Result {
 }
 
 func (t *tx) operatorOnly(resource string) *commandv1.Result {
-	if role, _ := roleOf(t.cmd.GetIdentity()); t.cmd.GetIdentity() != "" && role != roleOperator {
+	if role, _ := RoleOf(t.cmd.GetIdentity()); t.cmd.GetIdentity() != "" && role != roleOperator {
 		return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only operators may change %s", resource)
 	}
 	return nil
@@ -83,7 +83,7 @@ func (r *Root) PolicyFor(identity, namespace, workload string) *commandv1.Policy
 // namespace and satisfies accept, or nil.
 func (r *Root) FirstPolicy(identity, namespace string, accept func(*commandv1.PolicyRow) bool) (first *commandv1.PolicyRow) {
 	for p := range r.Policies {
-		if (first == nil || p.GetOrder() < first.GetOrder()) && matchesAny(p.GetNamespaces(), namespace) && coversIdentity(p, identity) && accept(p) {
+		if (first == nil || p.GetOrder() < first.GetOrder()) && matchesAny(p.GetNamespaces(), namespace) && CoversIdentity(p, identity) && accept(p) {
 			first = p
 		}
 	}
@@ -102,11 +102,11 @@ func PlainName(workload string) string {
 	return name
 }
 
-// coversIdentity reports whether p applies to identity. A '*' matches the slashes within
+// CoversIdentity reports whether p applies to identity. A '*' matches the slashes within
 // a name, which is a URL or an ARN for some Kubernetes users.
-func coversIdentity(p *commandv1.PolicyRow, identity string) bool {
+func CoversIdentity(p *commandv1.PolicyRow, identity string) bool {
 	flatten := func(uri string) string {
-		_, name := roleOf(uri)
+		_, name := RoleOf(uri)
 		return strings.TrimSuffix(uri, name) + strings.ReplaceAll(name, "/", "\x00")
 	}
 	return len(p.GetIdentities()) == 0 || slices.ContainsFunc(p.GetIdentities(), func(g string) bool {

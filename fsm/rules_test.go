@@ -203,9 +203,9 @@ func TestRoleOf(t *testing.T) {
 		"spiffe://c/Operator/olga":   {"Operator", "olga"},
 		"spiffe://c/viewer/operator": {"viewer", "operator"},
 	} {
-		role, name := roleOf(uri)
+		role, name := RoleOf(uri)
 		if role != want[0] || name != want[1] {
-			t.Errorf("roleOf(%q) = %q, %q", uri, role, name)
+			t.Errorf("RoleOf(%q) = %q, %q", uri, role, name)
 		}
 	}
 }

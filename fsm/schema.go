@@ -74,6 +74,29 @@ func (t *tables) publish(prev *tables) tables {
 	}
 }
 
+// fork returns working tables whose changes do not affect the published tables t.
+func (t tables) fork() tables {
+	t.sessions.fork()
+	t.intercepts.fork()
+	t.nodes.fork()
+	t.workloads.fork()
+	t.identities.fork()
+	t.tokens.fork()
+	t.configs.fork()
+	t.servers.fork()
+	t.writers.fork()
+	t.results.fork()
+	t.keys.fork()
+	t.policies.fork()
+	t.audit.fork()
+	t.bundles.fork()
+	t.modules.fork()
+	t.instances.fork()
+	t.rollouts.fork()
+	t.preflights.fork()
+	return t
+}
+
 // protoRow is a row stored as a protobuf message.
 type protoRow interface {
 	proto.Message
@@ -132,7 +155,7 @@ var sessionKind = rowKind(
 			emit(keyPart(a.GetNamespace()) + keyPart(a.GetName()))
 		}
 	},
-)
+).chargedTo(sessionTenant)
 
 var interceptKind = rowKind(
 	TableIntercepts,
@@ -147,7 +170,7 @@ var interceptKind = rowKind(
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsByWorkload
 		emit(keyPart(row.GetSpec().GetNamespace()) + keyPart(row.GetSpec().GetWorkload()))
 	},
-)
+).chargedTo(interceptTenant)
 
 var nodeKind = rowKind(
 	TableNodes,
@@ -180,7 +203,7 @@ var workloadKind = rowKind(
 			}
 		}
 	},
-)
+).chargedTo(workloadTenant)
 
 var identityKind = rowKind(
 	TableIdentities,

@@ -61,7 +61,7 @@ func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 
 // removeServer deletes a server that has left the Raft configuration.
 func (t *tx) removeServer(op *commandv1.RemoveServer) *commandv1.Result {
-	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleServer {
+	if role, _ := RoleOf(t.cmd.GetIdentity()); role != roleServer {
 		if res := t.operatorOnly("cluster membership"); res != nil {
 			return res
 		}

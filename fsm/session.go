@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -33,6 +34,7 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 			"namespace", info.GetNamespace()),
 		t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), "sessionsPerIdentity"),
 		t.checkCompatSessions(op),
+		t.checkTenantBytes(tenant.Of(t.cmd.GetIdentity()), forUsers),
 	); res != nil {
 		return res
 	}

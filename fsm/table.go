@@ -70,6 +70,8 @@ type kind[R any] struct {
 	revisions func(R) (create, modify uint64)
 	// index has one function per secondary index, which emits a row's key prefixes.
 	index []func(row R, emit func(prefix string))
+	// tenant, if set, returns the tenant that a row's size counts against, or "".
+	tenant func(R) string
 	// silent suppresses events.
 	silent bool
 }
@@ -89,6 +91,8 @@ type table[R any] struct {
 	kind    *kind[R]
 	rows    *btree.Map[string, *stored]
 	indexes [maxIndexes]*btree.Map[string, string]
+	// usage holds the bytes of each tenant that has rows. It changes with rows.
+	usage *btree.Map[string, int]
 
 	// dirty and dirtyIndex track changes since the last publish.
 	dirty      bool
@@ -96,7 +100,7 @@ type table[R any] struct {
 }
 
 func newTable[R any](k *kind[R]) table[R] {
-	t := table[R]{kind: k, rows: btree.NewMap[string, *stored](0)}
+	t := table[R]{kind: k, rows: btree.NewMap[string, *stored](0), usage: btree.NewMap[string, int](0)}
 	for i := range k.index {
 		t.indexes[i] = btree.NewMap[string, string](0)
 	}
@@ -124,6 +128,8 @@ func (t *table[R]) set(e *encoder, total *sum, key string, row R) (s, old *store
 		total.sub(old.sum)
 	}
 	t.reindex(key, old, s)
+	t.charge(s, 1)
+	t.charge(old, -1)
 	return s, old
 }
 
@@ -136,6 +142,7 @@ func (t *table[R]) remove(total *sum, key string) *stored {
 	t.dirty = true
 	total.sub(old.sum)
 	t.reindex(key, old, nil)
+	t.charge(old, -1)
 	return old
 }
 
@@ -164,9 +171,9 @@ func (t *table[R]) reindex(key string, old, s *stored) {
 // publish returns an immutable view of the table. It shares unchanged trees with
 // prev, so that Diff can skip them by comparing pointers.
 func (t *table[R]) publish(prev *table[R]) table[R] {
-	pub := table[R]{kind: t.kind, rows: prev.rows, indexes: prev.indexes}
+	pub := table[R]{kind: t.kind, rows: prev.rows, indexes: prev.indexes, usage: prev.usage}
 	if t.dirty {
-		pub.rows = t.rows.Copy()
+		pub.rows, pub.usage = t.rows.Copy(), t.usage.Copy()
 		t.dirty = false
 	}
 	for i := range t.kind.index {
@@ -177,6 +184,17 @@ func (t *table[R]) publish(prev *table[R]) table[R] {
 	}
 	return pub
 }
+
+// fork turns the copy of a published table into a working one that shares its nodes.
+func (t *table[R]) fork() {
+	t.rows, t.usage = forkTree(*t.rows), forkTree(*t.usage)
+	for i := range t.kind.index {
+		t.indexes[i] = forkTree(*t.indexes[i])
+	}
+}
+
+// forkTree takes a published tree by value, because Copy writes to its receiver.
+func forkTree[V any](tree btree.Map[string, V]) *btree.Map[string, V] { return tree.Copy() }
 
 // all yields the rows in key order.
 func (t *table[R]) all(yield func(R) bool) {

@@ -51,10 +51,8 @@ func (t *tx) execute(op *applier) *commandv1.Result {
 	res := t.checkAndApply(op)
 	if !res.GetRepeated() {
 		res.Revision = t.revision()
-		if op != nil {
-			t.audit(op, res)
-		}
 	}
+	t.audit(op, res)
 	return res
 }
 

@@ -190,7 +190,7 @@ func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 	if res != nil {
 		return res
 	}
-	if role, _ := roleOf(t.cmd.GetIdentity()); role != "" && role != roleOperator {
+	if role, _ := RoleOf(t.cmd.GetIdentity()); role != "" && role != roleOperator {
 		for _, row := range rows {
 			if res := t.checkAgentsUnused(session, row); res != nil {
 				return res

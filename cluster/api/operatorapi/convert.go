@@ -45,6 +45,8 @@ func ToLimits(l *commandv1.Limits) *operatorv1.Limits {
 		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
 		Nodes:                  l.GetNodes(),
 		AgentsPerNode:          l.GetAgentsPerNode(),
+		StateBytesPerTenant:    l.GetStateBytesPerTenant(),
+		WriteBytesPerTenant:    l.GetWriteBytesPerTenant(),
 	}
 }
 
@@ -65,6 +67,8 @@ func fromLimits(l *operatorv1.Limits) *commandv1.Limits {
 		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
 		Nodes:                  l.GetNodes(),
 		AgentsPerNode:          l.GetAgentsPerNode(),
+		StateBytesPerTenant:    l.GetStateBytesPerTenant(),
+		WriteBytesPerTenant:    l.GetWriteBytesPerTenant(),
 	}
 }
 

@@ -28,14 +28,17 @@ func Of(uri string) string {
 	}
 	if account, ok := strings.CutPrefix(name, "k8s:system:serviceaccount:"); ok {
 		namespace, _, _ := strings.Cut(account, ":")
-		return "namespace " + namespace
+		return Namespace(namespace)
 	}
 	if user, ok := strings.CutPrefix(name, "k8s:"); ok {
 		return "user " + user
 	}
 	if role == "agent" {
 		namespace, _, _ := strings.Cut(name, "/")
-		return "namespace " + namespace
+		return Namespace(namespace)
 	}
 	return role + " " + name
 }
+
+// Namespace returns the tenant that controls a Kubernetes namespace.
+func Namespace(name string) string { return "namespace " + name }

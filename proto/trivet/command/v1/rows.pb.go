@@ -2751,8 +2751,12 @@ type Limits struct {
 	WorkloadsPerNode uint32 `protobuf:"varint,8,opt,name=workloads_per_node,json=workloadsPerNode,proto3" json:"workloads_per_node,omitempty"`
 	Nodes            uint32 `protobuf:"varint,9,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	AgentsPerNode    uint32 `protobuf:"varint,10,opt,name=agents_per_node,json=agentsPerNode,proto3" json:"agents_per_node,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The size of a tenant's sessions, intercepts and Kubernetes workloads.
+	StateBytesPerTenant uint64 `protobuf:"varint,11,opt,name=state_bytes_per_tenant,json=stateBytesPerTenant,proto3" json:"state_bytes_per_tenant,omitempty"`
+	// The bytes per second that one server proposes for a tenant.
+	WriteBytesPerTenant uint64 `protobuf:"varint,12,opt,name=write_bytes_per_tenant,json=writeBytesPerTenant,proto3" json:"write_bytes_per_tenant,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Limits) Reset() {
@@ -2851,6 +2855,20 @@ func (x *Limits) GetNodes() uint32 {
 func (x *Limits) GetAgentsPerNode() uint32 {
 	if x != nil {
 		return x.AgentsPerNode
+	}
+	return 0
+}
+
+func (x *Limits) GetStateBytesPerTenant() uint64 {
+	if x != nil {
+		return x.StateBytesPerTenant
+	}
+	return 0
+}
+
+func (x *Limits) GetWriteBytesPerTenant() uint64 {
+	if x != nil {
+		return x.WriteBytesPerTenant
 	}
 	return 0
 }
@@ -3984,7 +4002,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\bexported\x18\x06 \x01(\x04R\bexported\x12\x18\n" +
 	"\adropped\x18\a \x01(\x04R\adropped\x12*\n" +
 	"\x11dropped_at_export\x18\b \x01(\x04R\x0fdroppedAtExport\x12%\n" +
-	"\x0edropped_source\x18\t \x01(\tR\rdroppedSource\"\x92\x03\n" +
+	"\x0edropped_source\x18\t \x01(\tR\rdroppedSource\"\xfc\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -3997,7 +4015,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x12workloads_per_node\x18\b \x01(\rR\x10workloadsPerNode\x12\x14\n" +
 	"\x05nodes\x18\t \x01(\rR\x05nodes\x12&\n" +
 	"\x0fagents_per_node\x18\n" +
-	" \x01(\rR\ragentsPerNode\"\xd0\x02\n" +
+	" \x01(\rR\ragentsPerNode\x123\n" +
+	"\x16state_bytes_per_tenant\x18\v \x01(\x04R\x13stateBytesPerTenant\x123\n" +
+	"\x16write_bytes_per_tenant\x18\f \x01(\x04R\x13writeBytesPerTenant\"\xd0\x02\n" +
 	"\x06KeyRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +

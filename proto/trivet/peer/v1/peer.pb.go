@@ -51,7 +51,9 @@ type ServerInfo struct {
 	// Version of the state schema.
 	Schema uint32 `protobuf:"varint,10,opt,name=schema,proto3" json:"schema,omitempty"`
 	// IDs of the server's seal keys.
-	SealKeys      []string `protobuf:"bytes,11,rep,name=seal_keys,json=sealKeys,proto3" json:"seal_keys,omitempty"`
+	SealKeys []string `protobuf:"bytes,11,rep,name=seal_keys,json=sealKeys,proto3" json:"seal_keys,omitempty"`
+	// Whether the server's disk is full, so that its log uses the reserve.
+	DiskFull      bool `protobuf:"varint,12,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -161,6 +163,13 @@ func (x *ServerInfo) GetSealKeys() []string {
 		return x.SealKeys
 	}
 	return nil
+}
+
+func (x *ServerInfo) GetDiskFull() bool {
+	if x != nil {
+		return x.DiskFull
+	}
+	return false
 }
 
 // HelloRequest is the request of Hello.
@@ -2379,7 +2388,7 @@ var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x19trivet/node/v1/node.proto\x1a trivet/operator/v1/support.proto\"\xab\x02\n" +
+	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x19trivet/node/v1/node.proto\x1a trivet/operator/v1/support.proto\"\xc8\x02\n" +
 	"\n" +
 	"ServerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -2394,7 +2403,8 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x0fcommand_version\x18\t \x01(\rR\x0ecommandVersion\x12\x16\n" +
 	"\x06schema\x18\n" +
 	" \x01(\rR\x06schema\x12\x1b\n" +
-	"\tseal_keys\x18\v \x03(\tR\bsealKeys\"B\n" +
+	"\tseal_keys\x18\v \x03(\tR\bsealKeys\x12\x1b\n" +
+	"\tdisk_full\x18\f \x01(\bR\bdiskFull\"B\n" +
 	"\fHelloRequest\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xb7\x01\n" +
 	"\rHelloResponse\x122\n" +

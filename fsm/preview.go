@@ -1,0 +1,58 @@
+package fsm
+
+import (
+	"cmp"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/auth/tenant"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// A Preview tells what a command would do to a state.
+type Preview struct {
+	// Result is meaningful only if Writes is false, or as a rejection.
+	Result *commandv1.Result
+	// Writes reports that the command would change a row or add an audit record. It does
+	// not consider the meta row, which only operators and servers change.
+	Writes bool
+	// Tenant is the tenant of the first row that the command would store, or else that of
+	// the caller.
+	Tenant string
+}
+
+// previewID stands in for the ID that the leader stamps.
+const previewID = "preview"
+
+var previewEncoders = sync.Pool{New: func() any { return newEncoder() }}
+
+// Preview applies cmd, as of now in Unix nanoseconds, to a private copy of r. It modifies
+// neither, and its cost does not depend on the size of r. It returns an
+// [*UnknownCommandError] for an unsupported command.
+func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
+	op, err := applierOf(r.position, 0, cmd, CommandVersion)
+	if err != nil {
+		return Preview{}, err
+	}
+	cmd = proto.CloneOf(cmd)
+	cmd.Time, cmd.StampedId = now, cmp.Or(cmd.GetStampedId(), previewID)
+	work := *r
+	work.tables, work.meta, work.bounds, work.shares = r.tables.fork(), edit(r.meta), defaultBounds, map[string]share{}
+	work.revision++
+	work.meta.Time = max(work.meta.GetTime(), now)
+	t := &tx{work: &work, enc: previewEncoders.Get().(*encoder), cmd: cmd}
+	defer previewEncoders.Put(t.enc)
+
+	res := t.checkAndApply(op)
+	_, record := t.planAudit(op, res)
+	if !res.GetRepeated() {
+		res.Revision = r.revision
+	}
+	p := Preview{Result: res, Writes: len(t.events) > 0 || record.action != ""}
+	for _, e := range t.events {
+		p.Tenant = cmp.Or(p.Tenant, tenantOfEvent(e))
+	}
+	p.Tenant = cmp.Or(p.Tenant, tenant.Of(cmd.GetIdentity()))
+	return p, nil
+}

@@ -1,0 +1,84 @@
+package fsm
+
+import (
+	"trivet/internal/auth/tenant"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// rowOverhead approximates the memory of a row beyond its encoding, in bytes. It makes the
+// limit on a tenant's bytes bound the number of its rows too.
+const rowOverhead = 1024
+
+// sessionTenant charges an agent to its pod's namespace, which chose the environment.
+func sessionTenant(row *commandv1.SessionRow) string {
+	if agent := row.GetAgent(); agent != nil {
+		return tenant.Namespace(agent.GetNamespace())
+	}
+	return tenant.Of(row.GetIdentity())
+}
+
+func interceptTenant(row *commandv1.InterceptRow) string { return tenant.Of(row.GetIdentity()) }
+
+// workloadTenant charges only for Kubernetes workloads. The others are stored because an
+// operator gave them to a node, and workloadsPerNode bounds them.
+func workloadTenant(row *commandv1.WorkloadRow) string {
+	if row.GetKubernetes() == nil {
+		return ""
+	}
+	return tenant.Namespace(row.GetNamespace())
+}
+
+// tenantOfEvent returns the tenant of the row that e stores, or "".
+func tenantOfEvent(e Event) string {
+	switch row := e.New.(type) {
+	case *commandv1.SessionRow:
+		return sessionTenant(row)
+	case *commandv1.InterceptRow:
+		return interceptTenant(row)
+	case *commandv1.WorkloadRow:
+		return workloadTenant(row)
+	}
+	return ""
+}
+
+func (k *kind[R]) chargedTo(tenantOf func(R) string) *kind[R] {
+	k.tenant = tenantOf
+	return k
+}
+
+// charge adds (sign 1) or subtracts (sign -1) the size of s, which may be nil.
+func (t *table[R]) charge(s *stored, sign int) {
+	if s == nil || t.kind.tenant == nil {
+		return
+	}
+	name := t.kind.tenant(s.row.(R))
+	used := t.usedBy(name) + sign*(s.size+rowOverhead)
+	if used == 0 {
+		t.usage.Delete(name)
+		return
+	}
+	t.usage.Set(name, used)
+}
+
+func (t *table[R]) usedBy(name string) int {
+	used, _ := t.usage.Get(name)
+	return used
+}
+
+// Multiples of stateBytesPerTenant at which a tenant's rows stop growing. Work that a
+// user began below the limit can be completed above it.
+const (
+	forUsers = 1
+	forPods  = 2
+)
+
+// checkTenantBytes rejects a command that adds to a tenant which is at factor times its
+// limit. The last accepted command may exceed that by its own size.
+func (t *tx) checkTenantBytes(name string, factor uint64) *commandv1.Result {
+	used := t.work.sessions.usedBy(name) + t.work.intercepts.usedBy(name) + t.work.workloads.usedBy(name)
+	limit := t.work.limits.GetStateBytesPerTenant()
+	if uint64(used)/factor < limit {
+		return nil
+	}
+	return overLimit("stateBytesPerTenant", "the sessions, intercepts and workloads of %s have reached their limit of %d bytes", name, limit)
+}

@@ -1,0 +1,105 @@
+package fsm
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+func serviceAccount(namespace string, i int) string {
+	return fmt.Sprintf("spiffe://c/client/k8s:system:serviceaccount:%s:sa-%d", namespace, i)
+}
+
+func (r *fixture) limitTenants(limit uint64) {
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_SetLimits{SetLimits: &commandv1.SetLimits{Limits: &commandv1.Limits{StateBytesPerTenant: limit}}}})
+}
+
+// fill applies commands until one is rejected for the tenant's size, and returns how many were not.
+func (r *fixture) fill(t *testing.T, next func(i int) *commandv1.Command) int {
+	t.Helper()
+	for i := range 100 {
+		res := r.applyOne(next(i))
+		if strings.Contains(res.GetHint(), "stateBytesPerTenant") {
+			return i
+		}
+		if res.GetCode() != commandv1.Code_CODE_OK {
+			t.Fatal(res)
+		}
+	}
+	t.Fatal("the tenant has no limit")
+	return 0
+}
+
+func TestServiceAccountsShareTheirNamespacesState(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	r.limitTenants(10 * rowOverhead)
+	arrive := func(namespace string, i int) *commandv1.Command {
+		c := cmdArriveClient("a")
+		c.Identity, c.StampedId = serviceAccount(namespace, i), fmt.Sprint(namespace, i)
+		return c
+	}
+	if n := r.fill(t, func(i int) *commandv1.Command { return arrive("evil", i) }); n < 8 || n > 10 {
+		t.Errorf("the namespace opened %d sessions, want 8 to 10", n)
+	}
+	r.mustApply(arrive("shop", 0))
+
+	var snapshot bytes.Buffer
+	if _, err := r.m.Snapshot().WriteTo(&snapshot); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.m.Restore(&snapshot); err != nil {
+		t.Fatal(err)
+	}
+	if res := r.applyOne(arrive("evil", 99)); res.GetCode() != commandv1.Code_CODE_RESOURCE_EXHAUSTED {
+		t.Errorf("after a restore: %v", res)
+	}
+	r.mustApply(cmdDepart("evil0"))
+	r.mustApply(arrive("evil", 99))
+}
+
+// A small request makes a node store a large environment, once for each pod and intercept.
+func TestEnvironmentsCountAgainstTheirTenant(t *testing.T) {
+	t.Parallel()
+	const size = 100 << 10
+	r := newFixture(t, Options{})
+	r.limitTenants(2 * size)
+	r.identity = "spiffe://c/client/alice"
+	agents := r.fill(t, func(i int) *commandv1.Command {
+		c := cmdArriveAgent(agentInfo("echo", fmt.Sprint(i)))
+		c.GetArriveAgent().SealedEnvironments = make([]byte, size)
+		return c
+	})
+	session := r.mustApply(cmdArriveClient("a")).GetSession().GetId()
+	for i := range int32(10) {
+		r.mustApply(cmdCreate(session, interceptSpec("a", fmt.Sprint(i), "echo", 8000+i)))
+	}
+	reviews := r.fill(t, func(i int) *commandv1.Command {
+		c := cmdReview(agentPrefix+"0", InterceptID(session, fmt.Sprint(i)), commandv1.Disposition_DISPOSITION_ACTIVE)
+		c.GetReviewIntercept().SealedEnvironment = make([]byte, size)
+		return c
+	})
+	if agents != 4 || reviews != 4 {
+		t.Errorf("stored %d agents and %d reviews, want 4 of each", agents, reviews)
+	}
+	if res := r.applyOne(cmdCreate(session, interceptSpec("a", "more", "echo", 9000))); res.GetCode() != commandv1.Code_CODE_RESOURCE_EXHAUSTED {
+		t.Errorf("another intercept: %v", res)
+	}
+}
+
+func TestServiceAccountsShareTheirNamespacesResults(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	r.m.work.bounds.tenantWriters = 4
+	for i := range 10 {
+		c := withRequest(cmdDepart("none"), "client/w", 1, 1)
+		c.Identity = serviceAccount("evil", i)
+		r.mustApply(c)
+	}
+	if n := r.m.Root().Len(TableDedupe); n != 4 {
+		t.Errorf("the namespace has %d writers, want 4", n)
+	}
+}
