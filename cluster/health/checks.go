@@ -32,16 +32,18 @@ type Disk interface {
 func CheckDisk(d Disk) Check {
 	stats := d.DiskStats()
 	c := Check{Name: "disk", Level: OK, Message: fmt.Sprintf("%d MiB of %d MiB free", stats.FreeBytes>>20, stats.TotalBytes>>20)}
+	// Operators need a server that still writes to its reserve for the repair.
+	c.StaysReady = true
 	for i, p := range d.DiskProblems() {
 		if i == 0 {
 			c.Level, c.Message, c.Hint = Warning, p.Message, p.Hint
 		} else {
 			c.Message += "; " + p.Message
 		}
-		full := stats.TotalBytes > 0 && stats.FreeBytes == 0
-		if full || p.Hung {
+		if p.Full || p.Hung || p.Failed {
 			c.Level = Critical
 		}
+		c.StaysReady = c.StaysReady && !p.Hung && !p.Failed
 	}
 	return c
 }

@@ -12,19 +12,30 @@ import (
 	"syscall"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
+	"trivet/internal/errs"
 )
 
 // ErrInUse means that a process has the directory open.
 var ErrInUse = errors.New("the data directory is in use: stop the server first")
 
 // Recover backs up dir, forces its configuration to members and returns the
-// backup's path. See [replica.Recover] for the data that may be lost.
+// backup's path, which is beside dir if there is room. See [replica.Recover] for the data that may be lost.
 func Recover(ctx context.Context, dir string, members []replica.Member, now time.Time) (backup string, err error) {
 	dir = filepath.Clean(dir)
 	backup = dir + ".backup-" + now.UTC().Format("20060102T150405Z")
-	if err := copyDataDir(ctx, dir, backup); err != nil {
+	err = copyDataDir(ctx, dir, backup)
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		// A full disk may be the reason for the recovery.
+		backup = filepath.Join(os.TempDir(), "trivet-"+filepath.Base(backup))
+		if err := copyDataDir(ctx, dir, backup); err != nil {
+			return "", errs.Errorf(codes.ResourceExhausted, "%w", err).WithHint("set TMPDIR to a directory with room for a copy of %s", dir)
+		}
+	} else if err != nil {
 		return "", err
 	}
 	if err := replica.Recover(dir, members); err != nil {
@@ -81,10 +92,10 @@ func copyDataDir(ctx context.Context, from, to string) (err error) {
 		switch {
 		case d.IsDir():
 			return os.Mkdir(target, 0o700)
-		case d.Type().IsRegular():
+		case d.Type().IsRegular() && d.Name() != logstore.ReserveFile:
 			return copyFile(path, target)
 		}
-		return nil // sockets and the like hold no state
+		return nil // the reserve, sockets and the like hold no state
 	})
 	if err != nil {
 		return errors.Join(fmt.Errorf("copy the data directory: %w", err), os.RemoveAll(to))

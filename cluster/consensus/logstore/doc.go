@@ -5,6 +5,7 @@
 //   - Every entry and stable value has a checksum. Corrupt data never reaches Raft.
 //   - A write that misses its deadline is fatal, because it may still complete.
 //   - Errors on which Raft would panic go to the callback of [Store.Serve] instead.
+//   - A write that finds the disk full gets space from a reserve.
 //   - A corrupt or locked directory is rejected before it is modified.
 //
 // All methods are safe for concurrent use, but only one goroutine at a time may

@@ -80,18 +80,19 @@ func (s *Store) endWrite(p *pendingWrite) time.Duration {
 	return time.Since(p.start)
 }
 
-// oldestWrite returns the start of the oldest write in progress, or the zero time.
-func (s *Store) oldestWrite() time.Time {
+// Stalled returns the age of the oldest write in progress, or 0.
+func (s *Store) Stalled() (age time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var t time.Time
 	for p := range s.inFlight {
-		if t.IsZero() || p.start.Before(t) {
-			t = p.start
-		}
+		age = max(age, time.Since(p.start))
 	}
-	return t
+	return age
 }
+
+// Abort disables the store because a write of the caller's failed that Raft depends on. Like
+// the store's own fatal errors, it returns only before [Store.Serve].
+func (s *Store) Abort(item string, err error) error { return s.fatalWrite(item, err) }
 
 // fail disables the store. Only the first error is kept.
 func (s *Store) fail(err error) {

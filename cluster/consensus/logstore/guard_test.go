@@ -229,6 +229,7 @@ func TestFullDiskIsNotFatal(t *testing.T) {
 	if _, err := runGoroutine(func() error { return s.StoreLogs(entries(1, 1)) }); err != nil {
 		t.Fatal(err)
 	}
+	s.space.refresh() // restores the reserve
 	if ok, message := s.Healthy(); !ok {
 		t.Errorf("after a write that succeeded: %s", message)
 	}

@@ -11,13 +11,16 @@ import (
 type Problem struct {
 	// Message and Hint are one-line descriptions of the symptom and the remedy.
 	Message, Hint string
-	// Hung is set if the file system does not respond.
-	Hung bool
+	// Hung is set if the file system does not respond, and Failed if the last write to the
+	// log failed.
+	Hung, Failed bool
+	// Full is set if the disk lacks the space that the server needs.
+	Full bool
 }
 
 const (
-	// The disk is nearly full below either limit. Raft needs space for a snapshot and
-	// the entries written meanwhile.
+	// The disk is nearly full below either limit, the first at most a quarter of it.
+	// Raft needs space for a snapshot and the entries written meanwhile.
 	minFreeBytes   = 64 << 20
 	minFreePercent = 5
 	// meanTTL is how long the mean latency stays valid after the last write.
@@ -28,45 +31,52 @@ const (
 	sampleTimeout  = 10 * time.Second
 )
 
+// hungShare is the part of the deadline after which a write in progress counts as hung.
+const hungShare = 5
+
 // Problems returns the current problems, most severe first. It performs no I/O.
 func (s *Store) Problems() []Problem {
 	var out []Problem
-	add := func(hint, format string, args ...any) {
-		out = append(out, Problem{Message: fmt.Sprintf(format, args...), Hint: hint})
+	add := func(p Problem, format string, args ...any) {
+		p.Message = fmt.Sprintf(format, args...)
+		out = append(out, p)
 	}
 	dir := s.cfg.Dir
 	if err := s.failed(); err != nil {
-		add("this server is about to exit", "%v", err)
+		add(Problem{Hint: "this server is about to exit", Failed: true}, "%v", err)
 	}
 	now := time.Now()
 	s.metrics.mu.Lock()
 	mean, last, lastErr := s.metrics.mean, s.metrics.last, s.metrics.lastErr
 	s.metrics.mu.Unlock()
 	fullHint := fmt.Sprintf("free up space on the file system of %s", dir)
+	errorHint := fmt.Sprintf("check the kernel log for errors of the disk under %s", dir)
 	switch {
 	case isFull(lastErr):
-		add(fullHint, "last log write failed: %v", lastErr)
+		add(Problem{Hint: fullHint, Full: true, Failed: true}, "last log write failed: %v", lastErr)
 	case lastErr != nil:
-		add(fmt.Sprintf("check the kernel log for errors of the disk under %s", dir), "last log write failed: %v", lastErr)
+		add(Problem{Hint: errorHint}, "last log write failed: %v", lastErr)
 	}
-	sample := s.space.sample()
+	sample, stalled := s.space.sample(), s.Stalled()
 	switch late := now.Sub(sample.at); {
-	case late > sampleTimeout:
-		add(fmt.Sprintf("the disk under %s is not responding", dir), "the file system of %s has not responded for %s", dir, late.Round(time.Second))
-		out[len(out)-1].Hung = true
+	case late > sampleTimeout, stalled > s.cfg.Deadline/hungShare:
+		add(Problem{Hint: errorHint, Hung: true}, "the file system of %s has not responded for %s", dir, max(late-sampleInterval, stalled).Round(time.Second))
+	case s.Full():
+		add(Problem{Hint: fullHint, Full: true}, "no space left on device: %d MiB of %d MiB are free on the file system of %s, and the log is using its reserve",
+			sample.free>>20, sample.total>>20, dir)
 	case sample.err != nil:
-		add(fmt.Sprintf("the file system of %s must be mounted and readable", dir), "statfs %s: %v", dir, sample.err)
+		add(Problem{Hint: fmt.Sprintf("the file system of %s must be mounted and writable", dir)}, "%v", sample.err)
 	case sample.nearlyFull():
-		add(fullHint, "%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
+		add(Problem{Hint: fullHint, Full: sample.free == 0}, "%d MiB of %d MiB are free on the file system of %s", sample.free>>20, sample.total>>20, dir)
 	}
 	slow := "check for other load on the disk; the log needs syncs within a few milliseconds"
-	if t := s.oldestWrite(); !t.IsZero() && now.Sub(t) > s.cfg.Slow && now.Sub(t) > mean {
+	if stalled > s.cfg.Slow && stalled > mean {
 		// A write that hangs is not yet part of the mean.
-		mean, last = now.Sub(t), now
+		mean, last = stalled, now
 	}
 	// An idle log has no new writes to correct the mean, so it expires.
 	if mean > s.cfg.Slow && now.Sub(last) < meanTTL {
-		add(slow, "writes to the log in %s take %s", dir, mean.Round(time.Millisecond))
+		add(Problem{Hint: slow}, "writes to the log in %s take %s", dir, mean.Round(time.Millisecond))
 	}
 	return out
 }
@@ -80,7 +90,7 @@ type sample struct {
 }
 
 func (x sample) nearlyFull() bool {
-	return x.free < minFreeBytes || x.free*100 < x.total*minFreePercent
+	return x.free < min(minFreeBytes, x.total/4) || x.free*100 < x.total*minFreePercent
 }
 
 // A spaceMonitor samples disk usage in the background, because statfs can hang.
@@ -135,11 +145,20 @@ func (s *spaceMonitor) close() {
 	}
 }
 
-// sampleDisk measures the file system and the log.
+// sampleDisk measures the disk and maintains the reserve.
 func (s *Store) sampleDisk() sample {
+	x := s.measure()
+	if x.err == nil {
+		x.err = s.reserve.refill(x.free, x.total, !s.cfg.NoSync)
+	}
+	return x
+}
+
+// measure returns the size of the file system and of the log.
+func (s *Store) measure() sample {
 	var fs syscall.Statfs_t
 	if err := syscall.Statfs(s.cfg.Dir, &fs); err != nil {
-		return sample{err: err}
+		return sample{err: fmt.Errorf("statfs %s: %w", s.cfg.Dir, err)}
 	}
 	x := sample{free: fs.Bavail * uint64(fs.Bsize), total: fs.Blocks * uint64(fs.Bsize)}
 	// The size is informational, so errors are ignored.

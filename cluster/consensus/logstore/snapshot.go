@@ -229,10 +229,29 @@ func (s *Snapshots) Problems() []Problem {
 	case errors.Is(err, ErrCorrupt):
 		return []Problem{{Message: err.Error(), Hint: "check the kernel log for disk errors; the next successful snapshot replaces this one"}}
 	case isFull(err):
-		return []Problem{{Message: err.Error(), Hint: "free up space on the file system of " + s.dir}}
+		return []Problem{{Message: err.Error(), Hint: "free up space on the file system of " + s.dir, Full: true}}
 	default:
 		return []Problem{{Message: err.Error(), Hint: "check the kernel log for disk errors"}}
 	}
+}
+
+// Latest returns the description of the newest snapshot, or nil.
+func (s *Snapshots) Latest() *raft.SnapshotMeta {
+	if all, err := s.List(); err == nil && len(all) > 0 {
+		return all[0]
+	}
+	return nil
+}
+
+// DropOlder deletes all snapshots but the newest, which makes room for the next one.
+func (s *Snapshots) DropOlder() error {
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
+	ids, err := s.ids()
+	for i := 1; i < len(ids); i++ {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, ids[i])))
+	}
+	return err
 }
 
 // Close waits for background verification. Snapshots remain readable.

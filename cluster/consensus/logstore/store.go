@@ -19,6 +19,8 @@ type Store struct {
 	cache     *cache
 	metrics   *metrics
 	space     *spaceMonitor
+	reserve   *reserve
+	sizes     sizes
 	closeOnce sync.Once
 	closeErr  error
 
@@ -68,12 +70,16 @@ func Open(cfg Config) (*Store, error) {
 func newStore(cfg Config, b backend) (*Store, error) {
 	s := &Store{
 		cfg: cfg, backend: b, cache: newCache(cfg.CacheEntries, cfg.CacheBytes), metrics: newMetrics(),
-		inFlight: make(map[*pendingWrite]struct{}),
+		reserve: newReserve(cfg.Dir), inFlight: make(map[*pendingWrite]struct{}),
 	}
 	if err := s.verify(); err != nil {
 		return nil, errors.Join(err, s.backend.Close())
 	}
 	s.space = watchSpace(s.sampleDisk)
+	if x := s.space.sample(); x.total > 0 && x.free < releaseStep {
+		// Raft creates a file at startup.
+		s.reserve.release(releaseStep, 0)
+	}
 	return s, nil
 }
 
@@ -194,6 +200,9 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	s.truncated = false
 	s.mu.Unlock()
 	s.cache.add(logs)
+	for _, l := range logs {
+		s.sizes.add(l)
+	}
 	return nil
 }
 
@@ -208,6 +217,7 @@ func (s *Store) DeleteRange(first, last uint64) error {
 	if err != nil {
 		return fmt.Errorf("remove log entries %d to %d from %s: %w", first, last, s.backend.file(), err)
 	}
+	s.sizes.remove(first, last)
 	if last >= end {
 		s.mu.Lock()
 		s.truncated = true
@@ -225,7 +235,7 @@ func (s *Store) write(op string, do func() error) error {
 		return s.abort(err)
 	}
 	p := s.beginWrite()
-	err := catchPanic(do)
+	err := s.withReserve(func() error { return catchPanic(do) })
 	s.metrics.observeWrite(op, s.endWrite(p), err)
 	if failure := s.failed(); failure != nil {
 		return s.abort(failure)

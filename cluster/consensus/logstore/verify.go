@@ -3,13 +3,14 @@ package logstore
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/hashicorp/raft"
 )
 
-// verify reads every entry and stable value. Gaps are allowed, because installing a
-// snapshot can skip indexes. Raft itself checks that all entries after the latest
-// snapshot exist.
+// verify reads every entry and stable value, and records the sizes.
+// Gaps are allowed, because installing a snapshot can skip indexes. Raft itself checks
+// that all entries after the latest snapshot exist.
 func (s *Store) verify() error {
 	for _, key := range stableKeys {
 		if _, err := s.Get([]byte(key)); err != nil {
@@ -29,6 +30,7 @@ func (s *Store) verify() error {
 	}
 	// From the end, where damage matters most.
 	missing, term := 0, ^uint64(0)
+	defer func() { slices.Reverse(s.sizes.entries) }()
 	for i := last; i >= first; i-- {
 		var l raft.Log
 		err := s.read(i, &l)
@@ -46,6 +48,8 @@ func (s *Store) verify() error {
 			return corrupt(s.backend.file(), fmt.Sprintf("log entry %d", i), err)
 		}
 		term = l.Term
+		s.sizes.entries = append(s.sizes.entries, sizedEntry{i, int64(entrySize(&l))})
+		s.sizes.total += int64(entrySize(&l))
 	}
 	return nil
 }

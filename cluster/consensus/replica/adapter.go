@@ -24,6 +24,8 @@ type adapter struct {
 	// tracked identifies the commands that a restored snapshot supersedes. It is nil
 	// in offline tools.
 	tracked *trackedLog
+	// restored is called after Raft has restored a snapshot. It may be nil.
+	restored func()
 
 	// mu serializes Raft's calls with swap and applyThrough.
 	mu sync.Mutex
@@ -99,6 +101,9 @@ func (a *adapter) Restore(r io.ReadCloser) error {
 		// Raft stores nothing during a restore. Commands stored earlier are either in
 		// the snapshot or discarded, so readers must not wait for them.
 		a.applied.skipTo(a.tracked.reset())
+	}
+	if a.restored != nil {
+		a.restored()
 	}
 	return nil
 }

@@ -58,6 +58,14 @@ func NewBatcher(now func() int64, newID func() string) *Batcher {
 	return &Batcher{now: now, newID: newID}
 }
 
+// CheckSize returns [ErrTooLarge] if a command of n bytes cannot be proposed.
+func CheckSize(n int) error {
+	if n > maxCommandBytes {
+		return fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, n, maxCommandBytes)
+	}
+	return nil
+}
+
 // Add queues one or more commands, which stay together and in order. It stamps
 // copies, so cmds may be added again while still in flight. The error is
 // [ErrTooLarge], [ErrBusy] or [ErrClosed].
@@ -66,8 +74,8 @@ func (b *Batcher) Add(cmds []*commandv1.Command) (*Proposal, error) {
 	for i, c := range cmds {
 		pr.cmds[i] = copyEnvelope(c)
 		n := proto.Size(c)
-		if n > maxCommandBytes {
-			return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrTooLarge, n, maxCommandBytes)
+		if err := CheckSize(n); err != nil {
+			return nil, err
 		}
 		pr.size += n
 	}

@@ -200,6 +200,17 @@ func (c testCluster) follower(t testing.TB) *member {
 	return nil
 }
 
+func (c testCluster) moveLeadership(t testing.TB, to *member) {
+	t.Helper()
+	wait.Until(t, "leadership has moved", func() bool {
+		leader := c.leader(t)
+		if leader != to {
+			_ = leader.TransferLeadership(to.ID(), to.cfg.Advertise) // the next poll repeats it
+		}
+		return leader == to
+	})
+}
+
 // checkConverged waits for all live replicas to reach the leader's revision and
 // compares digests.
 func (c testCluster) checkConverged(t testing.TB) {

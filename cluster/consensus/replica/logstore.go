@@ -33,6 +33,9 @@ func (r *Replica) DiskProblems() []logstore.Problem {
 	return append(r.log.Problems(), r.snapshots.Problems()...)
 }
 
+// DiskFull reports whether the log is using the space that was reserved for a full disk.
+func (r *Replica) DiskFull() bool { return r.log.Full() }
+
 // Collector returns the log store's metrics.
 func (r *Replica) Collector() prometheus.Collector { return r.log }
 

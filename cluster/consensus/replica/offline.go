@@ -91,6 +91,9 @@ func Recover(dataDir string, members []Member) (err error) {
 	if !self {
 		return fmt.Errorf("recover: the server of %s, %s, is not among the voters", dataDir, o.id.id)
 	}
+	if o.store.Full() {
+		makeRoom(o.store, o.snaps)
+	}
 	known, err := o.listKnownServers()
 	if err == nil {
 		err = fenceDropped(dataDir, known, conf)

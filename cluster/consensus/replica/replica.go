@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,6 +50,7 @@ type Replica struct {
 	hasState  bool
 	fresh     bool
 
+	oversized  chan struct{} // signaled when the log is due for compaction
 	notify     chan bool
 	leadership chan Leadership
 	fatal      chan error
@@ -139,19 +139,20 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated,
 		clock:      new(stampClock),
 		commits:    &commitNotice{wake: make(chan struct{}, 1)},
+		oversized:  make(chan struct{}, 1),
 		notify:     make(chan bool, leaderSlots),
 		leadership: make(chan Leadership),
 		fatal:      make(chan error, 1),
 		stop:       make(chan struct{}),
 	}
-	r.tracked = &trackedLog{Store: store, stored: r.commits.noteStored}
-	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked}
+	r.tracked = &trackedLog{Store: store, stored: r.noteStored}
+	r.adapter = &adapter{machine: cfg.Machine, applied: new(waitList), fatal: r.fail, tracked: r.tracked, restored: r.dropSuperseded}
 	stable := &markingStore{StableStore: store, mark: func() error {
-		err := saveID(cfg.DataDir, identity{id: self.id})
-		if err != nil {
-			r.reportFatal(err)
-			// Raft would panic on the error, and the process is about to exit.
-			runtime.Goexit()
+		if !self.pristine {
+			return nil
+		}
+		if err := saveID(cfg.DataDir, identity{id: self.id}); err != nil {
+			return store.Abort(idFile, err) // Raft would panic on the error
 		}
 		return nil
 	}}
@@ -162,8 +163,11 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		MaxPool: transportPool, MaxRPCsInFlight: 1, Timeout: transportTimeout,
 		MsgpackUseNewTimeFormat: true, Logger: newHCLog(cfg.Logger.With("component", "raft-transport")),
 	})}
+	sender := &resendingTransport{transport: r.transport, book: book, stalled: func() bool {
+		return store.Stalled() > baseHeartbeat*time.Duration(cfg.Multiplier)
+	}}
 	err = store.Serve(r.reportFatal, func() (err error) {
-		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, resendingTransport{r.transport, book})
+		r.raft, err = raft.NewRaft(cfg.raftConfig(id, r.notify), r.adapter, r.tracked, stable, snaps, sender)
 		return err
 	})
 	if err != nil {
@@ -180,6 +184,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.wg.Add(1)
 	go r.monitor()
 	r.wg.Go(r.applyNotices)
+	r.wg.Go(r.compactLoop)
 	return r, nil
 }
 

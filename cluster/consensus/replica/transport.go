@@ -2,6 +2,8 @@ package replica
 
 import (
 	"errors"
+	"io"
+	"sync"
 	"syscall"
 	"time"
 
@@ -75,14 +77,53 @@ const resendInterval = 100 * time.Millisecond
 type resendingTransport struct {
 	transport
 	book *addressBook
+	// stalled reports that a write to the log has lasted for an election timeout.
+	stalled func() bool
+	// installed maps a server's ID to the last installation that it confirmed.
+	installed sync.Map
+}
+
+// An installation is a snapshot at index that a follower stored in a leader's term.
+type installation struct{ term, index uint64 }
+
+// InstallSnapshot implements raft.Transport.
+func (t *resendingTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
+	err := t.transport.InstallSnapshot(id, target, args, resp, data)
+	if err == nil && resp.Success {
+		t.installed.Store(id, installation{args.Term, args.LastLogIndex})
+	}
+	return err
+}
+
+// waiveCheck returns args without its previous entry if that is the end of a snapshot which
+// the follower has just confirmed. A follower whose log is longer than the snapshot would
+// compare with its log instead, refuse, and be sent the same snapshot without end. It still
+// replaces the entries that conflict with those of args.
+func (t *resendingTransport) waiveCheck(id raft.ServerID, args *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+	if last, _ := t.installed.Load(id); last != (installation{args.Term, args.PrevLogEntry}) {
+		return args
+	}
+	waived := *args
+	waived.PrevLogEntry, waived.PrevLogTerm = 0, 0
+	// The follower's entries beyond these are unverified.
+	waived.LeaderCommitIndex = min(args.LeaderCommitIndex, args.PrevLogEntry+uint64(len(args.Entries)))
+	return &waived
 }
 
 // AppendEntries implements raft.Transport. It resends a request for as long as this
 // server leads the request's term and the target is a member. Heartbeats fail as usual.
-func (t resendingTransport) AppendEntries(
+//
+// It sends nothing while the leader's disk is stalled, so that the followers elect another.
+func (t *resendingTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	heartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
+	args = t.waiveCheck(id, args)
+	for t.stalled() && t.isReplicating(id, args.Term) {
+		time.Sleep(resendInterval)
+	}
 	for attempt := 0; ; attempt++ {
 		err := t.transport.AppendEntries(id, target, args, resp)
 		if err == nil || heartbeat {
@@ -97,7 +138,7 @@ func (t resendingTransport) AppendEntries(
 	}
 }
 
-func (t resendingTransport) isReplicating(id raft.ServerID, term uint64) bool {
+func (t *resendingTransport) isReplicating(id raft.ServerID, term uint64) bool {
 	if _, err := t.book.ServerAddr(id); err != nil {
 		return false
 	}

@@ -1,0 +1,95 @@
+package replica
+
+import (
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"trivet/cluster/consensus/logstore"
+)
+
+// compactRetry is the pause after a compaction that failed. It is also how
+// soon a failed snapshot of Raft's is noticed.
+const compactRetry = time.Second
+
+// compactLoop keeps the log within its size until the replica stops. Raft itself counts
+// only entries, and one entry can be as large as thousands.
+func (r *Replica) compactLoop() {
+	tick := time.NewTicker(compactRetry)
+	defer tick.Stop()
+	wake := r.oversized
+	for {
+		select {
+		case <-wake:
+		case <-tick.C:
+		case <-r.stop:
+			return
+		}
+		wake = r.oversized
+		// Only a successful snapshot clears the problem of a failed one.
+		problems := r.snapshots.Problems()
+		if !r.log.Oversized() && len(problems) == 0 {
+			continue
+		}
+		if slices.ContainsFunc(problems, func(p logstore.Problem) bool { return p.Full }) {
+			makeRoom(r.log, r.snapshots)
+		}
+		if err := r.compact(len(problems) > 0); err != nil {
+			// Raft logs the cause, and DiskProblems reports it.
+			wake = nil
+		}
+	}
+}
+
+// compact deletes most of the applied entries, after a snapshot if they need one.
+func (r *Replica) compact(force bool) error {
+	latest := r.snapshots.Latest()
+	if force || latest == nil || latest.Index < r.cfg.Machine.Root().Position().Index {
+		if err := r.Snapshot(); err != nil {
+			return err
+		}
+		latest = r.snapshots.Latest()
+	}
+	if latest == nil {
+		return nil // nothing has been applied yet
+	}
+	return r.log.Trim(latest.Index)
+}
+
+// noteStored wakes the goroutines that wait for entries from first on.
+func (r *Replica) noteStored(first uint64) {
+	r.commits.noteStored(first)
+	if r.log.Oversized() {
+		select {
+		case r.oversized <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// makeRoom frees space for a snapshot on a full disk.
+func makeRoom(log *logstore.Store, snapshots *logstore.Snapshots) {
+	log.MakeRoom()
+	_ = snapshots.DropOlder() // if the space is missing, the snapshot reports it
+}
+
+// dropSuperseded deletes the entries up to a follower's latest snapshot, unless the log
+// leads to that snapshot (section 7 of the Raft paper). Raft would keep them, although
+// some may never have committed, and pass them on as a leader.
+func (r *Replica) dropSuperseded() {
+	if running := r.book.raft.Load(); running != nil && running.State() == raft.Leader {
+		return // the log before a restore remains useful for `operator state`
+	}
+	latest := r.snapshots.Latest()
+	first, err := r.log.FirstIndex()
+	if latest == nil || err != nil || first == 0 || first > latest.Index {
+		return
+	}
+	if l := new(raft.Log); r.log.GetLog(latest.Index, l) == nil && l.Term == latest.Term {
+		return
+	}
+	if err := r.log.DeleteRange(first, latest.Index); err != nil {
+		r.cfg.Logger.Error("failed to delete the entries that a snapshot replaces", "err", err)
+	}
+}

@@ -1,0 +1,84 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"testing"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/consensus/logstore"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// appendUncommitted extends the log of a stopped leader up to index, as the writes that it
+// accepted while it was isolated would have.
+func (m *member) appendUncommitted(t *testing.T, term, index uint64) {
+	t.Helper()
+	data, err := proto.Marshal(&commandv1.Entry{Commands: []*commandv1.Command{put("uncommitted", []byte("v"))}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store, err := logstore.Open(logstore.Config{Dir: filepath.Join(m.cfg.DataDir, raftDir), NoSync: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	last, err := store.LastIndex()
+	for i := last + 1; i <= index && err == nil; i++ {
+		err = store.StoreLog(&raft.Log{Index: i, Term: term, Type: raft.LogCommand, Data: data})
+	}
+	if err := errors.Join(err, store.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestUncommittedEntriesPastASnapshot(t *testing.T) {
+	restore := func(t *testing.T, leader *member) error {
+		var state bytes.Buffer
+		size, err := leader.machine.Snapshot().WriteTo(&state)
+		if err != nil {
+			return err
+		}
+		return leader.RestoreState(testContext(t), leader.Applied(), size, &state)
+	}
+	compact := func(_ *testing.T, leader *member) error { return leader.Snapshot() }
+	for _, tc := range []struct {
+		name     string
+		snapshot func(*testing.T, *member) error
+		excess   uint64 // of the old leader's log over the snapshot
+	}{{"restore", restore, 0}, {"restore", restore, 5}, {"compaction", compact, 5}} {
+		t.Run(fmt.Sprintf("%s+%d", tc.name, tc.excess), func(t *testing.T) {
+			c := newTestCluster(t, func(c *Config) { c.TrailingLogs = 2 })
+			old := c.leader(t)
+			old.write(t, "before", 3)
+			term := old.Term()
+			old.stop(t)
+			leader := c.leader(t)
+			leader.write(t, "during", 5)
+			if err := tc.snapshot(t, leader); err != nil {
+				t.Fatal(err)
+			}
+			snapshots, err := leader.Replica.snapshots.List()
+			if err != nil {
+				t.Fatal(err)
+			}
+			old.appendUncommitted(t, term, snapshots[0].Index+tc.excess)
+			leader.write(t, "after", 1)
+			// A new term discards the request that the leader has been resending since before the snapshot.
+			c.moveLeadership(t, c.follower(t))
+			c.moveLeadership(t, leader)
+
+			old.restart(t)
+			c.checkConverged(t)
+			// As a leader, it would pass on any entry that it still has.
+			for i := uint64(1); i <= snapshots[0].Index+tc.excess; i++ {
+				if l := new(raft.Log); old.log.GetLog(i, l) == nil && bytes.Contains(l.Data, []byte("uncommitted")) {
+					t.Errorf("uncommitted entry %d remains in the log", i)
+				}
+			}
+		})
+	}
+}
