@@ -83,7 +83,13 @@ func (s *Session) attach(ctx context.Context, conn *serverpool.Conn) (watch, err
 		}
 	}
 	id, err := s.open(ctx)
-	if err != nil {
+	if err := deferDenial(err); err != nil {
+		if errs.Code(err) == codes.PermissionDenied {
+			// A user who has lost every grant gets no new session.
+			for _, it := range s.listIntercepts(func(stage) bool { return true }) {
+				it.fail(err)
+			}
+		}
 		return w, err
 	}
 	s.renew(id, "session expired; opened a new session and recreating its intercepts")

@@ -183,6 +183,24 @@ func TestRecreateRetriesTransientErrors(t *testing.T) {
 	}
 }
 
+func TestNewSessionIsDenied(t *testing.T) {
+	t.Parallel()
+	f := fakemanager.New(t, 1)
+	s := openSession(t, dialFake(t, f, fastOptions()))
+	awaitEvent(t, s, EventConnected)
+	it := createIntercept(t, s)
+	awaitEvent(t, s, EventActive)
+	f.InjectErrors("OpenSession", errs.Errorf(codes.PermissionDenied, "no policies yet").WithMeta(errs.KeyNoPolicies, "true"))
+	f.Reset()
+	awaitEvent(t, s, EventActive)
+	f.InjectErrors("OpenSession", errs.Errorf(codes.PermissionDenied, "no policy"))
+	f.Reset()
+	receive(t, "the intercept to end", it.Done())
+	if errs.Code(it.Err()) != codes.PermissionDenied {
+		t.Errorf("Err() = %v, want the denial", it.Err())
+	}
+}
+
 func TestSessionReportsOutage(t *testing.T) {
 	t.Parallel()
 	f := fakemanager.New(t, 2)

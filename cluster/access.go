@@ -7,6 +7,7 @@ import (
 	"trivet/cluster/health/metrics"
 	"trivet/cluster/kubernetes/login"
 	"trivet/cluster/kubernetes/rbac"
+	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -20,8 +21,14 @@ func (s *Server) wireAccess(svc *services) {
 		cfg.RBAC, cfg.OwnNamespace = s.wireLogin(svc), k.Namespace
 	}
 	svc.access = grants.New(cfg)
+	s.access = svc.access
 	svc.metrics.MustRegister(metrics.Access(svc.access))
 	s.tasks = append(s.tasks, svc.access.Run)
+}
+
+// requireGrant returns an error if the caller of an RPC has no grant at all.
+func (s *Server) requireGrant(ctx context.Context, namespace string) error {
+	return s.access.RequireAny(ctx, grants.Caller(ctx), namespace)
 }
 
 // wireLogin lets Kubernetes users log in. It returns the source of their permissions.
@@ -31,7 +38,14 @@ func (s *Server) wireLogin(svc *services) *rbac.Reviewer {
 	signer := login.New(login.Config{
 		Client: client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: svc.authority.IssueLogin,
 		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
-		Audit: func(ctx context.Context, identity string, record *commandv1.RecordAudit) error {
+		Audit: func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error {
+			// A login is no RPC, so the engine cannot tell who asks.
+			switch err := s.access.RequireAny(ctx, grants.Subject{Identity: identity, User: user}, ""); {
+			case grants.IsDenied(err):
+				return nil
+			case err != nil:
+				return err
+			}
 			_, err := s.engine.Propose(ctx, identity, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}})
 			return err
 		},

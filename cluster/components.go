@@ -99,6 +99,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
 		SealKeys:    func() []string { return s.sealer.Ring().IDs() },
 		Ready:       func() error { return s.health.Ready() },
+		DiskFull:    s.replica.DiskFull,
 		ReplaceLost: cfg.ReplaceLost,
 	}
 	if in := cfg.installation(); in != nil {
@@ -113,6 +114,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	s.engine = engine.New(engine.Config{
 		Replica: integrity.Gate{Replica: s.replica, Monitor: s.monitor}, Machine: s.machine, Peers: s.pool,
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
+		RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
 	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }

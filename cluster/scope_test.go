@@ -69,12 +69,16 @@ func (f *fixture) probe(conn *grpc.ClientConn, method, namespace, workload strin
 	sess, err := m.ArriveAsClient(ctx, info)
 	must(f.t, err)
 	defer func() { must(f.t, errOf(m.Depart(ctx, sess))) }()
+	return f.call(ctx, conn, method, sess.GetSessionId(), namespace, workload)
+}
 
+// call calls an RPC and returns its first response or error as text.
+func (f *fixture) call(ctx context.Context, conn *grpc.ClientConn, method, session, namespace, workload string) string {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(method[1:], "/", ".")))
 	must(f.t, err)
 	rpc := d.(protoreflect.MethodDescriptor)
 	values := map[protoreflect.Name]string{
-		"session_id": sess.GetSessionId(), "namespace": namespace, "namespaces": namespace, "name": workload, "agent": workload,
+		"session_id": session, "namespace": namespace, "namespaces": namespace, "name": workload, "agent": workload,
 		"agents": workload, "client": "mallory", "mechanism": "tcp", "ports": "8080", "nodes": "node-1",
 	}
 	if strings.Contains(method, "/Lookup") {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/backup"
 	"trivet/cluster/blobs"
@@ -63,6 +64,7 @@ type Server struct {
 	health     *health.Checker
 
 	// Set by wireServices.
+	access       *grants.Authorizer
 	catalog      catalog.Catalog
 	relay        *relay.Relay
 	bundles      *blobs.Store

@@ -133,6 +133,34 @@ func login(role string, grants ...string) Subject {
 	return Subject{Identity: "spiffe://c/" + role + "/k8s:" + name, User: kube.NewUser(authenticationv1.UserInfo{Username: name, Groups: grants})}
 }
 
+func TestRequireAny(t *testing.T) {
+	w := newWorld(t)
+	client := func(name string) Subject { return Subject{Identity: "spiffe://c/client/" + name} }
+	w.putPolicy(&commandv1.PolicyRow{Name: "banned", Order: 1, Identities: []string{"spiffe://c/client/b-banned"}})
+	w.putPolicy(&commandv1.PolicyRow{Name: "vault", Order: 2, Namespaces: []string{"vault"}})
+	w.putPolicy(&commandv1.PolicyRow{Name: "team", Order: 3, Identities: []string{"spiffe://c/client/b*"}, Namespaces: []string{"p"}, AllowCopy: true})
+	for _, tc := range []struct {
+		sub     Subject
+		granted bool
+	}{
+		{client("bob"), true},
+		{client("b-banned"), false},
+		{client("eve"), false},
+		{login("client"), false},
+		{login("client", "other/web/copy"), true},
+		{login("viewer", "/viewer/use"), true},
+		{Subject{Identity: "spiffe://c/client/compat:x", Compat: true}, true},
+	} {
+		if err := w.RequireAny(t.Context(), tc.sub, "a"); (err == nil) != tc.granted || IsDenied(err) == tc.granted {
+			t.Errorf("RequireAny(%v) = %v, want a grant: %t", tc.sub, err, tc.granted)
+		}
+	}
+	w.down.Store(true)
+	if err := w.RequireAny(t.Context(), login("client", "other/web/copy"), "a"); err != nil {
+		t.Errorf("RequireAny() without the API server = %v, want the known binding to count", err)
+	}
+}
+
 func TestCheck(t *testing.T) {
 	w := newWorld(t)
 	w.putPolicy(&commandv1.PolicyRow{Name: "1", Identities: []string{"spiffe://c/client/*"}, Namespaces: []string{"vault"}})

@@ -45,10 +45,9 @@ func (a *Authorizer) catchUp(ctx context.Context) {
 func (a *Authorizer) Audit(ctx context.Context, sub Subject, record *commandv1.RecordAudit) {
 	record.Class, record.Subject = commandv1.AuditClass_AUDIT_CLASS_ACTION, fmt.Sprintf("%.512s", record.GetSubject())
 	key := auditKey{sub.Identity, record.GetAction(), record.GetSubject(), record.GetDenialReason()}
-	if last, ok := a.audited.Get(key); ok && time.Since(last.(time.Time)) < auditInterval {
+	if !a.isDue(key) {
 		return
 	}
-	a.audited.Add(key, time.Now())
 	// The caller must not be able to suppress the record by canceling.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaderTimeout)
 	defer cancel()
@@ -56,6 +55,15 @@ func (a *Authorizer) Audit(ctx context.Context, sub Subject, record *commandv1.R
 	if err != nil && !IsDenied(err) {
 		a.cfg.Logger.Warn("record is missing from the audit log", "identity", sub.Identity, "record", record, "err", err)
 	}
+}
+
+// isDue reports whether key has not been recorded within auditInterval, and if so restarts it.
+func (a *Authorizer) isDue(key auditKey) bool {
+	if last, ok := a.audited.Get(key); ok && time.Since(last.(time.Time)) < auditInterval {
+		return false
+	}
+	a.audited.Add(key, time.Now())
+	return true
 }
 
 type auditKey struct{ identity, action, subject, denial string }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"k8s.io/utils/lru"
 
@@ -53,6 +54,7 @@ type Config struct {
 type Authorizer struct {
 	cfg     Config
 	audited *lru.Cache // time of the last record by auditKey
+	allowed *lru.Cache // time at which RBAC last allowed a request, by kube.User
 
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
@@ -63,7 +65,7 @@ type Authorizer struct {
 
 // New returns an Authorizer. The caller must call Run.
 func New(cfg Config) *Authorizer {
-	a := &Authorizer{cfg: cfg, audited: lru.New(maxAudited), endRound: func() {}}
+	a := &Authorizer{cfg: cfg, audited: lru.New(maxAudited), allowed: lru.New(maxAudited), endRound: func() {}}
 	a.startRound()
 	return a
 }
@@ -80,10 +82,14 @@ func (a *Authorizer) Check(ctx context.Context, sub Subject, req Request) error 
 	if err := a.checkLocal(a.cfg.Core.Root(), sub, req); !errors.Is(err, errNeedsRBAC) {
 		return err
 	}
-	if ok, err := a.reviewRequest(ctx, sub.User, req); ok || err != nil {
+	switch ok, err := a.reviewRequest(ctx, sub.User, req); {
+	case err != nil:
 		return err
+	case !ok:
+		return deniedByRBAC(sub, req)
 	}
-	return deniedByRBAC(sub, req)
+	a.allowed.Add(sub.User, time.Now())
+	return nil
 }
 
 var errNeedsRBAC = errors.New("RBAC decides")

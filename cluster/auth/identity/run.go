@@ -36,10 +36,12 @@ func (a *Authority) Run(ctx context.Context) {
 	root := a.cfg.Core.Root()
 	cur := a.cfg.Core.WatchFrom(root)
 	changed, due := true, true
+	var saveErr error
 	for {
-		if changed {
-			if err := a.persistKeys(root); err != nil {
-				a.cfg.Logger.Error("failed to save cluster keys", "err", err)
+		if changed || (due && saveErr != nil) {
+			saveErr = a.persistKeys(root)
+			if saveErr != nil {
+				a.cfg.Logger.Error("failed to save cluster keys; retrying", "err", saveErr)
 			}
 		}
 		if due && a.cfg.IsLeader() {

@@ -6,5 +6,8 @@
 // reflects it. A rejected command yields an *errs.Error with the state machine's
 // reason.
 //
+// A tenant's command enters the log only if it would change the state, its caller has a
+// grant, and its tenant has the budget.
+//
 // Reads are served from the local state once it satisfies the requested [Level].
 package engine

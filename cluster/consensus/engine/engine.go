@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"k8s.io/utils/lru"
 
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
@@ -61,7 +62,12 @@ type Config struct {
 	// Members maps each Raft member's ID to its reported command version, or 0 if
 	// unknown. If nil, the server rows define the membership.
 	Members func() map[string]uint32
-	Logger  *slog.Logger
+	// RequireGrant, if set, returns an error if the caller of the RPC in ctx has no grant at
+	// all. namespace is the one that the caller asked for, or empty.
+	RequireGrant func(ctx context.Context, namespace string) error
+	// DiskFull, if set, reports that a commit would use the reserve of a full disk.
+	DiskFull func() bool
+	Logger   *slog.Logger
 }
 
 // Secrets protects the sensitive fields of commands.
@@ -82,6 +88,7 @@ type Engine struct {
 	reads     *readRounds
 	forwarder *forwarder
 	touch     *touchBatcher
+	budgets   budgets
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -95,7 +102,7 @@ type Engine struct {
 
 // New starts an Engine. The caller must close it.
 func New(cfg Config) *Engine {
-	e := &Engine{cfg: cfg}
+	e := &Engine{cfg: cfg, budgets: budgets{byTenant: lru.New(maxBudgets)}}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 	e.writer.Store(newWriter("server/" + cfg.Replica.ID() + "/" + cfg.BootID))

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -32,6 +33,10 @@ type Request struct {
 	Number, Lowest uint64
 }
 
+func (r *Request) withDigest(digest []byte) *commandv1.RequestId {
+	return &commandv1.RequestId{Writer: r.Writer, Number: r.Number, Lowest: r.Lowest, PayloadDigest: digest}
+}
+
 // Propose applies cmd exactly once as the authenticated identity and returns its
 // result. If req is nil, the engine assigns a request number.
 //
@@ -53,6 +58,12 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		// rotation.
 		e.cfg.Secrets.Seal(cmd)
 	}
+	if req != nil {
+		cmd.RequestId = req.withDigest(digest) // lets admit recognize a retry
+	}
+	if res, err := e.admit(ctx, cmd); res != nil || err != nil {
+		return res, cmp.Or(err, resultError(res))
+	}
 	var w *writer
 	if req == nil || fault.Planted(fault.DoubleApply) {
 		w = e.writer.Load()
@@ -63,7 +74,7 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		defer w.end(number)
 		req = &Request{Writer: w.name, Number: number, Lowest: lowest}
 	}
-	cmd.RequestId = &commandv1.RequestId{Writer: req.Writer, Number: req.Number, Lowest: req.Lowest, PayloadDigest: digest}
+	cmd.RequestId = req.withDigest(digest)
 	res, err := e.apply(ctx, cmd)
 	if err != nil {
 		return nil, err

@@ -69,6 +69,8 @@ type DiscoveryConfig struct {
 	Directory *Directory
 	// SealKeys returns the IDs of the local seal keys.
 	SealKeys func() []string
+	// DiskFull reports whether the local log is using its reserve.
+	DiskFull func() bool
 	// Ready returns an error if this server is not ready.
 	Ready func() error
 	// ReplaceLost makes an initial server that finds a cluster without itself replace
@@ -125,7 +127,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
-		SealKeys: d.cfg.SealKeys(),
+		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.DiskFull(),
 	}
 }
 

@@ -62,3 +62,29 @@ func (d *Directory) RTTs() map[string]time.Duration {
 	}
 	return rtts
 }
+
+// NeedsFullDisk reports whether every quorum of reachable voters includes one whose disk is
+// full. local is the state of this server's disk.
+func (d *Directory) NeedsFullDisk(local bool) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	voters, full, roomy := 0, 0, 0
+	for _, m := range d.members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		isFull := d.infos[m.ID].GetDiskFull()
+		if m.ID == d.raft.ID() {
+			isFull = local
+		} else if s, ok := d.samples[m.ID]; !ok || s.expired() {
+			continue
+		}
+		if isFull {
+			full++
+		} else {
+			roomy++
+		}
+	}
+	return full > 0 && roomy <= voters/2
+}

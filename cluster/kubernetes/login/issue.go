@@ -128,7 +128,7 @@ func (s *Signer) auditLogin(ctx context.Context, id pki.ID, req *request) {
 		// Every developer and CI job logs in, and must not displace security records.
 		record.Class = commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE
 	}
-	if err := s.cfg.Audit(ctx, id.String(), record); err != nil {
+	if err := s.cfg.Audit(ctx, id.String(), userOf(req), record); err != nil {
 		s.cfg.Logger.Warn("login is missing from the audit log", "identity", id.String(), "err", err)
 	}
 }

@@ -47,8 +47,8 @@ type Config struct {
 	Check func(context.Context, kube.User, kube.Rule) (bool, error)
 	// Issue signs a PEM CSR and returns the PEM chain.
 	Issue func(t pki.Template, csr []byte) ([]byte, error)
-	// Audit appends a record to the audit log.
-	Audit    func(ctx context.Context, identity string, record *commandv1.RecordAudit) error
+	// Audit appends a record to the audit log, unless user has no grant.
+	Audit    func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error
 	IsLeader func() bool
 	Logger   *slog.Logger
 }

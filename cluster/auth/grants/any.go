@@ -1,0 +1,60 @@
+package grants
+
+import (
+	"context"
+	"time"
+
+	"trivet/fsm"
+	"trivet/internal/auth/pki"
+	"trivet/internal/auth/tenant"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// allowedTTL is how long a request that RBAC allowed counts as proof of a grant.
+const allowedTTL = 10 * time.Second
+
+// RequireAny returns an error if sub is a client without any grant. Such a caller must cause
+// no write, so the refusal goes to the server's log instead of the audit log. The error names
+// namespace, which may be empty.
+func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace string) error {
+	// The other roles are grants themselves, as is the compat port for callers without a token.
+	tokenless := sub.Compat && sub.User == ""
+	if sub.role() != pki.RoleClient || tokenless || a.hasKnownGrant(ctx, sub) {
+		return nil
+	}
+	a.catchUp(ctx)
+	if a.hasKnownGrant(ctx, sub) {
+		return nil
+	}
+	// The API server may have authorizers other than RBAC, which can only be asked.
+	err := a.Check(ctx, sub, Request{Namespace: namespace, Verb: List})
+	if name := tenant.Of(sub.Identity); IsDenied(err) && a.isDue(auditKey{identity: name}) {
+		a.cfg.Logger.Info("caller has no grant; its tenant's requests are not audited", "identity", sub.Identity, "tenant", name)
+	}
+	return err
+}
+
+// hasKnownGrant reports whether a policy or a binding gives sub a verb. It does not ask the
+// API server.
+func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject) bool {
+	root := a.cfg.Core.Root()
+	var first *commandv1.PolicyRow // of those that allow something or deny everything
+	for p := range root.Policies {
+		decisive := allows(p, Use) || len(p.GetNamespaces())+len(p.GetWorkloads()) == 0
+		earlier := first == nil || p.GetOrder() < first.GetOrder()
+		if decisive && earlier && fsm.CoversIdentity(p, sub.Identity) {
+			first = p
+		}
+	}
+	switch {
+	case first != nil:
+		return allows(first, Use)
+	case sub.User == "" || a.cfg.RBAC == nil:
+		return a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0
+	}
+	if at, ok := a.allowed.Get(sub.User); ok && time.Since(at.(time.Time)) < allowedTTL {
+		return true
+	}
+	rules, _ := a.cfg.RBAC.Candidates(ctx, sub.User, verbNames(grantable)) // on error, the caller asks the API server
+	return len(rules) > 0
+}

@@ -1,0 +1,163 @@
+package cluster_test
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	authenticationv1 "k8s.io/api/authentication/v1"
+
+	"trivet/cluster"
+	"trivet/cluster/auth/grants"
+	"trivet/cluster/consensus/logstore"
+	"trivet/cluster/health"
+	"trivet/fsm"
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	"trivet/proto/telepresence/manager"
+	"trivet/proto/telepresence/managersvc"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/disktest"
+	"trivet/test/kit/wait"
+)
+
+// wantNoWrite fails the test if do adds a command to the log.
+func (f *fixture) wantNoWrite(what string, do func()) {
+	f.t.Helper()
+	server := f.Leader().Server
+	// Once the node's first report is in, an idle cluster writes nothing.
+	wait.Until(f.t, "the workload is known", func() bool { return server.Root().Len(fsm.TableWorkloads) > 0 })
+	before := server.Root().Revision()
+	do()
+	if n := server.Root().Revision() - before; n > 0 {
+		f.t.Errorf("%s stored %d commands", what, n)
+	}
+}
+
+func TestCallerWithoutGrantCausesNoWrite(t *testing.T) {
+	f := newFixture(t, 1, denyByDefault)
+	f.grant("alice", "default")
+	foreign := f.arriveClient(f.manager(0, pki.RoleClient, "alice"), "alice").GetSessionId()
+	// A session can outlive its owner's last grant.
+	f.grant("mallory", "default")
+	conn := f.Conn(f.Servers[0], pki.RoleClient, "mallory")
+	m := managersvc.NewManagerClient(conn)
+	own := f.arriveClient(m, "mallory")
+	must(t, errOf(operators(f.Cluster)[0].DeletePolicy(f.ctx, &operatorv1.DeletePolicyRequest{Name: "mallory"})))
+
+	for _, method := range clientMethods() {
+		sessions := []string{foreign, "unknown", own.GetSessionId()}
+		if strings.HasSuffix(method, "/Depart") || strings.HasSuffix(method, "/CloseSession") {
+			sessions = sessions[:2]
+		}
+		f.wantNoWrite(method, func() {
+			for _, session := range sessions {
+				ctx, cancel := context.WithCancel(f.ctx)
+				f.call(ctx, conn, method, session, "default", "echo")
+				cancel()
+			}
+		})
+	}
+	f.wantNoWrite("ArriveAsClient", func() {
+		if _, err := m.ArriveAsClient(f.ctx, clientInfo("mallory")); errs.Reason(err) != grants.ReasonNoPolicy {
+			t.Errorf("ArriveAsClient() = %v, want %s", err, grants.ReasonNoPolicy)
+		}
+	})
+	must(t, errOf(m.Depart(f.ctx, own)))
+	if _, ok := f.Servers[0].Server.Root().Session(own.GetSessionId()); ok {
+		t.Error("the caller could not end its session")
+	}
+}
+
+func TestRefusedCommandIsNotStored(t *testing.T) {
+	f := newFixture(t, 3)
+	f.arriveAgent(f.manager(0, pki.RoleNode, "node-1"))
+	m := managersvc.NewManagerClient(f.Conn(f.Followers()[0], pki.RoleClient, "alice"))
+	sess := f.arriveClient(m, "alice")
+	f.wantNoWrite("a refused command", func() {
+		if _, err := m.ArriveAsClient(f.ctx, clientInfo(strings.Repeat("x", 20_000))); errs.Reason(err) != fsm.ReasonTooLarge {
+			t.Errorf("ArriveAsClient() = %v, want %s", err, fsm.ReasonTooLarge)
+		}
+		must(t, errOf(m.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: strings.Repeat("x", 20_000)})))
+	})
+}
+
+func TestWriteBudgetIsSharedByTenant(t *testing.T) {
+	f := newFixture(t, 1)
+	// One command a second.
+	must(t, errOf(operators(f.Cluster)[0].SetLimits(f.ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{WriteBytesPerTenant: 1}})))
+	account := func(namespace string, i int) managersvc.ManagerClient {
+		name := fmt.Sprintf("system:serviceaccount:%s:sa-%d", namespace, i)
+		id := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: pki.KubernetesName(name)}
+		user := kube.NewUser(authenticationv1.UserInfo{Username: name})
+		creds, err := f.CA.Issue(pki.Template{ID: id, TTL: time.Hour, Attributes: string(user)}, time.Now())
+		must(t, err)
+		return managersvc.NewManagerClient(f.ConnWith(f.Servers[0], pki.NewSource(creds)))
+	}
+	ctx, cancel := context.WithCancel(f.ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	const accounts = 30
+	results := make(chan error, accounts)
+	for i := range accounts {
+		m := account("evil", i)
+		wg.Go(func() { results <- errOf(m.ArriveAsClient(ctx, clientInfo("evil"))) })
+	}
+	for range accounts {
+		if err := <-results; errs.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "namespace evil") {
+			f.arriveClient(account("shop", 0), "shop")
+			return
+		}
+	}
+	t.Error("each ServiceAccount has a budget of its own")
+}
+
+func TestClusterWithFullDisks(t *testing.T) {
+	disks := map[string]string{}
+	for i := range 3 {
+		disks[fmt.Sprintf("server-%d", i+1)] = disktest.Mount(t, 64<<20)
+	}
+	f := newFixture(t, 3, func(c *cluster.Config) { c.DataDir = filepath.Join(disks[c.Name], "data") })
+	for _, m := range f.Servers {
+		f.Stop(m)
+	}
+	var frees []func()
+	for _, m := range f.Servers {
+		frees = append(frees, disktest.Fill(t, disks[m.Name]))
+		f.Restart(m)
+	}
+	f.Leader()
+	hasFullDisk := func(s *cluster.Server) bool {
+		return slices.ContainsFunc(s.Checks(), func(c health.Check) bool { return c.Name == "disk" && c.Level == health.Critical })
+	}
+	for _, m := range f.Servers {
+		if !hasFullDisk(m.Server) {
+			t.Errorf("%s does not report its full disk: %v", m.Name, m.Server.Checks())
+		}
+		disktest.Fill(t, disks[m.Name])
+	}
+
+	alice := f.manager(0, pki.RoleClient, "alice")
+	if _, err := alice.ArriveAsClient(f.ctx, clientInfo("alice")); errs.Reason(err) != logstore.ReasonWriteFailed {
+		t.Errorf("ArriveAsClient() = %v, want %s", err, logstore.ReasonWriteFailed)
+	}
+	must(t, errOf(operators(f.Cluster)[0].SetIdentity(f.ctx, &operatorv1.SetIdentityRequest{Uri: "spiffe://test/client/mallory", Denied: true})))
+	must(t, errOf(f.Servers[1].Server.Backup().Save(f.ctx, new(strings.Builder))))
+
+	for _, free := range frees {
+		free()
+	}
+	for _, m := range f.Servers {
+		wait.Until(t, m.Name+" has recovered", func() bool { return !hasFullDisk(m.Server) })
+	}
+	wait.Until(t, "a session opens", func() bool { return errOf(alice.ArriveAsClient(f.ctx, clientInfo("alice"))) == nil })
+	f.CheckDigests()
+}
