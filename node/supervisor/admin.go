@@ -52,8 +52,7 @@ func (d *daemon) openAdmin() (*adminServer, error) {
 	a.ln, a.file = ln, filepath.Join(cfg.StateDir, adminFile)
 	a.sharesFile = cfg.Instance != ""
 	if err := os.WriteFile(a.file, []byte(ln.Addr().String()+"\n"), 0o644); err != nil {
-		ln.Close()
-		return nil, fmt.Errorf("write admin address: %w", err)
+		cfg.Logger.Warn("failed to record the admin address; the node runs without that file", "err", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -124,5 +123,5 @@ func (a *adminServer) close() error {
 	if a.sharesFile {
 		return a.server.Close()
 	}
-	return errors.Join(a.server.Close(), os.Remove(a.file))
+	return errors.Join(a.server.Close(), os.RemoveAll(a.file))
 }

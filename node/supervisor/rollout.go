@@ -73,8 +73,11 @@ type term struct {
 // then drains. It does not return earlier, because the kubelet would restart it.
 func (d *daemon) runInstance(ctx context.Context) error {
 	generation, err := registerInstance(ctx, d.cfg.StateDir, d.cfg.Instance)
-	if err != nil {
+	switch {
+	case err != nil && generation == 0:
 		return err
+	case err != nil:
+		d.cfg.Logger.Warn("failed to record this instance; if it restarts during a rollout, it may take the node back", "err", err)
 	}
 	in := &instance{daemon: d, generation: generation}
 	in.termsCtx, in.stopTerms = context.WithCancel(context.WithoutCancel(ctx))

@@ -191,6 +191,7 @@ func (sl *slot) activate(c *child) {
 	sl.replacing, sl.retireTimer = false, nil
 	if err := sl.writePID(c.proc.Pid); err != nil {
 		sl.logger.Error("failed to write PID file", "err", err)
+		sl.removePID() // it names an earlier process
 	}
 }
 

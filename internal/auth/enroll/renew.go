@@ -45,6 +45,7 @@ func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slo
 		if retry.Sleep(ctx, min(wait, checkInterval)) != nil {
 			return
 		}
+		_ = src.SavePending(ctx) // the first failure was logged
 	}
 }
 

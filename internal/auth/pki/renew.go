@@ -108,7 +108,7 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 		return err
 	}
 	if saveErr != nil {
-		return notStoredError(s.dir, saveErr)
+		return s.noteUnsaved(creds, saveErr)
 	}
 	return nil
 }
@@ -126,12 +126,46 @@ func (s *Source) renewInMemory(ctx context.Context, sign SignFunc, cause error) 
 	if err := s.Set(creds); err != nil {
 		return err
 	}
-	return notStoredError(s.dir, cause)
+	return s.noteUnsaved(creds, cause)
 }
 
-func notStoredError(dir string, cause error) error {
+// SavePending retries the writes of credentials and revocations that have failed, so that a
+// disk that was full for a while does not make a later restart revert to older ones.
+func (s *Source) SavePending(ctx context.Context) error {
+	s.mu.Lock()
+	err := s.saveRevocations()
+	s.mu.Unlock()
+	return errors.Join(err, s.saveCredentials(ctx))
+}
+
+func (s *Source) saveCredentials(ctx context.Context) error {
+	creds := s.unsaved.Load()
+	if creds != s.Credentials() {
+		return nil
+	}
+	unlock, err := lock(ctx, s.dir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	// Another process may have saved newer ones.
+	if stored, err := LoadCredentials(s.dir); err != nil || !stored.NotAfter.After(creds.NotAfter) {
+		if err := writeFile(filepath.Join(s.dir, nextKeyFile), creds.keyPEM); err != nil {
+			return err
+		}
+		if err := creds.replace(s.dir, nil); err != nil {
+			return err
+		}
+	}
+	s.unsaved.CompareAndSwap(creds, nil)
+	return nil
+}
+
+// noteUnsaved leaves creds to SavePending and returns the error for the caller.
+func (s *Source) noteUnsaved(creds *Credentials, cause error) error {
+	s.unsaved.Store(creds)
 	return errs.Errorf(codes.FailedPrecondition,
-		"certificate renewed but not saved to %s: %w", dir, cause).
+		"certificate renewed but not saved to %s: %w", s.dir, cause).
 		WithHint("make the directory writable; otherwise a restart reverts to the old certificate")
 }
 

@@ -200,6 +200,21 @@ func TestRenewWriteFailure(t *testing.T) {
 	if !src.Credentials().NotAfter.Equal(s.now.Add(24 * time.Hour)) {
 		t.Errorf("NotAfter = %v, want the renewed expiry", src.Credentials().NotAfter)
 	}
+
+	list := filepath.Join(dir, RevocationFile)
+	if err := os.MkdirAll(filepath.Join(list, "x"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := src.SetRevocations((&Revocations{Issuers: []string{"retired"}}).Encode()); err == nil {
+		t.Error("SetRevocations() stored the list")
+	}
+	if err := errors.Join(os.RemoveAll(list), os.RemoveAll(filepath.Join(dir, ChainFile)), src.SavePending(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	restarted, err := OpenSource(dir, clockAt(s.now))
+	if err != nil || !restarted.Credentials().NotAfter.Equal(src.Credentials().NotAfter) || restarted.RevocationVersion() != src.RevocationVersion() {
+		t.Errorf("OpenSource() = %v, or it has lost the renewal or the revocations", err)
+	}
 }
 
 func TestRenewWaitsForAnotherProcess(t *testing.T) {

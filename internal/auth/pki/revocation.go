@@ -130,7 +130,20 @@ func (s *Source) SetRevocations(data []byte) error {
 	if err := s.applyRevocations(data); err != nil || s.revokedPath == "" {
 		return err
 	}
-	return writeFile(s.revokedPath, data)
+	s.unsavedList = data
+	return s.saveRevocations()
+}
+
+// saveRevocations stores the list if that is outstanding. s.mu must be held.
+func (s *Source) saveRevocations() error {
+	if s.unsavedList == nil {
+		return nil
+	}
+	if err := writeFile(s.revokedPath, s.unsavedList); err != nil {
+		return err
+	}
+	s.unsavedList = nil
+	return nil
 }
 
 func (s *Source) applyRevocations(data []byte) error {

@@ -21,6 +21,9 @@ type Source struct {
 	cur         atomic.Pointer[Credentials]
 	revoked     atomic.Pointer[storedRevocations]
 	revokedPath string // guarded by mu; empty if the list is not stored
+	// unsavedList and unsaved are in use, but failed to reach the disk.
+	unsavedList []byte // guarded by mu
+	unsaved     atomic.Pointer[Credentials]
 }
 
 // A SourceOption configures a Source.
