@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"trivet/internal/devenv/launch"
 )
@@ -14,6 +15,8 @@ import (
 // writableTargetMillis is the target time from election to first write on a
 // populated cluster.
 const writableTargetMillis = 200
+
+const firstWriteMetric = "first acknowledged write"
 
 // FailoverOptions configures [Failover].
 type FailoverOptions struct {
@@ -27,6 +30,8 @@ type FailoverOptions struct {
 	Dir string
 	// Sessions and Intercepts are the numbers of each to create before measuring.
 	Sessions, Intercepts int
+	// Multiplier is the servers' raftMultiplier, or 0 for the default.
+	Multiplier int
 	// NoEtcd skips the etcd baseline.
 	NoEtcd bool
 	// Progress receives a line per round.
@@ -63,7 +68,24 @@ func Failover(ctx context.Context, o FailoverOptions) (res *Result, err error) {
 			return nil, err
 		}
 	}
+	addHungDiskTarget(res)
 	return res, nil
+}
+
+// addHungDiskTarget compares a hung disk with a partition, if both were measured.
+func addHungDiskTarget(res *Result) {
+	median := func(desc string) float64 {
+		for _, row := range res.Rows {
+			if strings.HasPrefix(row.Case, desc+": trivet") && row.Metric == firstWriteMetric {
+				return row.Median
+			}
+		}
+		return 0
+	}
+	if disk, partition := median(diskDesc), median(partitionDesc); disk > 0 && partition > 0 {
+		ratio := disk / partition
+		res.Targets = append(res.Targets, Target{Name: diskDesc + ", p50", Want: "<= 2 x " + partitionDesc, Got: ratio, Met: ratio <= 2})
+	}
 }
 
 // selectModes returns the requested modes or, by default, all supported ones.
@@ -95,7 +117,7 @@ func runFailoverModes(ctx context.Context, o FailoverOptions, isolated bool, mod
 	if isolated {
 		dir = filepath.Join(o.Dir, "isolated")
 	}
-	t, err := newTrivet(trivetOptions{exe: o.Exe, dir: filepath.Join(dir, "trivet"), isolated: isolated})
+	t, err := newTrivet(trivetOptions{exe: o.Exe, dir: filepath.Join(dir, "trivet"), isolated: isolated, multiplier: o.Multiplier})
 	if err != nil {
 		return err
 	}
@@ -120,6 +142,9 @@ func runFailoverModes(ctx context.Context, o FailoverOptions, isolated bool, mod
 		stores = append(stores, st)
 	}
 	for _, m := range modes {
+		if m.target == hangTarget {
+			m.target *= float64(max(o.Multiplier, 1)) // it is a number of election timeouts
+		}
 		if err := o.runMode(ctx, m, stores, t, pop, res); err != nil {
 			return fmt.Errorf("mode %s: %w", m.name, err)
 		}
@@ -189,7 +214,7 @@ func addFailoverRows(m failureMode, stores []*store, t *trivetStore, pop *popula
 			name += ", " + pop.desc
 		}
 		firsts := values(st, func(r failoverSample) float64 { return r.firstWrite })
-		row := res.Add(name, "first acknowledged write", "ms", firsts)
+		row := res.Add(name, firstWriteMetric, "ms", firsts)
 		if st == &t.store && len(stores) > 1 {
 			res.Compare(etcdTLS, firsts, values(stores[1], func(r failoverSample) float64 { return r.firstWrite }))
 		}

@@ -46,13 +46,19 @@ const (
 	hangTarget  = 1500
 )
 
+// The modes that [addHungDiskTarget] compares.
+const (
+	diskDesc      = "leader disk hung"
+	partitionDesc = "leader partitioned"
+)
+
 func allModes() []failureMode {
 	return []failureMode{
 		{name: "kill", desc: "SIGKILL of the leader", target: crashTarget, inject: injectSignal(syscall.SIGKILL), heal: healKill},
 		{name: "stop", desc: "SIGSTOP of the leader", target: hangTarget, inject: injectSignal(syscall.SIGSTOP), heal: healStop},
 		{name: "transfer", desc: "leadership transfer", trivetOnly: true, keepsLeader: true, inject: injectTransfer, heal: healNoop},
-		{name: "disk", desc: "leader disk hung", trivetOnly: true, needsHooks: true, inject: injectDiskHang, heal: healDisk},
-		{name: "partition", desc: "leader partitioned", target: hangTarget, isolated: true, inject: injectPartition, heal: healPartition},
+		{name: "disk", desc: diskDesc, trivetOnly: true, needsHooks: true, inject: injectDiskHang, heal: healDisk},
+		{name: "partition", desc: partitionDesc, target: hangTarget, isolated: true, inject: injectPartition, heal: healPartition},
 	}
 }
 

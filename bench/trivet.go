@@ -35,6 +35,8 @@ type trivetOptions struct {
 	name string
 	// isolated runs each server in its own network namespace.
 	isolated bool
+	// multiplier is the servers' raftMultiplier, or 0 for the default.
+	multiplier int
 }
 
 // A trivetStore is a store of three trivet servers.
@@ -51,7 +53,7 @@ func newTrivet(o trivetOptions) (*trivetStore, error) {
 		return nil, err
 	}
 	// One identity simulates many clients, so disable the per-identity limits.
-	defaults := cluster.ConfigFile{AllowWithoutPolicies: true, Limits: limits.Config{Connections: -1, CallsPerSecond: -1, Watches: -1}}
+	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: limits.Config{Connections: -1, CallsPerSecond: -1, Watches: -1}}
 	t := &trivetStore{
 		store:   store{dialect: trivetDialect{}, name: cmp.Or(o.name, "trivet"), desc: "mutual TLS everywhere, log synced to disk", topo: topo},
 		cluster: &launch.Cluster{Exe: o.exe, Dir: o.dir, Defaults: defaults},
@@ -129,6 +131,7 @@ func (t *trivetStore) raiseLimits(ctx context.Context) error {
 	defer closeAll()
 	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{
 		SessionsPerIdentity: noLimit, InterceptsPerIdentity: noLimit, InterceptsPerNamespace: noLimit, WorkloadsPerNode: noLimit, AgentsPerNode: noLimit,
+		StateBytesPerTenant: 1 << 40, WriteBytesPerTenant: 1 << 40,
 	}}, grpc.WaitForReady(true))
 	if err != nil {
 		return fmt.Errorf("raise limits: %w", err)

@@ -39,5 +39,6 @@ func newFailoverCommand(output, exe *string) *cobra.Command {
 	f.IntVar(&o.Sessions, "sessions", 0, "Number of sessions to create first; implies --no-etcd")
 	f.IntVar(&o.Intercepts, "intercepts", 0, "Number of intercepts to create first; every 10 use one of --sessions for their agent")
 	f.BoolVar(&o.NoEtcd, "no-etcd", false, "Skip the etcd comparison")
+	f.IntVar(&o.Multiplier, "raft-multiplier", 0, "Set raftMultiplier on the servers; the chart uses 5")
 	return cmd
 }
