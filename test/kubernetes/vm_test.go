@@ -87,7 +87,7 @@ func startVirtualNode(t *testing.T) *virtualNode {
 
 func (v *virtualNode) install(t *testing.T) {
 	t.Cleanup(func() { logPodsOnFailure(t, kubetest.Namespace) })
-	must(t, cluster.Install(t.Context(), harness.Binary(t), "--timeout", timeout.String(),
+	must(t, cluster.Install(t.Context(), harness.Binary(t), "--timeout", timeout.String(), "--set", fmt.Sprint("node.drainSeconds=", int(timeout.Seconds())),
 		"--set", `node.nodeSelector.kubernetes\.io/hostname=`+v.name, "--set", fmt.Sprintf("node.resources.limits.memory=%dMi", 2*vmModulesMiB)))
 	shared.Lock()
 	defer shared.Unlock()

@@ -39,9 +39,10 @@ guest() {
 		-o KexAlgorithms=curve25519-sha256 "root@$address" "export PATH=/opt/node/bin:\$PATH; $*"
 }
 
+# unit writes a service that logs to /var/log/NAME.log. The journal is slow under emulation.
 unit() { # NAME COMMAND [SETTING...]
 	printf '%s\n' '[Unit]' 'After=node-setup.service' '[Service]' Environment=PATH=/opt/node/bin:/usr/sbin:/usr/bin \
-		"ExecStart=/usr/bin/env $2" Restart=always RestartSec=2 "${@:3}" >"$root/etc/systemd/system/$1.service"
+		"ExecStart=/usr/bin/env $2" Restart=always RestartSec=2 "StandardOutput=append:/var/log/$1.log" "${@:3}" >"$root/etc/systemd/system/$1.service"
 	ln -sf "../$1.service" "$root/etc/systemd/system/multi-user.target.wants/"
 }
 
@@ -72,7 +73,7 @@ build() {
 	END
 	ln -sf ../node-setup.service "$root/etc/systemd/system/multi-user.target.wants/"
 	unit containerd 'containerd --config /opt/node/containerd.toml' Type=notify TimeoutStartSec=0 Delegate=yes KillMode=process OOMScoreAdjust=-999 TasksMax=infinity
-	unit kubelet "kubelet --config /opt/node/kubelet.yaml --kubeconfig /opt/node/kubelet.conf --node-ip $address --hostname-override $name"
+	unit kubelet "kubelet --config /opt/node/kubelet.yaml --kubeconfig /opt/node/kubelet.conf --node-ip $address --hostname-override $name --housekeeping-interval 1m"
 	unit kube-proxy 'kube-proxy --config /opt/node/proxy.yaml'
 	printf '%s\n' 'UsePAM no' 'StrictModes no' 'AuthorizedKeysFile /opt/node/key.pub' >"$root/etc/ssh/sshd_config.d/node.conf"
 	mkdir -p "$root/opt/node"
