@@ -1,0 +1,11 @@
+// Package fairshare divides the memory, descriptors and CPU time of a process between
+// tenants that do not trust each other.
+//
+// A [Pool] has an [Account] for each tenant, and accounts can have children: a namespace has
+// pods, and a pod has connections. No account has a fixed quota. It may grow while what it
+// holds stays below a multiple of what is still free, so heavy users reach their limit first
+// and always leave room for light ones. Packet switches share their buffers in this way
+// (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
+//
+// All methods are safe for concurrent use. A nil Pool or Account has no limits.
+package fairshare
