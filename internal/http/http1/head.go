@@ -31,6 +31,18 @@ type Head struct {
 	Upgrade []byte
 }
 
+// The fields, and the bytes of a path, whose memory is reused for the next message.
+const keptFields, keptPath = 100, 1 << 10
+
+// DropFields empties Fields, which can take ten times the memory of Raw.
+func (h *Head) DropFields() {
+	clear(h.Fields) // they point into a buffer that the Reader may give up
+	h.Fields = h.Fields[:0]
+	if cap(h.Fields) > keptFields {
+		h.Fields = nil
+	}
+}
+
 // Get returns the value of the first field with the lower-case name, or nil.
 func (h *Head) Get(name string) []byte {
 	for i := range h.Fields {
@@ -66,8 +78,20 @@ type Request struct {
 	path []byte // cached by Path
 }
 
-// Reset empties r and keeps its memory.
-func (r *Request) Reset() { *r = Request{Head: Head{Fields: r.Fields[:0]}, path: r.path[:0]} }
+// Reset empties r and keeps the memory that an ordinary request needs.
+func (r *Request) Reset() {
+	r.DropFields()
+	*r = Request{Head: Head{Fields: r.Fields}, path: r.path}
+}
+
+// DropFields is like [Head.DropFields], and also drops the result of Path.
+func (r *Request) DropFields() {
+	r.Head.DropFields()
+	r.path = r.path[:0]
+	if cap(r.path) > keptPath {
+		r.path = nil
+	}
+}
 
 // Path returns the percent-decoded path of the target, without the query.
 func (r *Request) Path() []byte {

@@ -10,13 +10,13 @@ import (
 // a request line's method and version.
 const longLineStart, longLineEnd = 128, 16
 
-// CopyLongHead continues after ReadRequest has returned [ErrTooLarge]. It writes the head to w as
-// it arrives, and leaves the final empty line to CopyMessage, so a malformed or ambiguous head
-// never arrives whole. req gets only the method and the fields that frame the message.
+// CopyLongHead continues after ReadRequest has returned [ErrTooLarge] or timed out. It writes the
+// head to w as it arrives, and leaves the final empty line to CopyMessage, so a malformed or
+// ambiguous head never arrives whole. req gets only the method and the fields that frame the message.
 func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 	r.parsed = r.start
 	var short []byte
-	for len(short) < MaxHead {
+	for len(short) < 2*len(r.buf) {
 		line, shortened, err := r.readLongLine(w)
 		if err != nil {
 			return err
@@ -28,6 +28,8 @@ func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 		case len(short) == 0:
 			// This is the request line.
 		case len(line) == 0:
+			req.Reset()
+			defer req.DropFields()
 			return req.parse(append(short, "\r\n"...))
 		case !valid:
 			return errField

@@ -14,7 +14,7 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-// ErrTooLarge reports a head that exceeds [MaxHead] or has too many fields.
+// ErrTooLarge reports a head that exceeds [MaxHead], [MaxFields] or a Reader's [Memory].
 var ErrTooLarge = &Error{431, "head is too large"}
 
 var (
@@ -27,8 +27,8 @@ var (
 	errChunk       = &Error{400, "malformed chunk"}
 )
 
-// maxFields bounds the memory for a head, which is 48 bytes per field.
-const maxFields = 4096
+// MaxFields bounds the memory for a head, which is 48 bytes per field.
+const MaxFields = 4096
 
 // tokenChars marks the tchar set of RFC 9110, section 5.6.2.
 var tokenChars = func() (set [256]bool) {
@@ -80,7 +80,6 @@ func (r *Request) parseLine(line []byte) (http10 bool, err error) {
 }
 
 func (r *Request) parse(raw []byte) error {
-	r.Reset()
 	r.Raw = raw
 	line, rest := cutLine(trimEmptyLines(raw))
 	http10, err := r.parseLine(line)
@@ -113,7 +112,7 @@ func (r *Response) parseLine(line []byte) (http10 bool, err error) {
 }
 
 func (r *Response) parse(raw []byte) error {
-	*r = Response{Head: Head{Raw: raw, Fields: r.Fields[:0]}}
+	r.Raw = raw
 	line, rest := cutLine(trimEmptyLines(raw))
 	http10, err := r.parseLine(line)
 	if err != nil {
@@ -155,7 +154,7 @@ func (h *Head) parseFields(b []byte, http10, strict bool) (f framing, err error)
 		case !ok:
 			f.skippedLine = true
 			continue
-		case len(h.Fields) == maxFields:
+		case len(h.Fields) == MaxFields:
 			return f, ErrTooLarge
 		case field.Is("upgrade"):
 			h.Upgrade = field.Value

@@ -15,9 +15,21 @@ const idleBuffer = 4 << 10
 
 var largeBuffers = sync.Pool{New: func() any { return new([MaxHead]byte) }}
 
+// A Memory decides whether a [Reader] may use a buffer of [MaxHead] bytes. Without one, bodies
+// are copied in smaller pieces, and heads over 4 KiB are too large.
+type Memory interface {
+	// Grow asks for the buffer. After it has returned true, the Reader calls Shrink when it
+	// next waits for a message.
+	Grow() bool
+	Shrink()
+}
+
 // A Reader reads the messages of one direction of a connection. After reading a head,
 // call [Reader.CopyMessage] to advance to the next one.
 type Reader struct {
+	// Memory, if set, limits the Reader's buffer.
+	Memory Memory
+
 	src io.Reader
 	// buf[start:parsed] is parsed but not copied, and buf[parsed:end] is not parsed.
 	buf                []byte
@@ -39,12 +51,12 @@ func (r *Reader) Buffered() []byte { return r.buf[r.start:r.end] }
 // be called again after a timeout.
 func (r *Reader) Fill() error {
 	data := r.Buffered()
-	if len(data) == MaxHead {
-		return ErrTooLarge
-	}
-	grow := r.end == len(r.buf) && len(r.buf) < MaxHead
+	grow := r.end == len(r.buf) && len(r.buf) < MaxHead && (r.Memory == nil || r.Memory.Grow())
 	if grow {
 		r.buf = largeBuffers.Get().(*[MaxHead]byte)[:]
+	}
+	if len(data) == len(r.buf) {
+		return ErrTooLarge
 	}
 	if grow || r.start > 0 {
 		r.start, r.parsed, r.end = 0, r.parsed-r.start, copy(r.buf, data)
@@ -56,6 +68,7 @@ func (r *Reader) Fill() error {
 
 // ReadRequest reads the next head into req. The error is an [*Error] or that of the source.
 func (r *Reader) ReadRequest(req *Request) error {
+	req.Reset()
 	raw, err := r.readHead(true)
 	if err != nil {
 		return err
@@ -65,6 +78,8 @@ func (r *Reader) ReadRequest(req *Request) error {
 
 // ReadResponse reads the next head into resp. The error is an [*Error] or that of the source.
 func (r *Reader) ReadResponse(resp *Response) error {
+	resp.DropFields()
+	*resp = Response{Head: Head{Fields: resp.Fields}}
 	raw, err := r.readHead(false)
 	if err != nil {
 		return err
@@ -76,6 +91,9 @@ func (r *Reader) readHead(request bool) ([]byte, error) {
 	if r.start == r.end {
 		if len(r.buf) == MaxHead {
 			largeBuffers.Put((*[MaxHead]byte)(r.buf))
+			if r.Memory != nil {
+				r.Memory.Shrink()
+			}
 		}
 		r.buf, r.start, r.parsed, r.end = r.idle[:], 0, 0, 0
 	}

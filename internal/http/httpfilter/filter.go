@@ -23,8 +23,12 @@ func (f *Filter) Equal(o *Filter) bool {
 
 // Match reports whether req satisfies f. It uses only the method, target and fields,
 // so req may describe a request of any HTTP version.
-func (f *Filter) Match(req *http1.Request) bool {
-	return f == nil || (f.findMismatch(req) == nil && f.matchMethod(req) && f.matchPath(req))
+//
+// Its cost has no useful limit. Use a [Budget] for the requests of other people.
+func (f *Filter) Match(req *http1.Request) bool { return f.match(req, unlimited()) }
+
+func (f *Filter) match(req *http1.Request, m *meter) bool {
+	return f == nil || (f.matchMethod(req) && f.findMismatch(req, m) == nil && f.matchPath(req, m))
 }
 
 // Explain describes the first condition that req fails. It returns "" if req matches.
@@ -32,7 +36,7 @@ func (f *Filter) Explain(req *http1.Request) string {
 	if f.Match(req) {
 		return ""
 	}
-	switch h := f.findMismatch(req); {
+	switch h := f.findMismatch(req, unlimited()); {
 	case h == nil && !f.matchMethod(req):
 		return fmt.Sprintf("needs %s, but the method is %s", f.describeMethods(), req.Method)
 	case h == nil:
@@ -47,14 +51,17 @@ func (f *Filter) Explain(req *http1.Request) string {
 }
 
 // findMismatch returns the first header condition that req fails, or nil.
-func (f *Filter) findMismatch(req *http1.Request) *header {
+func (f *Filter) findMismatch(req *http1.Request, m *meter) *header {
 	for i := range f.headers {
 		h := &f.headers[i]
+		if !m.allow(len(req.Fields) / namesPerStep) {
+			return h
+		}
 		if h.name == KeyHeader {
-			if !hasKey(req, h.text) {
+			if !hasKey(req, h.text, m) {
 				return h
 			}
-		} else if !h.match(req.Get(h.name)) {
+		} else if !h.match(req.Get(h.name), m) {
 			return h
 		}
 	}
@@ -65,9 +72,9 @@ func (f *Filter) matchMethod(req *http1.Request) bool {
 	return len(f.methods) == 0 || slices.Contains(f.methods, string(req.Method))
 }
 
-func (f *Filter) matchPath(req *http1.Request) bool {
+func (f *Filter) matchPath(req *http1.Request, m *meter) bool {
 	for i := range f.paths {
-		if f.paths[i].match(req.Path()) {
+		if f.paths[i].match(req.Path(), m) {
 			return true
 		}
 	}
@@ -84,9 +91,9 @@ func mayContainKey(baggage []byte, key string) bool {
 }
 
 // hasKey searches all baggage headers, whose syntax is at https://www.w3.org/TR/baggage/.
-func hasKey(req *http1.Request, key string) bool {
+func hasKey(req *http1.Request, key string, m *meter) bool {
 	for _, field := range req.Fields {
-		if !field.Is("baggage") || !mayContainKey(field.Value, key) {
+		if !field.Is("baggage") || !m.allow(len(field.Value)/bytesPerStep) || !mayContainKey(field.Value, key) || !m.allow(len(field.Value)) {
 			continue
 		}
 		for member := range bytes.SplitSeq(field.Value, []byte(",")) {

@@ -11,8 +11,8 @@ import (
 	"trivet/internal/http/http1"
 )
 
-// maxInstructions limits the compiled size of a filter's regular expressions, because
-// they run on the requests of all users of a port.
+// maxInstructions limits the compiled size of a filter's regular expressions. A [Budget]
+// limits their time.
 const maxInstructions = 2048
 
 // MaxText is the size limit in bytes of a header value and of a path.
@@ -113,7 +113,7 @@ func (c *compiler) compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
-	err := c.countInstructions(expr)
+	err := c.analyze(p, expr)
 	if err == nil {
 		p.re, err = regexp.Compile(expr)
 	}
@@ -123,12 +123,14 @@ func (c *compiler) compile(part string, p *pattern) error {
 	return err
 }
 
-func (c *compiler) countInstructions(expr string) error {
+// analyze sets p.size and p.required.
+func (c *compiler) analyze(p *pattern, expr string) error {
 	tree, err := syntax.Parse(expr, syntax.Perl)
 	if err != nil {
 		return err
 	}
-	c.instructions += estimateSize(tree)
+	p.size, p.required = estimateSize(tree), []byte(findRequired(tree))
+	c.instructions += p.size
 	if c.instructions > maxInstructions {
 		return &syntax.Error{Code: syntax.ErrLarge, Expr: expr}
 	}
@@ -148,6 +150,24 @@ func estimateSize(re *syntax.Regexp) int {
 		n *= max(re.Min, re.Max)
 	}
 	return n + 1
+}
+
+// findRequired returns a literal that every match of re contains, or "".
+func findRequired(re *syntax.Regexp) (longest string) {
+	switch re.Op {
+	case syntax.OpLiteral:
+		// The replacement character also matches invalid UTF-8.
+		if text := string(re.Rune); re.Flags&syntax.FoldCase == 0 && !strings.ContainsRune(text, unicode.ReplacementChar) {
+			return text
+		}
+	case syntax.OpConcat, syntax.OpCapture, syntax.OpPlus:
+		for _, sub := range re.Sub {
+			if text := findRequired(sub); len(text) > len(longest) {
+				longest = text
+			}
+		}
+	}
+	return longest
 }
 
 // locateError returns the offset of e in expr. For unbalanced parentheses, package

@@ -1,6 +1,7 @@
 package httpfilter
 
 import (
+	"bytes"
 	"fmt"
 	"regexp"
 	"strings"
@@ -25,7 +26,11 @@ type pattern struct {
 	source, text string
 	// Every match starts with prefix and contains literal.
 	prefix, literal string
-	re              *regexp.Regexp // set by Parse for globs and expressions
+	// Parse sets the remaining fields for globs and expressions. size counts the instructions
+	// of re, and every match contains required.
+	re       *regexp.Regexp
+	size     int
+	required []byte
 }
 
 func newPattern(kind patternKind, source, text string) pattern {
@@ -88,14 +93,15 @@ func quote(s string) string {
 	return string(out)
 }
 
-func (p *pattern) match(b []byte) bool {
+func (p *pattern) match(b []byte, m *meter) bool {
 	switch p.kind {
 	case kindEqual:
 		return string(b) == p.text
 	case kindPrefix:
 		return p.matchPrefix(b)
 	}
-	return len(b) > 0 && p.matchPrefix(b) && p.re.Match(b)
+	mayMatch := len(b) > 0 && p.matchPrefix(b) && m.allow(len(b)/bytesPerStep) && bytes.Contains(b, p.required)
+	return mayMatch && m.allow(p.size*len(b)) && p.re.Match(b)
 }
 
 func (p *pattern) matchPrefix(b []byte) bool {
