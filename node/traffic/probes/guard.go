@@ -81,9 +81,9 @@ type Port struct {
 type portState struct {
 	answered bool
 	rules    []rule
-	// probed is set if the kubelet probes the port directly, and forwardedTLS if a proxy
-	// may do so over TLS.
-	probed, forwardedTLS bool
+	// probed is set if the kubelet probes the port directly. forwardedTLS is set if a proxy
+	// may pass it a probe of another port over TLS, and transparentTLS one of this port.
+	probed, forwardedTLS, transparentTLS bool
 }
 
 // NewGuard returns a Guard that watches no ports. Without a backend, it exempts no probe
@@ -124,10 +124,11 @@ func (g *Guard) newPortState(number uint16, ports map[uint16]Port) *portState {
 		direct := p.GetPort() == int32(number)
 		s.probed = s.probed || direct
 		// A proxy may add TLS, but it never sees a probe that the node answers.
-		transparent := p.GetKind() == nodev1.Probe_KIND_HTTPS && len(g.pod.Containers) > 1
-		if sendsRequest(p) && !ports[uint16(p.GetPort())].Answered && (!direct || transparent) {
-			s.forwardedTLS = true
+		if !sendsRequest(p) || ports[uint16(p.GetPort())].Answered {
+			continue
 		}
+		s.forwardedTLS = s.forwardedTLS || !direct
+		s.transparentTLS = s.transparentTLS || (direct && p.GetKind() == nodev1.Probe_KIND_HTTPS && len(g.pod.Containers) > 1)
 	}
 	return s
 }

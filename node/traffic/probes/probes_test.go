@@ -125,3 +125,35 @@ func TestRouteTLS(t *testing.T) {
 		t.Errorf("RouteTLS() = %v from outside and %v on the probed port, want nil", remote, direct)
 	}
 }
+
+func TestTLSBehindMesh(t *testing.T) {
+	rewritten := &nodev1.Probe{Kind: nodev1.Probe_KIND_HTTP, Port: 15020, Path: "/app-health/app/readyz"}
+	own := &nodev1.Probe{Kind: nodev1.Probe_KIND_HTTPS, Port: 8080}
+	for _, tt := range []struct {
+		name, sidecar, src string
+		probe              *nodev1.Probe
+		untraced, wantApp  bool
+	}{
+		{name: "Istio", src: "127.0.0.6", probe: rewritten},
+		{name: "Istio over IPv6", src: "::6", probe: rewritten},
+		{name: "Linkerd", sidecar: "linkerd-proxy", src: "10.0.0.2", probe: rewritten},
+		{name: "reverse proxy beside a mesh", src: "127.0.0.1", probe: rewritten, wantApp: true},
+		{name: "reverse proxy on the pod's address", src: "10.0.0.2", probe: rewritten, wantApp: true},
+		{name: "probe that is not rewritten", src: "127.0.0.6", probe: own, wantApp: true},
+		{name: "Istio's agent is not recognized", src: "127.0.0.6", probe: rewritten, untraced: true, wantApp: true},
+	} {
+		app := workload.Container{Spec: &nodev1.ContainerSpec{Probes: []*nodev1.Probe{tt.probe}}}
+		g, host := NewGuard(&workload.Pod{Containers: []workload.Container{app, {Name: tt.sidecar}}}, nil), new(hostState)
+		if tt.untraced {
+			host.tracerErr = errors.New("no BTF")
+		}
+		g.host.Store(host)
+		if err := g.Watch(map[uint16]Port{8080: {}}); err != nil {
+			t.Fatal(err)
+		}
+		route := g.RouteTLS(netip.AddrPortFrom(netip.MustParseAddr(tt.src), 40000), netip.AddrPortFrom(podAddr, 8080))
+		if (route != nil) != tt.wantApp {
+			t.Errorf("%s: RouteTLS() = %v, want a route to the application: %v", tt.name, route, tt.wantApp)
+		}
+	}
+}

@@ -31,6 +31,13 @@ const (
 	responseText = "container replaced by a trivet intercept\n"
 )
 
+// Limits of a connection to the responder. The timeout also applies while it is idle.
+const (
+	responderTimeout     = time.Minute
+	responderHeaderBytes = 16 << 10
+	responderStreams     = 8
+)
+
 // DialResponder returns a connection to a server that passes HTTP, HTTPS, TCP and gRPC
 // probes. The server ends when the connection is closed.
 func DialResponder() (net.Conn, error) {
@@ -67,6 +74,9 @@ func serveProbes(conn net.Conn) {
 		})
 	}
 	server := http.Server{Handler: http.HandlerFunc(answerProbe), Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0)}
+	// Callers that only look like probes arrive here too.
+	server.ReadTimeout, server.MaxHeaderBytes = responderTimeout, responderHeaderBytes
+	server.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: responderStreams, MaxReadFrameSize: responderHeaderBytes}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)

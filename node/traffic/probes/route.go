@@ -10,13 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/http/http1"
+	"trivet/node/workload"
 )
 
 func (g *Guard) lookupPort(number uint16) *portState { return (*g.ports.Load())[number] }
 
 // isPodLocal reports whether a connection comes from inside the pod.
 func isPodLocal(src, dst netip.AddrPort) bool {
-	return src.Addr().IsLoopback() || src.Addr() == dst.Addr()
+	return src.Addr().IsLoopback() || src.Addr() == dst.Addr() || slices.Contains(istioSources, src.Addr())
 }
 
 // RouteConn returns the route of a stolen connection that is a probe, or cannot be told
@@ -85,10 +86,53 @@ func (g *Guard) RouteRequest(req *http1.Request, src, dst netip.AddrPort) *Route
 // RouteTLS is like [Guard.RouteConn] for a connection that has begun a TLS handshake.
 func (g *Guard) RouteTLS(src, dst netip.AddrPort) *Route {
 	s := g.lookupPort(dst.Port())
-	if s != nil && isPodLocal(src, dst) && (s.forwardedTLS || g.isExecWaiting()) {
+	if s == nil || !isPodLocal(src, dst) {
+		return nil
+	}
+	if s.transparentTLS {
+		return &Route{s.answered, Warning{
+			fmt.Sprintf("TLS connections from inside the pod are not intercepted, because they look like the HTTPS probe of port %d", dst.Port()),
+			"to receive them, give the probe a port of its own",
+		}}
+	}
+	if (s.forwardedTLS && !g.isFromMesh(src)) || g.isExecWaiting() {
 		return &Route{s.answered, forwardedWarning("TLS connections")}
 	}
 	return nil
+}
+
+// istioSources are the addresses from which Istio's proxy passes on inbound connections.
+var istioSources = []netip.Addr{netip.MustParseAddr("127.0.0.6"), netip.MustParseAddr("::6")}
+
+// isFromMesh reports whether a connection from inside the pod comes from a mesh's proxy. That
+// keeps the destination port, so it does not turn the probe of another port into this connection.
+func (g *Guard) isFromMesh(src netip.AddrPort) bool {
+	if slices.Contains(istioSources, src.Addr()) {
+		// Istio's agent repeats probes from the same address, and only the tracer tells them apart.
+		h := g.host.Load()
+		return h != nil && h.tracerErr == nil
+	}
+	// Linkerd's proxy has no address of its own, so it must be the only sidecar.
+	isLinkerd := func(c workload.Container) bool { return c.Name == "linkerd-proxy" }
+	return !src.Addr().IsLoopback() && len(g.pod.Containers) == 2 && slices.ContainsFunc(g.pod.Containers, isLinkerd)
+}
+
+// RouteUnread is like [Guard.RouteConn] for a connection whose requests will not be examined.
+func (g *Guard) RouteUnread(src, dst netip.AddrPort) *Route {
+	if s := g.lookupPort(dst.Port()); s != nil && g.MayCarryProbes(src, dst) {
+		return &Route{Answered: s.answered}
+	}
+	return nil
+}
+
+// IsAnswering reports whether the node answers the probes of any port.
+func (g *Guard) IsAnswering() bool {
+	for _, s := range *g.ports.Load() {
+		if s.answered {
+			return g.HasProbes()
+		}
+	}
+	return false
 }
 
 func (g *Guard) isExecWaiting() bool {
