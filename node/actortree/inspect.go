@@ -27,8 +27,8 @@ import (
 	"trivet/tunnel/streamrpc"
 )
 
-// maxStreams limits the concurrent calls per connection.
-const maxStreams = 4
+// Limits on the concurrent calls of a connection, and on each request.
+const maxStreams, maxRequestBytes = 4, 64 << 10
 
 // Publish makes system's supervision tree available through the supervisor.
 func Publish(supervisor *ipc.Client, system *actor.System) {
@@ -39,11 +39,7 @@ func Publish(supervisor *ipc.Client, system *actor.System) {
 // present a certificate with the operator or debug role.
 func Serve(ctx context.Context, ln net.Listener, certs *pki.Source, supervisor *ipc.Client, logger *slog.Logger) error {
 	ln = streamrpc.NewListener(ln, certs, []pki.Role{pki.RoleOperator, pki.RoleDebug}, logger)
-	server := grpc.NewServer(
-		grpc.Creds(streamrpc.Credentials()),
-		grpc.MaxConcurrentStreams(maxStreams),
-		grpc.WaitForHandlers(true),
-	)
+	server := grpc.NewServer(append(streamrpc.Limits(maxStreams, maxRequestBytes), grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	operatorsvc.RegisterNodeInspectorServer(server, &service{supervisor: supervisor})
 	reflection.Register(server)
 	defer server.Stop()

@@ -94,15 +94,13 @@ func (s *Service) ServeLocal(ctx context.Context, ln net.Listener) error {
 }
 
 func (s *Service) serve(ctx context.Context, ln net.Listener, creds credentials.TransportCredentials) error {
-	server := grpc.NewServer(
+	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxMessage),
 		grpc.Creds(creds),
-		grpc.MaxRecvMsgSize(maxMessage),
-		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 		grpc.StreamInterceptor(authorizeReflection),
-	)
+	)...)
 	debugsvc.RegisterNodeDebugServiceServer(server, s)
 	reflection.Register(server)
 	done := make(chan struct{})

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/auth/tenant"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
@@ -29,9 +30,9 @@ const (
 	idleRetention = 2 * ticket.TTL
 	// maxDecisionAge is the interval of confirmations. Confirm accepts none that is older.
 	maxDecisionAge = time.Second
-	// maxHolders leaves room for other users under the node's limit of streams.
+	// maxHolders limits the connections of one user to one workload.
 	maxHolders = 4096
-	// maxOwnerBytes bounds the accesses of one user. The same amount is reserved for intercepts.
+	// maxOwnerBytes bounds the accesses of one tenant. The same amount is reserved for intercepts.
 	maxOwnerBytes = carrier.MaxHeldBytes / 4
 	// maxRequestBytes bounds one access and the additions of one request. A request that
 	// exceeded the servers' limit would prevent all revocations.
@@ -64,7 +65,12 @@ type Access struct {
 }
 
 // owner returns the key under which a counts toward maxOwnerBytes.
-func (a Access) owner() string { return a.Client + a.Session }
+func (a Access) owner() string {
+	if t := tenant.Of(a.Client); t != tenant.Anonymous {
+		return t
+	}
+	return a.Client + a.Session
+}
 
 // isGranted reports whether a user can begin a with a pod grant alone. Its lease must
 // outlive the holders, or a revoked user could reconnect. The manager admits all else.

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -36,9 +37,11 @@ type Config struct {
 	Handle func(ctx context.Context, st *Stream)
 	// Budget is normally shared by the whole process.
 	Budget *flow.Budget
-	Logger *slog.Logger
-	// MaxStreams limits the streams that peers have open. A peer that reaches it
-	// alone waits; if several reach it together, further streams are rejected.
+	// Resources, if not nil, pays for the sessions and streams of peers, by tenant.
+	Resources *fairshare.Pool
+	Logger    *slog.Logger
+	// MaxStreams limits the streams that a peer has open; it waits for further ones. Without
+	// Resources, it also limits those of all peers together, and further ones are rejected.
 	MaxStreams int
 	// ResumeTimeout is how long streams survive without a carrier.
 	ResumeTimeout time.Duration

@@ -15,6 +15,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/flow"
@@ -254,4 +258,49 @@ func FuzzPeer(f *testing.F) {
 			sendUntilClosed(t, l, input)
 		})
 	})
+}
+
+func TestOneTenantCannotTakeAllStreams(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		const memory = 8 << 20
+		resources := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1 << 20}, 1)
+		t.Cleanup(func() {
+			if used, _ := resources.Usage(); used != (fairshare.Cost{}) {
+				t.Errorf("%+v leaked", used)
+			}
+		})
+		f.nodeConfig.Resources, f.nodeConfig.MaxStreams = resources, 256
+		f.start()
+		// Each session is within its own limit, and together they ask for 48 MiB.
+		for session := range 4 {
+			l, err := f.dialRaw(f.clientTLS("mallory"), newHello(session))
+			if err != nil {
+				wantCode(t, err, codes.ResourceExhausted)
+				continue
+			}
+			f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
+			for id := range uint64(256) {
+				check(t, l.write(frame(kindOpen, 2*id+1)))
+			}
+			synctest.Wait()
+		}
+		if used, _ := resources.Usage(); used.Bytes > memory/2 {
+			t.Errorf("the node holds %d bytes", used.Bytes)
+		}
+		opener := f.own(f.client.Open(t.Context(), &carrierv1.Open{}))
+		for st := f.accept(); ; st = f.accept() {
+			if st.Peer().ID.Name == "alice" {
+				st.Accept()
+				break
+			}
+		}
+		check(t, opener.WaitAccepted(t.Context()))
+	})
+}
+
+func wantCode(t *testing.T, err error, want codes.Code) {
+	t.Helper()
+	if errs.Code(err) != want {
+		t.Errorf("error = %v, want code %v", err, want)
+	}
 }

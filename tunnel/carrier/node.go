@@ -13,10 +13,11 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// Limits on a node's sessions: in total, and for one client identity.
+// Limits on a node's sessions: in total, and for one tenant.
 const (
 	maxSessions          = 4096
 	maxSessionsPerClient = 256
@@ -130,16 +131,17 @@ func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 		// The client is looking for the successor and would add a session per attempt.
 		return nil, errs.Errorf(codes.Unavailable, "node process is retiring")
 	}
-	owned := 0
+	owned, tenant := 0, l.peer.Tenant()
 	for _, s := range n.sessions {
-		if s.peer.Load().ID == l.peer {
+		if s.tenant == tenant {
 			owned++
 		}
 	}
-	if len(n.sessions) >= maxSessions || owned >= maxSessionsPerClient {
+	account := n.cfg.Resources.Open(tenant)
+	if len(n.sessions) >= maxSessions || owned >= maxSessionsPerClient || !account.Take(sessionCost, fairshare.Normal) {
 		return nil, errs.Errorf(codes.ResourceExhausted, "too many tunnels: %d on the node, %d of this user", len(n.sessions), owned)
 	}
-	return n.addSessionLocked(id, l, owner, false, hello.GetMaxStreams()), nil
+	return n.addSessionLocked(id, l, owner, false, hello.GetMaxStreams(), account), nil
 }
 
 func (n *Node) isSameClient(s *session, l *link) bool {

@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
@@ -31,6 +32,10 @@ const (
 	// closeTimeout limits the wait for the peer to confirm the end of a session.
 	closeTimeout = 3 * time.Second
 )
+
+// What a peer pays for a session, which has a log and buffers for its carrier, and for a stream
+// that it opens, which has the smallest window and usually leads to a socket.
+var sessionCost, streamCost = fairshare.Cost{Bytes: 512 << 10, Files: 1}, fairshare.Cost{Bytes: 48 << 10, Files: 1}
 
 // sessionID is chosen at random by the client.
 type sessionID [16]byte
@@ -60,6 +65,10 @@ type session struct {
 	peer     atomic.Pointer[Peer] // its TLS state is that of the latest carrier
 	client   bool
 	created  time.Time
+	tenant   string // of the peer
+	// account has paid sessionCost. It is nil without Config.Resources.
+	account *fairshare.Account
+	budget  *flow.Budget
 	// goingAway is closed when the node retires; done when the session has ended.
 	goingAway, done chan struct{}
 
@@ -81,17 +90,18 @@ type session struct {
 }
 
 // addSessionLocked starts a session that has no carrier yet.
-func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client bool, peerMaxStreams uint32) *session {
+func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client bool, peerMaxStreams uint32, account *fairshare.Account) *session {
 	now := time.Now()
 	s := &session{
 		endpoint: e, id: id, client: client, created: now, suspendedAt: now,
+		tenant: l.peer.Tenant(), account: account, budget: e.cfg.Budget.Share(account),
 		local: l.conn.LocalAddr(), remote: l.conn.RemoteAddr(),
 		goingAway: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner})
 	s.output.L = &s.mu
 	s.flow = flow.NewSession(flow.Config{
-		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(peerMaxStreams), Budget: e.cfg.Budget,
+		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(peerMaxStreams), Budget: s.budget,
 		Now: func() time.Duration { return time.Since(now) }, OnOpen: s.handleOpen,
 	})
 	e.sessions[id] = s
@@ -246,6 +256,7 @@ func (s *session) endLocked(err error) {
 		st.failLocked(err, false)
 	}
 	s.flow.Release()
+	s.account.Give(sessionCost)
 	close(s.done)
 }
 
@@ -344,10 +355,13 @@ func (s *session) handleOpen(fs *flow.Stream, metadata []byte) {
 	e := s.endpoint
 	st := s.newStream(new(carrierv1.Open))
 	st.flow, fs.Handler, st.fromPeer = fs, (*streamEvents)(st), true
+	st.paid = s.account.Take(streamCost, fairshare.Normal)
 	var err error
 	switch {
-	case e.peerStreams.Add(1) > int64(e.cfg.MaxStreams):
+	case e.peerStreams.Add(1) > int64(e.cfg.MaxStreams) && s.account == nil:
 		err = errs.Errorf(codes.ResourceExhausted, "stream limit of %d reached", e.cfg.MaxStreams)
+	case !st.paid:
+		err = errs.Errorf(codes.ResourceExhausted, "the connections of %s have used up its share of the node", s.tenant)
 	case e.ctx.Err() != nil:
 		err = errClosed // a node may already have withdrawn the stream
 	case proto.Unmarshal(metadata, st.stats.Request) != nil:

@@ -100,7 +100,7 @@ func (sp *splicer) upload() {
 // copyToStream returns the error that ends reading. If the stream fails, it keeps
 // reading, so that a local peer that is blocked in a write gets to read its response.
 func (sp *splicer) copyToStream() error {
-	st, budget := sp.stream, sp.stream.session.endpoint.cfg.Budget
+	st, budget := sp.stream, sp.stream.session.budget
 	retain := !st.fromPeer && !st.session.client
 	bulk := false
 	for {
@@ -135,7 +135,7 @@ func (sp *splicer) releaseBuffer(buf *[]byte) {
 		return
 	}
 	largeBuffers.put(buf)
-	sp.stream.session.endpoint.cfg.Budget.Release(largeBuffers.size)
+	sp.stream.session.budget.Release(largeBuffers.size)
 }
 
 // retainEarly keeps a copy of p if the stream is undelivered, and reports whether it is.

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -19,6 +20,7 @@ import (
 type Stream struct {
 	session  *session
 	fromPeer bool
+	paid     bool       // the session's account holds streamCost
 	writeMu  sync.Mutex // serializes Write
 
 	// The session's mutex guards the remaining fields.
@@ -249,7 +251,13 @@ func (st *Stream) closeLocked() {
 	if st.fromPeer {
 		st.session.endpoint.peerStreams.Add(-1)
 	}
+	if st.paid {
+		st.session.account.Give(streamCost)
+	}
 }
+
+// Account returns the account that pays for what the peer asks of this side. It may be nil.
+func (st *Stream) Account() *fairshare.Account { return st.session.account }
 
 // failLocked records the first error and wakes all waiters. If abort is set, buffered
 // data is no longer delivered.

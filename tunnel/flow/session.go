@@ -12,7 +12,8 @@ import (
 const (
 	// Control frames are exempt from the pacer, so a peer that provokes replies but
 	// never acknowledges them could grow the log without bound. A log may exceed the
-	// pacer's limit by logAllowance; beyond that, all sessions share maxOverdraft.
+	// pacer's limit by logAllowance; beyond that, its peer's account
+	// pays, or all sessions share maxOverdraft.
 	logAllowance = 512 << 10
 	maxOverdraft = 64 << 20
 	// sharedFor is how long a session counts as shared after it last had two streams.
@@ -160,9 +161,11 @@ func (s *Session) Release() {
 
 // setOverdraft records the log's excess size and reports whether it is tolerable.
 func (s *Session) setOverdraft(n int) bool {
-	delta := n - s.overdraft
-	s.overdraft = n
-	return delta == 0 || s.cfg.Budget.overdraft.Add(int64(delta)) <= maxOverdraft || delta < 0
+	ok := n == s.overdraft || s.cfg.Budget.overdraw(n-s.overdraft)
+	if ok {
+		s.overdraft = n
+	}
+	return ok
 }
 
 // Tick sends delayed acknowledgments and shrinks idle windows. Call it a few times

@@ -11,11 +11,14 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
+	"trivet/internal/rpc/admission"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
@@ -25,8 +28,10 @@ const (
 	// resumeTimeout is how long calls survive without a carrier. It covers a leader
 	// election, but is short because the trace of a killed client runs until then.
 	resumeTimeout = 8 * time.Second
-	// maxConns limits the gRPC connections of one listener.
+	// maxConns limits the gRPC connections of one user's session.
 	maxConns = 1024
+	// memory and files are what the users of one listener share.
+	memory, files = 128 << 20, 2 * maxConns
 	// windowBudget limits the flow control windows of one listener, in bytes.
 	windowBudget = 32 << 20
 )
@@ -70,6 +75,7 @@ func NewListener(inner net.Listener, certs *pki.Source, roles []pki.Role, logger
 		TLS:    pki.ServerConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: roles}),
 		Handle: l.handleStream, Budget: &flow.Budget{Bytes: windowBudget}, Logger: logger,
 		MaxStreams: maxConns, ResumeTimeout: resumeTimeout, Recheck: certs.Recheck,
+		Resources: fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: files}, 1),
 	}})
 	l.wg.Go(func() {
 		defer close(l.done)
@@ -132,6 +138,14 @@ func (l *listener) Close() error {
 	l.node.Close()
 	l.wg.Wait()
 	return err
+}
+
+// Limits returns the options that bound what a connection can make a gRPC server buffer.
+func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
+	return []grpc.ServerOption{
+		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes),
+		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout),
+	}
 }
 
 // Credentials returns transport credentials that accept only carrier streams, and

@@ -31,6 +31,8 @@ import (
 const (
 	// Limits on concurrent calls.
 	maxWatches, maxScans = 32, 32
+	// maxCalls is for one connection. It is higher, so that a caller gets an error and does not wait.
+	maxCalls = 2 * (maxWatches + maxScans)
 	// Limits on one request.
 	maxRequestBytes, maxConditions = 256 << 10, 64
 	// maxLogged limits the logged part of a request, in characters.
@@ -70,7 +72,7 @@ func New(cfg Config) *Service {
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
 	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
-	server := grpc.NewServer(grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.MaxRecvMsgSize(maxRequestBytes))
+	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes), grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	rowsvc.RegisterRowsServer(server, s)
 	reflection.Register(server)
 	defer s.activeScans.Wait()
