@@ -71,8 +71,8 @@ func Run(ctx context.Context, cfg *Config) error {
 			Listen:    cfg.Listen,
 			Registry:  newRegistry(""),
 
-			OnTrafficDown:       func() { resumeContainers(cfg, logger) },
-			HasPausedContainers: func() bool { return containerd.HasPaused(cfg.StateDir) },
+			OnTrafficDown: func() { resumeContainers(cfg, logger) },
+			OnTrafficSlow: func() bool { return containerd.Thaw(cfg.StateDir) },
 		},
 		Name:        cfg.Name,
 		Version:     cfg.Version,

@@ -112,7 +112,7 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 	policy := c.slot.spec.Policy
 	tick := time.NewTicker(policy.HeartbeatTimeout / checksPerTimeout)
 	defer tick.Stop()
-	wasAlive, warned, lastCheck := false, false, time.Now()
+	wasAlive, warned, thawed, lastCheck := false, false, false, time.Now()
 	var silent silence
 	for {
 		select {
@@ -141,25 +141,31 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 		}
 		switch {
 		case c.isAlive():
-			wasAlive = true
+			if thawed {
+				_ = c.proc.Signal(syscall.SIGHUP) // it inspects its containers and pauses them again
+			}
+			wasAlive, thawed = true, false
 		case gap > policy.HeartbeatTimeout/2:
 			// Skip the check if the supervisor was paused: the heartbeat would look stale.
 		case !wasAlive && time.Since(c.started) < policy.StartTimeout:
 			// Until its first heartbeat, a child has the longer start timeout.
-		case silent.isHung(policy.HeartbeatTimeout) || !c.canBeBypassed():
+		case silent.isHung(policy.HeartbeatTimeout):
 			return restartHang, c.killAndWait(errors.New("heartbeat timeout"))
-		case !warned:
+		default:
+			if !warned {
+				c.slot.logger.Warn("child process is short of CPU and has missed its heartbeat; waiting for it", "pid", c.proc.Pid)
+			}
 			warned = true
-			c.slot.logger.Warn("child process is short of CPU and has missed its heartbeat; waiting for it", "pid", c.proc.Pid)
+			thawed = c.thawContainers() || thawed
 		}
 	}
 }
 
-// canBeBypassed reports whether the applications can serve the connections that the
-// kernel gives them while the heartbeat is stale.
-func (c *child) canBeBypassed() bool {
+// thawContainers lets paused applications serve the connections that the kernel gives them
+// while the heartbeat is stale. It reports whether there are any.
+func (c *child) thawContainers() bool {
 	sup := c.slot.sup
-	return sup.traffic.activeChild() != c || sup.cfg.HasPausedContainers == nil || !sup.cfg.HasPausedContainers()
+	return sup.traffic.activeChild() == c && sup.cfg.OnTrafficSlow != nil && sup.cfg.OnTrafficSlow()
 }
 
 // heartbeatAge returns the age of the last heartbeat, and false if there was none.

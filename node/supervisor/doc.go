@@ -8,8 +8,8 @@
 //   - Connections in a pod's accept queue survive a traffic process crash, because
 //     the next process gets the same listener.
 //   - A traffic process whose heartbeat is a second old is killed, unless it is only
-//     waiting for a CPU. New connections reach the application until it has recovered
-//     or its replacement is up.
+//     busy or waiting for a CPU. New connections reach the application, which is resumed
+//     if it was paused, until the process has recovered or its replacement is up.
 //   - After [Supervisor.Replace], the old traffic process stays active until the
 //     new one is ready, and then keeps its established connections.
 //   - Traffic processes and attachments survive an exec of the supervisor itself;

@@ -11,16 +11,16 @@ const (
 	// idleChecks is by how many checks a silent process must have been asleep more often
 	// than runnable to count as hung. A starved process sleeps now and then too.
 	idleChecks = checksPerTimeout / 2
-	// spinTimeouts is the CPU time, in units of HeartbeatTimeout, after which a silent
-	// process counts as hung even though it is runnable.
-	spinTimeouts = 5
+	// A runnable process counts as hung once it has been silent for spinChecks and has used
+	// spinTimeouts times HeartbeatTimeout of CPU time. Either alone also fits one that works off a flood.
+	spinTimeouts, spinChecks = 10, 30 * checksPerTimeout
 )
 
 // A silence tells why a process sends no heartbeat. A process that waits for a CPU
 // will recover, and its replacement would wait just as long. One that sleeps, is
 // stopped or spins will not. The zero value starts a new silence.
 type silence struct {
-	begun    bool
+	checks   int
 	idle     int           // from 0 to idleChecks
 	firstCPU time.Duration // the process's CPU time at the first check
 	usedCPU  time.Duration // since then
@@ -28,9 +28,10 @@ type silence struct {
 
 // observe records one check of the process.
 func (s *silence) observe(runnable bool, cpu time.Duration) {
-	if !s.begun {
-		s.begun, s.firstCPU = true, cpu
+	if s.checks == 0 {
+		s.firstCPU = cpu
 	}
+	s.checks++
 	s.usedCPU = cpu - s.firstCPU
 	if runnable {
 		s.idle = max(s.idle-1, 0)
@@ -41,7 +42,7 @@ func (s *silence) observe(runnable bool, cpu time.Duration) {
 
 // isHung reports whether the process had the chance to send a heartbeat.
 func (s *silence) isHung(timeout time.Duration) bool {
-	return s.idle == idleChecks || s.usedCPU >= spinTimeouts*timeout
+	return s.idle == idleChecks || (s.checks >= spinChecks && s.usedCPU >= spinTimeouts*timeout)
 }
 
 // readSchedule reports whether a thread of the process is running or waiting for a CPU,

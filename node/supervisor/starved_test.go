@@ -15,7 +15,8 @@ func TestSilence(t *testing.T) {
 	}{
 		{name: "stopped", checks: strings.Repeat("S", 10), wantHung: true},
 		{name: "deadlocked, with running timers", checks: strings.Repeat("SSSR", 5) + "SS", wantHung: true},
-		{name: "spinning", checks: strings.Repeat("R", 101), cpu: 50 * time.Millisecond, wantHung: true},
+		{name: "spinning", checks: strings.Repeat("R", 600), cpu: 50 * time.Millisecond, wantHung: true},
+		{name: "busy on eight CPUs for five seconds", checks: strings.Repeat("R", 100), cpu: 400 * time.Millisecond},
 		{name: "starved for minutes", checks: strings.Repeat("RRRRRRRSSS", 400), cpu: time.Millisecond},
 		{name: "starved, then stopped", checks: strings.Repeat("R", 1000) + strings.Repeat("S", 10), wantHung: true},
 		{name: "seen too rarely to tell", checks: "SS"},

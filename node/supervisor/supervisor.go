@@ -39,9 +39,10 @@ type Config struct {
 	// OnTrafficDown, if not nil, is called between the death of the active traffic
 	// process and its restart.
 	OnTrafficDown func()
-	// HasPausedContainers, if not nil, reports whether OnTrafficDown has containers to
-	// resume. If so, a traffic process that is only slow is killed like a hung one.
-	HasPausedContainers func() bool
+	// OnTrafficSlow, if not nil, is called repeatedly while the active traffic process is
+	// running but has missed its heartbeat. If it returns true, the process gets SIGHUP once it
+	// has recovered.
+	OnTrafficSlow func() bool
 
 	Logger   *slog.Logger
 	Registry *prometheus.Registry

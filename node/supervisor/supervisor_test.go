@@ -374,9 +374,12 @@ func (w warnings) WithAttrs(attrs []slog.Attr) slog.Handler {
 func TestSlowProcessIsNotKilled(t *testing.T) {
 	t.Parallel()
 	var warned atomic.Int32
-	var paused atomic.Bool
+	var bypassed atomic.Bool
 	r := start(t, func(o *options) {
-		o.Logger, o.HasPausedContainers = slog.New(warnings{o.Logger.Handler(), &warned}), paused.Load
+		o.Logger, o.OnTrafficSlow = slog.New(warnings{o.Logger.Handler(), &warned}), func() bool {
+			bypassed.Store(true)
+			return false
+		}
 	}, "beat")
 	r.awaitReady()
 	first := r.pid()
@@ -385,19 +388,11 @@ func TestSlowProcessIsNotKilled(t *testing.T) {
 	if r.pid() != first {
 		t.Fatal("a runnable process was killed")
 	}
+	wait.Until(t, "paused containers are resumed", bypassed.Load)
 	r.sup.Signal(syscall.SIGUSR1)
 	r.awaitReady()
 	if got := r.restarts("hang"); got != 0 {
 		t.Errorf("restarts = %v, want 0", got)
-	}
-
-	// A paused container cannot serve the connections that bypass the process.
-	paused.Store(true)
-	warned.Store(0)
-	r.sup.Signal(syscall.SIGUSR1)
-	r.awaitNewPID(first)
-	if warned.Load() > 0 {
-		t.Error("the supervisor waited for a slow process while a container was paused")
 	}
 }
 

@@ -2,6 +2,6 @@
 // loops make progress.
 //
 // If a loop stalls, the heartbeat stops: new connections go to the applications,
-// and a second later the supervisor restarts the process. A process with no loops
-// always sends heartbeats.
+// and a second later the supervisor restarts the process, unless that is only slow. A
+// process with no loops always sends heartbeats.
 package heartbeat

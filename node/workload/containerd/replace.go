@@ -81,10 +81,24 @@ func ResumeAll(dir string, logger *slog.Logger) (err error) {
 	return err
 }
 
-// HasPaused reports whether the Source with the directory dir may have paused a container.
-func HasPaused(dir string) bool {
+// Thaw lets the containers run that the Source with the directory dir has paused, and reports
+// whether there may be any. It keeps their records, so that Source pauses them again at its next
+// Reload. Failures are left to the next call.
+func Thaw(dir string) bool {
 	s := &Source{cfg: Config{Dir: dir}, paused: map[key]pauseRecord{}}
-	return s.loadPaused() != nil || len(s.paused) > 0
+	err := s.loadPaused()
+	for _, p := range s.paused {
+		_ = p.thaw()
+	}
+	return err != nil || len(s.paused) > 0
+}
+
+func (p pauseRecord) thaw() error {
+	freezer, err := cgroup.OpenFreezer(p.PID, p.Cgroups)
+	if err != nil {
+		return err
+	}
+	return errors.Join(freezer.Thaw(), freezer.Close())
 }
 
 // loadPaused reads the pause records of the previous Source.
@@ -202,12 +216,8 @@ func (s *Source) pauseContainer(ctx context.Context, r *record) error {
 
 // resumeContainer resumes a container that this node paused and deletes its record.
 func (s *Source) resumeContainer(p pauseRecord) error {
-	freezer, err := cgroup.OpenFreezer(p.PID, p.Cgroups)
-	if err == nil {
-		err = errors.Join(freezer.Thaw(), freezer.Close())
-	}
 	// Without its process, the container has ended or restarted.
-	if err != nil && !errors.Is(err, cgroup.ErrNotInContainer) {
+	if err := p.thaw(); err != nil && !errors.Is(err, cgroup.ErrNotInContainer) {
 		return fmt.Errorf("resume container %s: %w", p, err)
 	}
 	s.cfg.Logger.Info("container resumed", "container", p.String())

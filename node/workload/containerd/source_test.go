@@ -291,8 +291,8 @@ func TestPauseIsIndependentOfContainerd(t *testing.T) {
 	c.Stop(t)
 	r.awaitPod("web", "pod removal", isGone)
 	r.replace(uid)
-	if containerd.HasPaused(r.dir) {
-		t.Error("HasPaused() = true after the container has ended")
+	if containerd.Thaw(r.dir) {
+		t.Error("Thaw() = true after the container has ended")
 	}
 }
 
@@ -363,16 +363,18 @@ func TestPausesAreHandedOver(t *testing.T) {
 	wait.Until(t, "the unclaimed container is resumed", func() bool { return ended.Status(t) == "running" })
 	expect("paused", "after its agent has claimed it")
 
+	// The supervisor thaws it while the process is slow. The Source may win the race to look.
+	wait.Until(t, "the container is thawed", func() bool { return containerd.Thaw(dir) && kept.Status(t) == "running" })
+	next.Reload()
+	wait.Until(t, "the container is paused again", func() bool { return kept.Status(t) == "paused" })
+
 	next.Release()
-	if !containerd.HasPaused(dir) {
-		t.Error("HasPaused() = false with a paused container")
-	}
 	if err := containerd.ResumeAll(dir, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	expect("running", "after ResumeAll")
-	if containerd.HasPaused(dir) {
-		t.Error("HasPaused() = true after ResumeAll")
+	if containerd.Thaw(dir) {
+		t.Error("Thaw() = true after ResumeAll")
 	}
 }
 
