@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 
+	"trivet/internal/sys/cgroup"
 	"trivet/node/traffic"
 )
 
@@ -36,8 +37,24 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		ModulesEnabled:  cfg.Modules.Enabled,
 		DebugEnabled:    cfg.Debug.Enabled,
 		DrainTimeout:    cfg.DrainTimeout.Duration(),
+		Memory:          trafficMemory(),
 		Logger:          logger,
 		Level:           env.level,
 		Registry:        env.registry,
 	})
+}
+
+// trafficMemory returns the bytes of the cgroup's limit that the modules cannot take. If they
+// have no limit of their own, they are left half.
+func trafficMemory() int64 {
+	tree, err := cgroup.OpenSubtree()
+	if err != nil {
+		return cgroup.Unlimited
+	}
+	defer tree.Close()
+	node, modules := tree.Limits()
+	if modules.Memory >= node.Memory {
+		return node.Memory / 2
+	}
+	return node.Memory - modules.Memory
 }

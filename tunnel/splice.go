@@ -6,7 +6,10 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"trivet/internal/fairshare"
 )
 
 // Bounds of a copy buffer, which grows while reads fill it.
@@ -18,7 +21,19 @@ const (
 // Splice copies between a and b until both directions have ended, and closes both.
 // It passes on half closes and resets, each after the data that preceded it. If ctx
 // is done or this process dies, both are reset at once.
-func Splice(ctx context.Context, a, b net.Conn) {
+func Splice(ctx context.Context, a, b net.Conn) { SpliceWithin(ctx, a, b, SpliceLimits{}) }
+
+// SpliceLimits bounds what the peers of a splice can cost. The zero value sets no limits.
+type SpliceLimits struct {
+	// Account pays for buffers beyond the minimum.
+	Account *fairshare.Account
+	// HalfClosed, if nonzero, is how long the caller may stay silent after the server's EOF.
+	// A server that has closed its socket looks like one that is still reading.
+	HalfClosed time.Duration
+}
+
+// SpliceWithin is like [Splice] for a caller a and a server b.
+func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	ResetOnClose(a, true)
 	ResetOnClose(b, true)
 	reset := func() {
@@ -29,7 +44,7 @@ func Splice(ctx context.Context, a, b net.Conn) {
 
 	var wg sync.WaitGroup
 	forward := func(dst, src *spliceEnd) {
-		readErr, writeErr := src.copyTo(dst)
+		readErr, writeErr := src.copyTo(dst, limits.Account)
 		switch {
 		case readErr != nil:
 			Drain(ctx, dst.conn)
@@ -45,7 +60,12 @@ func Splice(ctx context.Context, a, b net.Conn) {
 		}
 	}
 	x, y := &spliceEnd{conn: a, copied: make(chan struct{})}, &spliceEnd{conn: b, copied: make(chan struct{})}
-	wg.Go(func() { forward(x, y) })
+	wg.Go(func() {
+		forward(x, y)
+		if limits.HalfClosed > 0 && !x.awaitEnd(limits.HalfClosed) {
+			reset()
+		}
+	})
 	forward(y, x)
 	wg.Wait()
 	for _, c := range []net.Conn{a, b} {
@@ -59,13 +79,32 @@ type spliceEnd struct {
 	conn   net.Conn
 	guard  ResetGuard
 	copied chan struct{} // closed when copyTo returns
+	// active is set whenever data has been copied from conn.
+	active atomic.Bool
+}
+
+// awaitEnd waits for copyTo to return. It gives up after an interval in which nothing was
+// copied, unless the peer has yet to receive data.
+func (e *spliceEnd) awaitEnd(interval time.Duration) bool {
+	for {
+		e.active.Store(false)
+		select {
+		case <-e.copied:
+			return true
+		case <-time.After(interval):
+		}
+		if unsent, _ := socketState(e.conn); unsent == 0 && !e.active.Load() {
+			return false
+		}
+	}
 }
 
 // copyTo copies data and then EOF to dst. It avoids io.Copy, because splice(2) does
 // not report which side failed and can swallow a reset after a partial write.
-func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
+func (e *spliceEnd) copyTo(dst *spliceEnd, account *fairshare.Account) (readErr, writeErr error) {
 	defer close(e.copied)
 	buf := make([]byte, minCopyBuffer)
+	defer func() { account.Give(fairshare.Bytes(len(buf) - minCopyBuffer)) }()
 	for readErr == nil {
 		var n int
 		if n, readErr = e.conn.Read(buf); n == 0 {
@@ -74,7 +113,8 @@ func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 		if _, err := dst.guard.Write(func() (int, error) { return dst.conn.Write(buf[:n]) }); err != nil {
 			return nil, err
 		}
-		if n == len(buf) && n < maxCopyBuffer {
+		e.active.Store(true)
+		if n == len(buf) && n < maxCopyBuffer && account.Take(fairshare.Bytes(3*n), fairshare.Optional) {
 			buf = make([]byte, 4*n)
 		}
 	}

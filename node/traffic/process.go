@@ -61,6 +61,8 @@ type ProcessConfig struct {
 	DrainTimeout     time.Duration
 	// OwnPod is the UID of the node's Kubernetes pod, if it has one.
 	OwnPod string
+	// Memory is the part of the node's memory limit that is left for this process, in bytes.
+	Memory int64
 
 	Logger   *slog.Logger
 	Level    *loglevel.Var
@@ -114,8 +116,9 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, dialer.TCP{}, cfg.Servers, learned), logger)
 	})
 
+	resources := claimResources(cfg.Memory, registry)
 	clients := carriers.New(carriers.Config{
-		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process,
+		Name: cfg.Name, Certs: certs, Pool: pool, Resources: resources, Logger: logger, Process: welcome.Process,
 		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
 	})
 	ipc.RemoveStaleSockets(cfg.StateDir, handoffSocket(""))
@@ -146,7 +149,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	wg.Go(func() {
 		checks := []report.Check{
 			report.CheckCrashes("traffic", welcome.Crashes), report.CheckDisk(cfg.StateDir), report.CheckRenewal(certs), status.checkSources,
-			sources.checkFile, report.CheckSupervisor(cfg.Supervisor),
+			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), meter.CheckOverloads,
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
@@ -163,7 +166,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
-		Native: clients, Handover: handover, Meter: meter,
+		Native: clients, Handover: handover, Meter: meter, Resources: resources,
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

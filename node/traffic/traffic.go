@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
+	"trivet/internal/fairshare"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/control"
@@ -72,6 +73,8 @@ type Config struct {
 	AgentNamespaces []string
 	// Meter measures the traffic of intercepts. It may be nil.
 	Meter *forward.Meter
+	// Resources pays for the traffic of pods. If it is nil, there are no limits.
+	Resources *fairshare.Pool
 	// Native accepts carriers from trivet clients. It may be nil.
 	Native *carriers.Native
 	// ShutdownGrace overrides DefaultShutdownGrace if nonzero.
@@ -159,7 +162,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
-		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter,
+		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Resources: p.cfg.Resources,
 	})
 	if err != nil {
 		return err
@@ -170,7 +173,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	})
 	attached, listening := ipc.SplitAttachments(p.cfg.AttachedPods)
 	p.podAPI = podapi.New(podapi.Config{
-		Source: p.cfg.Source, Listen: p.cfg.Listen, Release: p.cfg.Detach, Inherited: listening, Logger: p.cfg.Logger,
+		Source: p.cfg.Source, Listen: p.cfg.Listen, Release: p.cfg.Detach, Inherited: listening, Resources: p.cfg.Resources, Logger: p.cfg.Logger,
 	})
 	p.podAPI.SetPort(uint16(p.cfg.Fences.Last().GetApiPort()))
 	agents, err := actor.SpawnGroup(p.system, "agents", actor.GroupPolicy{})

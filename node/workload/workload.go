@@ -165,3 +165,6 @@ func (p *Pod) report() *nodev1.Pod {
 	}
 	return r
 }
+
+// Tenant returns the name under which the pod shares limits with the rest of its namespace.
+func (p *Pod) Tenant() string { return "namespace " + p.Namespace }

@@ -28,6 +28,7 @@ const (
 	protocolHTTP1
 	protocolHTTP2
 	protocolOther
+	protocolTooLong // the account cannot pay for the first line
 )
 
 func classify(b []byte) protocol {
@@ -115,6 +116,8 @@ func (s *session) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
 		}
 		if err := s.in.Fill(); isEOF(err) {
 			return protocolOther, false
+		} else if errors.Is(err, http1.ErrTooLarge) {
+			return protocolTooLong, false
 		} else if err != nil {
 			return protocolNone, errors.Is(err, os.ErrDeadlineExceeded)
 		}
@@ -160,11 +163,16 @@ func (s *session) passThrough(ctx context.Context, e *earlyConn) {
 	if !isTLS && (len(input) > 0 || foreignGreeting) {
 		s.router.Observe(PassedOther)
 	}
+	s.spliceTo(ctx, e)
+}
+
+// spliceTo splices the caller to e, beginning with the input that e has not received.
+func (s *session) spliceTo(ctx context.Context, e *earlyConn) {
 	failed := e.err != nil && !isEOF(e.err)
 	if failed || e.conn == nil {
 		e.close()
 		tunnel.Reset(s.caller)
 		return
 	}
-	tunnel.Splice(ctx, tunnel.WithPrefix(s.caller, input[e.sent:]), tunnel.WithPrefix(e.conn, e.received))
+	s.splice(ctx, tunnel.WithPrefix(s.caller, s.in.Buffered()[e.sent:]), tunnel.WithPrefix(e.conn, e.received))
 }

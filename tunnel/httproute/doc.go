@@ -12,5 +12,10 @@
 // Over HTTP/2, such a destination can use up neither the connection's flow-control
 // window nor its streams.
 //
+// The router adds no way to hold a connection that the default destination does not offer. A
+// head that is too large or too slow to be routed goes there as it arrives, and meets that
+// server's limits. Where the server cannot see a caller, [Options.StallTimeout] applies. Buffers,
+// streams and CPU time are charged to [Options.Account].
+//
 // A [Tap] receives copies of requests or connections, and drops them rather than wait.
 package httproute

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 )
 
@@ -28,28 +29,37 @@ type fixture struct {
 	tap             *Tap
 	dropped         atomic.Int64
 	events          sync.Map
-	streams         chan struct{} // a semaphore
+	pool            *fairshare.Pool
 	drain           chan struct{}
 	closeIdle, stop context.CancelFunc
 }
 
-func newFixture(t testing.TB) *fixture {
+func newFixture(t testing.TB) *fixture { return newLimitedFixture(t, 1<<40, 0) }
+
+// newLimitedFixture returns a fixture whose callers share a pod in a pool of the given size.
+func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *fixture {
 	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
-	f.streams = make(chan struct{}, maxStreams)
-	f.tap = &Tap{To: f.dev, OnDrop: func() { f.dropped.Add(1) }}
+	f.pool = fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1 << 20}, 1)
+	pod := f.pool.Open("tenant")
+	f.tap = &Tap{To: f.dev, Account: pod, OnDrop: func() { f.dropped.Add(1) }}
 	ctx, stop := context.WithCancel(context.Background())
 	idle, closeIdle := context.WithCancel(context.Background())
 	f.stop, f.closeIdle = stop, closeIdle
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for conn, err := f.front.Accept(); err == nil; conn, err = f.front.Accept() {
-			wg.Go(func() { Serve(ctx, conn, f, Options{Drain: f.drain, CloseIdle: idle}) })
+			wg.Go(func() {
+				Serve(ctx, conn, f, Options{Account: pod.Child(), StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle})
+			})
 		}
 	})
 	t.Cleanup(func() {
 		f.front.Close()
 		stop()
 		wg.Wait()
+		if used, _ := f.pool.Usage(); used != (fairshare.Cost{}) {
+			t.Errorf("the connections have ended, but still hold %+v", used)
+		}
 	})
 	return f
 }
@@ -75,17 +85,6 @@ func (f *fixture) Route(req *http1.Request) Decision {
 
 func (f *fixture) Default() Destination { return f.app }
 func (f *fixture) Observe(e Event)      { f.events.Store(e, true) }
-
-func (f *fixture) ReleaseStream() { <-f.streams }
-
-func (f *fixture) AcquireStream() bool {
-	select {
-	case f.streams <- struct{}{}:
-		return true
-	default:
-		return false
-	}
-}
 
 func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 	ln := to.(*net.TCPListener)

@@ -37,7 +37,7 @@ func isSettingsFrame(b []byte) bool {
 		b[3] == frameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
 }
 
-// A frameTracker follows the frame boundaries in the output of a server.
+// A frameTracker follows the frame boundaries in one direction of a connection.
 type frameTracker struct {
 	header          [frameHeaderSize]byte
 	have, remaining int
@@ -45,6 +45,8 @@ type frameTracker struct {
 	mayFollow, sawGoAway bool
 	// resetCodes holds the error codes for coming RST_STREAM frames, by stream ID.
 	resetCodes map[uint32]byte
+	// count and headBytes sum up the frames and the lengths of those with header fields.
+	count, headBytes int
 }
 
 // advance consumes output and returns it with resetCodes applied.
@@ -66,12 +68,21 @@ func (t *frameTracker) advance(out []byte) []byte {
 			kind, flags := t.header[3], t.header[4]
 			t.have, t.remaining = 0, frameLength(t.header[:])
 			// No frame may interrupt a header block (RFC 9113, section 4.3).
-			inHeaderBlock := (kind == frameHeaders || kind == frameContinuation) && flags&flagEndHeaders == 0
-			t.mayFollow = !inHeaderBlock
+			hasFields := kind == frameHeaders || kind == frameContinuation
+			t.mayFollow = !hasFields || flags&flagEndHeaders != 0
+			t.count++
+			if hasFields {
+				t.headBytes += t.remaining
+			}
 			t.sawGoAway = t.sawGoAway || kind == frameGoAway
 		}
 	}
 	return out
+}
+
+// isInLongHead reports whether the input ends within a head of several frames.
+func (t *frameTracker) isInLongHead() bool {
+	return !t.mayFollow || (t.remaining > 0 && t.header[3] == frameContinuation)
 }
 
 func (t *frameTracker) canInsertGoAway() bool {
@@ -92,6 +103,7 @@ type batchConn struct {
 	changed sync.Cond
 	batch   *bytes.Buffer // guarded by mu; nil if empty
 	err     error         // guarded by mu
+	taken   uint64        // guarded by mu; counts the batches that flushLoop has taken
 }
 
 // newBatchConn wraps conn. The caller must run flushLoop.
@@ -104,7 +116,7 @@ func newBatchConn(conn net.Conn) *batchConn {
 func (c *batchConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.err == nil && c.batch != nil && c.batch.Len() >= maxBatch {
+	for c.isFullLocked() {
 		c.changed.Wait()
 	}
 	if c.err != nil {
@@ -115,6 +127,26 @@ func (c *batchConn) Write(p []byte) (int, error) {
 		c.changed.Broadcast()
 	}
 	return c.batch.Write(p)
+}
+
+func (c *batchConn) isFullLocked() bool {
+	return c.err == nil && c.batch != nil && c.batch.Len() >= maxBatch
+}
+
+// isFull reports whether a write would block.
+func (c *batchConn) isFull() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.isFullLocked()
+}
+
+// awaitProgress returns once a write would not block, or the peer has read another batch.
+func (c *batchConn) awaitProgress() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for taken := c.taken; c.isFullLocked() && c.taken == taken; {
+		c.changed.Wait()
+	}
 }
 
 // flushLoop returns when writes are stopped and the remaining data is sent.
@@ -139,6 +171,7 @@ func (c *batchConn) nextBatch() *bytes.Buffer {
 	defer c.mu.Unlock()
 	batch := c.batch
 	c.batch = nil
+	c.taken++
 	c.changed.Broadcast()
 	return batch
 }

@@ -8,7 +8,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"trivet/internal/http/http1"
@@ -54,6 +56,10 @@ const (
 type http1Conn struct {
 	*session
 	req http1.Request
+	// headTimed is set while the caller's connection has the deadline for a head.
+	headTimed bool
+	// throttled is set once the account is over its CPU time.
+	throttled atomic.Bool
 
 	mu      sync.Mutex
 	changed sync.Cond
@@ -69,6 +75,9 @@ type http1Conn struct {
 	// idleCloses is set once the connection must close whenever it becomes idle.
 	idleCloses bool
 	ending     ending
+	// lastProgress is that of the caller's input at the last check for a stall, or 0 if a
+	// response has ended since.
+	lastProgress uint64
 }
 
 func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
@@ -79,7 +88,9 @@ func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
 	if s.opts.CloseIdle != nil {
 		defer context.AfterFunc(s.opts.CloseIdle, c.closeWhenIdle)()
 	}
+	stopWatching := s.watchStalls(c.endIfStalled)
 	c.awaitEnd(c.forwardRequests(ctx, early))
+	stopWatching()
 
 	c.closeUpstreams()
 	u := c.current
@@ -93,31 +104,37 @@ func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
 		stop()
 		_ = s.caller.SetReadDeadline(time.Time{})
 		caller, server := tunnel.WithPrefix(s.caller, s.in.Buffered()), tunnel.WithPrefix(u.conn, u.in.Buffered())
-		if c.ending == endHTTP2 {
+		if c.ending == endHTTP2 && s.admitHTTP2() {
 			s.serveUpgraded(ctx, caller, server, c.pending[0].head)
 		} else {
-			tunnel.Splice(ctx, caller, server)
+			s.splice(ctx, caller, server)
 		}
 	}
 }
 
 // forwardRequests returns the error that ended reading, or nil if the connection is ending.
 func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error {
+	limitHead := c.limitHead
 	for ; ; early = nil {
-		var d Decision
+		c.input.beforeRead = limitHead
 		err := c.in.ReadRequest(&c.req)
-		isLong := errors.Is(err, http1.ErrTooLarge)
+		c.input.beforeRead = nil
+		isSlow := c.clearHeadDeadline() && errors.Is(err, os.ErrDeadlineExceeded)
+		isLong := isSlow || errors.Is(err, http1.ErrTooLarge)
+		var d Decision
 		switch {
 		case isLong:
-			// The limit is ours, and the default destination may have none.
-			c.req = http1.Request{BodyLength: http1.Chunked} // not yet known
-			c.router.Observe(PassedLong)
-			d.To = c.router.Default()
+			d = c.passUnread(isSlow)
 		case err != nil:
+			c.req.Reset()
 			early.close()
 			return err
 		default:
 			d = c.router.Route(&c.req)
+			c.req.DropFields()
+		}
+		if c.opts.Account.Spend(requestWork + d.Work + time.Duration(len(c.req.Raw))*headByteWork) {
+			c.throttled.Store(true)
 		}
 		u := c.admit(ctx, d, early)
 		if u == nil {
@@ -138,6 +155,63 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		if ended {
 			return nil
 		}
+	}
+}
+
+// limitHead starts the deadline of a head that has begun but is incomplete.
+func (c *http1Conn) limitHead() {
+	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
+		return
+	}
+	c.headTimed = true
+	c.setReadDeadline(time.Now().Add(HeadTimeout))
+}
+
+// clearHeadDeadline reports whether the deadline in effect was that of limitHead.
+func (c *http1Conn) clearHeadDeadline() bool {
+	if !c.headTimed {
+		return false
+	}
+	c.headTimed = false
+	return c.setReadDeadline(time.Time{})
+}
+
+// setReadDeadline returns false if the connection is ending, which has its own deadline.
+func (c *http1Conn) setReadDeadline(t time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.ending == endNotYet && c.caller.SetReadDeadline(t) == nil
+}
+
+// passUnread decides about a head that is too slow or too large. The limits are the router's,
+// and the default destination has its own.
+func (c *http1Conn) passUnread(isSlow bool) Decision {
+	c.req = http1.Request{BodyLength: http1.Chunked} // not yet known
+	event := PassedLong
+	if isSlow {
+		event = PassedSlow
+	}
+	c.router.Observe(event)
+	return Decision{To: c.router.Default(), Work: time.Duration(len(c.in.Buffered())) * headByteWork}
+}
+
+// endIfStalled ends a connection whose caller has been silent since the last call, unless the
+// default destination is connected and decides that.
+func (c *http1Conn) endIfStalled() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	progress := c.input.progress.Load()
+	silent := progress%2 == 1 && progress == c.lastProgress
+	c.lastProgress = progress
+	watched := c.current != nil && !c.current.diverted && !c.current.dropped
+	switch {
+	case !silent || watched || c.responding || c.ending != endNotYet:
+	case c.uploading:
+		c.router.Observe(Stalled)
+		c.endLocked(endReset)
+	case len(c.pending) == 0:
+		c.router.Observe(Stalled)
+		c.endLocked(endClose)
 	}
 }
 
@@ -203,7 +277,12 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	u.rw, u.in = newSocketIO(u.conn), http1.NewReader(u)
 	c.mu.Lock()
 	c.current, c.upstreams[d.To] = u, u
-	c.workers.Go(func() { c.forwardResponses(u) })
+	c.workers.Go(func() {
+		memory := &bufferGrant{account: c.opts.Account}
+		defer memory.Shrink()
+		u.in.Memory = memory
+		c.forwardResponses(u)
+	})
 }
 
 // dial represents a failure as a connection that was reset, which needs the same handling.
@@ -238,7 +317,7 @@ func (c *http1Conn) copyRequest(ctx context.Context, u *upstream, d Decision) er
 	var w io.Writer = u
 	var taps copies
 	if len(d.Taps) > 0 {
-		taps = startCopies(ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
+		taps = startCopies(ctx, &c.workers, d, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
 		w = io.MultiWriter(taps, u)
 	}
 	if d.Diverted && mentionsH2C(c.req.Upgrade) {

@@ -64,6 +64,7 @@ func (u *upstream) checkResponse(ex exchange) error {
 func (c *http1Conn) forwardResponses(u *upstream) {
 	for more := true; more; {
 		err := u.in.ReadResponse(&u.resp)
+		u.resp.DropFields()
 		c.mu.Lock()
 		expected := u == c.current && len(c.pending) > 0
 		if err == nil && expected {
@@ -109,8 +110,8 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 		length, end = 0, endSwitch
 	case resp.Close, length == http1.UntilClose, ex.close && u.diverted:
 		end = endClose
-	case len(c.pending) == 1 && !c.admitting && !c.backlog && isClosed(c.opts.Drain):
-		// The port is draining, and no request would be lost: ask the caller to reconnect.
+	case len(c.pending) == 1 && !c.admitting && !c.backlog && (isClosed(c.opts.Drain) || c.throttled.Load()):
+		// The port is draining or overloaded, and no request would be lost: ask the caller to reconnect.
 		end, announce = endClose, true
 	}
 	c.closing = end != endNotYet
@@ -139,7 +140,7 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 }
 
 func (c *http1Conn) completeLocked() {
-	c.pending = slices.Delete(c.pending, 0, 1)
+	c.pending, c.lastProgress = slices.Delete(c.pending, 0, 1), 0
 	c.changed.Broadcast()
 	if c.idleCloses {
 		// The next request is most likely right now, and its response can announce the close.

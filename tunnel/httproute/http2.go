@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -48,20 +49,30 @@ type http2Conn struct {
 	requestReconnect func()
 	// busy is set while streams are open. wasBusy is set whenever that changes.
 	busy, wasBusy atomic.Bool
+	// refusing is set once the caller has had time to obey the shutdown notice.
+	refusing atomic.Bool
+	// writing counts the responses that wait for the caller. stalled is set if some did at the
+	// last check for a stall, and none has advanced since.
+	writing atomic.Int64
+	stalled atomic.Bool
 
 	mu       sync.Mutex
 	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
 	diverted int                   // guarded by mu; streams in progress
-	streams  int                   // guarded by mu; admitted and not yet closed
+	refused  int                   // guarded by mu; streams so far
+	retained int                   // guarded by mu; bytes paid by retainLocked
 }
 
-// serveHTTP2 serves conn, which is the caller's connection from its preface on.
+// serveHTTP2 serves conn, which is the caller's connection from its preface on. admitHTTP2 must
+// have returned true.
 func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgradedConn) {
+	defer s.opts.Account.Give(fairshare.Bytes(connMemory))
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(s.caller) })()
 	closed, reconnect, flushed := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	c := &http2Conn{session: s, ctx: ctx, pools: map[Destination]*pool{}, requestReconnect: sync.OnceFunc(func() { close(reconnect) })}
 	c.upgraded.Store(upgraded)
-	sc := &serverConn{batchConn: newBatchConn(conn), in: bufio.NewReader(conn), onClose: sync.OnceFunc(func() { close(closed) })}
+	meter := &frameMeter{src: conn, conn: c, frames: frameTracker{remaining: len(http2Preface), mayFollow: true}}
+	sc := &serverConn{batchConn: newBatchConn(conn), in: bufio.NewReader(meter), onClose: sync.OnceFunc(func() { close(closed) })}
 	c.wire = sc
 	s.workers.Go(func() {
 		defer close(flushed)
@@ -69,8 +80,7 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	})
 	server := &http.Server{
 		Handler: c, Protocols: onlyH2C(), ErrorLog: discardLog, ConnState: c.trackState, DisableGeneralOptionsHandler: true,
-		// Compression lets a few bytes on each stream expand to this size.
-		MaxHeaderBytes: 2 * http1.MaxHead,
+		MaxHeaderBytes: maxHeaderBytes, IdleTimeout: s.opts.StallTimeout,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: maxFrameSize,
 			MaxReceiveBufferPerStream: uploadWindow, MaxReceiveBufferPerConnection: maxStreams * uploadWindow,
@@ -78,18 +88,50 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	}
 	_ = server.Serve(&singleListener{sc}) // returns at once and leaves the connection running
 
-	select {
-	case <-closed:
-	case <-reconnect:
-		c.drain(sc, closed)
-	case <-s.opts.Drain:
-		c.drain(sc, closed)
-	}
+	stopWatching := s.watchStalls(c.endIfStalled)
+	c.awaitEnd(closed, reconnect)
+	stopWatching()
 	_ = sc.Close()
 	c.closePools()
+	meter.releaseHeads()
 	_ = s.caller.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
 	<-flushed
 	s.closeCaller(ctx)
+}
+
+// awaitEnd returns when the connection is closed or drained.
+func (c *http2Conn) awaitEnd(closed, reconnect <-chan struct{}) {
+	for silent := time.After(HeadTimeout); ; {
+		select {
+		case <-silent:
+			c.connectIfUnused()
+			continue
+		case <-closed:
+			return
+		case <-reconnect:
+		case <-c.opts.Drain:
+		}
+		c.drain(closed)
+		return
+	}
+}
+
+// connectIfUnused connects to the default destination for a caller that has sent no request.
+// When the destination loses patience and closes that connection, the caller's follows.
+func (c *http2Conn) connectIfUnused() {
+	c.mu.Lock()
+	unused := len(c.pools) == 0
+	c.mu.Unlock()
+	if !unused {
+		return
+	}
+	d := Decision{To: c.router.Default()}
+	p := c.acquirePool(d)
+	defer c.releasePool(p, d)
+	if m, err := p.reserve(c.ctx); err == nil {
+		m.Release()
+		p.release(m)
+	}
 }
 
 func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
@@ -99,8 +141,9 @@ func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
 
 // drain tells the caller to open no more streams, and waits until it has closed the
 // connection or left it idle.
-func (c *http2Conn) drain(sc *serverConn, closed <-chan struct{}) {
-	sc.sendShutdownNotice()
+func (c *http2Conn) drain(closed <-chan struct{}) {
+	c.wire.sendShutdownNotice()
+	defer time.AfterFunc(noticeGrace, func() { c.refusing.Store(true) }).Stop()
 	for {
 		select {
 		case <-closed:
@@ -116,16 +159,24 @@ func (c *http2Conn) drain(sc *serverConn, closed <-chan struct{}) {
 // ServeHTTP routes one stream.
 func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(w, r)
+		u.respond(responseWriter{w, c, fairshare.Bytes(tunnelWindow)}, r)
 		return
 	}
-	finish, ok := c.admitStream(w)
+	size, fields := measureHead(r)
+	finish, ok := c.admitStream(w, size, fields)
 	if !ok {
 		_ = r.Body.Close() // discards the upload even if the reset cannot be sent
 		c.resetStream(w, codeRefusedStream)
 	}
 	defer finish()
-	d := c.route(r)
+	var d Decision
+	if size > http1.MaxHead || fields > http1.MaxFields {
+		c.router.Observe(PassedLong)
+		d.To = c.router.Default()
+	} else {
+		d = c.route(r)
+	}
+	c.spend(streamWork + d.Work + time.Duration(size)*headByteWork)
 	p := c.acquirePool(d)
 	if p == nil {
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
@@ -135,9 +186,9 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	var taps copies
 	if len(d.Taps) > 0 {
-		taps = startCopies(c.ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP2(r))
+		taps = startCopies(c.ctx, &c.workers, d, c.router.Dial, sendHTTP2(r))
 	}
-	body := startUpload(r, taps)
+	body := c.startUpload(r, taps)
 	defer body.stop()
 	if err := p.forward(w, r, body); err != nil {
 		c.passFailure(w, r, err)

@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	codeRefusedStream = 0x7 // RFC 9113, section 7
-	grpcUnavailable   = "14"
+	codeRefusedStream, codeEnhanceYourCalm = 0x7, 0xb // RFC 9113, section 7
+
+	grpcUnavailable = "14"
 )
 
 var (
@@ -45,8 +46,12 @@ func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, err erro
 	case errors.Is(err, errServerGone):
 		c.wire.sendShutdownNotice() // first, so that the retry can reach another replica
 		c.resetStream(w, codeRefusedStream)
+	case errors.Is(err, errNoMemory):
+		c.resetStream(w, codeEnhanceYourCalm)
 	case isReset:
 		c.resetStream(w, reset.Code)
+	case strings.Contains(err.Error(), "header list larger than"):
+		writeHTTP2Error(w, http.StatusRequestHeaderFieldsTooLarge, "the head is larger than the server allows")
 	case !errors.Is(err, errCutResponse):
 		c.router.Observe(BadGateway)
 		writeHTTP2Error(w, http.StatusBadGateway, noResponse)

@@ -2,6 +2,7 @@ package httproute
 
 import (
 	"bytes"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -96,14 +97,22 @@ func TestLostGRPCServerIsUnavailable(t *testing.T) {
 	}
 }
 
-func TestHTTP2HeaderLimit(t *testing.T) {
+func TestLongHTTP2HeadGoesToApplication(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	serveH2C(t, f.app, echo)
-	if got := post(t.Context(), f.call("").startHTTP2(), strings.Repeat("x", 70<<10), nil); !strings.HasPrefix(got, "200") {
-		t.Errorf("request with a header of 70 KiB: got %.40s", got)
+	cc := f.call("").startHTTP2()
+	for name, values := range map[string][]string{"bytes": {strings.Repeat("x", 200<<10)}, "fields": make([]string, 5000)} {
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://a/", nil)
+		req.Header = http.Header{"A": values, "X-Dev": {"me"}}
+		resp, err := cc.RoundTrip(req)
+		if err != nil || resp.StatusCode != http.StatusOK {
+			t.Fatalf("too many %s: got %v, %v", name, resp, err)
+		}
+		resp.Body.Close()
 	}
-	if got := post(t.Context(), f.call("").startHTTP2(), strings.Repeat("x", 200<<10), nil); strings.HasPrefix(got, "200") {
-		t.Error("request with a header of 200 KiB was forwarded")
+	f.wantEvent(PassedLong)
+	if got := post(t.Context(), cc, strings.Repeat("x", 2*maxHeaderBytes), nil); strings.HasPrefix(got, "200") {
+		t.Error("request with a header of 2 MiB was forwarded")
 	}
 }

@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -50,6 +52,7 @@ type pool struct {
 type member struct {
 	*http.ClientConn
 	raw     net.Conn
+	window  int // of each response, in bytes
 	streams int // guarded by the pool's mutex
 }
 
@@ -84,7 +87,7 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, body *upload) 
 	}
 	body.commit()
 	p.answered.Store(true)
-	return copyResponse(w, resp)
+	return copyResponse(responseWriter{w, p.conn, fairshare.Bytes(m.window)}, resp)
 }
 
 // reserve returns a connection with room for one more stream.
@@ -125,13 +128,19 @@ func (p *pool) release(m *member) {
 
 // dial returns a new connection with one stream reserved.
 func (p *pool) dial() (*member, error) {
+	cost := fairshare.Cost{Bytes: connMemory, Files: 1}
+	if !p.conn.take(cost) {
+		return nil, errNoMemory
+	}
 	raw, err := p.conn.router.Dial(p.ctx, p.to)
 	if err != nil {
+		p.conn.opts.Account.Give(cost)
 		return nil, err
 	}
 	conn := newBatchConn(raw)
 	p.conn.workers.Go(func() {
 		conn.flushLoop()
+		p.conn.opts.Account.Give(cost)
 		p.mirrorClose()
 	})
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
@@ -148,7 +157,7 @@ func (p *pool) dial() (*member, error) {
 		_ = conn.Close()
 		return nil, err
 	}
-	return &member{ClientConn: cc, raw: raw}, nil
+	return &member{ClientConn: cc, raw: raw, window: window}, nil
 }
 
 // A notifyingConn calls a function when it is closed.
@@ -173,7 +182,7 @@ func (p *pool) mirrorClose() {
 // newClientConn starts HTTP/2 on conn, with a window in bytes for each response.
 func newClientConn(ctx context.Context, conn net.Conn, window int) (*http.ClientConn, error) {
 	t := &http.Transport{
-		Protocols: onlyH2C(), DisableCompression: true,
+		Protocols: onlyH2C(), DisableCompression: true, MaxResponseHeaderBytes: maxHeaderBytes,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		HTTP2: &http.HTTP2Config{
 			MaxReadFrameSize: maxFrameSize, MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: maxStreams * window,
@@ -198,9 +207,9 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 
 // copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
-func copyResponse(w http.ResponseWriter, resp *http.Response) error {
+func copyResponse(w responseWriter, resp *http.Response) error {
 	defer resp.Body.Close()
-	header, flusher := w.Header(), w.(http.Flusher)
+	header := w.Header()
 	header["Date"], header["Content-Type"], header["Content-Length"] = nil, nil, nil // suppresses the defaults
 	maps.Copy(header, resp.Header)
 	for name := range resp.Trailer {
@@ -212,19 +221,14 @@ func copyResponse(w http.ResponseWriter, resp *http.Response) error {
 	}
 	// The length is 0 if the headers ended the stream. gRPC needs those to stay one frame.
 	if resp.ContentLength < 0 {
-		flusher.Flush()
+		w.send(nil, true)
 	}
 	buf := copyBuffers.Get().(*[maxFrameSize]byte)
 	for remaining := resp.ContentLength; ; {
 		n, err := resp.Body.Read(buf[:])
 		if n > 0 {
-			if _, err := w.Write(buf[:n]); err != nil {
-				panic(http.ErrAbortHandler) // the server may still be using buf
-			}
 			remaining -= int64(n)
-			if remaining != 0 {
-				flusher.Flush()
-			}
+			w.send(buf[:n], remaining != 0) // after a panic, the server may still be using buf
 		}
 		if errors.Is(err, io.EOF) {
 			break

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+
+	"trivet/internal/fairshare"
 )
 
 // maxReplay is the number of bytes of a request body that are kept for another attempt.
@@ -17,7 +19,10 @@ const maxReplay = 128 << 10
 // if a server refuses it. A direct caller would retry by itself, but package net/http
 // cannot pass the refusal on. A nil upload stands for no body.
 type upload struct {
-	req *http.Request
+	conn *http2Conn
+	req  *http.Request
+	// paid is set once the account has paid uploadMemory. It belongs to pump until that returns.
+	paid bool
 	// declared holds the trailer names. req.Trailer changes when the body ends.
 	declared http.Header
 	pumping  sync.WaitGroup
@@ -34,12 +39,12 @@ type upload struct {
 }
 
 // startUpload starts reading the body of r, and copies it to taps.
-func startUpload(r *http.Request, taps copies) *upload {
+func (c *http2Conn) startUpload(r *http.Request, taps copies) *upload {
 	if r.ContentLength == 0 && len(r.Trailer) == 0 {
 		taps.finish(nil)
 		return nil
 	}
-	u := &upload{req: r, declared: r.Trailer.Clone()}
+	u := &upload{conn: c, req: r, declared: r.Trailer.Clone()}
 	u.changed.L = &u.mu
 	u.pumping.Go(func() { taps.finish(u.pump(taps)) })
 	return u
@@ -50,6 +55,15 @@ func (u *upload) pump(taps copies) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for size := 512; u.err == nil; {
+		// From here on, the caller can fill the window faster than it is emptied.
+		if !u.paid && len(u.data) >= maxFrameSize {
+			u.paid = u.conn.take(fairshare.Bytes(uploadMemory))
+			if !u.paid {
+				u.err = errNoMemory
+				u.changed.Broadcast()
+				break
+			}
+		}
 		for len(u.data)-u.offset >= maxFrameSize && !u.stopped {
 			u.changed.Wait()
 		}
@@ -107,6 +121,9 @@ func (u *upload) stop() {
 		_ = u.req.Body.Close()
 		u.update(func() { u.stopped = true })
 		u.pumping.Wait()
+		if u.paid {
+			u.conn.opts.Account.Give(fairshare.Bytes(uploadMemory))
+		}
 	}
 }
 

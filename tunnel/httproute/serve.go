@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -22,6 +23,11 @@ type Decision struct {
 	Diverted bool
 	// Taps receive a copy of the request.
 	Taps []*Tap
+	// Confirm, if set, has the last word on each of the Taps. It may block, because it is called
+	// off the request's path.
+	Confirm func(context.Context, *Tap) bool
+	// Work is the CPU time that the decision took.
+	Work time.Duration
 }
 
 // A Router directs the traffic of one caller. Its answers may change at any time, and
@@ -36,10 +42,6 @@ type Router interface {
 	Dial(ctx context.Context, to Destination) (net.Conn, error)
 	// Observe reports an event. It must not block.
 	Observe(Event)
-	// AcquireStream reports whether a busy HTTP/2 connection may open another stream.
-	// ReleaseStream follows each success. Neither may block.
-	AcquireStream() bool
-	ReleaseStream()
 }
 
 // An Event is an exception to routing. Its value suits a metric label.
@@ -53,6 +55,13 @@ const (
 	// PassedLong reports a request that goes to the default destination, because its head is
 	// too large to be routed.
 	PassedLong Event = "passed_long"
+	// PassedSlow is the same for a head that is still incomplete after [HeadTimeout].
+	PassedSlow Event = "passed_slow"
+	// PassedLimit reports a connection that is spliced to the default destination, because
+	// its account cannot pay for routing it.
+	PassedLimit Event = "passed_limit"
+	// Stalled reports a connection that is closed after [Options.StallTimeout].
+	Stalled Event = "stalled"
 	// BadRequest reports a request refused for its framing.
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
@@ -61,8 +70,15 @@ const (
 	Overloaded Event = "overloaded"
 )
 
-// Options tell [Serve] when to end a connection gracefully. The zero value means never.
+// Options tell [Serve] what a connection may cost and when to end it. The zero value sets
+// no limits.
 type Options struct {
+	// Account pays for all that the connection needs beyond two sockets, small buffers and the
+	// goroutines of HTTP/1.
+	Account *fairshare.Account
+	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
+	// destination cannot see that. It is checked at that interval.
+	StallTimeout time.Duration
 	// Drain is closed to ask the caller to reconnect: with "Connection: close" on the next
 	// HTTP/1 response, or with an HTTP/2 GOAWAY frame. No request fails because of it.
 	Drain <-chan struct{}
@@ -77,8 +93,9 @@ const lingerTimeout = time.Second
 // A session is the state of a Serve call.
 type session struct {
 	caller net.Conn
-	in     *http1.Reader
-	out    io.Writer // to caller, for HTTP/1 responses
+	input  callerInput
+	in     *http1.Reader // of input
+	out    io.Writer     // to caller, for HTTP/1 responses
 	router Router
 	opts   Options
 	// workers tracks all goroutines.
@@ -89,14 +106,26 @@ type session struct {
 // for taps are finished. When ctx is done, exchanges in progress are reset.
 func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	rw := newSocketIO(caller)
-	s := &session{caller: caller, in: http1.NewReader(rw), out: rw, router: router, opts: opts}
+	s := &session{caller: caller, input: callerInput{Reader: rw}, out: rw, router: router, opts: opts}
+	s.in = http1.NewReader(&s.input)
+	memory := &bufferGrant{account: opts.Account}
+	s.in.Memory = memory
+	defer memory.Shrink()
 	tunnel.ResetOnClose(caller, true)
 	switch protocol, early := s.detect(ctx); protocol {
 	case protocolHTTP1:
 		s.serveHTTP1(ctx, early)
 	case protocolHTTP2:
 		early.close()
-		s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
+		if s.admitHTTP2() {
+			s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
+		} else {
+			s.spliceTo(ctx, s.dialEarly(ctx))
+		}
+	case protocolTooLong:
+		router.Observe(PassedLimit)
+		early.close()
+		s.spliceTo(ctx, s.dialEarly(ctx))
 	case protocolOther:
 		s.passThrough(ctx, early)
 	case protocolNone:

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -23,6 +24,8 @@ const (
 	MaxTapBytes = 16 << 20
 	// tapLinger is how long a copy may last after its original has ended.
 	tapLinger = 30 * time.Second
+	// copyMemory is what a copy costs besides its queue: goroutines, buffers and a head.
+	copyMemory = 128 << 10
 )
 
 var errTapFull = errors.New("tap is full")
@@ -34,6 +37,8 @@ type Tap struct {
 	To Destination
 	// OnDrop is called for each copy that was cut short or not answered. It must not block.
 	OnDrop func()
+	// Account pays for the copies. They never take the room that other traffic needs.
+	Account *fairshare.Account
 
 	copies, bytes atomic.Int64
 }
@@ -45,7 +50,7 @@ type DialFunc func(context.Context, Destination) (net.Conn, error)
 // must call finish when it has stopped reading, which waits for the copies.
 func TapConn(ctx context.Context, conn net.Conn, taps []*Tap, dial DialFunc) (tapped net.Conn, finish func()) {
 	var workers sync.WaitGroup
-	c := startCopies(ctx, &workers, taps, dial, sendConn)
+	c := startCopies(ctx, &workers, Decision{Taps: taps}, dial, sendConn)
 	return tunnel.WithReader(conn, tapReader{conn, c}), func() {
 		c.finish(nil)
 		workers.Wait()
@@ -133,10 +138,10 @@ func sendHTTP2(r *http.Request) sendFunc {
 // copies are the queues for the taps of one request or connection.
 type copies []*queue
 
-func startCopies(ctx context.Context, workers *sync.WaitGroup, taps []*Tap, dial DialFunc, send sendFunc) copies {
+func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial DialFunc, send sendFunc) copies {
 	var c copies
-	for _, tap := range taps {
-		if tap.copies.Add(1) > MaxTapCopies {
+	for _, tap := range d.Taps {
+		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(fairshare.Bytes(copyMemory), fairshare.Optional) {
 			tap.copies.Add(-1)
 			tap.OnDrop()
 			continue
@@ -147,7 +152,10 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, taps []*Tap, dial
 		c = append(c, q)
 		workers.Go(func() {
 			defer tap.copies.Add(-1)
-			if q.deliver(ctx, dial, send) != nil {
+			defer tap.Account.Give(fairshare.Bytes(copyMemory))
+			defer q.release()
+			wanted := d.Confirm == nil || d.Confirm(ctx, tap)
+			if wanted && q.deliver(ctx, dial, send) != nil {
 				tap.OnDrop()
 			}
 		})
@@ -183,7 +191,6 @@ type queue struct {
 }
 
 func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error {
-	defer q.release()
 	conn, err := dial(ctx, q.tap.To)
 	if err != nil {
 		return err
@@ -202,12 +209,27 @@ func (q *queue) push(p []byte) {
 	if q.err != nil {
 		return
 	}
-	q.data.Write(p)
-	q.changed.Broadcast()
-	if q.tap.bytes.Add(int64(len(p))) > MaxTapBytes {
+	if !q.tap.reserve(len(p)) {
 		q.discardLocked(errTapFull)
 		q.cancel()
+		return
 	}
+	q.data.Write(p)
+	q.changed.Broadcast()
+}
+
+// reserve accounts for n more queued bytes. A buffer that grows takes up to twice as many.
+func (t *Tap) reserve(n int) bool {
+	if t.bytes.Add(int64(n)) <= MaxTapBytes && t.Account.Take(fairshare.Bytes(2*n), fairshare.Optional) {
+		return true
+	}
+	t.bytes.Add(int64(-n))
+	return false
+}
+
+func (t *Tap) release(n int) {
+	t.bytes.Add(int64(-n))
+	t.Account.Give(fairshare.Bytes(2 * n))
 }
 
 func (q *queue) finish(err error) {
@@ -235,7 +257,7 @@ func (q *queue) Read(p []byte) (int, error) {
 		return 0, q.err
 	}
 	n, _ := q.data.Read(p)
-	q.tap.bytes.Add(int64(-n))
+	q.tap.release(n)
 	if q.data.Len() == 0 && q.data.Cap() > maxBatch {
 		q.data = bytes.Buffer{}
 	}
@@ -263,7 +285,7 @@ func (q *queue) release() {
 }
 
 func (q *queue) discardLocked(err error) {
-	q.tap.bytes.Add(int64(-q.data.Len()))
+	q.tap.release(q.data.Len())
 	q.data, q.err = bytes.Buffer{}, err
 	q.changed.Broadcast()
 }

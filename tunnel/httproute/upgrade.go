@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/tunnel"
 )
 
@@ -21,8 +23,11 @@ func (s *session) serveUpgraded(ctx context.Context, caller, server net.Conn, is
 	u := &upgradedConn{Conn: server, path: "/" + rand.Text(), opened: opened, markOpened: sync.OnceFunc(func() { close(opened) })}
 	defer u.Close()
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(caller) })()
+	_ = caller.SetReadDeadline(time.Now().Add(tunnel.DrainTimeout))
 	preface, ok := readPreface(caller)
+	_ = caller.SetReadDeadline(time.Time{})
 	if !ok {
+		s.opts.Account.Give(fairshare.Bytes(connMemory))
 		tunnel.Reset(caller)
 		return
 	}
@@ -72,7 +77,7 @@ type upgradedConn struct {
 	markOpened func()
 }
 
-func (u *upgradedConn) respond(w http.ResponseWriter, r *http.Request) {
+func (u *upgradedConn) respond(w responseWriter, r *http.Request) {
 	defer u.Close()
 	cc, err := newClientConn(r.Context(), u, tunnelWindow)
 	if err != nil {

@@ -71,6 +71,8 @@ type driver struct {
 	// until which a port stays on the routing path after that.
 	filtered  map[forward.Port]bool
 	lingering map[forward.Port]time.Time
+	// overloaded is the result of the pod's CheckOverload for the last plan.
+	overloaded bool
 	// retryAt is when to apply the plan again, or zero.
 	retryAt time.Time
 }
@@ -137,8 +139,9 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		if !d.retryAt.IsZero() {
 			again = time.After(time.Until(d.retryAt))
 		}
+		var overload <-chan struct{}
 		if len(d.ports) > 0 && d.ownership == owned {
-			count = time.After(countInterval)
+			count, overload = time.After(countInterval), d.pod.OverloadBegan()
 		}
 		select {
 		case p = <-plans:
@@ -150,7 +153,10 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 			d.onPaused(err)
 		case <-count:
 			d.recordPassed()
-			continue
+			if d.pod.CheckOverload() == d.overloaded {
+				continue
+			}
+		case <-overload:
 		case <-ctx.Done():
 			return
 		}
@@ -222,6 +228,7 @@ func (d *driver) startAccepting() {
 // once the node answers for it.
 func (d *driver) steer(p plan) {
 	d.recordPassed() // for the routes that were in effect until now
+	d.overloaded = d.pod.CheckOverload()
 	d.trackRoutes(p)
 	d.choosePauses(p)
 	kept := d.keptPorts(p)
@@ -338,6 +345,12 @@ func (d *driver) settleRoute(r *routeState, p plan) {
 	// After a seamless handover, the previous process has dealt with the connections.
 	continued := d.seamless && p.handingOver && !r.waiting
 	switch {
+	case d.ports[r.Port].isShed():
+		// The route stays in effect, or the callers that were let through would be disconnected.
+		d.pod.Warn(r.Target, forward.Warning{
+			Message: "a pod has more traffic than its share of the node, so new connections go to the application until that drops",
+			Hint:    "look for a flood, or raise the node's memory limit",
+		})
 	case !d.ports[r.Port].isArmed():
 		// The connections made from now on will predate the route too.
 		r.inEffect = false

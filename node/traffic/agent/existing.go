@@ -75,6 +75,9 @@ func (d *driver) resetExisting(ctx context.Context, to *forward.Route, r forward
 			logger.Warn("failed to list existing connections", "err", err)
 			return
 		}
+		if !r.Replace && d.pod.CheckOverload() {
+			return // the list may have connections that were let through
+		}
 		conns, queued = connsToReset(conns, queued)
 		for _, c := range conns {
 			if err := c.Reset(); err != nil {
@@ -113,7 +116,7 @@ func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (d
 func (d *driver) setMovers() {
 	wanted := map[forward.Port][]*routeState{}
 	for _, r := range d.portRoutes() {
-		if r.inEffect && r.Existing == moveExisting && r.Port.Protocol == steal.TCP {
+		if r.inEffect && !d.overloaded && r.Existing == moveExisting && r.Port.Protocol == steal.TCP {
 			wanted[r.Port] = append(wanted[r.Port], r)
 		}
 	}

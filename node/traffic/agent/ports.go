@@ -3,6 +3,7 @@ package agent
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -17,6 +18,8 @@ const (
 	disarmed portMode = iota
 	// bypassed ports are left to the application, but their connections are counted.
 	bypassed
+	// shed ports are like bypassed ones, but only because the pod is overloaded.
+	shed
 	// armed ports are stolen.
 	armed
 )
@@ -29,6 +32,8 @@ type portState struct {
 }
 
 func (s *portState) isArmed() bool { return s != nil && s.mode == armed }
+
+func (s *portState) isShed() bool { return s != nil && s.mode == shed }
 
 // wantedPorts returns the mode of each port that must not be disarmed.
 func (d *driver) wantedPorts(kept []forward.Port) map[forward.Port]portMode {
@@ -45,10 +50,23 @@ func (d *driver) wantedPorts(kept []forward.Port) map[forward.Port]portMode {
 	for _, port := range kept {
 		wanted[port] = armed
 	}
+	if d.overloaded {
+		d.shedPorts(wanted)
+	}
 	for port := range d.answeredPorts() {
 		wanted[port] = armed
 	}
 	return wanted
+}
+
+// shedPorts leaves the armed ports to the application, unless that has been replaced.
+func (d *driver) shedPorts(wanted map[forward.Port]portMode) {
+	for port, mode := range wanted {
+		replaced := slices.ContainsFunc(d.portRoutes(), func(r *routeState) bool { return r.Port == port && r.Replace })
+		if mode == armed && !replaced {
+			wanted[port] = shed
+		}
+	}
 }
 
 // takeOwnership deals with the time before the first plan.
@@ -137,7 +155,7 @@ func (d *driver) armPort(port forward.Port, watchErr error) error {
 	}
 	state := d.ports[port]
 	// The connections counted up to here were bypassed on purpose.
-	if state.mode == bypassed && errors.Is(d.recordPortPassed(port), errors.ErrUnsupported) {
+	if state.mode != disarmed && errors.Is(d.recordPortPassed(port), errors.ErrUnsupported) {
 		d.reportPassed(port, 0)
 	}
 	state.mode = armed
@@ -149,8 +167,8 @@ func (d *driver) armPort(port forward.Port, watchErr error) error {
 // releasePort bypasses or disarms a port.
 func (d *driver) releasePort(port forward.Port, mode portMode) {
 	state, release := d.ports[port], d.pod.Backend.Disarm
-	if mode == bypassed {
-		if state.mode == bypassed {
+	if mode != disarmed {
+		if state.mode == mode {
 			return
 		}
 		release = d.pod.Backend.Bypass
@@ -197,8 +215,11 @@ func (d *driver) recordPortPassed(port forward.Port) error {
 // reportPassed tells the owners of a port about count connections. 0 means an unknown number.
 func (d *driver) reportPassed(port forward.Port, count uint64) {
 	cause := forward.BypassNodeStalled
-	if d.ports[port].mode == bypassed {
+	switch d.ports[port].mode {
+	case bypassed:
 		cause = forward.BypassOwnerAway
+	case shed:
+		cause = forward.BypassOverloaded
 	}
 	if m := d.movers[port]; m != nil {
 		signal(m.rescan)

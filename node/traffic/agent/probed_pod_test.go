@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
@@ -66,9 +67,9 @@ type probedPod struct {
 type probedOptions struct {
 	app, sidecar []*nodev1.Probe
 	// hostPID leaves the containers in the node's PID namespace.
-	hostPID bool
-	maxOpen int
-	replace func(uid string, containers []string) <-chan error
+	hostPID   bool
+	resources *fairshare.Pool
+	replace   func(uid string, containers []string) <-chan error
 	// activated and intercepts are as in fixtureOptions.
 	activated  <-chan struct{}
 	intercepts []*nodev1.Intercept
@@ -102,7 +103,7 @@ func newProbedPod(t *testing.T, backend string, o probedOptions) *probedPod {
 	t.Cleanup(p.laptop.Close)
 	p.client = startNativeClient(t, p.laptop.Listener.Addr().String())
 	p.fixture = newFixture(t, fixtureOptions{
-		forwarder:  forward.Config{Carriers: p.client.node, MaxOpen: o.maxOpen},
+		forwarder:  forward.Config{Carriers: p.client.node, Resources: o.resources},
 		replace:    o.replace,
 		activated:  o.activated,
 		intercepts: o.intercepts,

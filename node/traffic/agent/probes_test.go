@@ -1,9 +1,12 @@
 package agent
 
 import (
+	"io"
+	"net"
 	"net/netip"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -124,19 +127,49 @@ func TestProbeUserAgent(t *testing.T) {
 	p.expect("laptop", p.curl, "POD:8080/")
 }
 
-func TestProbesPassConnectionLimit(t *testing.T) {
-	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), maxOpen: 1}, func(t *testing.T, p *probedPod) {
+func TestOverloadedPodIsBypassedInKernel(t *testing.T) {
+	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), resources: newPoolOfFiles(0)}, func(_ *testing.T, p *probedPod) {
 		p.activate(native)
-		conn, err := netns.Dial(t.Context(), p.node.NS, "tcp", netip.AddrPortFrom(p.end.V4, 8080).String(), nil)
-		if err != nil {
-			t.Fatal(err)
+		p.awaitWarning("more traffic than its share")
+		for _, url := range []string{"POD:8080/", "POD:8000/"} {
+			p.expect("app", p.curl, url)
+			p.expect("app", p.kubelet, url)
 		}
-		defer conn.Close()
+	})
+}
+
+// A paused application cannot take over, so the node must find the probes among the rest.
+func TestProbesPassConnectionLimit(t *testing.T) {
+	o := probedOptions{app: httpProbe(8080, "/"), resources: newPoolOfFiles(0), replace: new(fakePauser).replace}
+	forEachBackend(t, o, func(t *testing.T, p *probedPod) {
+		p.activate(native, withReplace)
 		p.expect(curlFailed, p.curl, "POD:8080/")
 		p.expect(curlFailed, p.curl, "POD:8000/")
-		p.expect("app", p.kubelet, "POD:8080/")
-		p.expect("app", p.kubelet, "POD:8000/")
+		p.expect(answered, p.kubelet, "POD:8080/")
+		p.expect(answered, p.kubelet, "POD:8000/")
 		wait.Until(t, "a report of both dropped connections", func() bool { return p.client.missed.Load() == 2 })
+	})
+}
+
+func TestTLSFromMeshIsIntercepted(t *testing.T) {
+	forEachBackend(t, probedOptions{sidecar: httpProbe(8000, "/app-health/app/readyz")}, func(t *testing.T, p *probedPod) {
+		p.activate(native)
+		// The two servers differ in how they reject a TLS handshake.
+		for source, wantNginx := range map[string]bool{"127.0.0.6": false, "127.0.0.1": true} {
+			var conn net.Conn
+			if err := p.net.NS.Do(func() (err error) {
+				conn, err = net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(source)}, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.end.V4, 8080)))
+				return err
+			}); err != nil {
+				t.Fatal(err)
+			}
+			_, _ = io.WriteString(conn, "\x16\x03\x01 hello\r\n\r\n")
+			got, _ := io.ReadAll(conn)
+			conn.Close()
+			if len(got) == 0 || strings.Contains(string(got), "nginx") != wantNginx {
+				t.Errorf("connection from %s got %.60q; want it from the application: %v", source, got, wantNginx)
+			}
+		}
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/rpc/unknownfield"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -40,6 +41,9 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 	switch {
 	case pod.Refusal != "":
 		return r, refusal{fmt.Sprintf("pod %s cannot be intercepted: %s", pod.Name, pod.Refusal), pod.RefusalHint}
+	case unknownfield.In(in):
+		// It may be a condition, and without it the intercept would take more than was asked for.
+		return r, refusal{"the node does not support an option of this intercept", "upgrade the node to the version of the servers"}
 	case !known:
 		return r, refusef("unsupported protocol %s: must be TCP or UDP", in.GetProtocol())
 	case protocol == steal.UDP && pod.Net.Host:

@@ -73,8 +73,8 @@ func TestFilterOfStockClient(t *testing.T) {
 
 func TestAbandonedRequestsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
-	const maxOpen = 4
-	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: forward.Config{MaxOpen: maxOpen}})
+	const files = 16
+	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: forward.Config{Resources: newPoolOfFiles(files)}})
 	stopped, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func TestAbandonedRequestsLeaveRoomForOthers(t *testing.T) {
 	defer stopped.Close()
 	r.manager.OnTunnel(fakemanager.ForwardTo(stopped.Addr().String()))
 	r.activate(func(i *nodev1.Intercept) { i.PathFilters = []string{"/mine"} })
-	for range 2 * maxOpen {
+	for range files {
 		c := r.dial()
 		_, _ = io.WriteString(c, "GET /mine HTTP/1.1\r\nHost: shop\r\n\r\n")
 		c.Close()

@@ -268,20 +268,6 @@ func TestHeldLimitFallsBackToApp(t *testing.T) {
 	r.awaitCount("app", "held_limit", 1)
 }
 
-func TestOpenLimitDelaysConnection(t *testing.T) {
-	t.Parallel()
-	r := newFixture(t, fixtureOptions{forwarder: forward.Config{MaxOpen: 1}})
-	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
-	r.activate()
-	first, second := r.dial(), r.dial()
-	expectGreeting(t, first, "laptop")
-	if got := r.metric("trivet_node_connections_open"); got != 1 {
-		t.Errorf("open connections = %v, want 1", got)
-	}
-	expectEcho(t, first, "done")
-	expectGreeting(t, second, "laptop")
-}
-
 func TestUnreachableAppResetsConnection(t *testing.T) {
 	t.Parallel()
 	dead, err := net.Listen("tcp", "127.0.0.1:0")

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/internal/fault"
 	"trivet/internal/kube"
 	"trivet/internal/rpc/admission"
@@ -46,6 +47,8 @@ type Config struct {
 	Certs  *pki.Source
 	Pool   *serverpool.Pool
 	Logger *slog.Logger
+	// Resources pays for the carriers, streams and windows of clients. It may be nil.
+	Resources *fairshare.Pool
 	// Dial connects to relays; nil means the system's dialer.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Process and Pass route resumed streams between traffic processes; see
@@ -83,7 +86,9 @@ func New(cfg Config) *Native {
 	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: admission.NewGate(maxHandshakes)}
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
-		Config:    carrier.Config{TLS: n.tlsConfig(), Recheck: n.recheckClient, Budget: &n.budget, Logger: cfg.Logger, Handle: n.handleStream},
+		Config: carrier.Config{
+			TLS: n.tlsConfig(), Recheck: n.recheckClient, Budget: &n.budget, Resources: cfg.Resources, Logger: cfg.Logger, Handle: n.handleStream,
+		},
 		Authorize: n.verifyGrant, MayResume: hasSameGroups, Process: cfg.Process, Handoff: cfg.Pass,
 	})
 	return n

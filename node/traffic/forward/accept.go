@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"time"
 
+	"trivet/internal/retry"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -16,6 +17,8 @@ const (
 	// acceptRetryDelay is the pause after an Accept error, which usually means that
 	// the process is out of file descriptors.
 	acceptRetryDelay = 50 * time.Millisecond
+	// shareRetryDelay is the pause while a pod cannot afford another connection.
+	shareRetryDelay = 10 * time.Millisecond
 	// queueDrainTimeout is how long an accept queue must stay empty to count as
 	// drained.
 	queueDrainTimeout = 20 * time.Millisecond
@@ -110,7 +113,7 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 		return
 	}
 	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
-	if !a.acquireSlot(ctx, loop, &s) {
+	if !a.awaitShare(ctx, loop, &s) {
 		a.forwarder.drop(s, reasonOpenLimit)
 		return
 	}
@@ -122,27 +125,22 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 	}
 }
 
-// acquireSlot waits until the process is below its connection limit, which leaves
-// further callers in the listen backlog. It returns false if the loop must stop first.
-//
-// A pod with probes cannot wait, because they may be in that backlog.
-func (a *acceptor) acquireSlot(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
-	if tryAcquire(a.forwarder.slots) {
-		return true
-	}
-	if a.pod.Probes.HasProbes() {
-		s.reserved = (s.routeProbe() != nil || s.mayCarryProbes()) && tryAcquire(a.forwarder.reserve)
-		return s.reserved
-	}
-	for ctx.Err() == nil && !a.pod.yielded.Load() {
-		select {
-		case a.forwarder.slots <- struct{}{}:
+// awaitShare waits until the pod can afford s, which leaves further callers in its listen
+// backlog. That is brief, because the pod's ports are bypassed by then. It returns false if the
+// loop must stop first.
+func (a *acceptor) awaitShare(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
+	for !s.admit() {
+		s.reserved = (s.routeProbe() != nil || s.mayCarryProbes()) && tryAcquire(a.pod.reserve)
+		if s.reserved {
 			return true
-		case <-time.After(heartbeat.PollInterval):
-			loop.Alive()
 		}
+		// The ports of a paused container stay armed, and its probes may be in the backlog.
+		if a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || retry.Sleep(ctx, shareRetryDelay) != nil {
+			return false
+		}
+		loop.Alive()
 	}
-	return false
+	return true
 }
 
 func tryAcquire(semaphore chan<- struct{}) bool {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 	"trivet/tunnel"
@@ -32,8 +33,12 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	tunnel.Splice(ctx, tunnel.WithPrefix(c.conn, bytes.Join(c.replay, nil)), app)
+	c.splice(ctx, tunnel.WithPrefix(c.conn, bytes.Join(c.replay, nil)), app)
 	return outcomeApp, cause
+}
+
+func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{Account: c.account, HalfClosed: c.forwarder.cfg.StallTimeout})
 }
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.
@@ -66,21 +71,22 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	return conns
 }
 
-// Adopt moves a connection to dst away from the application and serves it like a stolen one. At
-// the connection limit it returns takeover.ErrBusy, and the connection stays where it is.
+// Adopt moves a connection to dst away from the application and serves it like a stolen one. If
+// the pod is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
 func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket) error {
 	if !pod.Acquire() {
 		return errAgentStopped
 	}
-	if !tryAcquire(f.slots) {
+	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, account: pod.account.Child(), accepted: time.Now()}
+	if !in.account.Take(in.cost(), fairshare.Normal) {
+		pod.markOverloaded() // which stops the moving and lets held requests pass
 		pod.Release()
 		return takeover.ErrBusy
 	}
-	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now()}
 	var err error
 	in.conn, err = s.Move()
 	if err != nil {
-		f.releaseSlot(in)
+		in.release()
 		pod.Release()
 		return err
 	}

@@ -16,8 +16,13 @@
 //
 // A connection is reset if it would fall back to a replaced application, the client's
 // dial fails or the tunnel breaks: a truncated stream never ends cleanly. At the client's
-// stream limit or the process's connection limit, new connections wait. Every outcome
-// is counted with its reason.
+// stream limit, new connections wait. Every outcome is counted with its reason.
+//
+// # Limits
+//
+// Each pod has an account in [Config.Resources], which its connections, buffers, streams and
+// copies are charged to. A pod that has used up its normal share is overloaded: the agent then
+// bypasses its ports, and the rest of its share serves the traffic that has already arrived.
 //
 // # HTTP
 //

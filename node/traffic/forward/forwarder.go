@@ -4,14 +4,15 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"runtime"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor"
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/admission"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
@@ -20,9 +21,9 @@ import (
 
 // Limits that protect the node from connection floods and unresponsive clients.
 const (
-	// DefaultMaxOpen limits the stolen connections of a process, unless its descriptor
-	// limit is lower. Further TCP connections wait, and further UDP flows are dropped.
-	DefaultMaxOpen = 32768
+	// DefaultStallTimeout is how long a caller may be silent, or leave a response unread, where
+	// the application cannot see that.
+	DefaultStallTimeout = 5 * time.Minute
 	// DefaultMaxHeld limits the connections per pod that wait for a stock client.
 	// Excess connections go to the application.
 	DefaultMaxHeld = 1024
@@ -48,10 +49,11 @@ type Config struct {
 	Carriers *carrier.Node
 	// Meter measures the traffic of intercepts. It may be nil.
 	Meter *Meter
-	// MaxOpen, MaxHeld and HoldTimeout override the defaults if nonzero.
-	MaxOpen     int
-	MaxHeld     int
-	HoldTimeout time.Duration
+	// Resources pays for the traffic of pods. If it is nil, there are no limits.
+	Resources *fairshare.Pool
+	// MaxHeld, HoldTimeout and StallTimeout override the defaults if nonzero.
+	MaxHeld                   int
+	HoldTimeout, StallTimeout time.Duration
 	// FlowIdleTimeout closes idle UDP flows. The default is tunnel.IdleUDP.
 	FlowIdleTimeout time.Duration
 }
@@ -62,12 +64,9 @@ type Forwarder struct {
 	cfg     Config
 	metrics *metrics
 	ref     actor.Ref[message]
-	// slots is a semaphore for the open stolen connections.
-	slots chan struct{}
-	// reserve is a semaphore for the reservedSlots.
-	reserve chan struct{}
 	legs    *admission.Quota[string] // by session ID
-	streams *admission.Quota[*Pod]
+	// matchers is a semaphore for the filters of wiretaps, which get a quarter of the CPUs.
+	matchers chan struct{}
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 	// tasks counts the unfinished functions passed to Go.
@@ -117,8 +116,8 @@ func (drainRequest) isMessage() {}
 
 // Spawn starts a Forwarder and registers its metrics.
 func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
-	if cfg.MaxOpen == 0 {
-		cfg.MaxOpen = defaultMaxOpen()
+	if cfg.StallTimeout == 0 {
+		cfg.StallTimeout = DefaultStallTimeout
 	}
 	if cfg.MaxHeld == 0 {
 		cfg.MaxHeld = DefaultMaxHeld
@@ -132,10 +131,10 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	if cfg.Meter == nil {
 		cfg.Meter = NewMeter()
 	}
-	f := &Forwarder{cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), slots: make(chan struct{}, cfg.MaxOpen), dialer: new(compat.Dialer)}
-	f.reserve = make(chan struct{}, reservedSlots)
-	f.legs = admission.NewQuota[string](max(1, cfg.MaxOpen/legShare), math.MaxInt)
-	f.streams = admission.NewQuota[*Pod](maxPodStreams, maxNodeStreams)
+	f := &Forwarder{
+		cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), dialer: new(compat.Dialer),
+		legs: admission.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt), matchers: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/4)),
+	}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
 		Name: "forwarder", Kind: "forwarder", Capacity: mailboxSize,
@@ -143,7 +142,6 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 			// These messages own resources that no worker will release.
 			switch m := m.(type) {
 			case newConn:
-				f.releaseSlot(m.inbound)
 				f.drop(m.inbound, reasonStopping)
 			case newStream:
 				f.dropStream(m.stream, errShuttingDown)
@@ -159,32 +157,23 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
-// defaultMaxOpen leaves a quarter of the process's descriptors for other uses.
-func defaultMaxOpen() int {
-	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
-		return DefaultMaxOpen
+// maxLegs returns the number of legs that one client's filters may have.
+func maxLegs(resources *fairshare.Pool) int {
+	if resources == nil {
+		return math.MaxInt
 	}
-	return int(min(limit.Cur/4*3, DefaultMaxOpen))
+	_, total := resources.Usage()
+	return int(max(1, min(total.Bytes/connMemory, total.Files)/legShare))
 }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
 func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }
 
-// enqueue takes ownership of s and of the slot that the caller acquired for it. The
+// enqueue takes ownership of s and of what the caller has paid for it. The
 // actor never blocks, so any wait for its mailbox is short.
 func (f *Forwarder) enqueue(s inbound) {
 	if f.ref.Push(context.Background(), newConn{s}) != nil {
-		f.releaseSlot(s)
 		f.drop(s, reasonStopping)
-	}
-}
-
-func (f *Forwarder) releaseSlot(s inbound) {
-	if s.reserved {
-		<-f.reserve
-	} else {
-		<-f.slots
 	}
 }
 
@@ -215,9 +204,8 @@ func (f *Forwarder) drainBackend(pod *Pod) {
 // drop resets a connection that has no worker.
 func (f *Forwarder) drop(s inbound, cause reason) {
 	tunnel.Reset(s.conn)
-	if to, _, _ := s.pod.Routes.Lookup(s.port()); to != nil {
-		s.pod.missed.add(to.Target, cause, true, 1)
-	}
+	s.recordMissed(cause, true)
+	s.release()
 	s.pod.Release()
 	f.metrics.recordOutcome(outcomeReset, cause)
 }
@@ -332,7 +320,7 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer func() {
-		f.releaseSlot(s)
+		s.release()
 		if v := recover(); v != nil {
 			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)

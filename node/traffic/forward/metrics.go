@@ -41,6 +41,9 @@ const (
 	reasonStopping       reason = "stopping"
 	reasonInternal       reason = "internal_error"
 	reasonCopyDropped    reason = "copy_dropped"
+	// These explain only missed requests.
+	reasonFilterLimit reason = "filter_limit"
+	reasonHeadLimit   reason = "head_limit"
 )
 
 // reasonsByOutcome lists the valid label pairs, so that every series is exported
@@ -64,7 +67,7 @@ type metrics struct {
 	bytes           *tunnel.Counters
 	datagrams       *udp.Counters
 
-	probeRequests, matchedRequests, unmatchedRequests, copiesDropped prometheus.Counter
+	probeRequests, matchedRequests, unmatchedRequests, copiesDropped, filtersSkipped prometheus.Counter
 
 	httpEvents *prometheus.CounterVec
 }
@@ -90,6 +93,7 @@ func newMetrics(reg prometheus.Registerer, tunneled *tunnel.Counters) *metrics {
 		dialsDropped:    drops.Counter(reg, "dial_request"),
 		warningsDropped: drops.Counter(reg, "warning"),
 		copiesDropped:   drops.Counter(reg, "wiretap_copy"),
+		filtersSkipped:  drops.Counter(reg, "filter_match"),
 		reg:             reg,
 		bytes:           tunneled, datagrams: &udp.Counters{},
 	}
@@ -137,7 +141,10 @@ func (m *metrics) registerHTTP() {
 	m.httpEvents = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "trivet_node_http_exceptions_total", Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
 	}, []string{"kind"})
-	for _, e := range []httproute.Event{httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.BadRequest, httproute.BadGateway, httproute.Overloaded} {
+	for _, e := range []httproute.Event{
+		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow, httproute.PassedLimit,
+		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded, httproute.Stalled,
+	} {
 		m.httpEvents.WithLabelValues(string(e))
 	}
 	m.reg.MustRegister(requests, m.httpEvents)

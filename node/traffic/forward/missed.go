@@ -20,6 +20,7 @@ type BypassCause string
 // Causes for [Pod.RecordBypassed].
 const (
 	BypassOwnerAway                 = BypassCause(reasonOwnerAway)
+	BypassOverloaded                = BypassCause(reasonOpenLimit)
 	BypassNodeStalled   BypassCause = "node_stalled"
 	BypassAgentStarting BypassCause = "agent_starting"
 	BypassNotMoved      BypassCause = "not_moved"
@@ -29,6 +30,17 @@ const (
 // number of connections is unknown.
 func (p *Pod) RecordBypassed(t Target, cause BypassCause, count uint64) {
 	p.missed.add(t, reason(cause), false, count)
+}
+
+// recordMissed counts s for all intercepts of its port.
+func (s inbound) recordMissed(cause reason, dropped bool) {
+	rules := s.pod.Routes.rulesOf(s.port())
+	if rules.plain != nil {
+		s.pod.missed.add(rules.plain.Target, cause, dropped, 1)
+	}
+	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+		s.pod.missed.add(rr.Target, cause, dropped, 1)
+	}
 }
 
 type missedKey struct {

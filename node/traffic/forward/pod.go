@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -22,6 +23,8 @@ type inbound struct {
 	dst      netip.AddrPort
 	accepted time.Time
 	pod      *Pod
+	// account holds what the connection and its legs cost.
+	account *fairshare.Account
 	// idleTimeout overrides the tunnel's default if nonzero.
 	idleTimeout time.Duration
 	// reserved is set if the connection holds one of the reservedSlots.
@@ -46,6 +49,13 @@ type Pod struct {
 	missed          missedCounts
 	warnings        warningLog
 	metrics         *metrics
+	meter           *Meter
+	// account is the pod's share of the process. Its tenant is the pod's namespace.
+	account *fairshare.Account
+	// reserve is a semaphore for the reservedSlots.
+	reserve         chan struct{}
+	overloadedUntil atomic.Pointer[time.Time]
+	overloadBegan   chan struct{}
 	// spliced has a *connection key for each TCP connection that goes to the application whole.
 	// Its value is true if the connection is known not to be HTTP.
 	spliced sync.Map
@@ -63,6 +73,8 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 	return &Pod{
 		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
+		meter: f.cfg.Meter, account: f.cfg.Resources.Open(pod.Tenant()),
+		reserve: make(chan struct{}, reservedSlots), overloadBegan: make(chan struct{}, 1),
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	"trivet/tunnel/httproute"
 )
 
-// reservedSlots is the number of connections beyond Config.MaxOpen for possible probes.
-const reservedSlots = 256
+// reservedSlots is the number of connections beyond a pod's share for possible probes.
+const reservedSlots = 32
 
 // responder is the destination that answers the probes of a replaced container.
 type responder struct{}
@@ -77,6 +77,6 @@ func (c *connection) serveProbe(ctx context.Context, route *probes.Route) (outco
 		tunnel.Reset(c.conn)
 		return outcomeReset, reasonAppUnreachable
 	}
-	tunnel.Splice(ctx, c.conn, server)
+	c.splice(ctx, c.conn, server)
 	return outcomeApp, reasonProbe
 }

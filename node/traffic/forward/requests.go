@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
@@ -26,7 +27,7 @@ const legPortStride = 40503
 
 var (
 	errAgentStopped = errors.New("agent has stopped")
-	errOpenLimit    = errors.New("node is at its connection limit")
+	errOpenLimit    = errors.New("pod is at its connection limit")
 	errOwnerAway    = errors.New("client is unreachable")
 )
 
@@ -42,8 +43,8 @@ type requestRouter struct {
 	// ctx is the context of the connection's worker, which waits for legs.
 	ctx  context.Context
 	legs sync.WaitGroup
-	// tlsProbe is set once the connection has turned out to be a possible HTTPS probe.
-	tlsProbe atomic.Pointer[probes.Route]
+	// probe is set once the connection has turned out to be unreadable and a possible probe.
+	probe    atomic.Pointer[probes.Route]
 	legCount atomic.Uint32
 	// owner is the connection that is routed.
 	owner *connection
@@ -64,7 +65,10 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	r := c.newRouter(ctx)
 	defer r.legs.Wait()
 	defer c.pod.spliced.Delete(c)
-	httproute.Serve(ctx, c.conn, r, httproute.Options{Drain: rules.drain, CloseIdle: stale})
+	c.limitUnread()
+	httproute.Serve(ctx, c.conn, r, httproute.Options{
+		Account: c.account, StallTimeout: c.forwarder.cfg.StallTimeout, Drain: rules.drain, CloseIdle: stale,
+	})
 	return outcomeRouted, reasonClean
 }
 
@@ -93,24 +97,14 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		r.pod.missed.add(rules.plain.Target, reasonOpenLimit, true, 1)
 		return httproute.Decision{To: nowhere{}}
 	}
-	for _, rr := range rules.requestTaps {
-		if rr.Filter.Match(req) {
-			r.forwarder.cfg.Meter.countRequest(rr.Intercept)
-			d.Taps = append(d.Taps, rr.tap)
-		}
-	}
-	for _, rr := range rules.filters {
-		switch {
-		case !rr.Filter.Match(req):
-			continue
-		case rr.route.away.Load():
-			r.pod.missed.add(rr.Target, reasonOwnerAway, false, 1)
-		default:
-			r.forwarder.cfg.Meter.countRequest(rr.Intercept)
-			metrics.matchedRequests.Inc()
-			d.To, d.Diverted = rr.route, true
-			return d
-		}
+	r.matchTaps(rules.requestTaps, req, &d)
+	var taker *ruleRoute
+	taker, d.Work = r.matchFilters(rules.filters, req)
+	if taker != nil {
+		r.forwarder.cfg.Meter.countRequest(taker.Intercept)
+		metrics.matchedRequests.Inc()
+		d.To, d.Diverted = taker.route, true
+		return d
 	}
 	if rules.plain != nil && d.To != rules.plain {
 		r.pod.missed.add(rules.plain.Target, reasonOwnerAway, false, 1)
@@ -124,7 +118,7 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 
 // Default implements httproute.Router.
 func (r *requestRouter) Default() httproute.Destination {
-	if route := r.tlsProbe.Load(); route != nil {
+	if route := r.probe.Load(); route != nil {
 		return r.resolveProbe(route)
 	}
 	return r.pod.Routes.rulesOf(r.port()).defaultDestination()
@@ -150,12 +144,12 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 	case responder:
 		return probes.DialResponder()
 	case *Route:
-		counted := to != r.pod.Routes.rulesOf(r.port()).plain
-		if counted && !r.forwarder.legs.TryAcquire(to.Client) {
+		l := &leg{route: to, counted: to != r.pod.Routes.rulesOf(r.port()).plain}
+		if !r.admitLeg(l) {
 			r.pod.missed.add(to.Target, reasonOpenLimit, true, 1)
 			return nil, errOpenLimit
 		}
-		return r.startLeg(&leg{route: to, counted: counted}), nil
+		return r.startLeg(l), nil
 	case *ruleRoute:
 		if to.route.away.Load() {
 			return nil, errOwnerAway
@@ -168,28 +162,46 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 // Observe implements httproute.Router.
 func (r *requestRouter) Observe(e httproute.Event) {
 	r.forwarder.metrics.httpEvents.WithLabelValues(string(e)).Inc()
-	var traffic string
 	switch e {
 	case httproute.PassedTLS:
-		r.tlsProbe.Store(r.pod.Probes.RouteTLS(r.caller, r.dst))
-		traffic = "TLS connections"
+		r.probe.Store(r.pod.Probes.RouteTLS(r.caller, r.dst))
+		r.observeSpliced("TLS connections")
 	case httproute.PassedOther:
-		traffic = "connections that are not HTTP"
+		r.observeSpliced("connections that are not HTTP")
 	case httproute.PassedLong:
-		traffic = fmt.Sprintf("requests with more than %d KiB of headers", http1.MaxHead>>10)
-	default:
-		return
+		r.observeUnread(fmt.Sprintf("requests with more than %d KiB of headers or %d fields", http1.MaxHead>>10, http1.MaxFields))
+	case httproute.PassedSlow:
+		r.observeUnread(fmt.Sprintf("requests whose headers take more than %v", httproute.HeadTimeout))
+	case httproute.PassedLimit:
+		r.probe.Store(r.pod.Probes.RouteUnread(r.caller, r.dst))
+		r.pod.markOverloaded()
+		r.recordMissed(reasonOpenLimit, false)
 	}
+}
+
+func (r *requestRouter) observeSpliced(traffic string) {
 	rules := r.pod.Routes.rulesOf(r.port())
-	if e != httproute.PassedLong && rules.plain == nil && r.tlsProbe.Load() == nil {
+	if rules.plain == nil && r.probe.Load() == nil {
 		r.pod.spliced.Store(r.owner, true)
 	}
 	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
-		r.pod.Warn(rr.Target, Warning{
-			Message: fmt.Sprintf("port %v receives %s, which the filter cannot see; they pass through", r.port(), traffic),
-			Hint:    "remove the filter to get whole connections",
-		})
+		r.warnUnseen(rr, traffic)
 	}
+}
+
+func (r *requestRouter) observeUnread(traffic string) {
+	rules := r.pod.Routes.rulesOf(r.port())
+	for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+		r.pod.missed.add(rr.Target, reasonHeadLimit, false, 1)
+		r.warnUnseen(rr, traffic)
+	}
+}
+
+func (r *requestRouter) warnUnseen(rr *ruleRoute, traffic string) {
+	r.pod.Warn(rr.Target, Warning{
+		Message: fmt.Sprintf("port %v receives %s, which the filter cannot see; they pass through", r.port(), traffic),
+		Hint:    "remove the filter to get whole connections",
+	})
 }
 
 // A leg carries some of a caller's requests to one client. Its far end is served like a
@@ -215,6 +227,18 @@ func (l *leg) Close() error {
 	return l.PipeConn.Close()
 }
 
+// admitLeg pays for a leg that is not a copy. A tap pays for its own.
+func (r *requestRouter) admitLeg(l *leg) bool {
+	if !r.account.Take(fairshare.Bytes(connMemory), fairshare.Urgent) {
+		return false
+	}
+	if l.counted && !r.forwarder.legs.TryAcquire(l.route.Client) {
+		r.account.Give(fairshare.Bytes(connMemory))
+		return false
+	}
+	return true
+}
+
 // startLeg connects l. The caller must hold a pod reference.
 func (r *requestRouter) startLeg(l *leg) net.Conn {
 	ctx, cancel := context.WithCancel(r.ctx)
@@ -229,6 +253,9 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	r.legs.Go(func() {
 		defer cancel()
 		defer c.releasePod()
+		if !l.isCopy {
+			defer r.account.Give(fairshare.Bytes(connMemory))
+		}
 		if l.counted {
 			defer r.forwarder.legs.Release(l.route.Client)
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"trivet/internal/http/httpfilter"
 	"trivet/tunnel/httproute"
 )
@@ -35,6 +37,8 @@ type ruleRoute struct {
 	Rule
 	route *Route
 	tap   *httproute.Tap // nil unless Wiretap is set
+	// steps limits the filter of a wiretap.
+	steps *rate.Limiter
 }
 
 // portRules is an immutable view of all that applies to a port.
@@ -79,7 +83,8 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 		}
 		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
 		if rule.Wiretap {
-			rr.tap = &httproute.Tap{To: rr, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
+			rr.tap = &httproute.Tap{To: rr, Account: p.account, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
+			rr.steps = rate.NewLimiter(portTapRate, maxTapSteps)
 		}
 		next[rule.Intercept] = rr
 	}

@@ -11,13 +11,7 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// maxClientStreams limits the streams that all clients together have opened.
-const maxClientStreams = 8192
-
-var (
-	errTooManyStreams = errs.Errorf(codes.ResourceExhausted, "node has reached its limit of %d forwarded connections", maxClientStreams)
-	errShuttingDown   = errs.Errorf(codes.Unavailable, "node is shutting down")
-)
+var errShuttingDown = errs.Errorf(codes.Unavailable, "node is shutting down")
 
 // newStream starts serving a stream that a client opened.
 type newStream struct {
@@ -45,10 +39,6 @@ func (f *Forwarder) dropStream(st *carrier.Stream, cause error) {
 }
 
 func (a *forwarderActor) startStream(ctx *actor.Ctx[message], m newStream) {
-	if a.streams >= maxClientStreams {
-		a.forwarder.dropStream(m.stream, errTooManyStreams)
-		return
-	}
 	a.streams++
 	a.goResettable(ctx, "stream", func(ctx context.Context) message {
 		a.forwarder.runStream(ctx, m)

@@ -84,7 +84,7 @@ func (r *receiver) run(ctx context.Context) {
 	}
 }
 
-// dispatch passes flow to the forwarder, or drops it at the connection limit.
+// dispatch passes flow to the forwarder, or drops it if the pod cannot afford it.
 func (r *receiver) dispatch(flow *udp.Flow) {
 	if !r.pod.Acquire() {
 		flow.Close() // unreachable: the agent holds a reference while this loop runs
@@ -97,10 +97,9 @@ func (r *receiver) dispatch(flow *udp.Flow) {
 	if r.dnsPorts[s.dst.Port()] {
 		s.idleTimeout = dnsTimeout
 	}
-	select {
-	case r.forwarder.slots <- struct{}{}:
+	if s.admit() {
 		r.forwarder.enqueue(s)
-	default:
+	} else {
 		r.forwarder.drop(s, reasonOpenLimit)
 	}
 }

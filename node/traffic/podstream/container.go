@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -26,17 +27,19 @@ const (
 	maxEnvironment = 6 << 20
 	// replyTimeout frees a response that the client does not read.
 	replyTimeout = 30 * time.Second
-	// These limit the environments that are being sent, per user and in total.
+	// These limit the environments that are being sent, per tenant and in total.
 	maxUserReplies, maxReplies = 16, 64
+	// sftpMemory is for the buffers of an SFTP session, in bytes.
+	sftpMemory = 512 << 10
 )
 
 // limitReplies calls reply unless too many responses occupy the node's memory.
 func (s *Server) limitReplies(user pki.ID, reply func() error) error {
-	if !s.replies.TryAcquire(user) {
+	if !s.replies.TryAcquire(user.Tenant()) {
 		s.refusedReplies.Inc()
 		return errs.Errorf(codes.ResourceExhausted, "too many environments are being read from node %s", s.cfg.Node).WithHint("try again")
 	}
-	defer s.replies.Release(user)
+	defer s.replies.Release(user.Tenant())
 	return reply()
 }
 
@@ -108,14 +111,28 @@ func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1
 	if err != nil {
 		return err
 	}
-	files, err := s.cfg.Volumes.Snapshot(ctx, r.stream.Peer().ID.String(), c, req.GetSkip())
+	files, err := s.cfg.Volumes.Snapshot(ctx, r.stream.Peer().ID.Tenant(), c, req.GetSkip())
 	if err != nil {
 		return err
 	}
 	return r.reply(&carrierv1.ContainerInfo{Name: c.Name, Files: files})
 }
 
+// reserve charges n bytes to the user until release is called.
+func (r podRequest) reserve(n int) (release func(), err error) {
+	account := r.stream.Account()
+	if !account.Take(fairshare.Bytes(n), fairshare.Normal) {
+		return nil, errs.Errorf(codes.ResourceExhausted, "the requests of %s have used up its share of the node", r.stream.Peer().ID.Tenant())
+	}
+	return func() { account.Give(fairshare.Bytes(n)) }, nil
+}
+
 func (r podRequest) reply(info *carrierv1.ContainerInfo) error {
+	release, err := r.reserve(2 * proto.Size(info))
+	if err != nil {
+		return err
+	}
+	defer release()
 	data, err := proto.Marshal(info)
 	if err != nil {
 		return err
@@ -133,9 +150,14 @@ func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.Po
 	if err != nil {
 		return err
 	}
+	release, err := r.reserve(sftpMemory)
+	if err != nil {
+		return err
+	}
+	defer release()
 	r.stream.Accept()
 	done, err := s.cfg.Volumes.Start(ctx, r.stream, volumes.Export{
-		Owner: r.stream.Peer().ID.String(), Containers: map[string]workload.Container{"": c}, Annotate: true,
+		Owner: r.stream.Peer().ID.Tenant(), Containers: map[string]workload.Container{"": c}, Annotate: true,
 	})
 	if err != nil {
 		return err

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/admission"
+	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/volumes"
@@ -61,7 +62,7 @@ type Config struct {
 // A Server serves the port-forward streams of a traffic process.
 type Server struct {
 	cfg      Config
-	replies  *admission.Quota[pki.ID]
+	replies  *admission.Quota[string] // by tenant
 	open     prometheus.Gauge
 	outcomes *prometheus.CounterVec
 
@@ -73,7 +74,7 @@ func New(cfg Config) *Server {
 	s := &Server{
 		refusedReplies: drops.Counter(cfg.Registry, "environment_read"),
 		cfg:            cfg,
-		replies:        admission.NewQuota[pki.ID](maxUserReplies, maxReplies),
+		replies:        admission.NewQuota[string](maxUserReplies, maxReplies),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_port_forward_connections_open", Help: "Port-forward connections currently open.",
 		}),
@@ -91,15 +92,20 @@ func New(cfg Config) *Server {
 // Serve connects st to its pod and copies data until either side closes or ctx is
 // done. It takes ownership of st.
 func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
-	serve := s.servePort
-	if st.Request().GetPod() != nil {
-		serve = s.servePod
+	req := st.Request()
+	var err error
+	switch {
+	case unknownfield.In(req):
+		// A newer client would take the rest of the request for all of it.
+		err = s.newUnsupportedError()
+	case req.GetPod() != nil:
+		err = s.servePod(ctx, st)
+	default:
+		err = s.servePort(ctx, st)
 	}
-	err := serve(ctx, st)
 	if err == nil {
 		return
 	}
-	req := st.Request()
 	forwardsPort := req.GetPodPort() != nil && !req.GetPodPort().GetDryRun()
 	if errs.Code(err) == codes.PermissionDenied {
 		s.outcomes.WithLabelValues(outcomeDenied).Inc()
@@ -185,6 +191,10 @@ func (s *Server) awaitRemoval(ctx context.Context, pod *workload.Pod) bool {
 			return false
 		}
 	}
+}
+
+func (s *Server) newUnsupportedError() error {
+	return errs.Errorf(codes.Unimplemented, "node %s does not support this request; upgrade it to the version of this client", s.cfg.Node)
 }
 
 func (s *Server) newPodGoneError() error {

@@ -4,10 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/internal/auth/ticket"
-	"trivet/internal/errs"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -58,7 +55,7 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	case *carrierv1.PodStream_Files:
 		return s.serveFiles(ctx, r, action.Files)
 	}
-	return errs.Errorf(codes.Unimplemented, "node %s does not support this request", s.cfg.Node)
+	return s.newUnsupportedError()
 }
 
 // admit asks the manager to authorize st.

@@ -1,0 +1,167 @@
+package agent
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"trivet/internal/fairshare"
+	"trivet/node/traffic/forward"
+	"trivet/node/workload"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/test/kit/fakemanager"
+	"trivet/test/kit/wait"
+)
+
+func newPoolOfFiles(n int64) *fairshare.Pool {
+	return fairshare.NewPool(fairshare.Cost{Bytes: 1 << 30, Files: n}, 1)
+}
+
+// A filteredPod has the filter x-dev=me, and servers that answer "app" and "laptop".
+type filteredPod struct {
+	*fixture
+	client *nativeClient
+	meter  *forward.Meter
+}
+
+func newFilteredPod(t *testing.T, namespace string, cfg forward.Config, change ...func(*nodev1.Intercept)) *filteredPod {
+	p := &filteredPod{client: startNativeClient(t, startNamedServer(t, "laptop")), meter: forward.NewMeter()}
+	cfg.Carriers, cfg.Meter = p.client.node, p.meter
+	p.fixture = newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: cfg, pod: func(pod *workload.Pod) { pod.Namespace = namespace }})
+	filter := func(i *nodev1.Intercept) { i.HeaderFilters = map[string]string{"x-dev": "me"} }
+	p.activate(append([]func(*nodev1.Intercept){native, filter}, change...)...)
+	return p
+}
+
+// get returns the body of the response to a request on a new connection.
+func (r *fixture) get(field string) string {
+	c := r.dial()
+	defer c.Close()
+	_, _ = io.WriteString(c, "GET / HTTP/1.0\r\n"+field+"\r\n\r\n")
+	got, _ := io.ReadAll(c)
+	_, body, _ := strings.Cut(string(got), "\r\n\r\n")
+	return body
+}
+
+func TestFloodCostsOtherNamespaceNothing(t *testing.T) {
+	t.Parallel()
+	const files = 200
+	shared := forward.Config{Resources: newPoolOfFiles(files)}
+	flooded, other := newFilteredPod(t, "shop", shared), newFilteredPod(t, "bank", shared)
+	var flood []net.Conn
+	for range files {
+		c := flooded.dial()
+		_, _ = io.WriteString(c, "GET / HTTP/1.1\r\n")
+		flood = append(flood, c)
+	}
+	flooded.awaitArmed(0)
+	got := [...]string{flooded.get("A: b"), flooded.get("X-Dev: me"), other.get("A: b"), other.get("X-Dev: me")}
+	if want := [...]string{"app", "app", "app", "laptop"}; got != want {
+		t.Errorf("during the flood, requests reached %q, want %q", got, want)
+	}
+	wait.Until(t, "the owner is told", func() bool { return flooded.client.missed.Load() >= 2 })
+	wait.Until(t, "doctor is told", func() bool {
+		problems := flooded.meter.CheckOverloads()
+		return len(problems) == 1 && problems[0].GetCritical() && strings.Contains(problems[0].GetMessage(), "shop/")
+	})
+	if problems := other.meter.CheckOverloads(); len(problems) > 0 || other.client.missed.Load() > 0 {
+		t.Errorf("the other pod has the problems %v, and missed %d connections", problems, other.client.missed.Load())
+	}
+
+	for _, c := range flood {
+		c.Close()
+	}
+	flooded.awaitArmed(1)
+	if got := flooded.get("X-Dev: me"); got != "laptop" {
+		t.Errorf("after the flood, a matching request reached %q", got)
+	}
+}
+
+func TestOverloadedWholePortGoesToApplication(t *testing.T) {
+	t.Parallel()
+	resources := newPoolOfFiles(100)
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Resources: resources}})
+	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
+	r.activate(func(i *nodev1.Intercept) { i.Existing = killExisting })
+	first := r.dial()
+	expectGreeting(t, first, "laptop")
+	var rivals []*fairshare.Account
+	for _, tenant := range []string{"a", "b", "c", "d"} {
+		rival := resources.Open(tenant)
+		for rival.Take(fairshare.Cost{Files: 1}, fairshare.Urgent) {
+		}
+		rivals = append(rivals, rival)
+	}
+	r.awaitArmed(0)
+	second := r.dial()
+	expectGreeting(t, second, "app")
+	for _, rival := range rivals {
+		rival.Close()
+	}
+	r.awaitArmed(1)
+	expectGreeting(t, r.dial(), "laptop")
+	expectEcho(t, first, "still open")
+	expectEcho(t, second, "still open")
+}
+
+func TestUnreadResponseTimesOut(t *testing.T) {
+	t.Parallel()
+	ended := make(chan struct{})
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		defer close(ended)
+		for block := make([]byte, 1<<16); ; {
+			if _, err := w.Write(block); err != nil {
+				return
+			}
+		}
+	}))
+	t.Cleanup(app.Close)
+	r := newFixture(t, fixtureOptions{app: app.Listener.Addr().String(), forwarder: forward.Config{StallTimeout: time.Second}})
+	r.activate(func(i *nodev1.Intercept) { i.PathFilters = []string{"/mine"} })
+	_, _ = io.WriteString(r.dial(), "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	wait.Until(t, "the node gives up on the caller", func() bool { return isClosed(ended) })
+}
+
+func TestCostlyFilterIsSkipped(t *testing.T) {
+	t.Parallel()
+	p := newFilteredPod(t, "shop", forward.Config{}, func(i *nodev1.Intercept) { i.HeaderFilters = map[string]string{"cookie": `(?:\w?){1000}[YZ]`} })
+	got := [...]string{p.get("Cookie: Z"), p.get("Cookie: " + strings.Repeat("a", 2000) + "Z")}
+	if want := [...]string{"laptop", "app"}; got != want {
+		t.Errorf("a short and a long cookie reached %q, want %q", got, want)
+	}
+	wait.Until(t, "the owner is told", func() bool { return p.client.missed.Load() == 1 })
+}
+
+func TestCostlyWiretapIsMatchedAside(t *testing.T) {
+	t.Parallel()
+	p := newFilteredPod(t, "shop", forward.Config{}, func(i *nodev1.Intercept) {
+		i.Wiretap, i.HeaderFilters = true, map[string]string{"cookie": `(?:\w?){100}[YZ]`}
+	})
+	// The last exceeds even what is allowed off the request's path.
+	for _, cookie := range []string{strings.Repeat("a", 2000), strings.Repeat("a", 2000) + "Z", strings.Repeat("Z", 60000)} {
+		if got := p.get("Cookie: " + cookie); got != "app" {
+			t.Errorf("request reached %q", got)
+		}
+	}
+	p.awaitCount("routed", "clean", 3)
+	if counts := p.meter.Sample().GetIntercepts()["client-1:one"]; counts.GetRequests() != 1 || counts.GetConnections() != 1 {
+		t.Errorf("copies = %v, want one", counts)
+	}
+	wait.Until(t, "the owner is told", func() bool { return p.client.missed.Load() == 1 })
+}
+
+func TestUnknownOptionIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, newer := range []func(*nodev1.Intercept){
+		func(i *nodev1.Intercept) { i.ProtoReflect().SetUnknown([]byte{0xf8, 0x7f, 1}) }, // field 2047
+		func(i *nodev1.Intercept) { i.Existing = 99 },
+	} {
+		r := newFixture(t, fixtureOptions{})
+		r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", newer))
+		r.expectRejection("does not support an option")
+	}
+}

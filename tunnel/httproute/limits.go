@@ -1,0 +1,94 @@
+package httproute
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"trivet/internal/fairshare"
+	"trivet/internal/http/http1"
+	"trivet/tunnel"
+)
+
+// HeadTimeout is how long the router waits for the rest of an HTTP/1 head, or for the first
+// request of an HTTP/2 connection. It then lets the default destination see the caller, so that
+// the destination's own timeouts apply.
+const HeadTimeout = 2 * time.Second
+
+// Estimates of CPU time.
+const (
+	requestWork = 20 * time.Microsecond
+	streamWork  = 60 * time.Microsecond
+	frameWork   = 2 * time.Microsecond
+	// headByteWork is for a byte of a head. One of a compressed head can stand for many.
+	headByteWork, compressedByteWork = 5 * time.Nanosecond, 50 * time.Nanosecond
+)
+
+// A bufferGrant implements [http1.Memory] for one Reader.
+type bufferGrant struct {
+	account *fairshare.Account
+	held    bool
+}
+
+func (g *bufferGrant) Grow() bool {
+	g.held = g.account.Take(fairshare.Bytes(http1.MaxHead), fairshare.Normal)
+	return g.held
+}
+
+// Shrink is idempotent.
+func (g *bufferGrant) Shrink() {
+	if g.held {
+		g.held = false
+		g.account.Give(fairshare.Bytes(http1.MaxHead))
+	}
+}
+
+// A callerInput reads from the caller, and shows when that has to be waited for.
+type callerInput struct {
+	io.Reader
+	// beforeRead may be nil. It belongs to the reading goroutine.
+	beforeRead func()
+	// progress is odd during a read, and changes with each.
+	progress atomic.Uint64
+}
+
+func (in *callerInput) Read(p []byte) (int, error) {
+	if in.beforeRead != nil {
+		in.beforeRead()
+	}
+	in.progress.Add(1)
+	defer in.progress.Add(1)
+	return in.Reader.Read(p)
+}
+
+// watchStalls calls check once per Options.StallTimeout until stop is called.
+func (s *session) watchStalls(check func()) (stop func()) {
+	if s.opts.StallTimeout == 0 {
+		return func() {}
+	}
+	var mu sync.Mutex
+	var timer *time.Timer
+	mu.Lock()
+	defer mu.Unlock()
+	timer = time.AfterFunc(s.opts.StallTimeout, func() {
+		mu.Lock()
+		defer mu.Unlock()
+		if timer != nil {
+			check()
+			timer.Reset(s.opts.StallTimeout)
+		}
+	})
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		timer.Stop()
+		timer = nil
+	}
+}
+
+func (s *session) splice(ctx context.Context, caller, server net.Conn) {
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{Account: s.opts.Account, HalfClosed: s.opts.StallTimeout})
+}
