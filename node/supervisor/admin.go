@@ -52,7 +52,7 @@ func (d *daemon) openAdmin() (*adminServer, error) {
 	a.ln, a.file = ln, filepath.Join(cfg.StateDir, adminFile)
 	a.sharesFile = cfg.Instance != ""
 	if err := os.WriteFile(a.file, []byte(ln.Addr().String()+"\n"), 0o644); err != nil {
-		cfg.Logger.Warn("failed to record the admin address; the node runs without that file", "err", err)
+		d.logger.Warn("failed to record the admin address; the node runs without that file", "err", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })

@@ -77,7 +77,7 @@ func (d *daemon) runInstance(ctx context.Context) error {
 	case err != nil && generation == 0:
 		return err
 	case err != nil:
-		d.cfg.Logger.Warn("failed to record this instance; if it restarts during a rollout, it may take the node back", "err", err)
+		d.logger.Warn("failed to record this instance; if it restarts during a rollout, it may take the node back", "err", err)
 	}
 	in := &instance{daemon: d, generation: generation}
 	in.termsCtx, in.stopTerms = context.WithCancel(context.WithoutCancel(ctx))
