@@ -147,7 +147,8 @@ func (c *copier) run(ctx context.Context) {
 		if revoked {
 			failing = outage{}
 		}
-		if news := failing.isNews(err); first {
+		news := failing.isNews(err)
+		if first {
 			current.unlisted = err // the start may fail for the same cause, and say so
 		} else if news {
 			c.warnUnlisted(err)

@@ -147,7 +147,8 @@ func (o *whyOptions) explain(list *operatorv1.ListInterceptsResponse, req *http1
 	for _, group := range groups {
 		byPort := map[int32][]*operatorv1.Intercept{}
 		for _, i := range group.intercepts {
-			if port := i.GetContainerPort(); !strings.EqualFold(i.GetProtocol(), "UDP") {
+			port := i.GetContainerPort()
+			if !strings.EqualFold(i.GetProtocol(), "UDP") {
 				byPort[port], all[port] = append(byPort[port], i), true
 			}
 		}
