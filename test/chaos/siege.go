@@ -131,9 +131,9 @@ func (r *run) logInAttackers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
 	pace := hostile.NewPace(connectionRate, requestRate, byteRate)
-	logIn := func(token string) (_ *hostile.Caller, err error) {
+	logIn := func(tenant, token string) (_ *hostile.Caller, err error) {
 		c := r.newAttacker()
-		c.Pace, c.Node, c.Server = pace, n.Name, r.servers[0].Config.Advertise
+		c.Pace, c.Tenant, c.Node, c.Server = pace, tenant, n.Name, r.servers[0].Config.Advertise
 		c.Kubernetes, err = k.newClient(token, c.Dial)
 		if err != nil {
 			return nil, err
@@ -143,22 +143,27 @@ func (r *run) logInAttackers(ctx context.Context) error {
 	if err := r.expose(r.hosts...); err != nil {
 		return err
 	}
-	for range numStrangers {
-		name := r.newName("stranger")
-		createErr := k.createAccount(ctx, hostileNamespace, name)
-		token, err := k.createToken(ctx, hostileNamespace, name, authenticationv1.TokenRequestSpec{})
+	for i := range numStrangers {
+		// Half of the accounts share a namespace, and each of the others is a tenant of its own.
+		name, home := r.newName("stranger"), hostileNamespace
+		var createErr error
+		if i%2 == 1 {
+			home, createErr = name, k.createNamespace(ctx, name)
+		}
+		createErr = errors.Join(createErr, k.createAccount(ctx, home, name))
+		token, err := k.createToken(ctx, home, name, authenticationv1.TokenRequestSpec{})
 		if err := errors.Join(createErr, err); err != nil {
 			return err
 		}
-		c, err := logIn(token)
+		c, err := logIn("system:serviceaccounts:"+home, token)
 		if err != nil {
 			return fmt.Errorf("log in as %s: %w", name, err)
 		}
 		r.strangers = append(r.strangers, c)
 	}
 	var errs [2]error
-	r.mallory, errs[0] = logIn(k.tokens["mallory"])
-	r.flooder, errs[1] = logIn(k.tokens["mallory"])
+	r.mallory, errs[0] = logIn("mallory", k.tokens["mallory"])
+	r.flooder, errs[1] = logIn("mallory", k.tokens["mallory"])
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}

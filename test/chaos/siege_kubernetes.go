@@ -57,7 +57,6 @@ type controlPlane struct {
 	// The objects of the rendered chart.
 	statefulSet appsv1.StatefulSet
 	daemonSet   appsv1.DaemonSet
-	configFiles map[string]string
 }
 
 func (r *run) startControlPlane(ctx context.Context) (err error) {
@@ -159,23 +158,19 @@ func (r *run) addKubernetesUser(name string) (*user, error) {
 	return u, errors.Join(hostErr, err)
 }
 
-// applyChart creates the chart's objects with the default values, and those of the tenants.
+// applyChart creates the chart's objects and those of the tenants. The only value that differs
+// from its default lets callers without a grant log in, so that they can do more harm.
 func (r *run) applyChart(ctx context.Context) error {
 	k := &r.kubernetes
-	chart, err := r.runTool(ctx, "helm", "template", kubetest.Namespace, k.tools.Chart(), "-n", kubetest.Namespace, "--kube-version", "1.34.0")
+	chart, err := r.runTool(ctx, "helm", "template", kubetest.Namespace, k.tools.Chart(), "-n", kubetest.Namespace, "--kube-version", "1.34.0",
+		"--set", "login.groups={system:authenticated}")
 	if err != nil {
 		return err
 	}
-	k.configFiles = map[string]string{}
 	for document := range strings.SplitSeq(chart, "\n---\n") {
-		var object struct {
-			Kind string
-			Data map[string]string
-		}
+		var object struct{ Kind string }
 		err = errors.Join(err, yaml.Unmarshal([]byte(document), &object))
 		switch object.Kind {
-		case "ConfigMap":
-			maps.Copy(k.configFiles, object.Data)
 		case "StatefulSet":
 			err = errors.Join(err, yaml.Unmarshal([]byte(document), &k.statefulSet))
 		case "DaemonSet":
@@ -183,9 +178,7 @@ func (r *run) applyChart(ctx context.Context) error {
 		}
 	}
 	var manifests bytes.Buffer
-	for _, name := range []string{kubetest.Namespace, hostileNamespace} {
-		fmt.Fprintf(&manifests, "---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n", name)
-	}
+	err = errors.Join(err, k.createNamespace(ctx, kubetest.Namespace), k.createNamespace(ctx, hostileNamespace))
 	for _, b := range [][2]string{{namespace, "bob"}, {namespace, "carol"}, {hostileNamespace, "mallory"}} {
 		fmt.Fprintf(&manifests, "---\n{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {namespace: %s, name: %s},"+
 			" roleRef: {kind: ClusterRole, name: trivet-developer}, subjects: [{kind: User, name: %[2]s}]}\n", b[0], b[1])
@@ -210,6 +203,10 @@ func (k *controlPlane) createToken(ctx context.Context, namespace, account strin
 	err = k.admin.REST(serviceAccounts).Post().Namespace(namespace).Resource(serviceAccounts.Resource).Name(account).SubResource("token").
 		SetHeader("Content-Type", "application/yaml").Body(body).Do(ctx).Into(request)
 	return request.Status.Token, err
+}
+
+func (k *controlPlane) createNamespace(ctx context.Context, name string) error {
+	return k.admin.Create(ctx, corev1.SchemeGroupVersion.WithResource("namespaces"), "", &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}})
 }
 
 func (k *controlPlane) createAccount(ctx context.Context, namespace, name string) error {
@@ -258,10 +255,10 @@ func (r *run) newChartContainer(ctx context.Context, meta metav1.ObjectMeta, spe
 	return c, pod, nil
 }
 
-// chartConfig returns a configuration file of the chart, with the paths of c.
-func (r *run) chartConfig(c *container, name string) (file object, err error) {
+// chartConfig returns the configuration file of a pod of the chart, with the paths of c.
+func chartConfig(c *container, template corev1.PodTemplateSpec) (file object, err error) {
 	paths := strings.NewReplacer(" /data/", " "+c.volume+"/", " /var/lib/trivet", " "+c.volume+"/node", " /etc/trivet-identity/", " /run/identity/")
-	err = yaml.Unmarshal([]byte(paths.Replace(r.kubernetes.configFiles[name])), &file)
+	err = yaml.Unmarshal([]byte(paths.Replace(template.Annotations[kube.Group+"/config"])), &file)
 	return file, err
 }
 
@@ -288,7 +285,7 @@ func (r *run) startChartServers(ctx context.Context) error {
 		c.Env = append(c.Env, "KUBERNETES_SERVICE_HOST="+k.host.Addr.String(), fmt.Sprint("KUBERNETES_SERVICE_PORT=", apiServerPort))
 		c.files["secrets/kubernetes.io/serviceaccount/token"], c.files["secrets/kubernetes.io/serviceaccount/ca.crt"] = token, string(k.ca)
 		c.AdminAddr = addressOf(host, adminPortOfServer)
-		file, err := r.chartConfig(c, "server.yaml")
+		file, err := chartConfig(c, set.Template)
 		if err := errors.Join(err, r.cluster.SaveConfig(name, file)); err != nil {
 			return err
 		}
@@ -303,7 +300,7 @@ func (r *run) startChartServers(ctx context.Context) error {
 func (r *run) resolverFiles() (hosts, resolvConf string) {
 	hosts = "127.0.0.1 localhost\n"
 	for _, s := range r.servers {
-		hosts += fmt.Sprintf("%s %s.%s.svc %[2]s.%[3]s.svc.cluster.local\n", s.host.Addr, s.Name, kubetest.Namespace)
+		hosts += fmt.Sprintf("%s %s.%s.svc\n", s.host.Addr, s.Name, kubetest.Namespace)
 	}
 	return hosts, fmt.Sprintf("search %s.svc.cluster.local svc.cluster.local cluster.local\nnameserver 127.0.0.1\n", kubetest.Namespace)
 }
@@ -339,7 +336,7 @@ func (r *run) startChartNode(ctx context.Context) error {
 	token, tokenErr := k.createToken(ctx, pod.Namespace, pod.Spec.ServiceAccountName, authenticationv1.TokenRequestSpec{
 		Audiences: []string{kube.TokenAudience}, BoundObjectRef: &authenticationv1.BoundObjectReference{APIVersion: "v1", Kind: "Pod", Name: pod.Name},
 	})
-	file, err := r.chartConfig(c, "node.yaml")
+	file, err := chartConfig(c, template)
 	if err := errors.Join(tokenErr, err); err != nil {
 		return err
 	}
@@ -349,6 +346,9 @@ func (r *run) startChartNode(ctx context.Context) error {
 	workloads := r.cluster.Path(name + "-workloads.yaml")
 	file["workloadsFile"] = workloads
 	delete(file, "containerd")
+	// The node shares its cgroups, except for memory, and its PID 1 with this machine. No module runs.
+	delete(file, "ownCgroup")
+	delete(file["modules"].(object), "network")
 	if err := errors.Join(config.Save(workloads, object{"workloads": []object{web, bait}}, 0o600), r.cluster.SaveConfig(name, file), r.startContainer(c)); err != nil {
 		return err
 	}

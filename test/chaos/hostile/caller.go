@@ -25,8 +25,10 @@ type Caller struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Certs holds the result of the attacker's login.
 	Certs *pki.Source
-	// Kubernetes has the attacker's rights at the API server. Only [OnLogin] needs it.
+	// Kubernetes has the attacker's rights at the API server, and Tenant ends the names of
+	// the attacker's signing requests. Only logins need them.
 	Kubernetes *kube.Client
+	Tenant     string
 	// Namespace, Workload and Port name what the attacker asks for, with or without a grant.
 	Namespace, Workload, Port string
 	// Node runs a pod of the workload, and Server issues the tickets for it. Only [OnCarrier]

@@ -2,7 +2,9 @@ package hostile
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 
 	certificatesv1 "k8s.io/api/certificates/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -13,7 +15,7 @@ import (
 	"trivet/internal/retry"
 )
 
-// OnLogin attacks with the signing requests that the chart lets everyone create. It needs no address.
+// OnLogin attacks with the signing requests by which users log in. It needs no address.
 var OnLogin = []Attack{
 	signingRequests("repeated logins", 5, kube.SignerName, 0),
 	signingRequests("logins of 1 MB", 2, kube.SignerName, 1<<20),
@@ -23,13 +25,16 @@ var OnLogin = []Attack{
 func signingRequests(name string, count int, signer string, padding int) Attack {
 	return Attack{Name: name, Count: count, Holds: true, run: func(r *raid, ctx context.Context) error {
 		return r.repeat(ctx, func(int) error {
-			request, _, err := newSigningRequest(signer)
+			request, _, err := r.newSigningRequest(signer)
 			if err != nil {
 				return err
 			}
 			request.Spec.Request = append(request.Spec.Request, make([]byte, padding)...)
+			if err := errors.Join(r.pace.requests.Wait(ctx), r.pace.bytes.WaitN(ctx, padding)); err != nil {
+				return err
+			}
 			err = r.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
-			if err == nil || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) {
+			if err == nil || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsAlreadyExists(err) {
 				r.landed.Store(true)
 			}
 			return err
@@ -37,10 +42,12 @@ func signingRequests(name string, count int, signer string, padding int) Attack 
 	}}
 }
 
-func newSigningRequest(signer string) (_ *certificatesv1.CertificateSigningRequest, key []byte, _ error) {
+// newSigningRequest picks one of the names that the chart's admission policy allows.
+func (c *Caller) newSigningRequest(signer string) (_ *certificatesv1.CertificateSigningRequest, key []byte, _ error) {
+	const names = 64
 	request, key, err := pki.NewCSR()
 	return &certificatesv1.CertificateSigningRequest{
-		ObjectMeta: metav1.ObjectMeta{GenerateName: "trivet-"},
+		ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("trivet-%d-%s", rand.IntN(names), c.Tenant)},
 		Spec: certificatesv1.CertificateSigningRequestSpec{
 			Request: request, SignerName: signer,
 			Usages: []certificatesv1.KeyUsage{certificatesv1.UsageDigitalSignature, certificatesv1.UsageClientAuth},
@@ -50,11 +57,14 @@ func newSigningRequest(signer string) (_ *certificatesv1.CertificateSigningReque
 
 // Login sets c.Certs by logging in through c.Kubernetes. root is trivet's CA in PEM.
 func (c *Caller) Login(ctx context.Context, root []byte) error {
-	request, key, err := newSigningRequest(kube.SignerName)
+	request, key, err := c.newSigningRequest(kube.SignerName)
 	if err != nil {
 		return err
 	}
 	err = c.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
+	if apierrors.IsAlreadyExists(err) {
+		return c.Login(ctx, root)
+	}
 	for backoff := new(retry.Backoff); err == nil && len(request.Status.Certificate) == 0; {
 		if err := backoff.Wait(ctx); err != nil {
 			return fmt.Errorf("wait for a certificate: %w; conditions: %v", err, request.Status.Conditions)
