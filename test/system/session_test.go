@@ -90,7 +90,7 @@ func TestSession(t *testing.T) {
 		proxied := detach(t, "--network", "proxy")
 		foreground := startCLI(t, "run", env, "run", "-w", harness.Workload, "--", "sh", "-c", "echo ready; exec sleep 1000")
 		foreground.await(t, "ready\n")
-		local(t, "exec", "--", "true").WantFailure(t, render.ExitUsage, fmt.Sprintf("web (pid %d)", proxied.Pid), "--workload")
+		local(t, "exec", "--", "true").WantFailure(t, render.ExitUsage, fmt.Sprintf("web (pid %d)", proxied.Pid), fmt.Sprint("--pid ", proxied.Pid))
 		local(t, "exec", "-w", "other", "--", "true").WantFailure(t, render.ExitNotFound, "these are running", "trivet run -w other")
 		const script = "curl -fsS web:8080/name; echo ${http_proxy:+ by proxy}"
 		expect(t, harness.Result{Out: "webby proxy\n"}, "exec", "--pid", fmt.Sprint(proxied.Pid), "--", "sh", "-c", script)
