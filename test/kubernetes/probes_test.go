@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -63,7 +64,10 @@ func awaitProbeWarning(t *testing.T, i *harness.Intercept, text string) {
 func (ns namespace) awaitPaused(t *testing.T, pod corev1.Pod, paused bool) {
 	t.Helper()
 	wait.For(t, timeout, fmt.Sprint("paused = ", paused), func() error {
-		_, err := cluster.Kubectl(t.Context(), nil, "-n", ns.name, "exec", pod.Name, "-c", "app", "--", "true")
+		// The command itself may be paused before it ends.
+		ctx, cancel := context.WithTimeout(t.Context(), timeout/4)
+		defer cancel()
+		_, err := cluster.Kubectl(ctx, nil, "-n", ns.name, "exec", pod.Name, "-c", "app", "--", "true")
 		switch {
 		case paused && err == nil:
 			return errors.New("container is running")

@@ -10,7 +10,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"trivet/internal/config"
+	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
 )
 
@@ -206,12 +209,56 @@ func (s *Source) pauseContainer(ctx context.Context, r *record) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
-	if err := freezer.Freeze(ctx); err != nil {
+	if err := freezeBetweenExecs(ctx, freezer, r); err != nil {
 		// Keep the record: the pause may have taken effect.
 		return fmt.Errorf("pause container %s: %w", r, err)
 	}
 	s.cfg.Logger.Info("container paused for a replace intercept", "container", r.String())
 	return nil
+}
+
+// freezeBetweenExecs freezes r at a moment when runc is not starting a process in it. Frozen
+// halfway, runc would block the shim, and with it the exec probes of the pod's other containers.
+// A runc that starts later finds the container frozen and gives up.
+func freezeBetweenExecs(ctx context.Context, freezer *cgroup.Freezer, r *record) error {
+	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 50 * time.Millisecond}
+	for {
+		if err := freezer.Freeze(ctx); err != nil {
+			return err
+		}
+		starting, err := isStartingExec(r)
+		if err == nil && !starting {
+			return nil
+		}
+		if err := errors.Join(err, freezer.Thaw()); err != nil {
+			return err
+		}
+		if err := backoff.Wait(ctx); err != nil {
+			return fmt.Errorf("wait for an exec to start: %w", err)
+		}
+	}
+}
+
+// isStartingExec reports whether the shim of r is running "runc exec ID", which ends as soon
+// as the new process has started.
+func isStartingExec(r *record) (bool, error) {
+	procs, err := procfs.AllProcs()
+	if err != nil {
+		return false, err
+	}
+	parents := map[int]int{}
+	for _, p := range procs {
+		if stat, err := p.Stat(); err == nil { // it may have exited
+			parents[p.PID] = stat.PPID
+		}
+	}
+	return slices.ContainsFunc(procs, func(p procfs.Proc) bool {
+		if parents[p.PID] != parents[r.PID] || p.PID == r.PID {
+			return false
+		}
+		args, _ := p.CmdLine()
+		return slices.Contains(args, "exec") && args[len(args)-1] == r.ID
+	}), nil
 }
 
 // resumeContainer resumes a container that this node paused and deletes its record.

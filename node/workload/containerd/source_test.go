@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -293,6 +294,43 @@ func TestPauseIsIndependentOfContainerd(t *testing.T) {
 	r.replace(uid)
 	if containerd.Thaw(r.dir) {
 		t.Error("Thaw() = true after the container has ended")
+	}
+}
+
+// listProcesses returns the PIDs in the container's cgroup. It is faster than asking runc.
+func listProcesses(t *testing.T, c *containerdtest.Container) []string {
+	for _, hierarchy := range []string{"/sys/fs/cgroup/freezer", "/sys/fs/cgroup"} {
+		if pids, err := os.ReadFile(hierarchy + c.Cgroup + "/cgroup.procs"); err == nil {
+			return strings.Fields(string(pids))
+		}
+	}
+	t.Fatalf("cgroup %s is not mounted in a usual place", c.Cgroup)
+	return nil
+}
+
+// An exec that is frozen while it starts blocks the shim for all containers of the pod.
+func TestPauseLetsExecsStart(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	r := startSource(t, d, t.TempDir())
+	c, _ := runContainer(t, d, "web", map[string]string{"trivet/workload": "web"})
+	uid := r.awaitPod("web", "a pod", exists).UID
+	for round := range 5 {
+		started := make(chan error, 1)
+		go func() {
+			_, err := c.StartProcess(containerdtest.In(t, c.Namespace), fmt.Sprint("exec-", round))
+			started <- err
+		}()
+		// Pause as soon as runc has put its helper into the container.
+		for len(started) == 0 && len(listProcesses(t, c)) == 1 {
+			runtime.Gosched()
+		}
+		r.replace(uid, "web")
+		if err := <-started; err != nil {
+			t.Fatalf("round %d: exec: %v", round, err)
+		}
+		r.replace(uid)
+		wait.Until(t, "the process ends", func() bool { return len(listProcesses(t, c)) == 1 })
 	}
 }
 

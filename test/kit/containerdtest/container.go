@@ -3,6 +3,7 @@ package containerdtest
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -57,6 +58,8 @@ type Container struct {
 	Spec
 	// PID is the host PID of the container's process.
 	PID int
+	// Cgroup is the path of its cgroup in each hierarchy.
+	Cgroup string
 
 	container client.Container
 	task      client.Task
@@ -143,7 +146,7 @@ func (d *Daemon) Run(t testing.TB, s Spec) *Container {
 	if err != nil {
 		t.Fatalf("create container %s: %v", s.ID, err)
 	}
-	c := &Container{Spec: s, container: container, runcRoot: filepath.Join(runc.Root, s.Namespace)}
+	c := &Container{Spec: s, Cgroup: group, container: container, runcRoot: filepath.Join(runc.Root, s.Namespace)}
 	c.Start(t)
 	return c
 }
@@ -166,14 +169,20 @@ func (c *Container) Start(t testing.TB) {
 // ExitAtOnce is an entry for Spec.Env that makes the greeter fail as soon as it starts.
 const ExitAtOnce = "PORT=-1"
 
+// StartProcess starts a short process in the container under a new name.
+func (c *Container) StartProcess(ctx context.Context, name string) (client.Process, error) {
+	p, err := c.task.Exec(ctx, name, &specs.Process{Args: []string{"/greeter"}, Env: []string{ExitAtOnce}, Cwd: "/"}, cio.NullIO)
+	if err != nil {
+		return nil, err
+	}
+	return p, p.Start(ctx)
+}
+
 // Exec runs a short process in the container and returns its PID after it has ended.
 func (c *Container) Exec(t testing.TB) int {
 	t.Helper()
 	ctx := In(t, c.Namespace)
-	p, err := c.task.Exec(ctx, "exec", &specs.Process{Args: []string{"/greeter"}, Env: []string{ExitAtOnce}, Cwd: "/"}, cio.NullIO)
-	if err == nil {
-		err = p.Start(ctx)
-	}
+	p, err := c.StartProcess(ctx, "exec")
 	if err == nil {
 		_, err = p.Delete(ctx, client.WithProcessKill)
 	}
