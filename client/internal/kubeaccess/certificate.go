@@ -95,8 +95,12 @@ func (c *Cluster) explainForbidden(req Request, user string, err error) error {
 		role, namespace = string(req.Roles[least]), ""
 		rule = kube.RoleRule(role)
 	}
+	hint := "an administrator can grant it with: " + kube.BindCommand("trivet-"+role, namespace, user)
+	if namespace == metav1.NamespaceDefault { // which the user has probably not chosen
+		hint = "if you meant another namespace, pass -n NAMESPACE; otherwise, " + hint
+	}
 	return errs.New(codes.PermissionDenied, kube.ReasonForbidden, "trivet is not installed in %s, or user %q has no grant: missing RBAC rule %s", c, user, rule).
-		WithHint("a cluster administrator can grant it with: %s", kube.BindCommand("trivet-"+role, namespace, user))
+		WithHint("%s", hint)
 }
 
 // obtainOnce is one attempt of obtain. After an error, the grant has at most the user.

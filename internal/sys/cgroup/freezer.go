@@ -20,6 +20,9 @@ import (
 // ErrNotInContainer means that a process has exited or is in another cgroup.
 var ErrNotInContainer = errors.New("the process is not in the container's cgroup")
 
+// thawEvery is the number of attempts after which Freeze starts over on cgroup v1.
+const thawEvery = 6
+
 // A freezerFiles describes the interface of one cgroup version. The source is
 // Documentation/admin-guide/cgroup-v1/freezer-subsystem.rst and cgroup-v2.rst in Linux.
 type freezerFiles struct {
@@ -151,13 +154,19 @@ func (f *Freezer) IsFrozen() (bool, error) {
 // Freeze returns when all processes have stopped. If ctx ends first, it lets them continue.
 func (f *Freezer) Freeze(ctx context.Context) error {
 	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-	for {
+	for attempt := 1; ; attempt++ {
 		// On v1, only another write catches the processes that the last one missed.
 		if err := f.write(f.files.freeze); err != nil {
 			return err
 		}
 		if frozen, err := f.IsFrozen(); frozen || err != nil {
 			return err
+		}
+		// On v1, a thread that waits for a frozen one, as in execve, never stops. runc also thaws now and then.
+		if f.files == freezerV1 && attempt%thawEvery == 0 {
+			if err := f.Thaw(); err != nil {
+				return err
+			}
 		}
 		if err := backoff.Wait(ctx); err != nil {
 			return errors.Join(fmt.Errorf("wait for the processes to stop: %w", err), f.Thaw())

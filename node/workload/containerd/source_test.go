@@ -3,12 +3,13 @@ package containerd_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -297,12 +298,19 @@ func TestPauseIsIndependentOfContainerd(t *testing.T) {
 	}
 }
 
-// listProcesses returns the PIDs in the container's cgroup. It is faster than asking runc.
-func listProcesses(t *testing.T, c *containerdtest.Container) []string {
+// listHelpers returns the processes in the container's cgroup other than the main one.
+func listHelpers(t *testing.T, c *containerdtest.Container) (pids []int) {
 	for _, hierarchy := range []string{"/sys/fs/cgroup/freezer", "/sys/fs/cgroup"} {
-		if pids, err := os.ReadFile(hierarchy + c.Cgroup + "/cgroup.procs"); err == nil {
-			return strings.Fields(string(pids))
+		list, err := os.ReadFile(hierarchy + c.Cgroup + "/cgroup.procs")
+		if err != nil {
+			continue
 		}
+		for field := range strings.FieldsSeq(string(list)) {
+			if pid, _ := strconv.Atoi(field); pid > 0 && pid != c.PID {
+				pids = append(pids, pid)
+			}
+		}
+		return pids
 	}
 	t.Fatalf("cgroup %s is not mounted in a usual place", c.Cgroup)
 	return nil
@@ -321,16 +329,28 @@ func TestPauseLetsExecsStart(t *testing.T) {
 			_, err := c.StartProcess(containerdtest.In(t, c.Namespace), fmt.Sprint("exec-", round))
 			started <- err
 		}()
-		// Pause as soon as runc has put its helper into the container.
-		for len(started) == 0 && len(listProcesses(t, c)) == 1 {
-			runtime.Gosched()
+		// Hold runc's helper in the container until the pause has begun.
+		var helpers []int
+		for len(started) == 0 && len(helpers) == 0 {
+			helpers = listHelpers(t, c)
 		}
-		r.replace(uid, "web")
-		if err := <-started; err != nil {
-			t.Fatalf("round %d: exec: %v", round, err)
+		signal := func(sig syscall.Signal) {
+			for _, pid := range helpers {
+				_ = syscall.Kill(pid, sig) // it may have ended
+			}
+		}
+		signal(syscall.SIGSTOP)
+		paused := r.Replace(uid, []string{"web"})
+		wait.Until(t, "the pause begins", func() bool {
+			records, _ := os.ReadFile(filepath.Join(r.dir, "paused.yaml")) // missing at first
+			return bytes.Contains(records, []byte(c.ID))
+		})
+		signal(syscall.SIGCONT)
+		if err := errors.Join(<-started, <-paused); err != nil {
+			t.Fatalf("round %d: %v", round, err)
 		}
 		r.replace(uid)
-		wait.Until(t, "the process ends", func() bool { return len(listProcesses(t, c)) == 1 })
+		wait.Until(t, "the process ends", func() bool { return len(listHelpers(t, c)) == 0 })
 	}
 }
 
