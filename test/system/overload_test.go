@@ -25,7 +25,8 @@ func TestFloodedPodFailsOpen(t *testing.T) {
 	if err := syscall.Kill(c.TrafficPID(t), syscall.SIGKILL); err != nil { // its successor has the new limit
 		t.Fatal(err)
 	}
-	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--http-path", "/mine"}})
+	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--http-path", "/mine"}})
+	i.Await(t, waitTimeout, "active", 0)
 	pid := c.TrafficPID(t)
 
 	var flood []*harness.Conn
