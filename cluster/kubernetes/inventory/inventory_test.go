@@ -337,6 +337,17 @@ func TestMirrorKeepsWorkloadWithRoutedPorts(t *testing.T) {
 	fx.expect("workloads without the annotation", fx.Root().Len(fsm.TableWorkloads), "0")
 }
 
+func TestRefusedStartIsRetriedLater(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Pod", "web", `annotations: {trivet.dev/routed-ports: "80"}, `, running("10.0.0.1", ""))
+	var proposals []int
+	now := time.Now()
+	for _, after := range []time.Duration{0, sweepInterval, startRetry} {
+		proposals = append(proposals, len(fx.mirror.planStarts(now.Add(after), fx.inv.listRouted())))
+	}
+	fx.expect("proposals", proposals, "[1 0 1]")
+}
+
 func TestAnnotationsCannotFillState(t *testing.T) {
 	fx := newFixture(t)
 	const pods, parts = 8, 5

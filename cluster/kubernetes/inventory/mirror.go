@@ -31,6 +31,8 @@ const (
 	// maxRoutedBytes bounds the rows that annotations keep stored for one namespace, because
 	// writing an annotation takes no grant. It allows for about two thousand pods.
 	maxRoutedBytes = 1 << 20
+	// startRetry keeps a namespace that is over its quota from costing log entries every second.
+	startRetry = time.Minute
 	// maxProposals is the number of concurrent commands, which Raft commits together.
 	maxProposals   = 16
 	proposeTimeout = 10 * time.Second
@@ -49,6 +51,9 @@ type Mirror struct {
 	// started has those with routed ports whose agents have been requested. A user may have
 	// uninstalled them since.
 	started sets.Set[catalog.Key]
+
+	// retryAt has the workloads with routed ports that have been proposed but are not stored.
+	retryAt map[catalog.Key]time.Time
 	leading bool
 }
 
@@ -178,7 +183,7 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	m.syncRows(ctx, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
 		routed := m.inventory.listRouted()
-		m.propose(ctx, slices.Concat(m.planStarts(routed), m.planDrops(now, routed), m.planNodeRemovals(), m.planTerminations()))
+		m.propose(ctx, slices.Concat(m.planStarts(now, routed), m.planDrops(now, routed), m.planNodeRemovals(), m.planTerminations()))
 	}
 }
 
@@ -207,17 +212,22 @@ func (v *Inventory) listRouted() map[catalog.Key]*commandv1.WorkloadRow {
 }
 
 // planStarts stores the workloads with routed ports and requests their agents.
-func (m *Mirror) planStarts(routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
-	root, started := m.core.Root(), sets.New[catalog.Key]()
+func (m *Mirror) planStarts(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
+	root, started, retryAt := m.core.Root(), sets.New[catalog.Key](), make(map[catalog.Key]time.Time)
 	for key, w := range routed {
 		if row, stored := root.Workload(key.Namespace, key.Name); stored && (row.GetAgentWanted() || m.started.Has(key)) {
 			started.Insert(key)
 			continue
 		}
+		retryAt[key] = m.retryAt[key]
+		if now.Before(retryAt[key]) {
+			continue
+		}
+		retryAt[key] = now.Add(startRetry)
 		op := &commandv1.HoldWorkload{Workload: diff(nil, w).GetWorkload()}
 		cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
 	}
-	m.started = started
+	m.started, m.retryAt = started, retryAt
 	return cmds
 }
 
