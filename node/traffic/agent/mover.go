@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -335,9 +336,14 @@ func (m *mover) takesPort() bool {
 // unless an intercept takes it from the application anyway.
 func (m *mover) move(c *oldConn, s takeover.Socket) error {
 	req, certain := m.watcher.Held(s, c.Cookie)
-	taken := m.takesPort() || (req != nil && slices.ContainsFunc(m.rules, func(r forward.Rule) bool { return !r.Wiretap && r.Filter.Match(req) }))
+	matching := m.match(req)
+	diverted := req != nil && slices.ContainsFunc(matching, func(r forward.Rule) bool { return !r.Wiretap })
+	taken := diverted || m.takesPort()
 	movable := (certain || taken) && m.watcher.IsHolding(c.Cookie)
 	if !movable {
+		for _, r := range matching {
+			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
+		}
 		return m.release(c, s, req)
 	}
 	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s)); err != nil {
@@ -348,13 +354,20 @@ func (m *mover) move(c *oldConn, s takeover.Socket) error {
 	return nil
 }
 
+// match returns the rules that select req. If req is nil, its head is unknown, and any may.
+func (m *mover) match(req *http1.Request) []forward.Rule {
+	if req == nil {
+		return m.rules
+	}
+	budget := httpfilter.NewBudget(httpfilter.PortSteps, len(m.rules))
+	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool {
+		matched, _ := budget.Match(r.Filter, req)
+		return !matched
+	})
+}
+
 // release lets a held request pass to the application. req is nil if its head is unknown.
 func (m *mover) release(c *oldConn, s takeover.Socket, req *http1.Request) error {
-	for _, r := range m.rules {
-		if req == nil || r.Filter.Match(req) {
-			m.pod.RecordBypassed(r.Target, forward.BypassNotMoved, 1)
-		}
-	}
 	if c.holds >= maxHolds {
 		return errors.New("the start of a request cannot be found")
 	}
