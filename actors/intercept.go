@@ -21,7 +21,7 @@ func (l *Leader) spawnIntercept(row *commandv1.InterceptRow) (actor.Ref[rowMsg],
 				root := l.cfg.Replicator.Root()
 				row, _ := root.Intercept(id)
 				state, d = decideIntercept(row, state, l.clock.now(), interceptEvent{
-					Owner: l.attachments.interceptOwner(root, row), Wall: l.sys.Now(), Outcome: result,
+					Owner: l.attachments.interceptOwner(root, row), Wall: l.cfg.Now(), Outcome: result,
 				}, &l.cfg.Limits)
 				for _, e := range d.Effects {
 					l.counters.countEffect(e)

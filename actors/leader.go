@@ -21,6 +21,9 @@ type Config struct {
 	// Replicator must have applied everything that was committed before the
 	// term began.
 	Replicator Replicator
+	// Now returns the time with which the times in the state are compared. The default
+	// is the wall clock of the actor system.
+	Now func() time.Time
 	// Logger may be nil.
 	Logger *slog.Logger
 	// Limits holds the timeouts. The zero value selects DefaultLimits.
@@ -83,6 +86,9 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Now == nil {
+		cfg.Now = sys.Now
 	}
 	l := &Leader{
 		cfg:           cfg,

@@ -18,7 +18,7 @@ func (l *Leader) spawnModule(name string) (actor.Ref[rowMsg], error) {
 		return rowSpec{
 			key: rowKey{fsm.TableModules, name}, alive: &l.counters.modules, debounce: moduleDebounce,
 			decide: func(ctx *actor.Ctx[rowMsg], result outcome) (d decision) {
-				d = decideModule(l.cfg.Replicator.Root(), name, l.sys.Now(), &l.cfg.Limits)
+				d = decideModule(l.cfg.Replicator.Root(), name, l.cfg.Now(), &l.cfg.Limits)
 				state, d = state.throttle(d, name, l.clock.now(), result, &l.cfg.Limits)
 				for _, c := range d.Commands {
 					if a := c.GetAdvanceRollout(); a != nil {

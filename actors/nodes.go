@@ -56,7 +56,7 @@ func (l *Leader) spawnNode(name string) (actor.Ref[rowMsg], error) {
 					ctx.SetState(stateDisconnected)
 				}
 				now, lim := l.clock.now(), &l.cfg.Limits
-				d = decideNode(l.cfg.Replicator.Root(), name, streams, now, l.sys.Now(), lim)
+				d = decideNode(l.cfg.Replicator.Root(), name, streams, now, l.cfg.Now(), lim)
 				state, d = state.throttle(d, name, now, result, lim)
 				for _, c := range d.Commands {
 					if op := c.GetSetNodePresence(); op != nil {

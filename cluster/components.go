@@ -62,7 +62,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 		Advertise:   cfg.Advertise,
 	}
 	s.replica, err = replica.Open(replica.Config{
-		DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
+		BootID: s.local.BootID, DataDir: cfg.DataDir, Advertise: cfg.Advertise, Cluster: s.local.Identity.Cluster, Machine: s.machine, Stream: gate,
 		Multiplier: cfg.Multiplier, SnapshotThreshold: cfg.SnapshotThreshold, SnapshotInterval: cfg.SnapshotInterval,
 		TrailingLogs: cfg.TrailingLogs, NoSync: cfg.NoSync, Logger: s.log,
 		QueryTerm: func(ctx context.Context, v replica.Voter) (uint64, error) {
@@ -140,7 +140,11 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		func() health.Check { return health.CheckLeader(s.replica) },
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		func() health.Check { return health.CheckDisk(s.replica) },
-		func() health.Check { return health.CheckCertificate(cfg.Source.Credentials().NotAfter) },
+		func() health.Check {
+			return
+			creds := cfg.Source.Credentials()
+			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)
+		},
 		func() health.Check { return health.CheckClock(s.dir) },
 		func() health.Check {
 			return health.CheckLatency(s.dir.RTTs(), s.replica.Lease(), max(cfg.Multiplier, 1))

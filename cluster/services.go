@@ -75,6 +75,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey,
 		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
+		VerifyClock: func() error { return health.VerifyClock(s.dir) },
 	}
 	if in := cfg.installation(); in != nil {
 		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode

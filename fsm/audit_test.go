@@ -75,7 +75,7 @@ func TestAuditOmitsSecrets(t *testing.T) {
 	r.identity = "spiffe://c/operator/olga"
 	r.applyOne(cmdPutConfig("trivet/x", canary))
 	r.applyOne(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-		Id: "t", SecretHash: []byte(strings.Repeat(canary, 6))[:32], Role: "client", NameGlob: "*", Uses: 1, ExpiresAt: r.now + 1e9,
+		Id: "t", SecretHash: []byte(strings.Repeat(canary, 6))[:32], Role: "client", NameGlob: "*", Uses: 1, Ttl: 1e9,
 	}}})
 	r.applyOne(&commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{
 		Key: &commandv1.KeyRow{Id: "k", Kind: "issuing", Sealed: []byte(canary), Public: []byte(canary)},

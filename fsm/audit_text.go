@@ -42,7 +42,8 @@ func (t *tx) countRecentDenials(class commandv1.AuditClass) (n int) {
 	scanned := 0
 	t.work.audit.rows.Descend(auditKey(class, head.GetNumber()), func(_ string, s *stored) bool {
 		row := s.row.(*commandv1.AuditRow)
-		if row.GetClass() != class || scanned == denialScanLimit || t.now()-row.GetTime() >= denialWindow {
+		age := t.now() - row.GetTime() // negative if a wrong clock has dated the record
+		if row.GetClass() != class || scanned == denialScanLimit || age < 0 || age >= denialWindow {
 			return false
 		}
 		scanned++
@@ -65,6 +66,8 @@ func (t *tx) describeCommand(res *commandv1.Result) auditText {
 		return auditText{"cluster.init", op.InitCluster.GetClusterId(), ""}
 	case *commandv1.Command_PutServer:
 		return auditText{"server.start", cmp.Or(op.PutServer.GetServer().GetName(), op.PutServer.GetServer().GetId()), op.PutServer.GetServer().GetVersion()}
+	case *commandv1.Command_RaiseEpoch:
+		return auditText{"cluster.recover", fmt.Sprint("epoch ", op.RaiseEpoch.GetEpoch()), ""}
 	case *commandv1.Command_RemoveServer:
 		return auditText{"server.remove", op.RemoveServer.GetId(), res.GetServer().GetName()}
 	case *commandv1.Command_SetLimits:

@@ -103,7 +103,7 @@ func TestServerBudgetFitsLargestResults(t *testing.T) {
 	r := newFixture(t, Options{})
 	r.identity = "spiffe://c/operator/olga"
 	r.mustApply(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-		Id: "t", SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: maxTokenUses, ExpiresAt: r.now + 1e15,
+		Id: "t", SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: maxTokenUses, Ttl: 1e15,
 	}}})
 	long := strings.Repeat("\u00e9", 10<<10)
 	largeCommands := []func(i uint64) *commandv1.Command{

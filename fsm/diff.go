@@ -83,7 +83,7 @@ func diffPut[R any](d *differ, t *table[R], key string, old, s *stored) {
 func (d *differ) meta(from, to *commandv1.MetaRow) {
 	stable := func(m *commandv1.MetaRow) *commandv1.MetaRow {
 		m = edit(m)
-		m.Time, m.SteadyTime, m.Audit = 0, 0, nil
+		m.Time, m.SteadyTime, m.ClockOffset, m.Audit = 0, 0, 0, nil
 		return m
 	}
 	if a, b := stable(from), stable(to); !proto.Equal(a, b) {

@@ -234,7 +234,7 @@ func genTokens(t *rapid.T, c *commandv1.Command) {
 	case 0:
 		c.Op = &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 			Id: genKey.Draw(t, "id"), SecretHash: secretHash("s"), Role: "client", NameGlob: "*",
-			Uses: rapid.Uint32Range(0, 2).Draw(t, "uses"), ExpiresAt: c.Time + 1e9,
+			Uses: rapid.Uint32Range(0, 2).Draw(t, "uses"), Ttl: 1e9,
 		}}
 	case 1:
 		c.Op = &commandv1.Command_ConsumeToken{ConsumeToken: &commandv1.ConsumeToken{

@@ -64,14 +64,17 @@ func (t *tx) putIdentity(op *commandv1.PutIdentity) *commandv1.Result {
 	for _, uri := range aliasesOf(op.GetUri()) {
 		old, _ := t.work.identities.get(uri)
 		row := edit(old)
-		row.Uri, row.ChangedAt = uri, t.now()
+		// A restore keeps the version that changed last, so a step back must not reorder them.
+		row.Uri, row.ChangedAt = uri, max(t.now(), old.GetChangedAt())
 		if op.GetScope() != nil {
 			row.Scope = op.GetScope()
 		} else {
 			row.Denied, row.Reason = op.GetDenied(), op.GetReason()
 			if row.GetDenied() {
-				row.Cutoff = max(t.now(), old.GetCutoff()+1)
+				row.Cutoff, row.DeniedAt = max(t.now(), old.GetCutoff()+1), t.now()
 				t.revokeTokens(func(token *commandv1.TokenRow) bool { return token.GetCreatedBy() == uri })
+			} else if old.GetDenied() {
+				row.Cutoff = max(old.GetCutoff(), old.GetDeniedAt()) // the clock may have been behind
 			}
 		}
 		put(t, &t.work.identities, row)

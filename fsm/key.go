@@ -66,7 +66,8 @@ func (t *tx) putKey(op *commandv1.PutKey) *commandv1.Result {
 		}
 	}
 	row := edit(key)
-	row.CreatedAt = t.now()
+	// A restore compares keys by age, so a step back of the clock must not reorder them.
+	row.CreatedAt = max(t.now(), t.work.keysVersion()[0])
 	if exists {
 		row.CreatedAt = old.GetCreatedAt()
 	}

@@ -104,10 +104,9 @@ func (m *Machine) apply(
 	for i, c := range commands {
 		m.work.revision++
 		m.work.commandVersion = max(m.work.commandVersion, c.GetVersion())
-		prevTime := m.work.meta.GetTime()
-		m.work.meta.Time = max(prevTime, c.GetTime())
-		t := &tx{work: m.work, enc: m.enc, cmd: c, events: events, start: len(events)}
-		t.advanceSteadyTime(prevTime)
+		t := &tx{work: m.work, enc: m.enc, cmd: c, events: events}
+		t.advanceTime()
+		t.start = len(t.events)
 		results[i] = t.execute(ops[i])
 		events = t.events
 	}

@@ -324,7 +324,7 @@ func populate(r *fixture) {
 	}}})
 	r.mustApply(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 		Id: "t1", SecretHash: secretHash("secret"), Role: "client", NameGlob: "*", Uses: 1,
-		ExpiresAt: r.now + 1e9,
+		Ttl: 1e9,
 	}}})
 	r.mustApply(withRequest(cmdPutConfig("greeting", "hello"), "client/w", 1, 1))
 	r.mustApply(cmdArriveClient("alice"))

@@ -43,6 +43,8 @@ const (
 // appliers maps each oneof wrapper type to its operation.
 var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_InitCluster]():  on(1, security, (*commandv1.Command).GetInitCluster, (*tx).initCluster),
+	reflect.TypeFor[*commandv1.Command_RaiseEpoch]():   on(1, security, (*commandv1.Command).GetRaiseEpoch, (*tx).raiseEpoch),
+	reflect.TypeFor[*commandv1.Command_Tick]():         on(1, unrecorded, (*commandv1.Command).GetTick, (*tx).tick),
 	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, lifecycle, (*commandv1.Command).GetPutServer, (*tx).putServer),
 	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(1, security, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
 	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(1, security, (*commandv1.Command).GetSetLimits, (*tx).setLimits),

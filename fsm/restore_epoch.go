@@ -36,6 +36,7 @@ func (s *Snapshot) restore(current *Root, mergeKeys func(*tx, *Root)) (*Snapshot
 	}
 	continuous := current.Continues(s.root)
 	root.meta.Time = max(root.meta.GetTime(), current.meta.GetTime())
+	root.meta.ClockOffset = current.meta.GetClockOffset()
 	root.meta.RestoreEpoch = max(root.meta.GetRestoreEpoch(), current.meta.GetRestoreEpoch()) + 1
 	if !continuous {
 		// Nodes may have seen epochs that neither state knows. The Unix time exceeds them.
@@ -87,7 +88,7 @@ func (t *tx) keepIdentities(current *Root, continuous bool) {
 			older, newer = newer, older
 		}
 		row := edit(newer)
-		row.Cutoff = max(newer.GetCutoff(), older.GetCutoff())
+		row.Cutoff, row.DeniedAt = max(newer.GetCutoff(), older.GetCutoff()), max(newer.GetDeniedAt(), older.GetDeniedAt())
 		if !continuous && older.GetDenied() {
 			row.Denied, row.Reason = true, older.GetReason()
 		}
@@ -118,7 +119,7 @@ func (t *tx) keepTokens(current *Root) {
 	}
 	t.revokeTokens(func(row *commandv1.TokenRow) bool {
 		creator, _ := t.work.identities.get(row.GetCreatedBy())
-		return row.GetCreatedAt() < creator.GetCutoff()
+		return row.GetCreatedAt() < creator.GetDeniedAt()
 	})
 }
 

@@ -60,7 +60,7 @@ func TestRestoreKeepsRevocations(t *testing.T) {
 	old, hash := newTimeline(t, 9, 1000), make([]byte, secretHashLen)
 	for _, id := range []string{"used", "revoked"} {
 		old.run(&commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-			Id: id, SecretHash: hash, Role: "client", NameGlob: "*", Uses: 1, ExpiresAt: 1e18,
+			Id: id, SecretHash: hash, Role: "client", NameGlob: "*", Uses: 1, Ttl: 1e17,
 		}}})
 	}
 	before := old.Snapshot()
@@ -115,7 +115,7 @@ func TestRestoreKeepsRevocationsOfFreshServers(t *testing.T) {
 	old, denied, retired := newTimeline(t, 9, 1000), newTimeline(t, 2, 2000), newTimeline(t, 3, 2000)
 	old.rotate("stolen")
 	old.run(&commandv1.Command{Identity: eve, Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-		Id: "minted", SecretHash: make([]byte, secretHashLen), Role: "client", NameGlob: "*", Uses: 1, ExpiresAt: 1e18,
+		Id: "minted", SecretHash: make([]byte, secretHashLen), Role: "client", NameGlob: "*", Uses: 1, Ttl: 1e17,
 	}}})
 	denied.putIdentity(&commandv1.PutIdentity{Uri: eve, Denied: true})
 	retired.run(&commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{

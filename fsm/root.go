@@ -55,6 +55,7 @@ func (r *Root) publish(prev *Root) *Root {
 			Limits:       r.meta.GetLimits(),
 			Audit:        r.meta.GetAudit(),
 			SteadyTime:   r.meta.GetSteadyTime(),
+			ClockOffset:  r.meta.GetClockOffset(),
 		},
 		sum:         r.sum,
 		epoch:       r.epoch,

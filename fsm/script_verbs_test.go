@@ -77,6 +77,12 @@ func newInterpreter(t *testing.T) *interpreter {
 		"bundle":         command(in.putBundle),
 		"deploy":         in.deploy,
 		"presence":       command(in.setNodePresence),
+		"tick": command(func(arguments) *commandv1.Command {
+			return &commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
+		}),
+		"raise-epoch": command(func(a arguments) *commandv1.Command {
+			return &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: uint64(len(a.pos(0)))}}}
+		}),
 		"upgrade-probe":  command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
 		"undeploy":       command(in.undeploy),
 		"delete-module":  command(in.deleteModule),
@@ -414,7 +420,7 @@ func (in *interpreter) createToken(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
 		Id: a.pos(0), SecretHash: secretHash(a.get("secret", "secret"))[:number(a.get("size", "32"))],
 		Role: a.get("role", ""), NameGlob: a.get("names", "*"), Uses: uint32(number(a.get("uses", "1"))),
-		ExpiresAt: in.now + int64(duration(a.get("for", "1h"))),
+		Ttl: int64(duration(a.get("for", "1h"))),
 	}}}
 }
 

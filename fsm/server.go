@@ -31,6 +31,21 @@ func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
 	return done()
 }
 
+func (t *tx) raiseEpoch(op *commandv1.RaiseEpoch) *commandv1.Result {
+	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleServer {
+		return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only servers may raise the epoch")
+	}
+	if op.GetEpoch() <= t.work.meta.GetRestoreEpoch() {
+		return done()
+	}
+	old := edit(t.work.meta)
+	t.work.meta.RestoreEpoch = op.GetEpoch()
+	t.events = append(t.events, Event{
+		Revision: t.revision(), Table: TableMeta, Key: metaKey, Op: Put, Old: old, New: edit(t.work.meta),
+	})
+	return done()
+}
+
 func (t *tx) putServer(op *commandv1.PutServer) *commandv1.Result {
 	row := op.GetServer()
 	switch {

@@ -35,7 +35,7 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 		Role:       op.GetRole(),
 		NameGlob:   op.GetNameGlob(),
 		UsesLeft:   op.GetUses(),
-		ExpiresAt:  op.GetExpiresAt(),
+		ExpiresAt:  t.deadlineAfter(op.GetTtl()),
 		CreatedBy:  t.cmd.GetIdentity(),
 		CreatedAt:  t.now(),
 	}
@@ -79,8 +79,8 @@ func (t *tx) checkToken(op *commandv1.CreateToken) *commandv1.Result {
 		return withHint(invalid("token name glob must not be empty"), `"*" allows every name`)
 	case op.GetUses() == 0 || op.GetUses() > maxTokenUses:
 		return invalid("token uses must be between 1 and %d", maxTokenUses)
-	case op.GetExpiresAt() <= t.now():
-		return invalid("token expiry must be in the future")
+	case op.GetTtl() <= 0:
+		return invalid("token lifetime must be positive")
 	}
 	// Match reports a malformed pattern whatever the name is.
 	if _, err := path.Match(op.GetNameGlob(), ""); err != nil {
@@ -107,7 +107,7 @@ func (t *tx) consumeToken(op *commandv1.ConsumeToken) *commandv1.Result {
 	switch {
 	case row.GetRevoked():
 		return denied(ReasonTokenInvalid, "token %q was revoked", row.GetId())
-	case row.GetCreatedAt() < identity.GetCutoff():
+	case row.GetCreatedAt() < identity.GetDeniedAt():
 		return denied(ReasonTokenInvalid, "token %q was created before %s was denied", row.GetId(), identity.GetUri())
 	case row.GetRole() != op.GetRole():
 		return denied(ReasonTokenInvalid, "token %q is for role %q, not %q",

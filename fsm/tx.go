@@ -25,25 +25,6 @@ type tx struct {
 	record auditMode
 }
 
-func (t *tx) now() int64 { return t.work.meta.GetTime() }
-
-// maxTick bounds how far one command advances the steady time, so that a jump of
-// the leader's clock does not expire writers.
-const maxTick = 10 * 60 * 1e9
-
-// advanceSteadyTime adds the time since prev to the steady time, up to maxTick.
-func (t *tx) advanceSteadyTime(prev int64) {
-	meta := t.work.meta
-	if meta.SteadyTime == 0 {
-		meta.SteadyTime = meta.GetTime()
-		return
-	}
-	meta.SteadyTime += min(meta.GetTime()-prev, maxTick)
-}
-
-// steadyNow returns the time by which idle writers expire.
-func (t *tx) steadyNow() int64 { return t.work.meta.GetSteadyTime() }
-
 func (t *tx) revision() uint64 { return t.work.revision }
 
 // execute validates, applies and audits the command.

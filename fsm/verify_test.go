@@ -199,7 +199,7 @@ func TestTextsAreBounded(t *testing.T) {
 		"config key": cmdPutConfig(long, "v"),
 		"node":       {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: long}}}},
 		"token": {Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-			Id: long, SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: 1, ExpiresAt: r.now + 1,
+			Id: long, SecretHash: secretHash("s"), Role: "client", NameGlob: "*", Uses: 1, Ttl: 1,
 		}}},
 	} {
 		if res := r.applyOne(c); res.GetCode() != commandv1.Code_CODE_INVALID_ARGUMENT || !strings.Contains(res.GetMessage(), "longer than") {

@@ -93,11 +93,20 @@ func (s *Scheduler) Run(ctx context.Context, ready func() bool) {
 	}
 }
 
-// listOwn returns this server's snapshots, oldest first. It omits those dated after now
-// by a wrong clock, which would suspend the schedule and displace newer snapshots.
-func (s *Scheduler) listOwn(now time.Time) ([]File, error) {
-	files, err := List(s.schedule.Dir)
-	return slices.DeleteFunc(files, func(f File) bool { return f.Server != s.server || f.CreatedAt.After(now) }), err
+// listOwn returns this server's snapshots, oldest first. It sets apart those dated after
+// now by a wrong clock, which would suspend the schedule and displace newer snapshots.
+func (s *Scheduler) listOwn(now time.Time) (files, misdated []File, err error) {
+	all, err := List(s.schedule.Dir)
+	for _, f := range all {
+		switch {
+		case f.Server != s.server:
+		case f.CreatedAt.After(now):
+			misdated = append(misdated, f)
+		default:
+			files = append(files, f)
+		}
+	}
+	return files, misdated, err
 }
 
 // saveIfDue saves a snapshot if the newest is too old, and returns when the next is due.
@@ -105,7 +114,7 @@ func (s *Scheduler) saveIfDue(ctx context.Context, now time.Time) (next time.Tim
 	if err := os.MkdirAll(s.schedule.Dir, 0o700); err != nil {
 		return next, err
 	}
-	files, err := s.listOwn(now)
+	files, misdated, err := s.listOwn(now)
 	if err != nil {
 		return next, err
 	}
@@ -119,7 +128,7 @@ func (s *Scheduler) saveIfDue(ctx context.Context, now time.Time) (next time.Tim
 		}
 	}
 	// Pruning after a failure too lets a lower Retain free a full disk.
-	return next, errors.Join(err, s.prune(files))
+	return next, errors.Join(err, s.prune(slices.Concat(misdated, files)))
 }
 
 // writeFile saves a snapshot, which gets its name only when it is durable and verified.
@@ -178,7 +187,7 @@ func findNewestComplete(files []File) File {
 var errIncomplete = errors.New("module bundles are missing")
 
 func (s *Scheduler) recordResult(now time.Time, err error) {
-	files, _ := s.listOwn(now) // saveIfDue reports the error
+	files, _, _ := s.listOwn(now) // saveIfDue reports the error
 	if n := len(files); err == nil && n > 0 && !files[n-1].Complete {
 		err = fmt.Errorf("%w from %s", errIncomplete, files[n-1].Path)
 	}

@@ -48,13 +48,15 @@ func CheckDisk(d Disk) Check {
 	return c
 }
 
-// CheckCertificate checks the expiry of the server's certificate.
-func CheckCertificate(notAfter time.Time) Check {
+// CheckCertificate checks the validity period of the server's certificate.
+func CheckCertificate(notBefore, notAfter time.Time) Check {
 	expiry := notAfter.UTC().Format(time.RFC3339)
 	c := Check{Name: "certificate", Level: OK, Message: "valid until " + expiry}
 	switch remaining := time.Until(notAfter); {
 	case remaining <= 0:
 		c.Level, c.Message = Critical, "expired at "+expiry
+	case time.Now().Before(notBefore):
+		c.Level, c.Message = Critical, "not valid before "+notBefore.UTC().Format(time.RFC3339)
 	case remaining < expiryWarning:
 		c.Level = Warning
 	}

@@ -5,10 +5,20 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/auth/ticket"
+	"trivet/internal/errs"
 )
 
-// maxSkew is the largest tolerated difference between server clocks.
-const maxSkew = 2 * time.Second
+const (
+	// maxSkew is the largest tolerated difference between server clocks.
+	maxSkew = 2 * time.Second
+	// maxServingSkew is the difference at which a server and its peers take each other's
+	// grants for expired.
+	maxServingSkew = ticket.TTL + ticket.ClockSkew
+)
 
 // Clocks compares the other servers' wall clocks with the local one.
 type Clocks interface {
@@ -17,7 +27,17 @@ type Clocks interface {
 	ClockOffsets() (offsets map[string]time.Duration, members int)
 }
 
-// CheckClock warns if any server's clock differs too much from the local one.
+// VerifyClock returns an Unavailable error if the local clock is so far from those of the
+// majority that the server must not serve.
+func VerifyClock(clocks Clocks) error {
+	if c := CheckClock(clocks); c.Level == Critical {
+		return errs.Errorf(codes.Unavailable, "this server's %s", c.Message).WithHint("%s", c.Hint)
+	}
+	return nil
+}
+
+// CheckClock warns if any server's clock differs too much from the local one. It is
+// critical if the local clock is far from those of the majority.
 func CheckClock(clocks Clocks) Check {
 	offsets, members := clocks.ClockOffsets()
 	if len(offsets) == 0 {
@@ -33,6 +53,9 @@ func CheckClock(clocks Clocks) Check {
 	c.Message = fmt.Sprintf("another server's clock differs by %s", rounded)
 	if outlier {
 		c.Message = fmt.Sprintf("clock differs from the majority by %s; this server avoids leadership", rounded)
+	}
+	if outlier && skew.Abs() > maxServingSkew {
+		c.Level, c.Message = Critical, fmt.Sprintf("clock differs from the majority by %s", rounded)
 	}
 	return c
 }

@@ -140,7 +140,6 @@ func (s *server) elect() {
 	for i := range s.contact {
 		s.contact[i] = w.now
 	}
-	s.clock.startTerm(s)
 	s.log.entries = append(s.log.entries, entry{term: s.log.term})
 	s.first = s.log.last()
 	s.replicateAll()
@@ -332,7 +331,6 @@ func (s *server) applyNext() {
 		s.finish(b, results, nil)
 	}
 	if s.isLeader && i == s.first {
-		s.clock.raise(s)
 		s.notifyLeadership(s.log.term)
 	}
 	if s.w.faults.oneIn(25) {

@@ -43,7 +43,6 @@ type server struct {
 	batcher        *replica.Batcher
 	flushScheduled bool
 	ids            int
-	clock          stampClock
 	gateway        gateway
 	leadership     leadership
 	view           *presence.View
@@ -89,9 +88,8 @@ func (s *server) start() {
 		s.restore()
 	}
 	s.commit = s.applied
-	s.batcher = replica.NewBatcher(func() int64 { return s.clock.now(s) }, s.newID)
+	s.batcher = replica.NewBatcher(func() (int64, *int64) { return s.wall(), new(int64(s.skew)) }, s.newID)
 	s.flushScheduled = false
-	s.clock = stampClock{}
 	s.gateway.reset(s)
 	s.leadership = leadership{s: s}
 	s.view = presence.NewView()
@@ -240,35 +238,6 @@ func (s *server) finish(b *replica.Batch, results []*commandv1.Result, err error
 	s.batcher.Finish(b, results, err)
 	s.scheduleFlush()
 	s.gateway.completeProposals()
-}
-
-// stampClock provides the leader's timestamps. It starts from the wall clock,
-// advances monotonically and never precedes the last applied entry.
-type stampClock struct {
-	base int64
-	at   time.Duration
-	set  bool
-}
-
-func (c *stampClock) now(s *server) int64 {
-	if !c.set {
-		return s.wall()
-	}
-	return c.base + int64(s.w.now-c.at)
-}
-
-func (c *stampClock) startTerm(s *server) {
-	now := s.wall()
-	if c.set {
-		now = max(now, c.now(s))
-	}
-	c.base, c.at, c.set = max(now, s.machine.Root().Meta().GetTime()), s.w.now, true
-}
-
-func (c *stampClock) raise(s *server) {
-	if t := s.machine.Root().Meta().GetTime(); c.now(s) < t {
-		c.base, c.at = t, s.w.now
-	}
 }
 
 // wall returns the server's wall clock time in Unix nanoseconds.

@@ -128,7 +128,7 @@ func (c *Cluster) obtainOnce(ctx context.Context, roles []pki.Role, revoked *pki
 	var cert certificate
 	if c.cache.get(key, &cert) {
 		creds, err := pki.ParseCredentials([]byte(in.CA), cert.Chain, cert.Key)
-		if err == nil && creds.ID.Role == role && time.Now().Before(refreshTime(creds)) && revoked.Check(creds.Chain()) == nil {
+		if err == nil && creds.ID.Role == role && isFresh(creds) && revoked.Check(creds.Chain()) == nil {
 			return grant{in, cert.User, creds}, nil
 		}
 	}
@@ -145,10 +145,10 @@ func (c *Cluster) obtainOnce(ctx context.Context, roles []pki.Role, revoked *pki
 	return grant{in, cert.User, creds}, nil
 }
 
-// refreshTime returns the time at which half of the lifetime of creds remains.
-func refreshTime(creds *pki.Credentials) time.Time {
-	issued := creds.NotBefore.Add(pki.Skew)
-	return creds.NotAfter.Add(-max(0, creds.NotAfter.Sub(issued)/2))
+// isFresh reports whether creds are valid and have half of their lifetime left.
+func isFresh(creds *pki.Credentials) bool {
+	now, issued := time.Now(), creds.NotBefore.Add(pki.Skew)
+	return creds.ValidAt(now) == nil && creds.NotAfter.Sub(now) > creds.NotAfter.Sub(issued)/2
 }
 
 // reviewUser returns the user as the API server sees it.

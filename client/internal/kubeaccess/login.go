@@ -66,7 +66,7 @@ func (l *Login) ReplaceRevoked(ctx context.Context) bool {
 func (l *Login) KeepFresh(ctx context.Context, log *slog.Logger) {
 	backoff := retry.Backoff{Min: refreshInterval, Max: time.Minute}
 	for delay := refreshInterval; retry.Sleep(ctx, delay) == nil; {
-		if time.Now().Before(refreshTime(l.Source.Credentials())) {
+		if isFresh(l.Source.Credentials()) {
 			backoff.Reset()
 		} else if err := l.refresh(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to log in again; retrying", "err", err, "hint", errs.From(err).Hint)
@@ -77,7 +77,7 @@ func (l *Login) KeepFresh(ctx context.Context, log *slog.Logger) {
 
 // ensureUsable logs in again if the servers would reject the certificate.
 func (l *Login) ensureUsable(ctx context.Context) error {
-	if time.Now().After(l.Source.Credentials().NotAfter) {
+	if l.Source.Credentials().ValidAt(time.Now()) != nil {
 		return l.refresh(ctx)
 	}
 	if l.rejected.Load() {

@@ -5,6 +5,7 @@ package enrollapi
 
 import (
 	"context"
+	"crypto/x509"
 
 	"trivet/cluster/auth/roles"
 	"trivet/internal/auth/pki"
@@ -15,7 +16,7 @@ import (
 // Authority issues certificates. See identity.Authority.
 type Authority interface {
 	Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*operatorv1.EnrollResponse, error)
-	Renew(ctx context.Context, caller pki.ID, csr []byte) (*operatorv1.EnrollResponse, error)
+	Renew(ctx context.Context, caller pki.ID, previous *x509.Certificate, csr []byte) (*operatorv1.EnrollResponse, error)
 }
 
 // Service implements operatorsvc.EnrollmentServer.
@@ -35,7 +36,7 @@ func (s *Service) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (*o
 
 // Renew issues a new certificate for the caller.
 func (s *Service) Renew(ctx context.Context, req *operatorv1.RenewRequest) (*operatorv1.EnrollResponse, error) {
-	return s.authority.Renew(ctx, roles.Caller(ctx), req.GetCsr())
+	return s.authority.Renew(ctx, roles.Caller(ctx), roles.Certificate(ctx), req.GetCsr())
 }
 
 // Reauthenticate replaces the certificate of the caller's connection.

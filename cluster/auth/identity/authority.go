@@ -82,6 +82,9 @@ type Config struct {
 	Advertise string
 	// TTL returns the lifetime of new certificates. It defaults to pki.DefaultTTL.
 	TTL func(pki.Role) time.Duration
+	// VerifyClock, if not nil, returns an error while this server's clock is known to be
+	// wrong. It then issues no certificates by enrollment or renewal.
+	VerifyClock func() error
 	// IsLeader reports whether this server is the leader.
 	IsLeader func() bool
 	Logger   *slog.Logger
@@ -108,6 +111,9 @@ type Authority struct {
 func New(cfg Config) (*Authority, error) {
 	if cfg.TTL == nil {
 		cfg.TTL = pki.DefaultTTL
+	}
+	if cfg.VerifyClock == nil {
+		cfg.VerifyClock = func() error { return nil }
 	}
 	if w := cfg.Source.Credentials().Warning(); w != "" {
 		cfg.Logger.Warn("private key has insecure permissions", "warning", w)
@@ -155,10 +161,15 @@ func (a *Authority) activeCA(root *fsm.Root) (*pki.CA, error) {
 	return ca, nil
 }
 
-// sign issues a certificate for id and the key in csr.
-func (a *Authority) sign(ca *pki.CA, id pki.ID, cutoff int64, csr []byte) (pki.Signed, error) {
+// sign issues a certificate for id and the key in csr. previous is the certificate that
+// it replaces, or nil.
+func (a *Authority) sign(ca *pki.CA, id pki.ID, cutoff int64, csr []byte, previous *x509.Certificate) (pki.Signed, error) {
 	now := a.now()
 	ttl := a.cfg.TTL(id.Role)
+	if previous != nil && now.Before(previous.NotBefore) {
+		// The clock was ahead then or is behind now. The new certificate covers both cases.
+		ttl = max(ttl, previous.NotAfter.Sub(now))
+	}
 	if remaining := ca.NotAfter().Sub(now); remaining > 0 {
 		ttl = min(ttl, remaining)
 	}
@@ -169,6 +180,9 @@ func (a *Authority) sign(ca *pki.CA, id pki.ID, cutoff int64, csr []byte) (pki.S
 // renewSelf issues this server's next certificate. It uses only local state, so the
 // cluster can restart after every server certificate has expired.
 func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error) {
+	if err := a.cfg.VerifyClock(); err != nil {
+		return pki.Signed{}, err
+	}
 	id := a.cfg.Source.Credentials().ID
 	root := a.cfg.Core.Root()
 	if row, ok := root.Identity(id.String()); ok && row.GetDenied() {
@@ -181,10 +195,14 @@ func (a *Authority) renewSelf(_ context.Context, csr []byte) (pki.Signed, error)
 		// Without a leader, the log has not been replayed yet.
 		ca, err = a.fallbackCA(cmp.Or(err, errors.New("issuing CA is retired")))
 	}
+	if err == nil && a.cfg.Root != nil && a.now().After(ca.NotAfter()) {
+		// The leader rotates the CA, but there is none until the servers can connect.
+		ca, err = a.cfg.Root.NewCA(a.now())
+	}
 	if err != nil {
 		return pki.Signed{}, err
 	}
-	return a.sign(ca, id, max(cutoffOf(root, id), a.cfg.Source.Revocations().Cutoff(id)), csr)
+	return a.sign(ca, id, max(cutoffOf(root, id), a.cfg.Source.Revocations().Cutoff(id)), csr, a.cfg.Source.Credentials().Leaf())
 }
 
 func (a *Authority) isRetired(ca *pki.CA) bool {

@@ -3,6 +3,7 @@ package identity
 import (
 	"context"
 	"crypto/subtle"
+	"crypto/x509"
 	"strings"
 	"time"
 
@@ -23,6 +24,9 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 	if !a.admitEnrollment(ctx, req.GetToken()) {
 		return nil, errs.New(codes.ResourceExhausted, ReasonEnrollRate, "enrollment rate limit of %d per second exceeded", enrollRate).
 			WithHint("try again shortly").WithRetry(time.Second)
+	}
+	if err := a.cfg.VerifyClock(); err != nil {
+		return nil, err
 	}
 	token, err := enroll.ParseToken(req.GetToken())
 	if err != nil {
@@ -56,7 +60,7 @@ func (a *Authority) Enroll(ctx context.Context, req *operatorv1.EnrollRequest) (
 		return nil, err
 	}
 	a.cfg.Logger.Info("enrolled identity", "identity", id.String(), "token", token.ID)
-	return a.issue(root, ca, id, req.GetCsr())
+	return a.issue(root, ca, id, req.GetCsr(), nil)
 }
 
 // admitEnrollment applies the rate limits. A token that the local state shows to be usable
@@ -119,9 +123,9 @@ func (a *Authority) requestedID(row *commandv1.TokenRow, role pki.Role, name str
 	return id, nil
 }
 
-// Renew issues a new certificate for caller, who may have authenticated with a
-// recently expired one.
-func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
+// Renew issues a new certificate for caller, who has authenticated with previous or,
+// if that is nil, by other means. It may have expired recently or not be valid yet.
+func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Certificate, csr []byte) (*operatorv1.EnrollResponse, error) {
 	if caller.IsKubernetes() {
 		return nil, errs.Errorf(codes.PermissionDenied, "certificates of Kubernetes users cannot be renewed").
 			WithHint("log in again with your kubeconfig")
@@ -129,6 +133,9 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*oper
 	if !pki.Renewable(caller.Role) {
 		return nil, errs.Errorf(codes.PermissionDenied, "certificates of role %s cannot be renewed", caller.Role).
 			WithHint("ask an operator for a token: trivet token create --role %s", caller.Role)
+	}
+	if err := a.cfg.VerifyClock(); err != nil {
+		return nil, err
 	}
 	// A partitioned server could miss a denial, so the read must be linearizable.
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)
@@ -150,7 +157,7 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, csr []byte) (*oper
 			return nil, err
 		}
 	}
-	return a.issue(root, ca, caller, csr)
+	return a.issue(root, ca, caller, csr, previous)
 }
 
 // audit appends a security record to the audit log.
@@ -163,8 +170,8 @@ func (a *Authority) audit(ctx context.Context, identity, action, subject, detail
 }
 
 // issue signs csr and builds the response.
-func (a *Authority) issue(root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte) (*operatorv1.EnrollResponse, error) {
-	signed, err := a.sign(ca, id, cutoffOf(root, id), csr)
+func (a *Authority) issue(root *fsm.Root, ca *pki.CA, id pki.ID, csr []byte, previous *x509.Certificate) (*operatorv1.EnrollResponse, error) {
+	signed, err := a.sign(ca, id, cutoffOf(root, id), csr, previous)
 	if err != nil {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ func (a *Authority) CreateToken(ctx context.Context, caller string, req *operato
 	// The request is not deduplicated, because each attempt has a new secret. A token
 	// whose response was lost expires unused.
 	res, err := a.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_CreateToken{CreateToken: &commandv1.CreateToken{
-		Id: token.ID, SecretHash: token.SecretHash(), Role: req.GetRole(), NameGlob: glob, Uses: uses, ExpiresAt: a.now().Add(ttl).UnixNano(),
+		Id: token.ID, SecretHash: token.SecretHash(), Role: req.GetRole(), NameGlob: glob, Uses: uses, Ttl: int64(ttl),
 	}}})
 	if err != nil {
 		return nil, "", err

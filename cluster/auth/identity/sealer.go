@@ -23,7 +23,8 @@ type Sealer struct {
 	mu          sync.Mutex // serializes updates of ring
 	lastMissing string     // last missing key logged; guarded by mu
 
-	dropped atomic.Uint64
+	dropped  atomic.Uint64
+	rotation atomic.Pointer[rotation]
 }
 
 // NewSealer returns a Sealer that starts with ring and picks up newer keys from the

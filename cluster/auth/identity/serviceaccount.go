@@ -22,7 +22,7 @@ func (a *Authority) enrollNode(ctx context.Context, req *operatorv1.EnrollReques
 			WithHint("name the node like its Kubernetes node")
 	}
 	id := pki.ID{Cluster: a.cfg.Source.Credentials().ID.Cluster, Role: pki.RoleNode, Name: name}
-	resp, err := a.Renew(ctx, id, req.GetCsr())
+	resp, err := a.Renew(ctx, id, nil, req.GetCsr())
 	if err != nil {
 		return nil, err
 	}

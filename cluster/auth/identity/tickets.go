@@ -16,6 +16,12 @@ const (
 	oldKeyAccepted = oldKeySigning + 2*ticket.TTL
 )
 
+// A rotation records when this process first saw a seal key in use.
+type rotation struct {
+	key string
+	at  time.Time
+}
+
 // Tickets returns the keys for signing and verifying relay tickets at the given
 // time. They are derived from the seal keys.
 func (s *Sealer) Tickets(now time.Time) ticket.Keys {
@@ -25,7 +31,13 @@ func (s *Sealer) Tickets(now time.Time) ticket.Keys {
 		// No rotation yet. Any older keys came from the credentials directory.
 		return ticket.Derive(keys[0])
 	}
-	switch age := now.Sub(time.Unix(0, row.GetCreatedAt())); {
+	seen := s.rotation.Load()
+	if seen == nil || seen.key != row.GetId() {
+		seen = &rotation{row.GetId(), now}
+		s.rotation.Store(seen)
+	}
+	// A wrong clock, at the rotation or now, must not prolong the use of the old key.
+	switch age := max(now.Sub(time.Unix(0, row.GetCreatedAt())).Abs(), now.Sub(seen.at)); {
 	case age < oldKeySigning:
 		return ticket.Derive(keys[1], keys[0])
 	case age < oldKeyAccepted:

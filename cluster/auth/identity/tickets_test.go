@@ -62,3 +62,31 @@ func apply(t *testing.T, m *fsm.Machine, at time.Time, row *commandv1.KeyRow) {
 		t.Fatalf("%v, %v", results, err)
 	}
 }
+
+func TestTicketKeyRotationUnderWrongClock(t *testing.T) {
+	t.Parallel()
+	ring, err := seal.New()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secret, err := seal.NewSecret()
+	if err != nil {
+		t.Fatal(err)
+	}
+	next, err := ring.With(secret)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const skew = 3 * time.Hour
+	changed, machine := time.Unix(1_800_000_000, 0), fsm.New(fsm.Options{})
+	s := NewSealer(ring, t.TempDir(), machine.Root, slog.New(slog.DiscardHandler))
+	old, id := s.Tickets(changed), sealID(next.Active())
+	apply(t, machine, changed.Add(skew), &commandv1.KeyRow{Id: id, Kind: KindSeal, Sealed: ring.Seal(id, secret), SealKeyId: ring.Active(), Active: true})
+	for _, after := range []time.Duration{oldKeyAccepted, skew} {
+		now := changed.Add(after)
+		grant := ticket.MintGrant(old.GrantKeys("n")[0], ticket.Grant{Node: "n", Expires: now.Add(ticket.TTL)})
+		if _, err := ticket.VerifyGrant(s.Tickets(now).GrantKeys("n"), grant, now); err == nil {
+			t.Errorf("the old key is accepted %s after the rotation", after)
+		}
+	}
+}

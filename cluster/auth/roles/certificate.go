@@ -72,6 +72,15 @@ func (g *Guard) latestChain(handshake []*x509.Certificate) []*x509.Certificate {
 	return g.Connections.LatestChain(handshake)
 }
 
+// Certificate returns the leaf with which the caller connected, or nil.
+func Certificate(ctx context.Context) *x509.Certificate {
+	state, err := tlsState(ctx)
+	if err != nil || len(state.PeerCertificates) == 0 {
+		return nil
+	}
+	return state.PeerCertificates[0]
+}
+
 // Reauthenticate replaces the certificate of the caller's connection. The arguments come
 // from [pki.Credentials.ProvePossession]. It requires Source, Connections and Revoked.
 func (g *Guard) Reauthenticate(ctx context.Context, chain, signature []byte) error {

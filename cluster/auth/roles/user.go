@@ -19,11 +19,11 @@ func User(ctx context.Context) kube.User {
 	if user, ok := ctx.Value(userKey{}).(kube.User); ok || !Caller(ctx).IsKubernetes() {
 		return user
 	}
-	state, err := tlsState(ctx)
-	if err != nil || len(state.PeerCertificates) == 0 {
+	leaf := Certificate(ctx)
+	if leaf == nil {
 		return ""
 	}
-	return kube.User(pki.Attributes(state.PeerCertificates[0]))
+	return kube.User(pki.Attributes(leaf))
 }
 
 // WithUser returns a context for which User returns user. It is for callers that

@@ -35,6 +35,7 @@ type Raft interface {
 	TransferLeadership(id, address string) error
 	Propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error)
 	ReadRevision(ctx context.Context) (uint64, error)
+	Now() time.Time
 }
 
 // Config configures a Runner. All fields are required.
@@ -164,7 +165,7 @@ func (r *Runner) start(ctx context.Context) {
 	}
 	term := r.term
 	active, err := actors.StartLeader(ctx, r.system, actors.Config{
-		Term: term, Replicator: replicator{r.cfg.Machine, r.cfg.Raft, r.cfg.Engine.Version}, Limits: r.cfg.Limits,
+		Term: term, Replicator: replicator{r.cfg.Machine, r.cfg.Raft, r.cfg.Engine.Version}, Limits: r.cfg.Limits, Now: r.cfg.Raft.Now,
 		Logger: r.log.With("component", "leader", "term", term), OnEscalate: func(err error) { r.Escalate(term, err) },
 	})
 	if err != nil {

@@ -31,6 +31,14 @@ func (d *Directory) Observe(id string, rtt, clockOffset time.Duration) {
 	d.samples[id] = sample{clockOffset: clockOffset, rtts: rtts[max(0, len(rtts)-maxRTTs):], updated: time.Now()}
 }
 
+// currentOffset returns clockOffset, corrected for any step of the local clock since the
+// measurement.
+func (s sample) currentOffset() time.Duration {
+	now := time.Now()
+	step := now.Round(0).Sub(s.updated.Round(0)) - now.Sub(s.updated)
+	return s.clockOffset - step.Round(time.Second)
+}
+
 func (s sample) expired() bool { return time.Since(s.updated) > sampleTTL }
 
 func (d *Directory) recentSample(id string) (sample, bool) {
@@ -46,7 +54,7 @@ func (d *Directory) ClockOffsets() (offsets map[string]time.Duration, members in
 	offsets = make(map[string]time.Duration)
 	for _, m := range list {
 		if s, ok := d.recentSample(m.ID); ok {
-			offsets[d.Name(m.ID)] = s.clockOffset
+			offsets[d.Name(m.ID)] = s.currentOffset()
 		}
 	}
 	return offsets, len(list)

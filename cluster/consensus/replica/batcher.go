@@ -15,8 +15,8 @@ import (
 // or randomness of its own, which lets simulations drive it. It is safe for concurrent
 // use.
 type Batcher struct {
-	// now returns Unix nanoseconds and newID a unique ID.
-	now   func() int64
+	// now returns Command.time and Command.clock_offset, and newID a unique ID.
+	now   func() (int64, *int64)
 	newID func() string
 
 	mu       sync.Mutex
@@ -54,7 +54,7 @@ type Batch struct {
 }
 
 // NewBatcher returns a Batcher that stamps commands using now and newID.
-func NewBatcher(now func() int64, newID func() string) *Batcher {
+func NewBatcher(now func() (wall int64, offset *int64), newID func() string) *Batcher {
 	return &Batcher{now: now, newID: newID}
 }
 
@@ -141,10 +141,10 @@ func (b *Batcher) dequeue() *Batch {
 // encode stamps the commands of a batch, all with the same time.
 func (b *Batcher) encode(batch *Batch) error {
 	entry := &commandv1.Entry{Commands: make([]*commandv1.Command, 0, batch.Commands)}
-	now := b.now()
+	now, offset := b.now()
 	for _, pr := range batch.proposals {
 		for _, c := range pr.cmds {
-			c.Time = now
+			c.Time, c.ClockOffset = now, offset
 			if c.StampedId == "" {
 				c.StampedId = b.newID()
 			}

@@ -1,49 +1,98 @@
 package replica
 
 import (
+	"context"
 	"sync"
 	"time"
+
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// stampClock timestamps commands. Each term it starts at the later of the wall
-// clock and the last applied timestamp. It then advances monotonically, so wall
-// clock steps do not move deadlines.
-type stampClock struct {
-	mu   sync.Mutex
-	base int64
-	at   time.Time
+const (
+	// clockInterval is how soon the state follows a step of the leader's clock.
+	clockInterval = 250 * time.Millisecond
+	// maxApplyDelay is how old a command may seem on arrival before the local clock
+	// counts as wrong.
+	maxApplyDelay = 30 * time.Second
+)
+
+// A steadyClock continues the cluster's time without steps. It runs on every server, so
+// that a new leader can tell a wall clock that differs from its predecessor's from time
+// that has passed. The zero value is stopped.
+type steadyClock struct {
+	mu      sync.Mutex
+	base    int64     // the reading at started, in nanoseconds; guarded by mu
+	started time.Time // guarded by mu
 }
 
-// start begins a term of leadership. The clock never goes back.
-func (c *stampClock) start(lastApplied int64) {
+// follow aligns the clock with the state. current reports that the state includes a
+// command sent during this process's life. Until then, its time may be arbitrarily old.
+func (c *steadyClock) follow(meta *commandv1.MetaRow, current bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	wall := time.Now().UnixNano()
-	if !c.at.IsZero() {
-		wall = max(wall, c.nowLocked())
+	now, last := time.Now(), meta.GetTime()-meta.GetClockOffset()
+	switch {
+	case !c.started.IsZero():
+		c.base = max(c.base, last-int64(now.Sub(c.started)))
+	case current:
+		c.base, c.started = last, now
+		if delay := now.UnixNano() - meta.GetTime(); delay > 0 && delay < int64(maxApplyDelay) {
+			c.base += delay
+		}
 	}
-	c.at = time.Now()
-	c.base = max(wall, lastApplied)
 }
 
-// advanceTo moves the clock forward to t if it is earlier.
-func (c *stampClock) advanceTo(t int64) {
+// stamp returns the values of Command.time and Command.clock_offset. The offset is nil
+// while the clock is stopped.
+func (c *steadyClock) stamp() (wall int64, offset *int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.nowLocked() < t {
-		c.at, c.base = time.Now(), t
+	now := time.Now()
+	if c.started.IsZero() {
+		return now.UnixNano(), nil
 	}
+	return now.UnixNano(), new(now.UnixNano() - c.base - int64(now.Sub(c.started)))
 }
 
-func (c *stampClock) now() int64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.nowLocked()
+// readClock returns the wall clock, and the step of it that the state has yet to follow.
+func (r *Replica) readClock() (wall, step int64) {
+	wall, offset := r.clock.stamp()
+	if offset == nil {
+		return wall, 0
+	}
+	return wall, r.cfg.Machine.Root().PendingStep(*offset)
 }
 
-func (c *stampClock) nowLocked() int64 {
-	if c.at.IsZero() {
-		return time.Now().UnixNano()
+// Now returns the time with which the deadlines in the local state are to be compared.
+// It differs from the wall clock only while that disagrees with the state.
+func (r *Replica) Now() time.Time {
+	wall, step := r.readClock()
+	return time.Unix(0, wall-step)
+}
+
+// keepTime runs the steady clock until the replica closes. On the leader it also commits
+// the steps of the wall clock, which would otherwise wait for the next write.
+func (r *Replica) keepTime() {
+	ticker := time.NewTicker(clockInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-r.stop:
+			return
+		}
+		root := r.cfg.Machine.Root()
+		self, registered := root.Server(r.ID())
+		r.clock.follow(root.Meta(), registered && self.GetBootId() == r.cfg.BootID)
+		_, step := r.readClock()
+		if step == 0 || r.LeaderTerm() == 0 {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		_, err := r.Propose(ctx, []*commandv1.Command{{Version: root.CommandVersion(), Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}})
+		cancel()
+		if err == nil {
+			r.cfg.Logger.Warn("the leader's clock has stepped; deadlines moved with it", "by", time.Duration(step).Round(time.Second))
+		}
 	}
-	return c.base + int64(time.Since(c.at))
 }

@@ -4,50 +4,37 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-func TestStampClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := new(stampClock)
-		if got, want := c.now(), time.Now().UnixNano(); got != want {
-			t.Errorf("before the first term: %d, want the wall clock %d", got, want)
-		}
-		begin := time.Now().UnixNano()
-		// The last leader's clock was an hour ahead.
-		c.start(begin + int64(time.Hour))
-		if got, want := c.now(), begin+int64(time.Hour); got != want {
-			t.Errorf("after start: now() = %d, want %d", got, want)
-		}
-		time.Sleep(time.Second)
-		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
-			t.Errorf("a second later: %d, want %d", got, want)
-		}
-		// A new term with an older state does not rewind the clock.
-		c.start(begin)
-		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
-			t.Errorf("at the start of the next term: %d, want %d", got, want)
-		}
-		// Entries from earlier terms may carry later timestamps.
-		c.advanceTo(begin)
-		if got, want := c.now(), begin+int64(time.Hour+time.Second); got != want {
-			t.Errorf("raised to a time that is past: %d, want %d", got, want)
-		}
-		c.advanceTo(begin + int64(2*time.Hour))
-		time.Sleep(time.Minute)
-		if got, want := c.now(), begin+int64(2*time.Hour+time.Minute); got != want {
-			t.Errorf("a minute after it was raised: %d, want %d", got, want)
-		}
-	})
-}
-
-func TestStampClockFollowsTheWallClockBetweenTerms(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := new(stampClock)
-		c.start(0)
-		time.Sleep(time.Hour)
-		c.start(0)
-		if got, want := c.now(), time.Now().UnixNano(); got != want {
-			t.Errorf("got %d, want %d", got, want)
-		}
-	})
+func TestSteadyClock(t *testing.T) {
+	const stored = 7 * time.Hour // the offset in the state
+	for name, c := range map[string]struct {
+		age, step time.Duration // of the last command, by the local clock
+	}{
+		"same clocks":        {0, 0},
+		"slow commit":        {10 * time.Second, 0},
+		"local clock ahead":  {3 * time.Hour, 3 * time.Hour},
+		"local clock behind": {-3 * time.Hour, -3 * time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				clock := new(steadyClock)
+				meta := &commandv1.MetaRow{Time: time.Now().Add(-c.age).UnixNano(), ClockOffset: int64(stored)}
+				clock.follow(meta, false)
+				if _, offset := clock.stamp(); offset != nil {
+					t.Errorf("offset while replaying the log = %d, want none", *offset)
+				}
+				// An idle day is not a step.
+				clock.follow(meta, true)
+				time.Sleep(24 * time.Hour)
+				clock.follow(meta, true)
+				wall, offset := clock.stamp()
+				if got := time.Duration(*offset) - stored; got != c.step || wall != time.Now().UnixNano() {
+					t.Errorf("step = %s at %d, want %s at the wall clock", got, wall, c.step)
+				}
+			})
+		})
+	}
 }

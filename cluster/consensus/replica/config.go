@@ -37,6 +37,8 @@ const (
 
 // Config configures a Replica.
 type Config struct {
+	// BootID is the ID that this process writes to its server row.
+	BootID string
 	// DataDir holds the server id, the log and the snapshots. Created with mode
 	// 0700.
 	DataDir string

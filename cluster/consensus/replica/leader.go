@@ -44,16 +44,12 @@ func (r *Replica) monitor() {
 			if !leads {
 				continue
 			}
-			r.clock.start(r.cfg.Machine.Root().Meta().GetTime())
 			barrier = make(chan uint64, 1)
 			r.barriers.Add(1)
 			go r.establish(r.raft.CurrentTerm(), barrier)
 		case term := <-barrier:
 			barrier = nil
 			if term != 0 {
-				// Entries of earlier terms are now applied and may be ahead of this
-				// server's clock.
-				r.clock.advanceTo(r.cfg.Machine.Root().Meta().GetTime())
 				leaderTerm = term
 				r.term.Store(term)
 				queue = append(queue, Leadership{Established: true, Term: term})

@@ -34,10 +34,10 @@ type applier interface {
 	Apply(entry []byte, enqueue time.Duration) raft.ApplyFuture
 }
 
-func newProposer(r applier, clock *stampClock) *proposer {
+func newProposer(r applier, clock *steadyClock) *proposer {
 	p := &proposer{
 		raft:    r,
-		batcher: NewBatcher(clock.now, uuid.NewString),
+		batcher: NewBatcher(clock.stamp, uuid.NewString),
 		wake:    make(chan struct{}, 1),
 		stop:    make(chan struct{}),
 	}

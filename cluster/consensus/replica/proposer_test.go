@@ -108,7 +108,7 @@ func submit(ctx context.Context, p *proposer, cmds ...*commandv1.Command) <-chan
 func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		const n = 1000
 		var outs []<-chan outcome
@@ -150,7 +150,7 @@ func TestQueuedCommandsShareEntriesInOrder(t *testing.T) {
 func TestOnlyFullEntriesOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		defer r.completeAll()
 		for range 1 + entryCommands {
@@ -169,7 +169,7 @@ func TestOnlyFullEntriesOverlap(t *testing.T) {
 func TestEntrySizeLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		submit(t.Context(), p, put("first", nil))
 		big := bytes.Repeat([]byte("x"), 100<<10)
@@ -208,7 +208,7 @@ func TestFullQueueIsBusyAndRecovers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := new(scriptedRaft)
-				p := newProposer(r, new(stampClock))
+				p := newProposer(r, new(steadyClock))
 				defer p.close()
 				var outs []<-chan outcome
 				for range c.fit {
@@ -240,7 +240,7 @@ func TestFullQueueIsBusyAndRecovers(t *testing.T) {
 }
 
 func TestTooLargeCommandIsRefused(t *testing.T) {
-	p := newProposer(new(scriptedRaft), new(stampClock))
+	p := newProposer(new(scriptedRaft), new(steadyClock))
 	defer p.close()
 	_, err := p.propose(t.Context(), []*commandv1.Command{put("k", make([]byte, maxCommandBytes))})
 	if !errors.Is(err, ErrTooLarge) || !strings.Contains(err.Error(), fmt.Sprint(maxCommandBytes)) {
@@ -250,7 +250,7 @@ func TestTooLargeCommandIsRefused(t *testing.T) {
 
 func TestNothingIsProposedForNoCommands(t *testing.T) {
 	r := new(scriptedRaft)
-	p := newProposer(r, new(stampClock))
+	p := newProposer(r, new(steadyClock))
 	defer p.close()
 	if res, err := p.propose(t.Context(), nil); res != nil || err != nil {
 		t.Errorf("got %v, %v", res, err)
@@ -263,7 +263,7 @@ func TestNothingIsProposedForNoCommands(t *testing.T) {
 func TestReproposeWhileInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		cmd := put("k", []byte("v"))
 		cmd.RequestId = &commandv1.RequestId{Writer: "w", Number: 7, Lowest: 3}
@@ -302,7 +302,7 @@ func TestReproposeWhileInFlight(t *testing.T) {
 func TestCommandStamps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		submit(t.Context(), p, put("a", nil), put("b", nil))
 		r.completeAll()
@@ -319,7 +319,7 @@ func TestCommandStamps(t *testing.T) {
 func TestCloseWhileProposing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		var outs []<-chan outcome
 		for range 100 {
 			outs = append(outs, submit(t.Context(), p, put("k", nil)))
@@ -365,7 +365,7 @@ func TestErrorClassification(t *testing.T) {
 		{raft.ErrRaftShutdown, ErrUnknownOutcome},
 		{errors.New("disk"), ErrUnknownOutcome},
 	} {
-		p := newProposer(&scriptedRaft{refuse: c.raft}, new(stampClock))
+		p := newProposer(&scriptedRaft{refuse: c.raft}, new(steadyClock))
 		_, err := p.propose(t.Context(), []*commandv1.Command{put("k", nil)})
 		p.close()
 		if !errors.Is(err, c.want) || !errors.Is(err, c.raft) {
@@ -377,7 +377,7 @@ func TestErrorClassification(t *testing.T) {
 func TestMissingResultsAreAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(scriptedRaft)
-		p := newProposer(r, new(stampClock))
+		p := newProposer(r, new(steadyClock))
 		defer p.close()
 		out := submit(t.Context(), p, put("k", nil))
 		r.futures[0].results = nil

@@ -42,7 +42,7 @@ type Replica struct {
 	adapter   *adapter
 	commits   *commitNotice
 	proposer  *proposer
-	clock     *stampClock
+	clock     *steadyClock
 	pauses    *pauseDetector
 	confirmer *confirmer
 	verifier  *verifier
@@ -137,7 +137,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	}
 	r := &Replica{
 		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated,
-		clock:      new(stampClock),
+		clock:      new(steadyClock),
 		commits:    &commitNotice{wake: make(chan struct{}, 1)},
 		oversized:  make(chan struct{}, 1),
 		notify:     make(chan bool, leaderSlots),
@@ -185,6 +185,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	go r.monitor()
 	r.wg.Go(r.applyNotices)
 	r.wg.Go(r.compactLoop)
+	r.wg.Go(r.keepTime)
 	return r, nil
 }
 

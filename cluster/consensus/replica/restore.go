@@ -30,7 +30,6 @@ func (r *Replica) RestoreState(ctx context.Context, position Position, size int6
 	case err := <-done:
 		switch {
 		case err == nil:
-			r.clock.advanceTo(r.cfg.Machine.Root().Meta().GetTime())
 			return nil
 		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 			return fmt.Errorf("restore: %w: %w", ErrNotLeader, err)

@@ -39,7 +39,15 @@ type keys struct {
 	ring *seal.Keyring
 }
 
+// earliestYear precedes every release. A machine without a clock battery boots earlier.
+const earliestYear = 2026
+
 func generateKeys(cluster string) (*keys, error) {
+	// The root is permanent, and would be created with part of its lifetime gone.
+	if now := time.Now(); now.Year() < earliestYear {
+		return nil, errs.Errorf(codes.FailedPrecondition, "cannot create the CA while the clock shows %s", now.UTC().Format(time.DateOnly)).
+			WithHint("synchronize this machine's clock with NTP")
+	}
 	root, err := pki.NewRoot(cluster, time.Now())
 	if err != nil {
 		return nil, err

@@ -15,12 +15,14 @@ import (
 
 const (
 	// checkInterval caps each sleep, because timers stop while the machine is
-	// suspended.
-	checkInterval = 30 * time.Second
+	// suspended, and do not follow steps of the clock.
+	checkInterval = 2 * time.Second
 	// renewTimeout bounds one attempt to renew.
 	renewTimeout = 30 * time.Second
 	retryMin     = time.Second
 	retryMax     = 5 * time.Minute
+	// urgentRetryMax replaces retryMax while the certificate is unusable.
+	urgentRetryMax = 10 * time.Second
 	// Renewal is delayed at random by up to 1/jitterDivisor of the remaining
 	// lifetime, so that a fleet started together does not renew together.
 	jitterDivisor = 10
@@ -31,16 +33,22 @@ const (
 func AutoRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog.Logger) {
 	backoff := retry.Backoff{Min: retryMin, Max: retryMax}
 	jitter := rand.Float64() / jitterDivisor
-	var notBefore time.Time // earliest retry after a failure
+	var (
+		failedAt time.Time
+		delay    time.Duration // from failedAt to the next attempt
+	)
 	for {
-		wait := max(untilDue(src, jitter), notBefore.Sub(src.Now()))
+		if src.Credentials().ValidAt(src.Now()) != nil {
+			delay = min(delay, urgentRetryMax)
+		}
+		wait := max(untilDue(src, jitter), failedAt.Add(delay).Sub(src.Now()))
 		if wait <= 0 {
 			if tryRenew(ctx, src, sign, log) {
 				backoff.Reset()
 				continue
 			}
-			wait = backoff.Next()
-			notBefore = src.Now().Add(wait)
+			failedAt, delay = src.Now(), backoff.Next()
+			wait = delay
 		}
 		if retry.Sleep(ctx, min(wait, checkInterval)) != nil {
 			return
@@ -56,7 +64,7 @@ func untilDue(src *pki.Source, jitter float64) time.Duration {
 	if !pki.Renewable(creds.ID.Role) {
 		return checkInterval
 	}
-	if src.MustRenew() {
+	if src.MustRenew() || src.Now().Before(creds.NotBefore) {
 		return 0
 	}
 	at := creds.RenewAt()
@@ -86,26 +94,26 @@ func tryRenew(ctx context.Context, src *pki.Source, sign pki.SignFunc, log *slog
 }
 
 // Refresh renews src's certificate if it is due. It returns an error only if the
-// certificate has expired and could not be renewed.
+// certificate is not valid and could not be renewed.
 func Refresh(ctx context.Context, src *pki.Source, d dialer.Dialer, servers []string, learned *serverpool.AddressBook) error {
 	creds := src.Credentials()
 	now := src.Now()
-	expired := now.After(creds.NotAfter)
+	invalid := creds.ValidAt(now) != nil
 	switch {
-	case !pki.Renewable(creds.ID.Role), now.Before(creds.RenewAt()) && !src.MustRenew():
+	case !pki.Renewable(creds.ID.Role), !creds.IsDue(now) && !src.MustRenew():
 		return nil
-	case expired && now.Sub(creds.NotAfter) > pki.RefreshWindow(creds.ID.Role):
+	case now.Sub(creds.NotAfter) > pki.RefreshWindow(creds.ID.Role):
 		return creds.ValidAt(now)
 	}
 	timeout := refreshTimeout
-	if expired {
+	if invalid {
 		timeout = expiredTimeout
 	}
 	rctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := src.Renew(rctx, RemoteSigner(src, d, servers, learned))
 	switch {
-	case src.Credentials() != creds, !expired:
+	case src.Credentials() != creds, !invalid:
 		return nil
 	case isHandshakeRejection(err):
 		// The expiry is more useful to the user than the rejection.

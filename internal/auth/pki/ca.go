@@ -169,7 +169,7 @@ func caTemplate(cluster, name string, now time.Time, ttl time.Duration) *x509.Ce
 	return &x509.Certificate{
 		Subject:               pkix.Name{Organization: []string{cluster}, CommonName: name},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: cluster}},
-		NotBefore:             now.Add(-Skew),
+		NotBefore:             time.Unix(0, 0), // so that a clock that is ahead does no lasting harm
 		NotAfter:              now.Add(ttl),
 		IsCA:                  true,
 		BasicConstraintsValid: true,

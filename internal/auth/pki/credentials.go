@@ -174,6 +174,12 @@ func (c *Credentials) RenewAt() time.Time {
 	return c.NotAfter.Add(-lifetime / 3)
 }
 
+// IsDue reports whether the certificate needs renewal at now. One that is not valid yet
+// does: a clock that was ahead has dated it.
+func (c *Credentials) IsDue(now time.Time) bool {
+	return now.Before(c.NotBefore) || !now.Before(c.RenewAt())
+}
+
 // Warning returns a user-facing warning about file permissions, or "".
 func (c *Credentials) Warning() string { return c.warning }
 

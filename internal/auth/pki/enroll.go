@@ -103,7 +103,7 @@ func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, e
 }
 
 // verifyRenewing is like verifyPeer but accepts any role, and certificates that
-// expired within the RefreshWindow.
+// expired within the RefreshWindow or are not valid yet.
 func verifyRenewing(certs []*x509.Certificate, creds *Credentials, now time.Time) error {
 	leaf := certs[0]
 	id, err := CertID(leaf)
@@ -114,6 +114,9 @@ func verifyRenewing(certs []*x509.Certificate, creds *Credentials, now time.Time
 	if now.After(leaf.NotAfter) && now.Sub(leaf.NotAfter) <= RefreshWindow(id.Role) {
 		// A leaf never outlives its issuer, so the whole chain was valid then.
 		at = leaf.NotAfter
+	}
+	if now.Before(leaf.NotBefore) && Renewable(id.Role) {
+		at = leaf.NotBefore
 	}
 	if err := verifyChain(certs, creds.roots, x509.ExtKeyUsageClientAuth, at); err != nil {
 		return err

@@ -87,7 +87,7 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	}
 	defer unlock()
 	if creds, err := LoadCredentials(s.dir); err == nil {
-		renewedByOther := creds.NotAfter.After(s.Credentials().NotAfter) && s.now().Before(creds.RenewAt())
+		renewedByOther := !creds.IsDue(s.now()) && (creds.NotAfter.After(s.Credentials().NotAfter) || s.Credentials().ValidAt(s.now()) != nil)
 		if renewedByOther && !s.Revocations().hasRetiredIssuer(creds.chain) && s.Revocations().Check(creds.chain) == nil {
 			return s.Set(creds)
 		}
@@ -100,8 +100,8 @@ func (s *Source) Renew(ctx context.Context, sign SignFunc) error {
 	if err != nil {
 		return err
 	}
-	if creds.ID != s.Credentials().ID {
-		return s.Set(creds) // reports the identity mismatch
+	if creds.ID != s.Credentials().ID || creds.ValidAt(s.now()) != nil {
+		return s.Set(creds) // reports the problem, and the files keep the old certificate
 	}
 	saveErr := creds.replace(s.dir, nil)
 	if err := s.Set(creds); err != nil {

@@ -19,6 +19,8 @@ const (
 	// managerGrace is how long containers stay paused without a manager, which would
 	// announce the pod's termination. It outlasts a leader election.
 	managerGrace = 5 * time.Second
+	// leaseRecheck is how soon a step of the clock affects the leases of intercepts.
+	leaseRecheck = time.Second
 )
 
 // A message is one of the types below.
@@ -263,7 +265,12 @@ func (a *agentActor) updatePlan(ctx *actor.Ctx[message], in inputs) {
 		a.expiry.Stop()
 	}
 	if !next.expires.IsZero() {
-		a.expiry = ctx.After(next.expires.Sub(in.now), changed{})
+		// The clock may be corrected meanwhile, which can also revive an expired lease.
+		wait := leaseRecheck
+		if left := next.expires.Sub(in.now); left > 0 {
+			wait = min(wait, left)
+		}
+		a.expiry = ctx.After(wait, changed{})
 	}
 	if a.plan.version > 0 && next.equal(a.plan) {
 		return

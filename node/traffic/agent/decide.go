@@ -92,7 +92,7 @@ type plan struct {
 	handingOver bool
 	// cutOff is set if containers must run, because the manager has been away for too long.
 	cutOff bool
-	// expires is when the next intercept reaches its deadline, or zero.
+	// expires is the earliest deadline of an intercept, which may have passed, or zero.
 	expires time.Time
 }
 
@@ -112,11 +112,11 @@ func decide(in inputs, prev plan) plan {
 	claims := map[forward.Port][]*nodev1.Intercept{}
 	for _, intercept := range in.intercepts {
 		deadline, limited := deadlineOf(intercept)
-		if limited && !in.now.Before(deadline) {
-			continue // the manager ends it too, but only while it has a quorum
-		}
 		if limited && (p.expires.IsZero() || deadline.Before(p.expires)) {
 			p.expires = deadline
+		}
+		if limited && !in.now.Before(deadline) {
+			continue // the manager ends it too, but only while it has a quorum
 		}
 		id := intercept.GetId()
 		r, claimed := decideRoute(in, intercept, prev.routes[id], p.handingOver)

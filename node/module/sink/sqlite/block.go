@@ -38,9 +38,9 @@ func (b storedBlock) gap(cause Cause) Gap {
 	return Gap{Cause: cause, From: time.Unix(0, b.earliest), To: time.Unix(0, b.latest), Rows: b.count}
 }
 
-// summarize returns the row count and the times of a non-empty block.
-func summarize(b rowset.Block) storedBlock {
-	s := storedBlock{count: uint64(b.Len), earliest: math.MaxInt64, latest: math.MinInt64, written: time.Now().UnixNano()}
+// summarize returns the row count and the times of a non-empty block that is written now.
+func summarize(b rowset.Block, now time.Time) storedBlock {
+	s := storedBlock{count: uint64(b.Len), earliest: math.MaxInt64, latest: math.MinInt64, written: now.UnixNano()}
 	for row := range b.Rows() {
 		at := s.written
 		if row[0].Valid {
@@ -70,8 +70,8 @@ func newCodec() (*codec, error) {
 	return &codec{encoder: encoder, decoder: decoder}, nil
 }
 
-func (c *codec) pack(b rowset.Block, first uint64) storedBlock {
-	s := summarize(b)
+func (c *codec) pack(b rowset.Block, first uint64, now time.Time) storedBlock {
+	s := summarize(b, now)
 	s.first, s.data = first, c.encoder.EncodeAll(b.Data, make([]byte, 0, len(b.Data)/4))
 	s.checksum = s.computeChecksum()
 	return s

@@ -57,8 +57,8 @@ func (s *Store) evict(ctx context.Context) {
 	}
 }
 
-// cutoff returns the write time before which rows have expired.
-func (t *table) cutoff() time.Time { return time.Now().Add(-t.store.opts.Age) }
+// expiry returns a function that reports whether rows of a given write time have expired.
+func (t *table) expiry() func(unixNano int64) bool { return t.store.clock.expiry(t.store.opts.Age) }
 
 // expire deletes expired rows and gaps.
 func (t *table) expire() {
@@ -67,7 +67,8 @@ func (t *table) expire() {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.history.Gaps = slices.DeleteFunc(t.history.Gaps, func(g Gap) bool { return g.To.Before(t.cutoff()) })
+	hasExpired := t.expiry()
+	t.history.Gaps = slices.DeleteFunc(t.history.Gaps, func(g Gap) bool { return hasExpired(g.To.UnixNano()) })
 	t.dirty = t.dirty || t.running // to save history.Alive
 }
 
@@ -77,11 +78,11 @@ func (t *table) trim(bytes int64) (trimmed bool) {
 	t.io.Lock()
 	defer t.io.Unlock()
 	err := t.access(func() error {
-		x, first, cutoff := t.index, t.index.Next, t.cutoff().UnixNano()
+		x, first, hasExpired := t.index, t.index.Next, t.expiry()
 		var freed int64
 		var evicted history
 		err := t.db.readBlocks(x.First, nil, func(b storedBlock) bool {
-			expired := b.written < cutoff
+			expired := hasExpired(b.written)
 			keep := !expired && freed >= bytes
 			if keep || freed >= trimBytes {
 				first = min(b.first, x.Next)

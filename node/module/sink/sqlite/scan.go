@@ -103,10 +103,10 @@ func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(f
 			return err
 		}
 		// On a full disk, expired blocks cannot be deleted.
-		cutoff := t.cutoff().UnixNano()
+		hasExpired := t.expiry()
 		for _, b := range page {
 			from = max(from, b.first) + 1 // b.count is not verified yet
-			if b.data == nil || b.first >= to || b.written < cutoff {
+			if b.data == nil || b.first >= to || hasExpired(b.written) {
 				continue
 			}
 			if data, err = t.store.codec.unpack(b, data); err != nil {

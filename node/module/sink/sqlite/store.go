@@ -47,6 +47,7 @@ type Store struct {
 	dir    string
 	opts   Options
 	codec  *codec
+	clock  *retentionClock
 	grown  chan struct{} // signaled after a write
 	cancel context.CancelFunc
 	pruner sync.WaitGroup
@@ -72,7 +73,7 @@ func Open(dir string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Store{dir: dir, opts: opts, codec: codec, grown: make(chan struct{}, 1), cancel: cancel, tables: make(map[string]*table)}
+	s := &Store{dir: dir, opts: opts, codec: codec, clock: newRetentionClock(), grown: make(chan struct{}, 1), cancel: cancel, tables: make(map[string]*table)}
 	for _, file := range files {
 		if module, ok := strings.CutSuffix(file.Name(), fileSuffix); ok {
 			s.tables[module] = newTable(s, module, owner{})

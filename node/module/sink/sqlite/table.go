@@ -120,7 +120,7 @@ func (t *table) Close() { t.update(func() { signal(t.urgent) }) }
 func (t *table) dropLocked(b rowset.Block, cause Cause) {
 	if b.Len > 0 {
 		t.stats.Dropped += uint64(b.Len)
-		t.history.add(summarize(b).gap(cause))
+		t.history.add(summarize(b, time.Now()).gap(cause))
 	}
 }
 
@@ -197,11 +197,12 @@ func (t *table) flush() {
 
 func (t *table) insert(blocks []rowset.Block) error {
 	x := t.index
+	now, _ := t.store.clock.now()
 	var packed []storedBlock
 	for _, b := range blocks {
 		first := x.add(b)
 		if b.Len > 0 {
-			packed = append(packed, t.store.codec.pack(b, first))
+			packed = append(packed, t.store.codec.pack(b, first, now))
 		}
 	}
 	return t.commit(x, packed, nil)

@@ -83,8 +83,11 @@ type Command struct {
 	RequestId *RequestId `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// The caller's SPIFFE URI, or empty for the leader's own commands.
 	Identity string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
-	// Never decreases between commands of the same leader.
+	// The leader's wall clock. It may step in either direction.
 	Time int64 `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
+	// The wall clock minus a clock that does not step. A change in it is a step.
+	// Unset if the leader has just started and has no such clock yet.
+	ClockOffset *int64 `protobuf:"varint,12,opt,name=clock_offset,json=clockOffset,proto3,oneof" json:"clock_offset,omitempty"`
 	// If nonzero, the command is rejected unless its log entry has this term.
 	ExpectedTerm uint64 `protobuf:"varint,5,opt,name=expected_term,json=expectedTerm,proto3" json:"expected_term,omitempty"`
 	// A new UUID for operations that create a row with a generated ID. The leader
@@ -101,6 +104,8 @@ type Command struct {
 	//	*Command_CreateToken
 	//	*Command_ConsumeToken
 	//	*Command_RevokeToken
+	//	*Command_Tick
+	//	*Command_RaiseEpoch
 	//	*Command_ArriveClient
 	//	*Command_ArriveAgent
 	//	*Command_Depart
@@ -203,6 +208,13 @@ func (x *Command) GetTime() int64 {
 	return 0
 }
 
+func (x *Command) GetClockOffset() int64 {
+	if x != nil && x.ClockOffset != nil {
+		return *x.ClockOffset
+	}
+	return 0
+}
+
 func (x *Command) GetExpectedTerm() uint64 {
 	if x != nil {
 		return x.ExpectedTerm
@@ -291,6 +303,24 @@ func (x *Command) GetRevokeToken() *RevokeToken {
 	if x != nil {
 		if x, ok := x.Op.(*Command_RevokeToken); ok {
 			return x.RevokeToken
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetTick() *Tick {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Tick); ok {
+			return x.Tick
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRaiseEpoch() *RaiseEpoch {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RaiseEpoch); ok {
+			return x.RaiseEpoch
 		}
 	}
 	return nil
@@ -683,6 +713,14 @@ type Command_RevokeToken struct {
 	RevokeToken *RevokeToken `protobuf:"bytes,23,opt,name=revoke_token,json=revokeToken,proto3,oneof"`
 }
 
+type Command_Tick struct {
+	Tick *Tick `protobuf:"bytes,28,opt,name=tick,proto3,oneof"`
+}
+
+type Command_RaiseEpoch struct {
+	RaiseEpoch *RaiseEpoch `protobuf:"bytes,29,opt,name=raise_epoch,json=raiseEpoch,proto3,oneof"`
+}
+
 type Command_ArriveClient struct {
 	ArriveClient *ArriveClient `protobuf:"bytes,32,opt,name=arrive_client,json=arriveClient,proto3,oneof"`
 }
@@ -854,6 +892,10 @@ func (*Command_CreateToken) isCommand_Op() {}
 func (*Command_ConsumeToken) isCommand_Op() {}
 
 func (*Command_RevokeToken) isCommand_Op() {}
+
+func (*Command_Tick) isCommand_Op() {}
+
+func (*Command_RaiseEpoch) isCommand_Op() {}
 
 func (*Command_ArriveClient) isCommand_Op() {}
 
@@ -1071,6 +1113,89 @@ func (x *InitCluster) GetRestoreEpoch() uint64 {
 	return 0
 }
 
+// Tick changes only the time. The leader proposes it after its clock has stepped.
+type Tick struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tick) Reset() {
+	*x = Tick{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tick) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tick) ProtoMessage() {}
+
+func (x *Tick) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tick.ProtoReflect.Descriptor instead.
+func (*Tick) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{4}
+}
+
+// RaiseEpoch records a recovery from the loss of the quorum.
+type RaiseEpoch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The least value of MetaRow.restore_epoch.
+	Epoch         uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RaiseEpoch) Reset() {
+	*x = RaiseEpoch{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RaiseEpoch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RaiseEpoch) ProtoMessage() {}
+
+func (x *RaiseEpoch) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RaiseEpoch.ProtoReflect.Descriptor instead.
+func (*RaiseEpoch) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RaiseEpoch) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // PutServer registers a server process. It drops the stored results of the
 // previous process and rejects that process's later commands.
 type PutServer struct {
@@ -1085,7 +1210,7 @@ type PutServer struct {
 
 func (x *PutServer) Reset() {
 	*x = PutServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1097,7 +1222,7 @@ func (x *PutServer) String() string {
 func (*PutServer) ProtoMessage() {}
 
 func (x *PutServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1110,7 +1235,7 @@ func (x *PutServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutServer.ProtoReflect.Descriptor instead.
 func (*PutServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{4}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PutServer) GetServer() *ServerRow {
@@ -1141,7 +1266,7 @@ type PutConfig struct {
 
 func (x *PutConfig) Reset() {
 	*x = PutConfig{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1278,7 @@ func (x *PutConfig) String() string {
 func (*PutConfig) ProtoMessage() {}
 
 func (x *PutConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1291,7 @@ func (x *PutConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutConfig.ProtoReflect.Descriptor instead.
 func (*PutConfig) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{5}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PutConfig) GetKey() string {
@@ -1201,7 +1326,7 @@ type DeleteConfig struct {
 
 func (x *DeleteConfig) Reset() {
 	*x = DeleteConfig{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1338,7 @@ func (x *DeleteConfig) String() string {
 func (*DeleteConfig) ProtoMessage() {}
 
 func (x *DeleteConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1351,7 @@ func (x *DeleteConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteConfig.ProtoReflect.Descriptor instead.
 func (*DeleteConfig) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{6}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteConfig) GetKey() string {
@@ -1257,7 +1382,7 @@ type PutIdentity struct {
 
 func (x *PutIdentity) Reset() {
 	*x = PutIdentity{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1394,7 @@ func (x *PutIdentity) String() string {
 func (*PutIdentity) ProtoMessage() {}
 
 func (x *PutIdentity) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1407,7 @@ func (x *PutIdentity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutIdentity.ProtoReflect.Descriptor instead.
 func (*PutIdentity) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PutIdentity) GetUri() string {
@@ -1322,16 +1447,17 @@ type CreateToken struct {
 	SecretHash []byte `protobuf:"bytes,2,opt,name=secret_hash,json=secretHash,proto3" json:"secret_hash,omitempty"`
 	Role       string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	// Matches the names that the token may enroll.
-	NameGlob      string `protobuf:"bytes,4,opt,name=name_glob,json=nameGlob,proto3" json:"name_glob,omitempty"`
-	Uses          uint32 `protobuf:"varint,5,opt,name=uses,proto3" json:"uses,omitempty"`
-	ExpiresAt     int64  `protobuf:"varint,6,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	NameGlob string `protobuf:"bytes,4,opt,name=name_glob,json=nameGlob,proto3" json:"name_glob,omitempty"`
+	Uses     uint32 `protobuf:"varint,5,opt,name=uses,proto3" json:"uses,omitempty"`
+	// How long the token is valid.
+	Ttl           int64 `protobuf:"varint,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateToken) Reset() {
 	*x = CreateToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1469,7 @@ func (x *CreateToken) String() string {
 func (*CreateToken) ProtoMessage() {}
 
 func (x *CreateToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1482,7 @@ func (x *CreateToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateToken.ProtoReflect.Descriptor instead.
 func (*CreateToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CreateToken) GetId() string {
@@ -1394,9 +1520,9 @@ func (x *CreateToken) GetUses() uint32 {
 	return 0
 }
 
-func (x *CreateToken) GetExpiresAt() int64 {
+func (x *CreateToken) GetTtl() int64 {
 	if x != nil {
-		return x.ExpiresAt
+		return x.Ttl
 	}
 	return 0
 }
@@ -1417,7 +1543,7 @@ type ConsumeToken struct {
 
 func (x *ConsumeToken) Reset() {
 	*x = ConsumeToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1555,7 @@ func (x *ConsumeToken) String() string {
 func (*ConsumeToken) ProtoMessage() {}
 
 func (x *ConsumeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1568,7 @@ func (x *ConsumeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumeToken.ProtoReflect.Descriptor instead.
 func (*ConsumeToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ConsumeToken) GetId() string {
@@ -1490,7 +1616,7 @@ type RevokeToken struct {
 
 func (x *RevokeToken) Reset() {
 	*x = RevokeToken{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1628,7 @@ func (x *RevokeToken) String() string {
 func (*RevokeToken) ProtoMessage() {}
 
 func (x *RevokeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1641,7 @@ func (x *RevokeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeToken.ProtoReflect.Descriptor instead.
 func (*RevokeToken) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RevokeToken) GetId() string {
@@ -1539,7 +1665,7 @@ type ArriveClient struct {
 
 func (x *ArriveClient) Reset() {
 	*x = ArriveClient{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1677,7 @@ func (x *ArriveClient) String() string {
 func (*ArriveClient) ProtoMessage() {}
 
 func (x *ArriveClient) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1690,7 @@ func (x *ArriveClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveClient.ProtoReflect.Descriptor instead.
 func (*ArriveClient) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ArriveClient) GetInfo() *ClientInfo {
@@ -1603,7 +1729,7 @@ type ArriveAgent struct {
 
 func (x *ArriveAgent) Reset() {
 	*x = ArriveAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1741,7 @@ func (x *ArriveAgent) String() string {
 func (*ArriveAgent) ProtoMessage() {}
 
 func (x *ArriveAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1754,7 @@ func (x *ArriveAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArriveAgent.ProtoReflect.Descriptor instead.
 func (*ArriveAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ArriveAgent) GetInfo() *AgentInfo {
@@ -1669,7 +1795,7 @@ type Depart struct {
 
 func (x *Depart) Reset() {
 	*x = Depart{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1807,7 @@ func (x *Depart) String() string {
 func (*Depart) ProtoMessage() {}
 
 func (x *Depart) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1820,7 @@ func (x *Depart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Depart.ProtoReflect.Descriptor instead.
 func (*Depart) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Depart) GetSessionId() string {
@@ -1715,7 +1841,7 @@ type ExpireSessions struct {
 
 func (x *ExpireSessions) Reset() {
 	*x = ExpireSessions{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1853,7 @@ func (x *ExpireSessions) String() string {
 func (*ExpireSessions) ProtoMessage() {}
 
 func (x *ExpireSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1866,7 @@ func (x *ExpireSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireSessions.ProtoReflect.Descriptor instead.
 func (*ExpireSessions) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExpireSessions) GetItems() []*ExpireSessions_Item {
@@ -1761,7 +1887,7 @@ type SetGeneration struct {
 
 func (x *SetGeneration) Reset() {
 	*x = SetGeneration{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1899,7 @@ func (x *SetGeneration) String() string {
 func (*SetGeneration) ProtoMessage() {}
 
 func (x *SetGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1912,7 @@ func (x *SetGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGeneration.ProtoReflect.Descriptor instead.
 func (*SetGeneration) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetGeneration) GetSessionId() string {
@@ -1822,7 +1948,7 @@ type CreateIntercept struct {
 
 func (x *CreateIntercept) Reset() {
 	*x = CreateIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1960,7 @@ func (x *CreateIntercept) String() string {
 func (*CreateIntercept) ProtoMessage() {}
 
 func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1973,7 @@ func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIntercept.ProtoReflect.Descriptor instead.
 func (*CreateIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreateIntercept) GetSessionId() string {
@@ -1905,7 +2031,7 @@ type RemoveIntercept struct {
 
 func (x *RemoveIntercept) Reset() {
 	*x = RemoveIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2043,7 @@ func (x *RemoveIntercept) String() string {
 func (*RemoveIntercept) ProtoMessage() {}
 
 func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2056,7 @@ func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveIntercept.ProtoReflect.Descriptor instead.
 func (*RemoveIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveIntercept) GetSessionId() string {
@@ -1966,7 +2092,7 @@ type ReviewIntercept struct {
 
 func (x *ReviewIntercept) Reset() {
 	*x = ReviewIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2104,7 @@ func (x *ReviewIntercept) String() string {
 func (*ReviewIntercept) ProtoMessage() {}
 
 func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2117,7 @@ func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewIntercept.ProtoReflect.Descriptor instead.
 func (*ReviewIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReviewIntercept) GetReview() *Review {
@@ -2034,7 +2160,7 @@ type SetIntercept struct {
 
 func (x *SetIntercept) Reset() {
 	*x = SetIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2172,7 @@ func (x *SetIntercept) String() string {
 func (*SetIntercept) ProtoMessage() {}
 
 func (x *SetIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2185,7 @@ func (x *SetIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIntercept.ProtoReflect.Descriptor instead.
 func (*SetIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetIntercept) GetId() string {
@@ -2142,7 +2268,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2154,7 +2280,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2167,7 +2293,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PutNode) GetNode() *NodeRow {
@@ -2188,7 +2314,7 @@ type ReportWorkloads struct {
 
 func (x *ReportWorkloads) Reset() {
 	*x = ReportWorkloads{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2200,7 +2326,7 @@ func (x *ReportWorkloads) String() string {
 func (*ReportWorkloads) ProtoMessage() {}
 
 func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2213,7 +2339,7 @@ func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWorkloads.ProtoReflect.Descriptor instead.
 func (*ReportWorkloads) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReportWorkloads) GetNode() string {
@@ -2243,7 +2369,7 @@ type HoldWorkload struct {
 
 func (x *HoldWorkload) Reset() {
 	*x = HoldWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2255,7 +2381,7 @@ func (x *HoldWorkload) String() string {
 func (*HoldWorkload) ProtoMessage() {}
 
 func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2268,7 +2394,7 @@ func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldWorkload.ProtoReflect.Descriptor instead.
 func (*HoldWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HoldWorkload) GetSessionId() string {
@@ -2298,7 +2424,7 @@ type SyncWorkload struct {
 
 func (x *SyncWorkload) Reset() {
 	*x = SyncWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2436,7 @@ func (x *SyncWorkload) String() string {
 func (*SyncWorkload) ProtoMessage() {}
 
 func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2449,7 @@ func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncWorkload.ProtoReflect.Descriptor instead.
 func (*SyncWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SyncWorkload) GetWorkload() *WorkloadRow {
@@ -2351,7 +2477,7 @@ type DropWorkload struct {
 
 func (x *DropWorkload) Reset() {
 	*x = DropWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2489,7 @@ func (x *DropWorkload) String() string {
 func (*DropWorkload) ProtoMessage() {}
 
 func (x *DropWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2502,7 @@ func (x *DropWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropWorkload.ProtoReflect.Descriptor instead.
 func (*DropWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DropWorkload) GetNamespace() string {
@@ -2406,7 +2532,7 @@ type WorkloadReport struct {
 
 func (x *WorkloadReport) Reset() {
 	*x = WorkloadReport{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +2544,7 @@ func (x *WorkloadReport) String() string {
 func (*WorkloadReport) ProtoMessage() {}
 
 func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +2557,7 @@ func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadReport.ProtoReflect.Descriptor instead.
 func (*WorkloadReport) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WorkloadReport) GetNamespace() string {
@@ -2474,7 +2600,7 @@ type EnsureAgent struct {
 
 func (x *EnsureAgent) Reset() {
 	*x = EnsureAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2612,7 @@ func (x *EnsureAgent) String() string {
 func (*EnsureAgent) ProtoMessage() {}
 
 func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2625,7 @@ func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureAgent.ProtoReflect.Descriptor instead.
 func (*EnsureAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EnsureAgent) GetSessionId() string {
@@ -2538,7 +2664,7 @@ type UninstallAgents struct {
 
 func (x *UninstallAgents) Reset() {
 	*x = UninstallAgents{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2550,7 +2676,7 @@ func (x *UninstallAgents) String() string {
 func (*UninstallAgents) ProtoMessage() {}
 
 func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2563,7 +2689,7 @@ func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UninstallAgents.ProtoReflect.Descriptor instead.
 func (*UninstallAgents) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *UninstallAgents) GetSessionId() string {
@@ -2600,7 +2726,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2738,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2751,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DrainNode) GetName() string {
@@ -2661,7 +2787,7 @@ type CompleteDrain struct {
 
 func (x *CompleteDrain) Reset() {
 	*x = CompleteDrain{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2799,7 @@ func (x *CompleteDrain) String() string {
 func (*CompleteDrain) ProtoMessage() {}
 
 func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2812,7 @@ func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteDrain.ProtoReflect.Descriptor instead.
 func (*CompleteDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompleteDrain) GetName() string {
@@ -2720,7 +2846,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2732,7 +2858,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2745,7 +2871,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RemoveNode) GetName() string {
@@ -2766,7 +2892,7 @@ type RemoveServer struct {
 
 func (x *RemoveServer) Reset() {
 	*x = RemoveServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2904,7 @@ func (x *RemoveServer) String() string {
 func (*RemoveServer) ProtoMessage() {}
 
 func (x *RemoveServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2917,7 @@ func (x *RemoveServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServer.ProtoReflect.Descriptor instead.
 func (*RemoveServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemoveServer) GetId() string {
@@ -2816,7 +2942,7 @@ type PutKey struct {
 
 func (x *PutKey) Reset() {
 	*x = PutKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +2954,7 @@ func (x *PutKey) String() string {
 func (*PutKey) ProtoMessage() {}
 
 func (x *PutKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +2967,7 @@ func (x *PutKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutKey.ProtoReflect.Descriptor instead.
 func (*PutKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PutKey) GetKey() *KeyRow {
@@ -2878,7 +3004,7 @@ type Retirement struct {
 
 func (x *Retirement) Reset() {
 	*x = Retirement{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +3016,7 @@ func (x *Retirement) String() string {
 func (*Retirement) ProtoMessage() {}
 
 func (x *Retirement) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3029,7 @@ func (x *Retirement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retirement.ProtoReflect.Descriptor instead.
 func (*Retirement) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Retirement) GetKept() []string {
@@ -2931,7 +3057,7 @@ type DeleteKey struct {
 
 func (x *DeleteKey) Reset() {
 	*x = DeleteKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3069,7 @@ func (x *DeleteKey) String() string {
 func (*DeleteKey) ProtoMessage() {}
 
 func (x *DeleteKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3082,7 @@ func (x *DeleteKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKey.ProtoReflect.Descriptor instead.
 func (*DeleteKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteKey) GetId() string {
@@ -2984,7 +3110,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2996,7 +3122,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3009,7 +3135,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -3037,7 +3163,7 @@ type DeletePolicy struct {
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3175,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3188,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -3091,7 +3217,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3229,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3242,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -3144,7 +3270,7 @@ type MarkAuditExported struct {
 
 func (x *MarkAuditExported) Reset() {
 	*x = MarkAuditExported{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3156,7 +3282,7 @@ func (x *MarkAuditExported) String() string {
 func (*MarkAuditExported) ProtoMessage() {}
 
 func (x *MarkAuditExported) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3169,7 +3295,7 @@ func (x *MarkAuditExported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkAuditExported.ProtoReflect.Descriptor instead.
 func (*MarkAuditExported) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MarkAuditExported) GetHeads() []*AuditHead {
@@ -3199,7 +3325,7 @@ type RecordAudit struct {
 
 func (x *RecordAudit) Reset() {
 	*x = RecordAudit{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3337,7 @@ func (x *RecordAudit) String() string {
 func (*RecordAudit) ProtoMessage() {}
 
 func (x *RecordAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3350,7 @@ func (x *RecordAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAudit.ProtoReflect.Descriptor instead.
 func (*RecordAudit) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RecordAudit) GetClass() AuditClass {
@@ -3272,7 +3398,7 @@ type UpgradeProbe struct {
 
 func (x *UpgradeProbe) Reset() {
 	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3410,7 @@ func (x *UpgradeProbe) String() string {
 func (*UpgradeProbe) ProtoMessage() {}
 
 func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3423,7 @@ func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
 func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 // Result is the outcome of one command. A rejection is a result too, and is the
@@ -3334,7 +3460,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3472,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3485,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3605,7 +3731,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3617,7 +3743,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3630,7 +3756,7 @@ func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireSessions_Item.ProtoReflect.Descriptor instead.
 func (*ExpireSessions_Item) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{14, 0}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{16, 0}
 }
 
 func (x *ExpireSessions_Item) GetSessionId() string {
@@ -3653,13 +3779,14 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x87\x1c\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xb1\x1d\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
 	"request_id\x18\x02 \x01(\v2\x1c.trivet.command.v1.RequestIdR\trequestId\x12\x1a\n" +
 	"\bidentity\x18\x03 \x01(\tR\bidentity\x12\x12\n" +
-	"\x04time\x18\x04 \x01(\x03R\x04time\x12#\n" +
+	"\x04time\x18\x04 \x01(\x03R\x04time\x12&\n" +
+	"\fclock_offset\x18\f \x01(\x03H\x01R\vclockOffset\x88\x01\x01\x12#\n" +
 	"\rexpected_term\x18\x05 \x01(\x04R\fexpectedTerm\x12\x1d\n" +
 	"\n" +
 	"stamped_id\x18\x06 \x01(\tR\tstampedId\x12C\n" +
@@ -3672,7 +3799,10 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\fput_identity\x18\x14 \x01(\v2\x1e.trivet.command.v1.PutIdentityH\x00R\vputIdentity\x12C\n" +
 	"\fcreate_token\x18\x15 \x01(\v2\x1e.trivet.command.v1.CreateTokenH\x00R\vcreateToken\x12F\n" +
 	"\rconsume_token\x18\x16 \x01(\v2\x1f.trivet.command.v1.ConsumeTokenH\x00R\fconsumeToken\x12C\n" +
-	"\frevoke_token\x18\x17 \x01(\v2\x1e.trivet.command.v1.RevokeTokenH\x00R\vrevokeToken\x12F\n" +
+	"\frevoke_token\x18\x17 \x01(\v2\x1e.trivet.command.v1.RevokeTokenH\x00R\vrevokeToken\x12-\n" +
+	"\x04tick\x18\x1c \x01(\v2\x17.trivet.command.v1.TickH\x00R\x04tick\x12@\n" +
+	"\vraise_epoch\x18\x1d \x01(\v2\x1d.trivet.command.v1.RaiseEpochH\x00R\n" +
+	"raiseEpoch\x12F\n" +
 	"\rarrive_client\x18  \x01(\v2\x1f.trivet.command.v1.ArriveClientH\x00R\farriveClient\x12C\n" +
 	"\farrive_agent\x18! \x01(\v2\x1e.trivet.command.v1.ArriveAgentH\x00R\varriveAgent\x123\n" +
 	"\x06depart\x18\" \x01(\v2\x19.trivet.command.v1.DepartH\x00R\x06depart\x12L\n" +
@@ -3718,7 +3848,8 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x10report_preflight\x18k \x01(\v2\".trivet.command.v1.ReportPreflightH\x00R\x0freportPreflight\x12P\n" +
 	"\x11set_node_presence\x18l \x01(\v2\".trivet.command.v1.SetNodePresenceH\x00R\x0fsetNodePresence\x12F\n" +
 	"\rupgrade_probe\x18\x7f \x01(\v2\x1f.trivet.command.v1.UpgradeProbeH\x00R\fupgradeProbeB\x04\n" +
-	"\x02op\"z\n" +
+	"\x02opB\x0f\n" +
+	"\r_clock_offset\"z\n" +
 	"\tRequestId\x12\x16\n" +
 	"\x06writer\x18\x01 \x01(\tR\x06writer\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
@@ -3729,7 +3860,11 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
 	"\n" +
 	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\x12#\n" +
-	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\"\x8b\x01\n" +
+	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\"\x06\n" +
+	"\x04Tick\"\"\n" +
+	"\n" +
+	"RaiseEpoch\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\x8b\x01\n" +
 	"\tPutServer\x124\n" +
 	"\x06server\x18\x01 \x01(\v2\x1c.trivet.command.v1.ServerRowR\x06server\x121\n" +
 	"\x12if_modify_revision\x18\x02 \x01(\x04H\x00R\x10ifModifyRevision\x88\x01\x01B\x15\n" +
@@ -3747,16 +3882,15 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x122\n" +
-	"\x05scope\x18\x04 \x01(\v2\x1c.trivet.command.v1.NodeScopeR\x05scope\"\xa2\x01\n" +
+	"\x05scope\x18\x04 \x01(\v2\x1c.trivet.command.v1.NodeScopeR\x05scope\"\x95\x01\n" +
 	"\vCreateToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
 	"secretHash\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x1b\n" +
 	"\tname_glob\x18\x04 \x01(\tR\bnameGlob\x12\x12\n" +
-	"\x04uses\x18\x05 \x01(\rR\x04uses\x12\x1d\n" +
-	"\n" +
-	"expires_at\x18\x06 \x01(\x03R\texpiresAt\"\x86\x01\n" +
+	"\x04uses\x18\x05 \x01(\rR\x04uses\x12\x10\n" +
+	"\x03ttl\x18\x06 \x01(\x03R\x03ttl\"\x86\x01\n" +
 	"\fConsumeToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vsecret_hash\x18\x02 \x01(\fR\n" +
@@ -3933,179 +4067,183 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
 	(*RequestId)(nil),           // 2: trivet.command.v1.RequestId
 	(*InitCluster)(nil),         // 3: trivet.command.v1.InitCluster
-	(*PutServer)(nil),           // 4: trivet.command.v1.PutServer
-	(*PutConfig)(nil),           // 5: trivet.command.v1.PutConfig
-	(*DeleteConfig)(nil),        // 6: trivet.command.v1.DeleteConfig
-	(*PutIdentity)(nil),         // 7: trivet.command.v1.PutIdentity
-	(*CreateToken)(nil),         // 8: trivet.command.v1.CreateToken
-	(*ConsumeToken)(nil),        // 9: trivet.command.v1.ConsumeToken
-	(*RevokeToken)(nil),         // 10: trivet.command.v1.RevokeToken
-	(*ArriveClient)(nil),        // 11: trivet.command.v1.ArriveClient
-	(*ArriveAgent)(nil),         // 12: trivet.command.v1.ArriveAgent
-	(*Depart)(nil),              // 13: trivet.command.v1.Depart
-	(*ExpireSessions)(nil),      // 14: trivet.command.v1.ExpireSessions
-	(*SetGeneration)(nil),       // 15: trivet.command.v1.SetGeneration
-	(*CreateIntercept)(nil),     // 16: trivet.command.v1.CreateIntercept
-	(*RemoveIntercept)(nil),     // 17: trivet.command.v1.RemoveIntercept
-	(*ReviewIntercept)(nil),     // 18: trivet.command.v1.ReviewIntercept
-	(*SetIntercept)(nil),        // 19: trivet.command.v1.SetIntercept
-	(*PutNode)(nil),             // 20: trivet.command.v1.PutNode
-	(*ReportWorkloads)(nil),     // 21: trivet.command.v1.ReportWorkloads
-	(*HoldWorkload)(nil),        // 22: trivet.command.v1.HoldWorkload
-	(*SyncWorkload)(nil),        // 23: trivet.command.v1.SyncWorkload
-	(*DropWorkload)(nil),        // 24: trivet.command.v1.DropWorkload
-	(*WorkloadReport)(nil),      // 25: trivet.command.v1.WorkloadReport
-	(*EnsureAgent)(nil),         // 26: trivet.command.v1.EnsureAgent
-	(*UninstallAgents)(nil),     // 27: trivet.command.v1.UninstallAgents
-	(*DrainNode)(nil),           // 28: trivet.command.v1.DrainNode
-	(*CompleteDrain)(nil),       // 29: trivet.command.v1.CompleteDrain
-	(*RemoveNode)(nil),          // 30: trivet.command.v1.RemoveNode
-	(*RemoveServer)(nil),        // 31: trivet.command.v1.RemoveServer
-	(*PutKey)(nil),              // 32: trivet.command.v1.PutKey
-	(*Retirement)(nil),          // 33: trivet.command.v1.Retirement
-	(*DeleteKey)(nil),           // 34: trivet.command.v1.DeleteKey
-	(*PutPolicy)(nil),           // 35: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),        // 36: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),           // 37: trivet.command.v1.SetLimits
-	(*MarkAuditExported)(nil),   // 38: trivet.command.v1.MarkAuditExported
-	(*RecordAudit)(nil),         // 39: trivet.command.v1.RecordAudit
-	(*UpgradeProbe)(nil),        // 40: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),              // 41: trivet.command.v1.Result
-	(*ExpireSessions_Item)(nil), // 42: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 43: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 44: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 45: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 46: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 47: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 48: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 49: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 50: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 51: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 52: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 53: trivet.command.v1.SetNodePresence
-	(*ServerRow)(nil),           // 54: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 55: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 56: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 57: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 58: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 59: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 60: trivet.command.v1.Review
-	(Disposition)(0),            // 61: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 62: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 63: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 64: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 65: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 66: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 67: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 68: trivet.command.v1.Limits
-	(*AuditHead)(nil),           // 69: trivet.command.v1.AuditHead
-	(AuditClass)(0),             // 70: trivet.command.v1.AuditClass
-	(Code)(0),                   // 71: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 72: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 73: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 74: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 75: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 76: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 77: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 78: trivet.command.v1.RolloutRow
+	(*Tick)(nil),                // 4: trivet.command.v1.Tick
+	(*RaiseEpoch)(nil),          // 5: trivet.command.v1.RaiseEpoch
+	(*PutServer)(nil),           // 6: trivet.command.v1.PutServer
+	(*PutConfig)(nil),           // 7: trivet.command.v1.PutConfig
+	(*DeleteConfig)(nil),        // 8: trivet.command.v1.DeleteConfig
+	(*PutIdentity)(nil),         // 9: trivet.command.v1.PutIdentity
+	(*CreateToken)(nil),         // 10: trivet.command.v1.CreateToken
+	(*ConsumeToken)(nil),        // 11: trivet.command.v1.ConsumeToken
+	(*RevokeToken)(nil),         // 12: trivet.command.v1.RevokeToken
+	(*ArriveClient)(nil),        // 13: trivet.command.v1.ArriveClient
+	(*ArriveAgent)(nil),         // 14: trivet.command.v1.ArriveAgent
+	(*Depart)(nil),              // 15: trivet.command.v1.Depart
+	(*ExpireSessions)(nil),      // 16: trivet.command.v1.ExpireSessions
+	(*SetGeneration)(nil),       // 17: trivet.command.v1.SetGeneration
+	(*CreateIntercept)(nil),     // 18: trivet.command.v1.CreateIntercept
+	(*RemoveIntercept)(nil),     // 19: trivet.command.v1.RemoveIntercept
+	(*ReviewIntercept)(nil),     // 20: trivet.command.v1.ReviewIntercept
+	(*SetIntercept)(nil),        // 21: trivet.command.v1.SetIntercept
+	(*PutNode)(nil),             // 22: trivet.command.v1.PutNode
+	(*ReportWorkloads)(nil),     // 23: trivet.command.v1.ReportWorkloads
+	(*HoldWorkload)(nil),        // 24: trivet.command.v1.HoldWorkload
+	(*SyncWorkload)(nil),        // 25: trivet.command.v1.SyncWorkload
+	(*DropWorkload)(nil),        // 26: trivet.command.v1.DropWorkload
+	(*WorkloadReport)(nil),      // 27: trivet.command.v1.WorkloadReport
+	(*EnsureAgent)(nil),         // 28: trivet.command.v1.EnsureAgent
+	(*UninstallAgents)(nil),     // 29: trivet.command.v1.UninstallAgents
+	(*DrainNode)(nil),           // 30: trivet.command.v1.DrainNode
+	(*CompleteDrain)(nil),       // 31: trivet.command.v1.CompleteDrain
+	(*RemoveNode)(nil),          // 32: trivet.command.v1.RemoveNode
+	(*RemoveServer)(nil),        // 33: trivet.command.v1.RemoveServer
+	(*PutKey)(nil),              // 34: trivet.command.v1.PutKey
+	(*Retirement)(nil),          // 35: trivet.command.v1.Retirement
+	(*DeleteKey)(nil),           // 36: trivet.command.v1.DeleteKey
+	(*PutPolicy)(nil),           // 37: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 38: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),           // 39: trivet.command.v1.SetLimits
+	(*MarkAuditExported)(nil),   // 40: trivet.command.v1.MarkAuditExported
+	(*RecordAudit)(nil),         // 41: trivet.command.v1.RecordAudit
+	(*UpgradeProbe)(nil),        // 42: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),              // 43: trivet.command.v1.Result
+	(*ExpireSessions_Item)(nil), // 44: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),           // 56: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 57: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 58: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 59: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 60: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 61: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 62: trivet.command.v1.Review
+	(Disposition)(0),            // 63: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 64: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 65: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 66: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 67: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 68: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 69: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 70: trivet.command.v1.Limits
+	(*AuditHead)(nil),           // 71: trivet.command.v1.AuditHead
+	(AuditClass)(0),             // 72: trivet.command.v1.AuditClass
+	(Code)(0),                   // 73: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 74: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 75: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 76: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 77: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 78: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 79: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 80: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
 	2,  // 1: trivet.command.v1.Command.request_id:type_name -> trivet.command.v1.RequestId
 	3,  // 2: trivet.command.v1.Command.init_cluster:type_name -> trivet.command.v1.InitCluster
-	4,  // 3: trivet.command.v1.Command.put_server:type_name -> trivet.command.v1.PutServer
-	5,  // 4: trivet.command.v1.Command.put_config:type_name -> trivet.command.v1.PutConfig
-	6,  // 5: trivet.command.v1.Command.delete_config:type_name -> trivet.command.v1.DeleteConfig
-	7,  // 6: trivet.command.v1.Command.put_identity:type_name -> trivet.command.v1.PutIdentity
-	8,  // 7: trivet.command.v1.Command.create_token:type_name -> trivet.command.v1.CreateToken
-	9,  // 8: trivet.command.v1.Command.consume_token:type_name -> trivet.command.v1.ConsumeToken
-	10, // 9: trivet.command.v1.Command.revoke_token:type_name -> trivet.command.v1.RevokeToken
-	11, // 10: trivet.command.v1.Command.arrive_client:type_name -> trivet.command.v1.ArriveClient
-	12, // 11: trivet.command.v1.Command.arrive_agent:type_name -> trivet.command.v1.ArriveAgent
-	13, // 12: trivet.command.v1.Command.depart:type_name -> trivet.command.v1.Depart
-	14, // 13: trivet.command.v1.Command.expire_sessions:type_name -> trivet.command.v1.ExpireSessions
-	15, // 14: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
-	16, // 15: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
-	17, // 16: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
-	18, // 17: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
-	19, // 18: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
-	20, // 19: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
-	21, // 20: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
-	26, // 21: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
-	30, // 22: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
-	27, // 23: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
-	22, // 24: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
-	23, // 25: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
-	24, // 26: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
-	28, // 27: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
-	29, // 28: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
-	31, // 29: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
-	32, // 30: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	34, // 31: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
-	35, // 32: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	36, // 33: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	37, // 34: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	39, // 35: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
-	38, // 36: trivet.command.v1.Command.mark_audit_exported:type_name -> trivet.command.v1.MarkAuditExported
-	43, // 37: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	44, // 38: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	45, // 39: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	46, // 40: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	47, // 41: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	48, // 42: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	49, // 43: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	50, // 44: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	51, // 45: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	52, // 46: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	53, // 47: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	40, // 48: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	54, // 49: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	55, // 50: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	56, // 51: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	57, // 52: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	42, // 53: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	58, // 54: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	59, // 55: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	60, // 56: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	61, // 57: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	62, // 58: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	63, // 59: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	25, // 60: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	64, // 61: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	64, // 62: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	65, // 63: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	66, // 64: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	33, // 65: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	66, // 66: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	67, // 67: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	68, // 68: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	68, // 69: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	69, // 70: trivet.command.v1.MarkAuditExported.heads:type_name -> trivet.command.v1.AuditHead
-	70, // 71: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	71, // 72: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	72, // 73: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	73, // 74: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	63, // 75: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	64, // 76: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	74, // 77: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	75, // 78: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	54, // 79: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	66, // 80: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	67, // 81: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	76, // 82: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	77, // 83: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	78, // 84: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	6,  // 3: trivet.command.v1.Command.put_server:type_name -> trivet.command.v1.PutServer
+	7,  // 4: trivet.command.v1.Command.put_config:type_name -> trivet.command.v1.PutConfig
+	8,  // 5: trivet.command.v1.Command.delete_config:type_name -> trivet.command.v1.DeleteConfig
+	9,  // 6: trivet.command.v1.Command.put_identity:type_name -> trivet.command.v1.PutIdentity
+	10, // 7: trivet.command.v1.Command.create_token:type_name -> trivet.command.v1.CreateToken
+	11, // 8: trivet.command.v1.Command.consume_token:type_name -> trivet.command.v1.ConsumeToken
+	12, // 9: trivet.command.v1.Command.revoke_token:type_name -> trivet.command.v1.RevokeToken
+	4,  // 10: trivet.command.v1.Command.tick:type_name -> trivet.command.v1.Tick
+	5,  // 11: trivet.command.v1.Command.raise_epoch:type_name -> trivet.command.v1.RaiseEpoch
+	13, // 12: trivet.command.v1.Command.arrive_client:type_name -> trivet.command.v1.ArriveClient
+	14, // 13: trivet.command.v1.Command.arrive_agent:type_name -> trivet.command.v1.ArriveAgent
+	15, // 14: trivet.command.v1.Command.depart:type_name -> trivet.command.v1.Depart
+	16, // 15: trivet.command.v1.Command.expire_sessions:type_name -> trivet.command.v1.ExpireSessions
+	17, // 16: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
+	18, // 17: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
+	19, // 18: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
+	20, // 19: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
+	21, // 20: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
+	22, // 21: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
+	23, // 22: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
+	28, // 23: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
+	32, // 24: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
+	29, // 25: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
+	24, // 26: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
+	25, // 27: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
+	26, // 28: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
+	30, // 29: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
+	31, // 30: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
+	33, // 31: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
+	34, // 32: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
+	36, // 33: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
+	37, // 34: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	38, // 35: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	39, // 36: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	41, // 37: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
+	40, // 38: trivet.command.v1.Command.mark_audit_exported:type_name -> trivet.command.v1.MarkAuditExported
+	45, // 39: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	46, // 40: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	47, // 41: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	48, // 42: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	49, // 43: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	50, // 44: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	51, // 45: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	52, // 46: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	53, // 47: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	54, // 48: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	55, // 49: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	42, // 50: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	56, // 51: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	57, // 52: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	58, // 53: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	59, // 54: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	44, // 55: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	60, // 56: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	61, // 57: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	62, // 58: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	63, // 59: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	64, // 60: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	65, // 61: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	27, // 62: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	66, // 63: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	66, // 64: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	67, // 65: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	68, // 66: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	35, // 67: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	68, // 68: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	69, // 69: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	70, // 70: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	70, // 71: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	71, // 72: trivet.command.v1.MarkAuditExported.heads:type_name -> trivet.command.v1.AuditHead
+	72, // 73: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
+	73, // 74: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	74, // 75: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	75, // 76: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	65, // 77: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	66, // 78: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	76, // 79: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	77, // 80: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	56, // 81: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	68, // 82: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	69, // 83: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	78, // 84: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	79, // 85: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	80, // 86: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	87, // [87:87] is the sub-list for method output_type
+	87, // [87:87] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4125,6 +4263,8 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_CreateToken)(nil),
 		(*Command_ConsumeToken)(nil),
 		(*Command_RevokeToken)(nil),
+		(*Command_Tick)(nil),
+		(*Command_RaiseEpoch)(nil),
 		(*Command_ArriveClient)(nil),
 		(*Command_ArriveAgent)(nil),
 		(*Command_Depart)(nil),
@@ -4165,14 +4305,14 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_SetNodePresence)(nil),
 		(*Command_UpgradeProbe)(nil),
 	}
-	file_trivet_command_v1_command_proto_msgTypes[4].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[5].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[32].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[34].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[35].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[36].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[41].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[43].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4192,7 +4332,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1980,8 +1980,12 @@ type IdentityRow struct {
 	CreateRevision uint64                 `protobuf:"varint,5,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
 	ModifyRevision uint64                 `protobuf:"varint,6,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
 	Scope          *NodeScope             `protobuf:"bytes,7,opt,name=scope,proto3" json:"scope,omitempty"`
-	// The time of the last denial. Earlier certificates and tokens are revoked.
-	Cutoff        int64 `protobuf:"varint,8,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
+	// The time of the last denial, or later. It never decreases. Earlier
+	// certificates are revoked.
+	Cutoff int64 `protobuf:"varint,8,opt,name=cutoff,proto3" json:"cutoff,omitempty"`
+	// The time of the last denial, adjusted for steps of the clock like
+	// TokenRow.created_at. Earlier tokens are revoked.
+	DeniedAt      int64 `protobuf:"varint,10,opt,name=denied_at,json=deniedAt,proto3" json:"denied_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2068,6 +2072,13 @@ func (x *IdentityRow) GetScope() *NodeScope {
 func (x *IdentityRow) GetCutoff() int64 {
 	if x != nil {
 		return x.Cutoff
+	}
+	return 0
+}
+
+func (x *IdentityRow) GetDeniedAt() int64 {
+	if x != nil {
+		return x.DeniedAt
 	}
 	return 0
 }
@@ -2526,17 +2537,19 @@ type MetaRow struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	DedupeKey []byte                 `protobuf:"bytes,2,opt,name=dedupe_key,json=dedupeKey,proto3" json:"dedupe_key,omitempty"`
-	// Increases when an operator restores a snapshot, so that nodes reject
-	// assignments from before the restore.
+	// Increases when an operator restores a snapshot or recovers the quorum, so
+	// that nodes and clients reject servers with the earlier history.
 	RestoreEpoch uint64 `protobuf:"varint,3,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
-	// The latest command time applied.
+	// The time of the last command. It goes back only if the clock has stepped.
 	Time   int64   `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
 	Limits *Limits `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
 	// The head of each audit chain.
 	Audit []*AuditHead `protobuf:"bytes,6,rep,name=audit,proto3" json:"audit,omitempty"`
 	// Like time, but does not follow forward clock jumps. Idle writers expire by
 	// it.
-	SteadyTime    int64 `protobuf:"varint,7,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
+	SteadyTime int64 `protobuf:"varint,7,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
+	// The Command.clock_offset to which the deadlines in all rows refer.
+	ClockOffset   int64 `protobuf:"varint,12,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2616,6 +2629,13 @@ func (x *MetaRow) GetAudit() []*AuditHead {
 func (x *MetaRow) GetSteadyTime() int64 {
 	if x != nil {
 		return x.SteadyTime
+	}
+	return 0
+}
+
+func (x *MetaRow) GetClockOffset() int64 {
+	if x != nil {
+		return x.ClockOffset
 	}
 	return 0
 }
@@ -3925,7 +3945,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12'\n" +
 	"\x0fcreate_revision\x18\x03 \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x04 \x01(\x04R\x0emodifyRevision\"\x8c\x02\n" +
+	"\x0fmodify_revision\x18\x04 \x01(\x04R\x0emodifyRevision\"\xa9\x02\n" +
 	"\vIdentityRow\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x16\n" +
 	"\x06denied\x18\x02 \x01(\bR\x06denied\x12\x16\n" +
@@ -3935,7 +3955,9 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fcreate_revision\x18\x05 \x01(\x04R\x0ecreateRevision\x12'\n" +
 	"\x0fmodify_revision\x18\x06 \x01(\x04R\x0emodifyRevision\x122\n" +
 	"\x05scope\x18\a \x01(\v2\x1c.trivet.command.v1.NodeScopeR\x05scope\x12\x16\n" +
-	"\x06cutoff\x18\b \x01(\x03R\x06cutoff\"E\n" +
+	"\x06cutoff\x18\b \x01(\x03R\x06cutoff\x12\x1b\n" +
+	"\tdenied_at\x18\n" +
+	" \x01(\x03R\bdeniedAt\"E\n" +
 	"\tNodeScope\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tR\n" +
@@ -3981,7 +4003,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\fDedupeResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\x88\x02\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\xab\x02\n" +
 	"\aMetaRow\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -3992,7 +4014,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x06limits\x18\x05 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x122\n" +
 	"\x05audit\x18\x06 \x03(\v2\x1c.trivet.command.v1.AuditHeadR\x05audit\x12\x1f\n" +
 	"\vsteady_time\x18\a \x01(\x03R\n" +
-	"steadyTime\"\xa9\x02\n" +
+	"steadyTime\x12!\n" +
+	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\xa9\x02\n" +
 	"\tAuditHead\x123\n" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +

@@ -2673,7 +2673,9 @@ type ReportHealthRequest struct {
 	// When the process's certificate expires, as Unix time in seconds.
 	CertificateExpiry int64 `protobuf:"varint,3,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// Intercepted traffic since the previous report. Only the traffic process sets it.
-	Traffic       *TrafficSample `protobuf:"bytes,4,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	Traffic *TrafficSample `protobuf:"bytes,4,opt,name=traffic,proto3" json:"traffic,omitempty"`
+	// The node's wall clock, as Unix time in nanoseconds.
+	Time          int64 `protobuf:"varint,8,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2734,6 +2736,13 @@ func (x *ReportHealthRequest) GetTraffic() *TrafficSample {
 		return x.Traffic
 	}
 	return nil
+}
+
+func (x *ReportHealthRequest) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
 }
 
 // TrafficSample is the intercepted traffic of a node during one interval.
@@ -3216,12 +3225,13 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x05grace\x18\x02 \x01(\x03R\x05grace\"5\n" +
 	"\vDrainResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
-	"\x06forced\x18\x02 \x01(\bR\x06forced\"\xd2\x01\n" +
+	"\x06forced\x18\x02 \x01(\bR\x06forced\"\xe6\x01\n" +
 	"\x13ReportHealthRequest\x12\x18\n" +
 	"\aprocess\x18\x01 \x01(\tR\aprocess\x129\n" +
 	"\bproblems\x18\x02 \x03(\v2\x1d.trivet.node.v1.HealthProblemR\bproblems\x12-\n" +
 	"\x12certificate_expiry\x18\x03 \x01(\x03R\x11certificateExpiry\x127\n" +
-	"\atraffic\x18\x04 \x01(\v2\x1d.trivet.node.v1.TrafficSampleR\atraffic\"\xda\x01\n" +
+	"\atraffic\x18\x04 \x01(\v2\x1d.trivet.node.v1.TrafficSampleR\atraffic\x12\x12\n" +
+	"\x04time\x18\b \x01(\x03R\x04time\"\xda\x01\n" +
 	"\rTrafficSample\x12\x1a\n" +
 	"\bduration\x18\x01 \x01(\x03R\bduration\x12M\n" +
 	"\n" +

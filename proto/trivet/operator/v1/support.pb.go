@@ -63,7 +63,9 @@ type DiagnoseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Most severe first. Beyond 50 findings with the same kind, check and level, one
 	// finding with the target "*" counts the rest.
-	Findings      []*Finding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	Findings []*Finding `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`
+	// The server's wall clock, as Unix time in nanoseconds.
+	Time          int64 `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -103,6 +105,13 @@ func (x *DiagnoseResponse) GetFindings() []*Finding {
 		return x.Findings
 	}
 	return nil
+}
+
+func (x *DiagnoseResponse) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
 }
 
 // Finding is the result of one check of one object.
@@ -405,9 +414,10 @@ var File_trivet_operator_v1_support_proto protoreflect.FileDescriptor
 const file_trivet_operator_v1_support_proto_rawDesc = "" +
 	"\n" +
 	" trivet/operator/v1/support.proto\x12\x12trivet.operator.v1\"\x11\n" +
-	"\x0fDiagnoseRequest\"K\n" +
+	"\x0fDiagnoseRequest\"_\n" +
 	"\x10DiagnoseResponse\x127\n" +
-	"\bfindings\x18\x01 \x03(\v2\x1b.trivet.operator.v1.FindingR\bfindings\"\x8f\x01\n" +
+	"\bfindings\x18\x01 \x03(\v2\x1b.trivet.operator.v1.FindingR\bfindings\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x03R\x04time\"\x8f\x01\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +

@@ -53,7 +53,15 @@ type ServerInfo struct {
 	// IDs of the server's seal keys.
 	SealKeys []string `protobuf:"bytes,11,rep,name=seal_keys,json=sealKeys,proto3" json:"seal_keys,omitempty"`
 	// Whether the server's disk is full, so that its log uses the reserve.
-	DiskFull      bool `protobuf:"varint,12,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	DiskFull bool `protobuf:"varint,12,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	// The restore epoch that the server has or is about to commit.
+	Epoch uint64 `protobuf:"varint,16,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// IDs of the servers that a recovery on this server dropped.
+	Dropped []string `protobuf:"bytes,13,rep,name=dropped,proto3" json:"dropped,omitempty"`
+	// IDs of the members that reach this server, but that it cannot reach.
+	Unreachable []string `protobuf:"bytes,14,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// Equal for servers that share a kernel. Empty if unknown.
+	Machine       string `protobuf:"bytes,15,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -170,6 +178,34 @@ func (x *ServerInfo) GetDiskFull() bool {
 		return x.DiskFull
 	}
 	return false
+}
+
+func (x *ServerInfo) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ServerInfo) GetDropped() []string {
+	if x != nil {
+		return x.Dropped
+	}
+	return nil
+}
+
+func (x *ServerInfo) GetUnreachable() []string {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *ServerInfo) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
 }
 
 // HelloRequest is the request of Hello.
@@ -2245,7 +2281,9 @@ type NodeHealth struct {
 	// Time since the report arrived, in nanoseconds.
 	Age int64 `protobuf:"varint,2,opt,name=age,proto3" json:"age,omitempty"`
 	// The report.
-	Report        *v12.ReportHealthRequest `protobuf:"bytes,3,opt,name=report,proto3" json:"report,omitempty"`
+	Report *v12.ReportHealthRequest `protobuf:"bytes,3,opt,name=report,proto3" json:"report,omitempty"`
+	// How far the node's clock was ahead of the receiver's, in nanoseconds.
+	ClockOffset   int64 `protobuf:"varint,4,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2299,6 +2337,13 @@ func (x *NodeHealth) GetReport() *v12.ReportHealthRequest {
 		return x.Report
 	}
 	return nil
+}
+
+func (x *NodeHealth) GetClockOffset() int64 {
+	if x != nil {
+		return x.ClockOffset
+	}
+	return 0
 }
 
 // StageSealKeyRequest is the request of StageSealKey.
@@ -2388,7 +2433,7 @@ var File_trivet_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x19trivet/node/v1/node.proto\x1a trivet/operator/v1/support.proto\"\xc8\x02\n" +
+	"\x19trivet/peer/v1/peer.proto\x12\x0etrivet.peer.v1\x1a\"telepresence/manager/manager.proto\x1a\x1ftrivet/command/v1/command.proto\x1a\x19trivet/node/v1/node.proto\x1a trivet/operator/v1/support.proto\"\xb4\x03\n" +
 	"\n" +
 	"ServerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -2404,7 +2449,11 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\x06schema\x18\n" +
 	" \x01(\rR\x06schema\x12\x1b\n" +
 	"\tseal_keys\x18\v \x03(\tR\bsealKeys\x12\x1b\n" +
-	"\tdisk_full\x18\f \x01(\bR\bdiskFull\"B\n" +
+	"\tdisk_full\x18\f \x01(\bR\bdiskFull\x12\x14\n" +
+	"\x05epoch\x18\x10 \x01(\x04R\x05epoch\x12\x18\n" +
+	"\adropped\x18\r \x03(\tR\adropped\x12 \n" +
+	"\vunreachable\x18\x0e \x03(\tR\vunreachable\x12\x18\n" +
+	"\amachine\x18\x0f \x01(\tR\amachine\"B\n" +
 	"\fHelloRequest\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\"\xb7\x01\n" +
 	"\rHelloResponse\x122\n" +
@@ -2522,12 +2571,13 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06leader\x18\x05 \x01(\tR\x06leader\x12\x16\n" +
 	"\x06uptime\x18\x06 \x01(\x03R\x06uptime\x120\n" +
-	"\x05nodes\x18\a \x03(\v2\x1a.trivet.peer.v1.NodeHealthR\x05nodes\"o\n" +
+	"\x05nodes\x18\a \x03(\v2\x1a.trivet.peer.v1.NodeHealthR\x05nodes\"\x92\x01\n" +
 	"\n" +
 	"NodeHealth\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
 	"\x03age\x18\x02 \x01(\x03R\x03age\x12;\n" +
-	"\x06report\x18\x03 \x01(\v2#.trivet.node.v1.ReportHealthRequestR\x06report\"-\n" +
+	"\x06report\x18\x03 \x01(\v2#.trivet.node.v1.ReportHealthRequestR\x06report\x12!\n" +
+	"\fclock_offset\x18\x04 \x01(\x03R\vclockOffset\"-\n" +
 	"\x13StageSealKeyRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\"\x16\n" +
 	"\x14StageSealKeyResponseB$Z\"trivet/proto/trivet/peer/v1;peerv1b\x06proto3"
