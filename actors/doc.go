@@ -46,7 +46,7 @@
 // # Time
 //
 // Deadlines use the monotonic clock, excluding pauses of the process. Leases and
-// rollouts use the wall clock, because their times are replicated.
+// rollouts use [Config.Now], because their times are replicated.
 //
 // # Concurrency and failure
 //

@@ -7,6 +7,7 @@ import (
 
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/catalog"
+	"trivet/cluster/health/diagnosis"
 	"trivet/cluster/health/metrics"
 	"trivet/cluster/kubernetes/inventory"
 )
@@ -32,6 +33,7 @@ func (s *Server) wireCatalog(svc *services) error {
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)
 	s.health.Add(inv.Check)
+	svc.placement = &diagnosis.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	svc.metrics.MustRegister(metrics.Catalog(&inv.Hub), metrics.Inventory(inv.Counts))
 	return nil
 }

@@ -94,13 +94,17 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	cfg := s.cfg
 	s.registry, s.view = presence.NewRegistry(), presence.NewView()
 	s.dir = membership.NewDirectory(s.replica, s.machine.Root, s.pool)
+	s.link = &health.Link{Raft: s.replica, Probe: func(ctx context.Context, id, address string) error {
+		_, err := s.pool.ConfirmTerm(ctx, id, address)
+		return err
+	}}
 	discovery := membership.DiscoveryConfig{
 		Local: s.local, Peers: cfg.Peers, Join: cfg.Join, DataDir: cfg.DataDir,
 		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
 		SealKeys:    func() []string { return s.sealer.Ring().IDs() },
 		Ready:       func() error { return s.health.Ready() },
 		DiskFull:    s.replica.DiskFull,
-		ReplaceLost: cfg.ReplaceLost,
+		ReplaceLost: cfg.ReplaceLost, BlockedLeader: s.link.BlockedLeader,
 	}
 	if in := cfg.installation(); in != nil {
 		discovery.AllowBootstrap = in.AllowBootstrap
@@ -116,14 +120,14 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
 		RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
-	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
+	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Epoch: s.replica.Epoch, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = leader.New(leader.Config{
 		Supersede: cfg.installation() != nil, // AllowBootstrap rules out an accidental new cluster
 		Server:    s.local.Identity, Raft: s.replica, Machine: s.machine, Engine: s.engine, View: s.view, Limits: cfg.Limits, Logger: s.log,
 	})
-	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Logger: s.log}
+	s.fitness = &health.Fitness{Raft: s.replica, Disk: s.replica, Clocks: s.dir, Diverged: s.monitor.Diverged, Reachable: s.dir.IsReachable, Logger: s.log}
 	s.watch = deathwatch.New(deathwatch.Config{
 		Self: s.ID(), Raft: s.replica, Exchange: s.pool.ExchangeEvidence, MayLead: s.fitness.MayLead, Logger: s.log,
 		Dial: func(ctx context.Context, address string) (net.Conn, error) {
@@ -137,11 +141,11 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 	}
 	s.health = health.NewChecker(s.stopping,
 		s.discovery.Check,
-		func() health.Check { return health.CheckLeader(s.replica) },
+		s.link.CheckLeader,
+		s.link.CheckElections,
 		func() health.Check { return health.CheckCatchUp(s.engine.CaughtUp()) },
 		func() health.Check { return health.CheckDisk(s.replica) },
 		func() health.Check {
-			return
 			creds := cfg.Source.Credentials()
 			return health.CheckCertificate(creds.NotBefore, creds.NotAfter)
 		},
@@ -155,10 +159,10 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 
 	watchers := s.ports.Mux.ALPN(peers.ALPNWatch)
 	s.tasks = append(s.tasks,
-		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run, s.leader.Run, s.fitness.Run, s.watchMembers,
+		s.discovery.Run, s.monitor.Run, registrar.Run, s.membership.Run, s.leader.Run, s.fitness.Run, s.link.Run, s.watchMembers,
 		func(context.Context) { deathwatch.Accept(watchers, s.ID(), s.local.BootID) },
 		func(ctx context.Context) { s.registry.Mirror(ctx, s.view, s.ID(), s.local.BootID) },
-		func(ctx context.Context) { health.WatchIsolation(ctx, s.replica, s.ports.DisconnectAll, s.log) },
+		func(ctx context.Context) { health.WatchIsolation(ctx, s.link, s.ports.DisconnectAll, s.log) },
 	)
 	if in := cfg.installation(); in != nil {
 		s.health.Add(in.Check)

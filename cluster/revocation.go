@@ -27,12 +27,20 @@ func (s *Server) describeAccess() metadata.MD {
 		return nil
 	}
 	lease := ticket.DefaultAccessLease
-	if row, ok := s.machine.Root().Config(settings.KeyAccessLease); ok {
+	root := s.machine.Root()
+	if row, ok := root.Config(settings.KeyAccessLease); ok {
 		if d, err := settings.ParseAccessLease(row.GetValue()); err == nil {
 			lease = d
 		}
 	}
-	return metadata.Pairs(serverpool.RevocationsKey, s.verifier.Version(), serverpool.LeaseKey, lease.String())
+	return metadata.Pairs(serverpool.RevocationsKey, s.verifier.Version(), serverpool.LeaseKey, lease.String(),
+		serverpool.EpochKey, fmt.Sprint(root.Lineage(), " ", root.Meta().GetRestoreEpoch()))
+}
+
+// describeMembers returns the members, and whether nodes and clients should prefer the others.
+func (s *Server) describeMembers() (servers []string, avoid bool) {
+	servers, removed := s.discovery.ListMembers()
+	return servers, removed || !s.link.CanForward() || health.VerifyClock(s.dir) != nil
 }
 
 // fetchServerCertificates returns the leaf that each Raft member presents at its address.

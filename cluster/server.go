@@ -59,6 +59,7 @@ type Server struct {
 	membership *membership.Manager
 	leader     *leader.Runner
 	fitness    *health.Fitness
+	link       *health.Link
 	watch      *deathwatch.Watch
 	backup     *backup.Service
 	health     *health.Checker
@@ -86,6 +87,7 @@ func Start(cfg Config) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, log: cfg.Logger, stopping: make(chan struct{}), local: membership.Local{
 		Identity: cfg.Source.Credentials().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
+		Machine: membership.MachineID(),
 	}}
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)

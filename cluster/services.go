@@ -57,6 +57,7 @@ type services struct {
 	manager   *telepresenceapi.Service
 	modules   *moduleapi.Service
 	diagnosis *diagnosis.Service
+	placement *diagnosis.Kubernetes
 	metrics   *prometheus.Registry
 }
 
@@ -115,6 +116,7 @@ func (s *Server) wireServices() (err error) {
 	svc.diagnosis = diagnosis.New(diagnosis.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
 		Info: s.discovery.Info, Name: s.dir.Name, Dial: s.pool.Client, NodeConnected: s.isNodeConnected,
+		Strangers: s.dir.ListStrangers, Kubernetes: svc.placement,
 	})
 	s.ports.Mux.Raw(portmux.RelayPreamble, s.relay.Serve)
 	s.ports.Register(s.handlers(svc))
@@ -206,7 +208,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Limiter:  svc.limiter,
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
-		Members:  s.discovery.ListMembers,
+		Members:  s.describeMembers,
 		Gatherer: svc.metrics,
 
 		AccessHeaders: s.describeAccess,

@@ -81,21 +81,21 @@ func newInterpreter(t *testing.T) *interpreter {
 			return &commandv1.Command{Op: &commandv1.Command_Tick{Tick: new(commandv1.Tick)}}
 		}),
 		"raise-epoch": command(func(a arguments) *commandv1.Command {
-			return &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: uint64(len(a.pos(0)))}}}
+			return &commandv1.Command{Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: number(a.pos(0))}}}
 		}),
-		"upgrade-probe":  command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
-		"undeploy":       command(in.undeploy),
-		"delete-module":  command(in.deleteModule),
-		"assign":         command(in.assign),
-		"result":         command(in.reportInstance),
-		"reset":          command(in.reset),
-		"rollout":        command(in.startRollout),
-		"control":        command(in.controlRollout),
-		"advance":        command(in.advanceRollout),
-		"preflight":      command(in.reportPreflight),
-		"due":            in.due,
-		"progress":       in.progress,
-		"nothing":        command(func(arguments) *commandv1.Command { return &commandv1.Command{} }),
+		"upgrade-probe": command(func(arguments) *commandv1.Command { return cmdUpgradeProbe(CommandVersion) }),
+		"undeploy":      command(in.undeploy),
+		"delete-module": command(in.deleteModule),
+		"assign":        command(in.assign),
+		"result":        command(in.reportInstance),
+		"reset":         command(in.reset),
+		"rollout":       command(in.startRollout),
+		"control":       command(in.controlRollout),
+		"advance":       command(in.advanceRollout),
+		"preflight":     command(in.reportPreflight),
+		"due":           in.due,
+		"progress":      in.progress,
+		"nothing":       command(func(arguments) *commandv1.Command { return &commandv1.Command{} }),
 	}
 	return in
 }
@@ -612,6 +612,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "presence", "upgrade-probe",
 		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain", "mark-exported",
+		"tick", "raise-epoch",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {
 		t.Errorf("%d operations, %d verbs, %d appliers", ops.Len(), len(names), len(appliers))

@@ -26,14 +26,16 @@ type Candidate interface {
 	TransferLeadership(id, address string) error
 }
 
-// Fitness keeps a server with diverged state, a skewed clock or a failing disk
-// from leading while another server can. All exported fields are required.
+// Fitness keeps a server with diverged state, a skewed clock, a failing disk or a
+// blocked port from leading while another server can. All exported fields are required.
 type Fitness struct {
 	Raft     Candidate
 	Disk     Disk
 	Clocks   Clocks
 	Diverged func() bool
-	Logger   *slog.Logger
+	// Reachable reports whether a majority can connect to this server.
+	Reachable func() bool
+	Logger    *slog.Logger
 
 	unfit atomic.Bool
 }
@@ -70,6 +72,9 @@ func (f *Fitness) Run(ctx context.Context) {
 func (f *Fitness) unfitReason(offsets map[string]time.Duration, members int) string {
 	if f.Diverged() {
 		return "state diverged from the majority"
+	}
+	if !f.Reachable() {
+		return "a majority of the servers cannot connect to it"
 	}
 	if skew, outlier := clockSkew(offsets, members); outlier {
 		return fmt.Sprintf("clock differs from the majority by %s", skew.Round(time.Millisecond))

@@ -29,17 +29,6 @@ func HasLeader(r LeaderContact) bool {
 	return id != "" && time.Since(r.LastContact()) < contactTimeout
 }
 
-// CheckLeader is critical unless [HasLeader] is true.
-func CheckLeader(r LeaderContact) Check {
-	if HasLeader(r) {
-		return Check{Name: "leader", Level: OK, Message: "in contact with a leader"}
-	}
-	return Check{
-		Name: "leader", Level: Critical, Message: "no contact with a leader",
-		Hint: "a majority of the servers must be up and connected; run `trivet status`",
-	}
-}
-
 // CheckCatchUp is critical until the server has caught up after starting. Leader
 // contact does not imply this: Raft resumes heartbeats to a restarted server at
 // once, but replication only after a backoff of up to 10s.
@@ -53,15 +42,15 @@ func CheckCatchUp(caughtUp bool) Check {
 	}
 }
 
-// WatchIsolation calls disconnect when r has had no leader for several seconds,
+// WatchIsolation calls disconnect when l has had no leader for several seconds,
 // so that clients look for a server on the majority side. It does so once per
 // outage, because a client that returns has found no better server.
 // WatchIsolation returns when ctx is done.
-func WatchIsolation(ctx context.Context, r LeaderContact, disconnect func(), log *slog.Logger) {
+func WatchIsolation(ctx context.Context, l *Link, disconnect func(), log *slog.Logger) {
 	lastContact, isolated := time.Now(), false
 	for retry.Sleep(ctx, isolationPoll) == nil {
 		switch {
-		case HasLeader(r):
+		case l.CheckLeader().Level == OK:
 			lastContact, isolated = time.Now(), false
 		case !isolated && time.Since(lastContact) > isolationTimeout:
 			isolated = true

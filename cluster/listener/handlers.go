@@ -73,8 +73,8 @@ type Handlers struct {
 	Limiter Interceptor
 	// Revision returns the revision of the local state.
 	Revision func() uint64
-	// Members returns the servers as ID@HOST:PORT, and whether this one was removed.
-	Members func() (servers []string, removed bool)
+	// Members returns the servers as ID@HOST:PORT, and whether callers should avoid this one.
+	Members func() (servers []string, avoid bool)
 	// AccessHeaders returns further response headers for health checks.
 	AccessHeaders func() metadata.MD
 

@@ -15,17 +15,18 @@ import (
 // membership from its responses.
 type memberHealth struct {
 	*health.Server
-	members func() (servers []string, removed bool)
+	members func() (servers []string, avoid bool)
 	access  func() metadata.MD
 }
 
-// Check reports a removed server as not serving, so that callers move to a member.
+// Check reports a server that was removed or cannot do its work as not serving, so that
+// callers move to another.
 func (h memberHealth) Check(ctx context.Context, req *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-	servers, removed := h.members()
+	servers, avoid := h.members()
 	if err := grpc.SetHeader(ctx, metadata.Join(h.access(), metadata.MD{serverpool.MembersKey: servers})); err != nil {
 		return nil, err
 	}
-	if removed {
+	if avoid {
 		return &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_NOT_SERVING}, nil
 	}
 	return h.Server.Check(ctx, req)

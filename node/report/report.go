@@ -44,6 +44,7 @@ func run(ctx context.Context, process string, pool *serverpool.Pool, certs *pki.
 		conn, err := pool.Current(ctx)
 		if err == nil && (conn != sentTo || time.Since(sentAt) >= repeatInterval || !slices.EqualFunc(problems, sent, isSameProblem)) {
 			req := &nodev1.ReportHealthRequest{Process: process, Problems: problems, CertificateExpiry: certs.Credentials().NotAfter.Unix(), Traffic: sample()}
+			req.Time = time.Now().UnixNano()
 			if send(ctx, pool, req) == nil {
 				sent, sentAt, sentTo = problems, time.Now(), conn
 			}

@@ -153,8 +153,8 @@ func wantHealthy(t *testing.T, c *harness.Cluster) {
 				t.Fatalf("doctor printed %q: %v", line, err)
 			}
 			seen[f.Check]++
-			// Free disk space depends on the machine.
-			if f.Level != "ok" && f.Check != "disk" {
+			// Free disk space depends on the machine, which all servers share, and the tests cause elections.
+			if f.Level != "ok" && !slices.Contains([]string{"disk", "placement", "elections"}, f.Check) {
 				return fmt.Errorf("%s", line)
 			}
 		}

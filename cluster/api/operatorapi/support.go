@@ -44,7 +44,7 @@ func (s *Service) Diagnose(ctx context.Context, _ *operatorv1.DiagnoseRequest) (
 		}}
 	}
 	findings, err := s.cfg.Diagnosis.Diagnose(ctx, client)
-	return &operatorv1.DiagnoseResponse{Findings: findings}, err
+	return &operatorv1.DiagnoseResponse{Findings: findings, Time: time.Now().UnixNano()}, err
 }
 
 // Collect sends this server's part of a support bundle.

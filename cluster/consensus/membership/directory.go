@@ -48,13 +48,14 @@ type Directory struct {
 	members []replica.Member              // cached by Run; replaced, never modified
 	infos   map[string]*peerv1.ServerInfo // by server ID
 	samples map[string]sample             // by server ID
+	failing map[string]failingPeer        // by server ID
 }
 
 // NewDirectory returns an empty Directory. [Directory.Run] keeps it current.
 func NewDirectory(raft RaftView, root func() *fsm.Root, pool *peers.Pool) *Directory {
 	return &Directory{
 		raft: raft, root: root, pool: pool, changed: make(chan struct{}, 1),
-		infos: make(map[string]*peerv1.ServerInfo), samples: make(map[string]sample),
+		infos: make(map[string]*peerv1.ServerInfo), samples: make(map[string]sample), failing: make(map[string]failingPeer),
 	}
 }
 

@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -42,7 +43,15 @@ type Local struct {
 	Address  string // advertised host:port
 	BootID   string
 	Version  string
+	Machine  string // see [MachineID]
 	Started  time.Time
+}
+
+// MachineID returns an ID that all processes on one running kernel share, whatever their
+// containers, or "" if there is none.
+func MachineID() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
 }
 
 // Bootstrapper is the part of the replica that Discovery drives.
@@ -54,6 +63,9 @@ type Bootstrapper interface {
 	Bootstrap(members []replica.Member) error
 	ElectNow() error
 	Silence()
+	Epoch() uint64
+	ListDropped() []string
+	MarkDropped(by string) error
 	SetAddress(id, address string)
 }
 
@@ -73,6 +85,8 @@ type DiscoveryConfig struct {
 	DiskFull func() bool
 	// Ready returns an error if this server is not ready.
 	Ready func() error
+	// BlockedLeader returns the ID of a leader that this server cannot reach, or "".
+	BlockedLeader func() string
 	// ReplaceLost makes an initial server that finds a cluster without itself replace
 	// the member at its address.
 	ReplaceLost bool
@@ -122,18 +136,24 @@ func (d *Discovery) hasConfiguration() bool {
 
 // Info returns the current description of this server.
 func (d *Discovery) Info() *peerv1.ServerInfo {
-	l := d.cfg.Local
+	l, unreachable := d.cfg.Local, d.dir.listOneWay()
+	if leader := d.cfg.BlockedLeader(); leader != "" && !slices.Contains(unreachable, leader) {
+		unreachable = append(unreachable, leader)
+	}
 	return &peerv1.ServerInfo{
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.DiskFull(),
+		Epoch: d.cfg.Raft.Epoch(), Dropped: d.cfg.Raft.ListDropped(), Unreachable: unreachable, Machine: l.Machine,
 	}
 }
 
 // HandleHello records the calling server and returns the response to its Hello.
 func (d *Discovery) HandleHello(caller *peerv1.ServerInfo) *peerv1.HelloResponse {
 	d.dir.put(caller)
+	d.dir.recordHeard(caller.GetId())
+	d.stopIfDropped(caller)
 	members := d.dir.configuration()
 	return &peerv1.HelloResponse{
 		Server: d.Info(), Configuration: members, Problem: d.describeProblem(),
@@ -223,6 +243,7 @@ func (d *Discovery) probeAll(ctx context.Context) {
 func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	start := time.Now()
 	resp, err := d.sendHello(ctx, address, helloTimeout)
+	d.dir.recordProbe(address, start, err == nil)
 	if err != nil {
 		d.log.Debug("hello failed", "server", wantName, "address", address, "err", err)
 		return
@@ -234,6 +255,7 @@ func (d *Discovery) probe(ctx context.Context, address, wantName string) {
 	}
 	d.dir.Observe(info.GetId(), rtt, time.Duration(info.GetTime()-time.Now().UnixNano())+rtt/2)
 	d.dir.put(info)
+	d.stopIfDropped(info)
 	if info.GetAddress() == address {
 		d.followMove(ctx, info)
 	}

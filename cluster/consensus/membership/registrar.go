@@ -26,20 +26,26 @@ type Store interface {
 // A Registrar keeps the server rows of the replicated state in step with the
 // running processes. All fields are required.
 type Registrar struct {
-	Local  Local
-	Raft   Raft
-	Store  Store
+	Local Local
+	Raft  Raft
+	Store Store
+	// Epoch returns the least restore epoch that the state must have.
+	Epoch  func() uint64
 	Logger *slog.Logger
 }
 
 // Run writes this process's row, which fences off writes of earlier processes,
-// and rewrites it after a restore. On the leader it also deletes the rows of
-// non-members. Run returns when ctx is done.
+// and rewrites it after a restore. It commits the epoch of a recovery. On the leader it
+// also deletes the rows of non-members. Run returns when ctx is done.
 func (r *Registrar) Run(ctx context.Context) {
 	var backoff retry.Backoff
 	for {
 		delay := registerInterval
-		if err := r.register(ctx); err != nil {
+		err := r.raiseEpoch(ctx)
+		if err == nil {
+			err = r.register(ctx)
+		}
+		if err != nil {
 			r.Logger.Debug("server registration failed; retrying", "err", err)
 			delay = backoff.Next()
 		} else {
@@ -50,6 +56,19 @@ func (r *Registrar) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+func (r *Registrar) raiseEpoch(ctx context.Context) error {
+	epoch := r.Epoch()
+	if epoch <= r.Store.Root().Meta().GetRestoreEpoch() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
+	defer cancel()
+	_, err := r.Store.Propose(ctx, r.Local.Identity.String(), nil, &commandv1.Command{
+		Op: &commandv1.Command_RaiseEpoch{RaiseEpoch: &commandv1.RaiseEpoch{Epoch: epoch}},
+	})
+	return err
 }
 
 // register writes this process's row unless it is current. The write is

@@ -46,7 +46,7 @@ func (hostPort) Network() string  { return "tcp" }
 func (a hostPort) String() string { return string(a) }
 
 // Fatal returns a channel that receives an error if this server has lost its
-// state and must exit.
+// state, or a recovery has dropped it, and must exit.
 func (d *Discovery) Fatal() <-chan error { return d.fatal }
 
 // updateStatus records whether a peer considers this server a member.
@@ -78,9 +78,23 @@ func (d *Discovery) updateStatus(resp *peerv1.HelloResponse) {
 		"%s reports that server %s had Raft state, but data directory %s has none", peer.GetName(), self, d.cfg.DataDir).
 		WithHint("restore the files, or empty the directory, start the server and run "+
 			"`trivet operator raft add-peer %s --replaces %s`", d.cfg.Local.Address, self)
+	d.fail(err)
+}
+
+func (d *Discovery) fail(err error) {
 	select {
 	case d.fatal <- err:
 	default:
+	}
+}
+
+// stopIfDropped ends this server if peer was recovered without it. One peer's word is
+// enough, because the majority that this server knows may be the one that was given up.
+// If both were recovered, the later recovery stands.
+func (d *Discovery) stopIfDropped(peer *peerv1.ServerInfo) {
+	if slices.Contains(peer.GetDropped(), d.cfg.Raft.ID()) && peer.GetEpoch() > d.cfg.Raft.Epoch() {
+		d.removed.Store(true)
+		d.fail(d.cfg.Raft.MarkDropped(peer.GetName()))
 	}
 }
 

@@ -64,7 +64,8 @@ func (o *offline) close() error { return errors.Join(o.snaps.Close(), o.store.Cl
 // Recover forces a stopped server's configuration to members, which must include it
 // as a voter, and snapshots its whole log. It is for a cluster that has permanently
 // lost quorum; entries held only by the lost servers are lost. The server then
-// refuses Raft connections from the members that it has dropped.
+// refuses Raft connections from the members that it has dropped, and raises the restore
+// epoch, so that nodes and clients refuse them too.
 //
 // A crash leaves either the old or the new configuration.
 //
@@ -108,6 +109,10 @@ func Recover(dataDir string, members []Member) (err error) {
 	cfg := Config{Logger: slog.New(slog.DiscardHandler)}.withDefaults()
 	if err := raft.RecoverCluster(cfg.raftConfig(raft.ServerID(o.id.id), nil), a, o.store, o.store, o.snaps, trans, conf); err != nil {
 		return fmt.Errorf("recover: %w", errors.Join(failure, err))
+	}
+	// The lost servers may have reached epochs that this one missed. The Unix time exceeds them.
+	if err := beginEpoch(dataDir, max(machine.Root().Meta().GetRestoreEpoch()+1, uint64(time.Now().Unix()))); err != nil {
+		return fmt.Errorf("recover: %w", err)
 	}
 	return nil
 }

@@ -49,6 +49,8 @@ type Replica struct {
 	book      *addressBook
 	hasState  bool
 	fresh     bool
+	// recoveryEpoch is the content of epochFile, or 0.
+	recoveryEpoch uint64
 
 	oversized  chan struct{} // signaled when the log is due for compaction
 	notify     chan bool
@@ -92,6 +94,9 @@ func Open(cfg Config) (*Replica, error) {
 	if err := checkCluster(cfg.DataDir, cfg.Cluster); err != nil {
 		return nil, err
 	}
+	if err := checkNotDropped(cfg.DataDir); err != nil {
+		return nil, err
+	}
 	store, err := openLog(cfg, dir)
 	if err != nil {
 		return nil, err
@@ -118,6 +123,10 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	if err != nil {
 		return nil, err
 	}
+	epoch, err := loadEpoch(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
 	hasState, err := raft.HasExistingState(store, store, snaps)
 	if err != nil {
 		return nil, fmt.Errorf("read Raft state in %s: %w", dir, err)
@@ -136,7 +145,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		}
 	}
 	r := &Replica{
-		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated,
+		cfg: cfg, id: id, log: store, snapshots: snaps, hasState: hasState, fresh: self.generated, recoveryEpoch: epoch,
 		clock:      new(steadyClock),
 		commits:    &commitNotice{wake: make(chan struct{}, 1)},
 		oversized:  make(chan struct{}, 1),

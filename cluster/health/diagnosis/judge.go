@@ -43,15 +43,23 @@ type facts struct {
 	root      state
 	local     *peerv1.HealthResponse
 	servers   []*server
+	strangers []*server // see Config.Strangers
 	connected func(node string) bool
 	rootPEM   []byte
 	// settled is a revision that every server has had time to apply.
 	settled uint64
+
+	// On Kubernetes: trivet's namespace and the results of Kubernetes.ListNodes.
+	namespace       string
+	selectedNodes   []string
+	unselectedNodes int
 }
 
 func (f *facts) judge(client *Client) findings {
 	var out findings
 	f.checkQuorum(&out)
+	f.checkLeaders(&out)
+	f.checkConnections(&out)
 	f.checkServers(&out, client)
 	f.checkNodes(&out, client)
 	f.checkIntercepts(&out, client)
@@ -59,6 +67,8 @@ func (f *facts) judge(client *Client) findings {
 		out.aboutCluster().add("diagnosis", skipped, "", "disks, bundles, modules, sinks and certificates need the operator or viewer role")
 		return out
 	}
+	f.checkPlacement(&out)
+	f.checkCoverage(&out)
 	f.checkModules(&out)
 	f.checkAuthority(&out)
 	f.checkAudit(&out)

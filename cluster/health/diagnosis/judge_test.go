@@ -50,7 +50,7 @@ func (f *fixture) Identity(uri string) (*commandv1.IdentityRow, bool) {
 	}
 	return &commandv1.IdentityRow{Denied: true}, true
 }
-func (f *fixture) Node(string) (*commandv1.NodeRow, bool)              { return f.nodes[0], true }
+func (f *fixture) Node(name string) (*commandv1.NodeRow, bool)         { return f.nodes[0], name != "bare" }
 func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool)           { slices.Values(f.nodes)(yield) }
 func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&f.key) }
 func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&f.intercept) }
@@ -97,6 +97,21 @@ func (f *fixture) stopServer(i int) {
 	f.servers[i].health, f.servers[i].err = nil, errors.New("refused")
 }
 
+// block makes server from hear server to, but fail to connect to it.
+func (f *fixture) block(from, to int) {
+	info := f.servers[from].health.Server
+	info.Unreachable = append(info.Unreachable, f.servers[to].ID)
+	if from == 0 {
+		f.stopServer(to)
+	}
+}
+
+func (f *fixture) place(machines ...string) {
+	for i, machine := range machines {
+		f.servers[i].health.Server.Machine = machine
+	}
+}
+
 func (f *fixture) warnOnServer(check string) {
 	f.local.Checks = []*operatorv1.Finding{{Check: check, Level: warning, Hint: "repair"}}
 }
@@ -139,19 +154,42 @@ func TestFindings(t *testing.T) {
 		"snapshots fail":  {func(f *fixture) { f.warnOnServer("snapshots") }, "s0 snapshots critical"},
 		"copy missing":    {func(f *fixture) { f.warnOnServer("bundles") }, "s0 bundles warning"},
 
-		"node dead":        {func(f *fixture) { f.down = true }, "n connected critical"},
-		"node partitioned": {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
-		"node maintenance": {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
-		"stock agent":      {func(f *fixture) { f.nodes[0].Name = roles.CompatNode("a") }, ""},
-		"stock offline":    {func(f *fixture) { f.makeStock(new(commandv1.StockAgent)).ModulesAbsent = true }, "compat:a connected critical, m instances warning"},
-		"stock terminated": {func(f *fixture) { f.down = true; f.makeStock(&commandv1.StockAgent{Terminated: true}) }, ""},
-		"stock idle":       {func(f *fixture) { f.makeStock(&commandv1.StockAgent{Problem: "no database"}) }, "compat:a modules warning"},
-		"node version":     {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
-		"node expired":     {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
-		"node starting":    {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
-		"process hung":     {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
-		"process missing":  {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
-		"report lost":      {func(f *fixture) { f.modules.Age = stale; f.stopServer(2) }, "s2 reachable critical, n report unknown, cluster tolerance warning"},
+		"one machine":       {func(f *fixture) { f.place("a", "b", "a") }, "cluster placement warning"},
+		"three machines":    {func(f *fixture) { f.place("a", "b", "c") }, ""},
+		"one-way partition": {func(f *fixture) { f.block(1, 0) }, "s1 connections critical"},
+		"port blocked":      {func(f *fixture) { f.block(1, 0); f.block(2, 0) }, "s0 connections critical"},
+		"cannot reach one":  {func(f *fixture) { f.block(0, 2) }, "s0 connections critical, s2 reachable unknown, cluster tolerance warning"},
+		"cannot reach any": {
+			func(f *fixture) { f.block(0, 1); f.block(0, 2) },
+			"s0 connections critical, s0 connections critical, cluster leader unknown, s1 reachable unknown, s2 reachable unknown",
+		},
+		"member leads too": {func(f *fixture) { f.servers[2].health.Leader = "s2" }, "cluster split critical"},
+		"stranger leads too": {func(f *fixture) {
+			f.strangers = []*server{{health: &peerv1.HealthResponse{Server: &peerv1.ServerInfo{Id: "old"}, Leader: "old"}}}
+		}, "cluster split critical"},
+
+		"node clock off":      {func(f *fixture) { f.traffic.ClockOffset = int64(-20 * time.Second) }, "n clock warning"},
+		"node clock wrong":    {func(f *fixture) { f.traffic.ClockOffset = int64(time.Hour) }, "n clock critical"},
+		"server clock wrong":  {func(f *fixture) { f.traffic.ClockOffset = int64(time.Hour); f.warnOnServer("clock") }, "s0 clock critical"},
+		"node without trivet": {func(f *fixture) { f.selectedNodes = []string{"bare", "n"} }, "bare installed warning"},
+		"no node pods": {func(f *fixture) {
+			f.nodes[0].StockAgent, f.selectedNodes = &commandv1.StockAgent{Terminated: true}, []string{"bare"}
+		}, "bare installed warning"},
+		"node left out":      {func(f *fixture) { f.selectedNodes, f.unselectedNodes = []string{"n"}, 1 }, ""},
+		"all nodes left out": {func(f *fixture) { f.unselectedNodes = 2 }, "* installed warning"},
+		"node dead":          {func(f *fixture) { f.down = true }, "n connected critical"},
+		"node partitioned":   {func(f *fixture) { f.traffic.Age, f.modules.Age = stale, stale }, "n connected critical"},
+		"node maintenance":   {func(f *fixture) { f.down, f.nodes[0].Drain = true, new(commandv1.NodeDrain) }, "n drained warning, n connected warning"},
+		"stock agent":        {func(f *fixture) { f.nodes[0].Name = roles.CompatNode("a") }, ""},
+		"stock offline":      {func(f *fixture) { f.makeStock(new(commandv1.StockAgent)).ModulesAbsent = true }, "compat:a connected critical, m instances warning"},
+		"stock terminated":   {func(f *fixture) { f.down = true; f.makeStock(&commandv1.StockAgent{Terminated: true}) }, ""},
+		"stock idle":         {func(f *fixture) { f.makeStock(&commandv1.StockAgent{Problem: "no database"}) }, "compat:a modules warning"},
+		"node version":       {func(f *fixture) { f.nodes[0].Version = "2" }, "n version warning"},
+		"node expired":       {func(f *fixture) { f.down, f.traffic.Report.CertificateExpiry = true, 1 }, "n certificate critical, n connected critical"},
+		"node starting":      {func(f *fixture) { f.modules.Age, f.nodes[0].ReportedAt = stale, f.now.UnixNano() }, "n report warning"},
+		"process hung":       {func(f *fixture) { f.modules.Age = stale }, "n process critical"},
+		"process missing":    {func(f *fixture) { f.nodes[0].Debug = true }, "n process critical"},
+		"report lost":        {func(f *fixture) { f.modules.Age = stale; f.stopServer(2) }, "s2 reachable critical, n report unknown, cluster tolerance warning"},
 		"old report": {func(f *fixture) {
 			f.servers[1].health.Nodes = []*peerv1.NodeHealth{{Node: "n", Age: stale, Report: f.modules.Report}}
 		}, ""},

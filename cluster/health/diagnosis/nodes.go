@@ -6,12 +6,16 @@ import (
 	"time"
 
 	"trivet/cluster/auth/roles"
+	"trivet/internal/auth/ticket"
 	commandv1 "trivet/proto/trivet/command/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 // maxSilence is three times the interval at which node processes repeat their reports.
 const maxSilence = 15 * time.Second
+
+// maxNodeSkew is twice the time that a report may be in transit.
+const maxNodeSkew = 10 * time.Second
 
 // A node is a registered node and the newest report of each of its processes.
 type node struct {
@@ -97,6 +101,7 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 	if version := f.local.GetServer().GetVersion(); n.row.GetVersion() != version {
 		n.add("version", warning, "finish the upgrade", "runs %s, but %s runs %s", n.row.GetVersion(), f.local.GetServer().GetName(), version)
 	}
+	f.checkNodeClock(n)
 	connected = f.checkConnection(n, client)
 	for _, process := range n.listProcesses() {
 		switch {
@@ -115,6 +120,19 @@ func (f *facts) checkNode(n node, client *Client) (connected bool) {
 		}
 	}
 	return connected
+}
+
+// checkNodeClock judges even an old report, because a wrong clock can cut the node off.
+func (f *facts) checkNodeClock(n node) {
+	offset := time.Duration(n.reports["traffic"].GetClockOffset())
+	if offset.Abs() <= maxNodeSkew || slices.ContainsFunc(f.servers, (*server).hasClockProblem) {
+		return
+	}
+	level := warning
+	if offset.Abs() > ticket.TTL {
+		level = critical // new grants look expired, or outlast their lifetime
+	}
+	n.add("clock", level, "synchronize the clocks of the node and the servers with NTP", "clock differs from the servers' by %s", offset.Round(time.Second))
 }
 
 // checkTricorderAgent checks a stock agent, which has only a module stream.

@@ -36,6 +36,8 @@ type processKey struct{ node, process string }
 type storedReport struct {
 	report   *nodev1.ReportHealthRequest // immutable
 	received time.Time
+	// clockOffset is how far the node's clock was ahead, less the report's time in transit.
+	clockOffset time.Duration
 }
 
 // RecordNode stores a bounded copy of a report. It fails if the node is not registered or
@@ -59,9 +61,13 @@ func (s *Service) RecordNode(node string, req *nodev1.ReportHealthRequest) error
 		}
 		report.Problems = append(report.Problems, &nodev1.HealthProblem{Check: check, Critical: p.GetCritical(), Message: text})
 	}
+	stored := storedReport{report: report, received: time.Now()}
+	if req.GetTime() != 0 {
+		stored.clockOffset = time.Unix(0, req.GetTime()).Sub(stored.received)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.reports[processKey{node, req.GetProcess()}] = storedReport{report, time.Now()}
+	s.reports[processKey{node, req.GetProcess()}] = stored
 	return nil
 }
 
@@ -70,7 +76,7 @@ func (s *Service) listReports() []*peerv1.NodeHealth {
 	defer s.mu.Unlock()
 	list := make([]*peerv1.NodeHealth, 0, len(s.reports))
 	for key, r := range s.reports {
-		list = append(list, &peerv1.NodeHealth{Node: key.node, Age: int64(time.Since(r.received)), Report: r.report})
+		list = append(list, &peerv1.NodeHealth{Node: key.node, Age: int64(time.Since(r.received)), Report: r.report, ClockOffset: int64(r.clockOffset)})
 	}
 	return list
 }

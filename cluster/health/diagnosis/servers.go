@@ -7,6 +7,7 @@ import (
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
@@ -23,6 +24,12 @@ type server struct {
 }
 
 func (s *server) responded() bool { return s.health.GetServer().GetId() == s.ID }
+
+func (s *server) hasClockProblem() bool {
+	return slices.ContainsFunc(s.health.GetChecks(), func(c *operatorv1.Finding) bool {
+		return c.GetCheck() == "clock" && c.GetLevel() != healthy && c.GetLevel() != skipped
+	})
+}
 
 // isDenied reports whether a member is on the deny-list. Such a server looks healthy while
 // the connections that others opened to it last, but can neither lead nor serve clients.
@@ -57,6 +64,11 @@ func (f *facts) checkQuorum(out *findings) {
 	}
 	cluster, quorum := out.aboutCluster(), voters/2+1
 	i := slices.IndexFunc(f.servers, func(s *server) bool { return followers[s.ID] >= quorum })
+	if i < 0 && slices.ContainsFunc(f.servers, f.isOutOfReach) {
+		cluster.add("leader", unknown, "choose another server with --server",
+			"not checked: %s cannot connect to a majority", f.local.GetServer().GetName())
+		return
+	}
 	if i < 0 {
 		cluster.add("leader", critical, "start or reconnect a majority of the servers; if they are lost for good, run `trivet operator recover` on the survivors",
 			"no leader has a quorum, as seen from %s; other findings may be out of date", f.local.GetServer().GetName())
@@ -84,6 +96,8 @@ func (f *facts) checkServers(out *findings, client *Client) {
 		case f.isDenied(s):
 			sub.add("membership", critical, fmt.Sprintf("run `trivet operator raft remove-peer %s`, or `trivet identity allow server/%[1]s`", s.name),
 				"still a member, although its identity is denied")
+		case f.isOutOfReach(s):
+			sub.add("reachable", unknown, "repair the connection between the servers", "not checked: it runs, but %s cannot connect to it", self.GetName())
 		case s.err != nil:
 			sub.add("reachable", critical, fmt.Sprintf("start or reconnect the server, or replace it with `trivet operator raft add-peer ADDRESS --replaces %s`", s.name),
 				"%s gets no response at %s: %s", self.GetName(), s.Address, errs.From(s.err).Message)

@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,6 +48,21 @@ type Config struct {
 	Dial func(address string) (peersvc.PeerClient, error)
 	// NodeConnected reports whether any server holds a node's control stream.
 	NodeConnected func(node string) bool
+	// Strangers returns the addresses of running servers that are not members.
+	Strangers func() []string
+	// Kubernetes is nil elsewhere.
+	Kubernetes *Kubernetes
+}
+
+// NodeDaemonSet is the name of the chart's DaemonSet.
+const NodeDaemonSet = "trivet-node"
+
+// Kubernetes describes where trivet's node pods should run.
+type Kubernetes struct {
+	// Namespace is that of trivet's own pods.
+	Namespace string
+	// ListNodes returns the nodes that a DaemonSet selects, and the number of the others.
+	ListNodes func(namespace, daemonSet string) (selected []string, others int)
 }
 
 // A Client is a caller that may not see all namespaces.
@@ -152,7 +168,19 @@ func (s *Service) gather(ctx context.Context) (*facts, error) {
 			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, m.Address) })
 		}
 	}
+	for _, address := range s.cfg.Strangers() {
+		// A wiped server answers at the address of its predecessor.
+		if !slices.ContainsFunc(members, func(m replica.Member) bool { return m.Address == address }) {
+			srv := new(server)
+			f.strangers = append(f.strangers, srv)
+			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, address) })
+		}
+	}
 	wg.Wait()
+	if k := s.cfg.Kubernetes; k != nil {
+		f.namespace = k.Namespace
+		f.selectedNodes, f.unselectedNodes = k.ListNodes(k.Namespace, NodeDaemonSet)
+	}
 	f.root, f.now = s.cfg.Root(), time.Now()
 	return f, nil
 }

@@ -494,3 +494,17 @@ func BenchmarkPodChange(b *testing.B) {
 		fx.find(update(i % 30_000))
 	}
 }
+
+func TestListNodes(t *testing.T) {
+	fx := newFixture(t)
+	list := func() string { return fmt.Sprint(fx.inv.ListNodes("shop", "agent")) }
+	fx.put("Node", "plain", "labels: {os: linux}", "")
+	fx.put("Node", "windows", "labels: {os: windows}", "")
+	fx.put("Node", "gpu", "labels: {os: linux}", "spec: {taints: [{key: gpu, effect: NoSchedule}]}")
+	fx.put("Node", "spot", "labels: {os: linux}", "spec: {taints: [{key: spot, effect: PreferNoSchedule}]}")
+	fx.expect("without the DaemonSet", list(), "[gpu plain spot windows] 0")
+	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {os: linux}, tolerations: [{operator: Exists}]}}}")
+	fx.expect("with a selector", list(), "[gpu plain spot] 1")
+	fx.put("DaemonSet", "agent", "", "spec: {template: {spec: {nodeSelector: {os: linux}}}}")
+	fx.expect("without tolerations", list(), "[plain spot] 2")
+}

@@ -55,6 +55,9 @@ type object struct {
 	// templateFrom is a Rollout's workloadRef.
 	templateFrom *id
 
+	// DaemonSets.
+	placement *placement
+
 	// Services.
 	selector []string // like labels
 	ports    []*commandv1.ServicePort
@@ -70,6 +73,10 @@ type object struct {
 
 	// Nodes and ServiceCIDRs.
 	subnets []netip.Prefix
+
+	// Nodes.
+	nodeLabels []string // like labels
+	taints     []corev1.Taint
 }
 
 // An owner is the controller that makes an object part of a workload.
@@ -98,6 +105,7 @@ func trim(kind string, from runtime.Object) *object {
 		o.setRoutes(from)
 	case *corev1.Node:
 		o.subnets = parseAll(from.Spec.PodCIDRs, netip.ParsePrefix)
+		o.nodeLabels, o.taints = flatten(from.Labels), from.Spec.Taints
 	case *networkingv1.ServiceCIDR:
 		o.subnets = parseAll(from.Spec.CIDRs, netip.ParsePrefix)
 	default:

@@ -10,8 +10,9 @@
 //   - For a stream that must stay open, use [Pool.RunStream].
 //
 // A server can be reachable and still fail RPCs with Unavailable, for example
-// when it has lost its quorum. Only the affected RPC then moves to another
-// server; working streams stay where they are.
+// during an election. Only the affected RPC then moves to another server; working
+// streams stay where they are. The pool leaves a server that reports itself as not
+// serving if another one serves, and refuses one that has missed a recovery.
 //
 // A single address may be a load balancer, so the pool dials it again where it would
 // otherwise try another address, and tells servers apart by their certificates.

@@ -33,6 +33,7 @@ type Pool struct {
 	cfg              Config
 	servers          []*server
 	revision         revisionTracker
+	epoch            epochTracker // unless cfg.Learned is set
 	failovers, hangs atomic.Uint64
 	rtt, accessLease atomic.Int64
 

@@ -27,7 +27,7 @@ func (p *Pool) AccessLease() time.Duration {
 }
 
 // syncAccess applies the headers of a health check. It returns an error if the server's
-// certificate is revoked.
+// certificate is revoked or its epoch is over.
 func (c *Conn) syncAccess(ctx context.Context, header metadata.MD) error {
 	src := c.pool.cfg.Credentials.Source
 	if src == nil {
@@ -35,6 +35,9 @@ func (c *Conn) syncAccess(ctx context.Context, header metadata.MD) error {
 	}
 	// A revoked server must not replace the list that revokes it.
 	if err := src.Revocations().Check(c.chain); err != nil {
+		return err
+	}
+	if err := c.checkEpoch(header); err != nil {
 		return err
 	}
 	if lease, err := time.ParseDuration(strings.Join(header.Get(LeaseKey), "")); err == nil {

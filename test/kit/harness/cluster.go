@@ -310,21 +310,32 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 // at index first before the others.
 func (c *Cluster) StartNode(t testing.TB, first int) {
 	t.Helper()
+	c.LaunchNode(t, first)
+	awaitReady(t, c.Node)
+}
+
+// LaunchNode is like [Cluster.StartNode] but does not wait.
+func (c *Cluster) LaunchNode(t testing.TB, first int) {
+	t.Helper()
 	conf := c.NodeConfig(t, first)
 	c.nodeStarts++
 	c.Node = c.launchNode(t, fmt.Sprint(NodeName, "-", c.nodeStarts), cmp.Or(c.NodeBinary, Binary(t)), conf)
 }
 
-// launchNode runs exe as the node that conf describes and waits until it is ready.
+// launchNode runs exe as the node that conf describes.
 func (c *Cluster) launchNode(t testing.TB, logName, exe string, conf map[string]any) *Process {
 	t.Helper()
 	path := c.writeConfig(t, conf["name"].(string)+".yaml", conf)
 	node := Launch(t, Command{Name: logName, Path: exe, Args: []string{"node", "run", "--config", path}})
 	node.AdminAddr = conf["admin"].(string)
+	return node
+}
+
+func awaitReady(t testing.TB, node *Process) {
+	t.Helper()
 	if err := node.WaitReady(Deadline(t, startTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	return node
 }
 
 // AddNode starts another node with the given workloads file and waits until it is ready.
@@ -338,7 +349,9 @@ func (c *Cluster) AddNode(t testing.TB, name string, workloads []byte) *Process 
 	conf := c.NodeConfig(t, 0)
 	maps.Copy(conf, c.Dev.NodeConfig(name, conf["servers"].([]string), file))
 	conf["listen"] = "127.0.0.1:" + strconv.Itoa(FreePort(t))
-	return c.launchNode(t, name, Binary(t), conf)
+	node := c.launchNode(t, name, Binary(t), conf)
+	awaitReady(t, node)
+	return node
 }
 
 // TrafficPID returns the PID of the node's traffic process.

@@ -16,7 +16,16 @@ func BlockPort(t testing.TB, address string) {
 	t.Cleanup(func() { UnblockPort(t, address) })
 }
 
-// UnblockPort undoes [BlockPort]. It is idempotent.
+// BlockDials is like [BlockPort], but drops only the packets to the port that also satisfy
+// an nftables match, which may be empty. Connections from the port's owner keep working.
+func BlockDials(t testing.TB, match, address string) {
+	t.Helper()
+	port, table := nftTable(address)
+	runNft(t, fmt.Sprintf("table inet %s { chain out { type filter hook output priority 0; %s tcp dport %s drop; }; }", table, match, port))
+	t.Cleanup(func() { UnblockPort(t, address) })
+}
+
+// UnblockPort undoes [BlockPort] and [BlockDials]. It is idempotent.
 func UnblockPort(t testing.TB, address string) {
 	t.Helper()
 	_, table := nftTable(address)

@@ -91,7 +91,29 @@ func fetchFindings(ctx context.Context, s cli.Server) (findings []Finding) {
 	for _, f := range resp.GetFindings() {
 		findings = append(findings, Finding{f.GetKind(), f.GetTarget(), f.GetCheck(), f.GetLevel(), f.GetMessage(), f.GetHint()})
 	}
+	if resp.GetTime() != 0 {
+		findings = append(findings, checkClock(s.Name, time.Until(time.Unix(0, resp.GetTime())))...)
+	}
 	return findings
+}
+
+// maxSkew exceeds the time for which a response is in transit.
+const maxSkew = 30 * time.Second
+
+// checkClock judges how far a server's clock is ahead of this machine's. Only this check
+// finds servers that are all wrong by the same amount.
+func checkClock(server string, ahead time.Duration) []Finding {
+	if ahead.Abs() <= maxSkew {
+		return nil
+	}
+	f := Finding{
+		"context", server, "clock", "warning", fmt.Sprintf("the server's clock differs from this machine's by %s", ahead.Round(time.Second)),
+		"synchronize the clocks of this machine and the servers with NTP",
+	}
+	if ahead.Abs() > pki.Skew {
+		f.Level = "critical" // one side refuses the other's new certificates
+	}
+	return []Finding{f}
 }
 
 func describeError(target, check string, err error) Finding {

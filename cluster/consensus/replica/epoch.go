@@ -1,0 +1,90 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
+)
+
+const (
+	// epochFile holds the restore epoch that [Recover] chose. The server commits it through
+	// the log: survivors that each changed their own state could diverge.
+	epochFile = "recovery-epoch"
+	// droppedFile holds the name of the server whose recovery dropped this one.
+	droppedFile = "dropped-by"
+)
+
+func loadEpoch(dir string) (uint64, error) {
+	path := filepath.Join(dir, epochFile)
+	raw, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	epoch, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("parse %s: %w", path, err)
+	}
+	return epoch, nil
+}
+
+// beginEpoch makes the server in dir start with at least the given epoch, even if another
+// recovery has dropped it.
+func beginEpoch(dir string, epoch uint64) error {
+	if err := fsutil.WriteFile(filepath.Join(dir, epochFile), fmt.Appendln(nil, epoch), 0o600); err != nil {
+		return err
+	}
+	if err := os.Remove(filepath.Join(dir, droppedFile)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Epoch returns the restore epoch of the state, or that of a recovery if it is higher and
+// so has yet to be committed.
+func (r *Replica) Epoch() uint64 {
+	return max(r.recoveryEpoch, r.cfg.Machine.Root().Meta().GetRestoreEpoch())
+}
+
+// ListDropped returns the IDs of the servers that a recovery on this server dropped.
+func (r *Replica) ListDropped() []string {
+	return slices.DeleteFunc(slices.Clone(r.book.fenced), func(id string) bool { return !r.book.isFenced(raft.ServerID(id)) })
+}
+
+// MarkDropped records that the named server was recovered without this one, so that [Open]
+// fails from now on. It returns the error with which the process must exit.
+func (r *Replica) MarkDropped(by string) error {
+	r.Silence()
+	if err := fsutil.WriteFile(filepath.Join(r.cfg.DataDir, droppedFile), fmt.Appendln(nil, by), 0o600); err != nil {
+		r.cfg.Logger.Error("failed to record the removal; do not start this server again", "err", err)
+	}
+	return droppedError(r.cfg.DataDir, by)
+}
+
+func checkNotDropped(dir string) error {
+	by, err := os.ReadFile(filepath.Join(dir, droppedFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return droppedError(dir, strings.TrimSpace(string(by)))
+}
+
+func droppedError(dir, by string) error {
+	return errs.Errorf(codes.FailedPrecondition, "the cluster was recovered on %s without this server", by).
+		WithHint("to add it again, empty %s and start it with `join` in its configuration", dir)
+}

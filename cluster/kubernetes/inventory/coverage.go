@@ -1,0 +1,44 @@
+package inventory
+
+import (
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/klog/v2"
+
+	"trivet/cluster/catalog"
+)
+
+// A placement is the part of a pod template that the chart can set to choose nodes.
+type placement struct {
+	selector    []string // like object.labels
+	tolerations []corev1.Toleration
+}
+
+// admits reports whether the pods are meant to run on node. Kubernetes lets a DaemonSet
+// tolerate more, but only taints of nodes that are in trouble.
+func (p *placement) admits(node *object) bool {
+	lacksLabel := slices.ContainsFunc(p.selector, func(label string) bool { return !slices.Contains(node.nodeLabels, label) })
+	return !lacksLabel && !slices.ContainsFunc(node.taints, func(taint corev1.Taint) bool {
+		return taint.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(p.tolerations, func(t corev1.Toleration) bool {
+			return t.ToleratesTaint(klog.Logger{}, &taint, true)
+		})
+	})
+}
+
+// ListNodes returns the sorted names of the Kubernetes nodes on which a DaemonSet is meant
+// to run, and the number of the others. If the DaemonSet is missing, it lists all nodes.
+func (v *Inventory) ListNodes(namespace, daemonSet string) (selected []string, others int) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	ds := v.graph.objects[id{catalog.DaemonSet, namespace, daemonSet}]
+	for node := range v.graph.byKind[kindNode] {
+		if ds == nil || ds.placement == nil || ds.placement.admits(node) {
+			selected = append(selected, node.name)
+		} else {
+			others++
+		}
+	}
+	slices.Sort(selected)
+	return selected, others
+}
