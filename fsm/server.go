@@ -32,7 +32,7 @@ func (t *tx) initCluster(op *commandv1.InitCluster) *commandv1.Result {
 }
 
 func (t *tx) raiseEpoch(op *commandv1.RaiseEpoch) *commandv1.Result {
-	if role, _ := roleOf(t.cmd.GetIdentity()); role != roleServer {
+	if role, _ := RoleOf(t.cmd.GetIdentity()); role != roleServer {
 		return errorf(commandv1.Code_CODE_PERMISSION_DENIED, "only servers may raise the epoch")
 	}
 	if op.GetEpoch() <= t.work.meta.GetRestoreEpoch() {

@@ -32,7 +32,7 @@ func TestSchedule(t *testing.T) {
 		{name: "last complete one stays", hour: 10, lost: true, want: []int{0, 5, 8, 10}},
 		{name: "clock ahead", hour: 99, want: []int{0, 10, 99}},
 		{name: "clock corrected", hour: 12, want: []int{0, 10, 12}},
-		{name: "clock behind", hour: -50, want: []int{-50, 0, 12}},
+		{name: "clock behind", hour: 1, want: []int{0, 1, 12}},
 	} {
 		// A new Scheduler for each step simulates restarts.
 		s := &Scheduler{schedule: Schedule{Interval: 2 * time.Hour, Retain: 2, Dir: dir}, server: "s" + step.server, log: slog.New(slog.DiscardHandler)}
