@@ -32,11 +32,18 @@ import (
 func (f *fixture) wantNoWrite(what string, do func()) {
 	f.t.Helper()
 	server := f.Leader().Server
-	// Once the node's first report is in, an idle cluster writes nothing.
-	wait.Until(f.t, "the workload is known", func() bool { return server.Root().Len(fsm.TableWorkloads) > 0 })
-	before := server.Root().Revision()
+	before := server.Root()
+	changes := server.WatchFrom(before)
 	do()
-	if n := server.Root().Revision() - before; n > 0 {
+	after := changes.Next()
+	// A young cluster still writes by itself.
+	background := map[uint64]bool{}
+	for _, e := range after.Events {
+		if slices.Contains([]fsm.Table{fsm.TableKeys, fsm.TableServers, fsm.TableNodes, fsm.TableWorkloads}, e.Table) {
+			background[e.Revision] = true
+		}
+	}
+	if n := int(after.Root.Revision()-before.Revision()) - len(background); n > 0 {
 		f.t.Errorf("%s stored %d commands", what, n)
 	}
 }

@@ -48,6 +48,8 @@ func (s *Server) Replica() *replica.Replica     { return s.replica }
 func (s *Server) Root() *fsm.Root               { return s.machine.Root() }
 func (s *Server) State() *fsm.Snapshot          { return s.machine.Snapshot() }
 
+func (s *Server) WatchFrom(root *fsm.Root) *fsm.Cursor { return s.machine.WatchFrom(root) }
+
 func (s *Server) AcceptsDials(session string) bool { return len(s.view.DialServers(session)) > 0 }
 
 // StoredVoters returns the addresses in the Raft configuration by voter ID.

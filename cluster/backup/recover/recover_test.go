@@ -13,12 +13,14 @@ import (
 
 	"go.uber.org/goleak"
 
+	"trivet/cluster"
 	"trivet/cluster/backup/recover"
 	"trivet/cluster/consensus/replica"
 	"trivet/internal/auth/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
+	"trivet/test/kit/disktest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -116,4 +118,20 @@ func TestDirectoryWithoutStateIsRefused(t *testing.T) {
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {
 		t.Errorf("ReadDir() = %v, %v; want empty", entries, err)
 	}
+}
+
+func TestRecoverOnFullDisk(t *testing.T) {
+	disk, tmp := disktest.Mount(t, 64<<20), t.TempDir()
+	t.Setenv("TMPDIR", tmp)
+	dir := filepath.Join(disk, "data")
+	c := clustertest.Start(t, 1, func(c *cluster.Config) { c.DataDir = dir })
+	m := c.Leader()
+	c.Stop(m)
+	disktest.Fill(t, disk)
+	backup, err := recover.Recover(t.Context(), dir, []replica.Member{{ID: "self", Address: m.Address, Voter: true}}, time.Now())
+	if err != nil || filepath.Dir(backup) != tmp {
+		t.Fatalf("Recover() = %q, %v; want a backup in %s", backup, err, tmp)
+	}
+	c.Restart(m)
+	c.Leader()
 }

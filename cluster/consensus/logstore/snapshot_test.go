@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"trivet/internal/errs"
+	"trivet/test/kit/disktest"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 )
 
 func snapshotOf(index uint64) []byte {
@@ -213,28 +213,8 @@ func TestConcurrentSnapshots(t *testing.T) {
 	}
 }
 
-// tinyDisk mounts a file system of a few blocks.
-func tinyDisk(t *testing.T, size string) string {
-	t.Helper()
-	needs.Root(t)
-	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
-		if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
-			t.Skipf("mounting a small file system is not allowed here: %v", err)
-		}
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		// A failed Raft sink leaves a file open.
-		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
-			t.Error(err)
-		}
-	})
-	return dir
-}
-
 func TestSnapshotOnAFullDiskLeavesNothing(t *testing.T) {
-	dir := tinyDisk(t, "256k")
+	dir := disktest.Mount(t, 256<<10)
 	s := openSnapshots(t, dir)
 	if err := takeSnapshot(s, 1, snapshotOf(1)); err != nil {
 		t.Fatal(err)
@@ -263,7 +243,7 @@ func TestSnapshotOnAFullDiskLeavesNothing(t *testing.T) {
 }
 
 func TestLogOnAFullDiskRecovers(t *testing.T) {
-	dir := tinyDisk(t, "512k")
+	dir := disktest.Mount(t, 512<<10)
 	s := open(t, dir, nil)
 	data := make([]byte, 4096)
 	var last uint64

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -42,19 +43,16 @@ func (r *Replica) compactLoop() {
 	}
 }
 
-// compact deletes most of the applied entries, after a snapshot if they need one.
-func (r *Replica) compact(force bool) error {
-	latest := r.snapshots.Latest()
-	if force || latest == nil || latest.Index < r.cfg.Machine.Root().Position().Index {
-		if err := r.Snapshot(); err != nil {
-			return err
-		}
-		latest = r.snapshots.Latest()
+// compact takes a snapshot if there are new entries or force is set. Even if that fails, it
+// deletes most of the entries that the latest snapshot covers.
+func (r *Replica) compact(force bool) (err error) {
+	if latest := r.snapshots.Latest(); force || latest == nil || latest.Index < r.cfg.Machine.Root().Position().Index {
+		err = r.Snapshot()
 	}
-	if latest == nil {
-		return nil // nothing has been applied yet
+	if latest := r.snapshots.Latest(); latest != nil {
+		err = errors.Join(err, r.log.Trim(latest.Index))
 	}
-	return r.log.Trim(latest.Index)
+	return err
 }
 
 // noteStored wakes the goroutines that wait for entries from first on.
