@@ -103,7 +103,8 @@ func (l *Link) CanForward() bool {
 // CheckLeader is critical unless this server hears a leader and can reach it.
 func (l *Link) CheckLeader() Check {
 	c := Check{Name: "leader", Level: Critical}
-	switch _, address := l.Raft.Leader(); {
+	_, address := l.Raft.Leader()
+	switch {
 	case !HasLeader(l.Raft):
 		c.Message, c.Hint = "no contact with a leader", "a majority of the servers must be up and connected; run `trivet status`"
 	case l.BlockedLeader() != "":
