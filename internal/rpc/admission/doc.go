@@ -7,5 +7,5 @@
 //
 // A [Port] applies a Gate to a plaintext listener, and a [Rate] keeps a flood of requests
 // from using up a rate limit.
-// A [Quota] shares a resource among authenticated owners.
+// A [Quota] shares a resource among authenticated owners, and [Turns] the right to work.
 package admission

@@ -44,7 +44,7 @@ func NewGate(limit int) *Gate {
 // idempotent. Until then a later Admit may call evict, once, to close the connection.
 func (g *Gate) Admit(remote net.Addr, evict func()) (release func()) {
 	g.mu.Lock()
-	addr, free := sourceAddr(remote), 0
+	addr, free := Source(remote), 0
 	if host := hostAddr(remote); g.reserved[host] {
 		addr, free = host, reservedConns
 	}
@@ -114,8 +114,8 @@ func (g *Gate) remove(el *list.Element) *entry {
 	return e
 }
 
-// sourceAddr returns the IPv4 address or the IPv6 /64, which one host often owns.
-func sourceAddr(remote net.Addr) netip.Addr {
+// Source returns the IPv4 address of a peer or its IPv6 /64, which one host often owns.
+func Source(remote net.Addr) netip.Addr {
 	addr := hostAddr(remote)
 	if addr.Is6() {
 		return netip.PrefixFrom(addr, 64).Masked().Addr()

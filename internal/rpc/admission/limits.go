@@ -1,7 +1,9 @@
 package admission
 
 import (
+	"net"
 	"net/http"
+	"net/netip"
 	"time"
 )
 
@@ -16,10 +18,27 @@ const MaxHeaderBytes = 64 << 10
 // cannot stop during that wait, which is two minutes by default.
 const PrefaceTimeout = 10 * time.Second
 
-// NewAdminServer returns an HTTP server that bounds the size and duration of requests.
-// A response may take 10 seconds, the default scrape timeout of Prometheus.
+// An admin port starts at most one scrape and one other request in these intervals.
+const scrapeInterval, probeInterval = 100 * time.Millisecond, time.Millisecond
+
+// NewAdminServer returns an HTTP server that bounds the size, duration and rate of requests.
+// Source addresses take turns. A response may take 10 seconds, the default scrape timeout of
+// Prometheus.
 func NewAdminServer(handler http.Handler) *http.Server {
+	scrapes, probes := NewTurns[netip.Addr](1), NewTurns[netip.Addr](1)
+	paced := func(w http.ResponseWriter, r *http.Request) {
+		turns, interval := probes, probeInterval
+		if r.URL.Path == "/metrics" {
+			turns, interval = scrapes, scrapeInterval
+		}
+		remote, _ := netip.ParseAddrPort(r.RemoteAddr) // other kinds of address share a turn
+		if turns.Acquire(r.Context(), Source(net.TCPAddrFromAddrPort(remote))) != nil {
+			return // the caller has gone
+		}
+		time.AfterFunc(interval, turns.Release)
+		handler.ServeHTTP(w, r)
+	}
 	return &http.Server{
-		Handler: handler, ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: MaxHeaderBytes,
+		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: MaxHeaderBytes,
 	}
 }

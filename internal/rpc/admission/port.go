@@ -107,6 +107,9 @@ type conn struct {
 	protected bool // guarded by port.mu
 }
 
+// NetConn returns the underlying connection.
+func (c *conn) NetConn() net.Conn { return c.Conn }
+
 // Close implements net.Conn.
 func (c *conn) Close() error {
 	c.port.remove(c)

@@ -3,6 +3,7 @@ package admission
 import (
 	"context"
 	"hash/maphash"
+	"net/netip"
 	"sync"
 
 	"golang.org/x/time/rate"
@@ -45,5 +46,8 @@ func (r *Rate) Allow(key string) bool {
 
 // AllowSource is Allow for the source address of a gRPC handler's context.
 func (r *Rate) AllowSource(ctx context.Context) bool {
-	return r.Allow(sourceAddr(remoteAddr(ctx)).String())
+	return r.Allow(SourceOf(ctx).String())
 }
+
+// SourceOf is [Source] for the caller of a gRPC handler.
+func SourceOf(ctx context.Context) netip.Addr { return Source(remoteAddr(ctx)) }

@@ -1,0 +1,98 @@
+package admission
+
+import (
+	"context"
+	"sync"
+)
+
+// A RoundRobin is a queue that takes one item from each owner in turn, so that an owner's
+// backlog delays only its own items. The zero value is empty. It is not safe for concurrent use.
+type RoundRobin[Owner comparable, Item any] struct {
+	order  []Owner // those with items, next first
+	queues map[Owner][]Item
+	len    int
+}
+
+// Len returns the number of items.
+func (r *RoundRobin[Owner, Item]) Len() int { return r.len }
+
+// Push appends an item to those of owner.
+func (r *RoundRobin[Owner, Item]) Push(owner Owner, item Item) {
+	if r.queues == nil {
+		r.queues = make(map[Owner][]Item)
+	}
+	if len(r.queues[owner]) == 0 {
+		r.order = append(r.order, owner)
+	}
+	r.queues[owner] = append(r.queues[owner], item)
+	r.len++
+}
+
+// Pop removes the oldest item of the next owner. The queue must not be empty.
+func (r *RoundRobin[Owner, Item]) Pop() Item {
+	owner := r.order[0]
+	queue := r.queues[owner]
+	r.order = r.order[1:]
+	r.len--
+	if len(queue) == 1 {
+		delete(r.queues, owner)
+	} else {
+		r.queues[owner], r.order = queue[1:], append(r.order, owner)
+	}
+	return queue[0]
+}
+
+// Turns is a semaphore that serves its waiting owners in turn. It is safe for concurrent use.
+type Turns[Owner comparable] struct {
+	mu      sync.Mutex
+	free    int                        // guarded by mu
+	waiting RoundRobin[Owner, *waiter] // guarded by mu
+}
+
+type waiter struct {
+	granted chan struct{}
+	gone    bool // guarded by Turns.mu
+}
+
+// NewTurns returns a semaphore with n slots.
+func NewTurns[Owner comparable](n int) *Turns[Owner] { return &Turns[Owner]{free: n} }
+
+// Acquire waits for a slot, which the caller must Release. It fails only if ctx is done.
+func (t *Turns[Owner]) Acquire(ctx context.Context, owner Owner) error {
+	t.mu.Lock()
+	if t.free > 0 {
+		t.free--
+		t.mu.Unlock()
+		return nil
+	}
+	w := &waiter{granted: make(chan struct{})}
+	t.waiting.Push(owner, w)
+	t.mu.Unlock()
+	select {
+	case <-w.granted:
+		return nil
+	case <-ctx.Done():
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	select {
+	case <-w.granted:
+		return nil
+	default:
+		w.gone = true
+		return ctx.Err()
+	}
+}
+
+// Release passes a slot to the next waiter, or frees it.
+func (t *Turns[Owner]) Release() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for t.waiting.Len() > 0 {
+		if w := t.waiting.Pop(); !w.gone {
+			close(w.granted)
+			return
+		}
+	}
+	t.free++
+}

@@ -1,0 +1,55 @@
+package admission
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestTurnsServeOwnersInTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turns, served := NewTurns[string](0), make(chan string, 10)
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		if turns.Acquire(canceled, "gone") == nil {
+			t.Fatal("acquired a slot that does not exist")
+		}
+		for owner := range strings.SplitSeq("aaabbc", "") {
+			go func() {
+				if turns.Acquire(t.Context(), owner) == nil {
+					served <- owner
+					turns.Release()
+				}
+			}()
+			synctest.Wait()
+		}
+		turns.Release()
+		if got := <-served + <-served + <-served + <-served + <-served + <-served; got != "abcaba" {
+			t.Errorf("order = %s, want abcaba", got)
+		}
+	})
+}
+
+func TestScrapeFloodDelaysOnlyItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := NewAdminServer(http.NotFoundHandler())
+		get := func(remote, path string) time.Duration {
+			req, start := httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil), time.Now()
+			req.RemoteAddr = remote
+			server.Handler.ServeHTTP(httptest.NewRecorder(), req)
+			return time.Since(start)
+		}
+		for range 100 {
+			go get("10.0.0.1:1", "/metrics")
+		}
+		synctest.Wait()
+		probe, other, own := get("10.0.0.1:1", "/livez"), get("10.0.0.2:1", "/metrics"), get("10.0.0.1:1", "/metrics")
+		if probe > 0 || other > 2*scrapeInterval || own < 90*scrapeInterval {
+			t.Errorf("a probe waited %s, another address %s and the flood's %s", probe, other, own)
+		}
+	})
+}
