@@ -32,7 +32,7 @@ import (
 // apiVersions has the kinds that a server requires of the API server.
 var apiVersions = map[string]string{
 	"Pod": "v1", "Service": "v1", "Node": "v1", "Job": "batch/v1", "CronJob": "batch/v1",
-	"Deployment": "apps/v1", "ReplicaSet": "apps/v1", "StatefulSet": "apps/v1", "DaemonSet": "apps/v1",
+	"Deployment": "apps/v1", "ReplicaSet": "apps/v1", "StatefulSet": "apps/v1", "DaemonSet": "apps/v1", "EndpointSlice": "discovery.k8s.io/v1",
 }
 
 // A kubeFixture is a server whose API server has only the objects that the test puts there.

@@ -47,6 +47,9 @@ type Authority interface {
 	// selector, or endpoints besides those that it selects.
 	// One that cannot be parsed is the zero Addr.
 	EndpointsOf(addr netip.AddrPort) []netip.Addr
+	// IsPrivileged reports whether a connection from addr can be from a pod that has control
+	// of node, by the host's process namespace or a privileged container.
+	IsPrivileged(node string, addr netip.Addr) bool
 	// Declared returns the containers of a pod that have not been created or, if pod is nil,
 	// those of the workload's template. The result may hold secrets, and belongs to the caller.
 	Declared(workload *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer

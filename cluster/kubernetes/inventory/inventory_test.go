@@ -218,6 +218,38 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
+// An EndpointSlice can lead any Service into another namespace.
+func TestServicesWaitForEndpointSlices(t *testing.T) {
+	fx := newFixture(t)
+	fx.put("Service", "web", "", "spec: {selector: {app: web}, clusterIPs: [10.96.0.6], ports: [{port: 80}]}")
+	fx.inv.loaded.Delete(kindEndpointSlice)
+	fx.inv.setProblem(kindEndpointSlice, errors.New("watch failed"))
+	fx.expect("owners", fx.inv.OwnersOf(netip.MustParseAddrPort("10.96.0.6:80")), "[]")
+	fx.expect("readiness", fx.inv.Ready(t.Context()), "watch failed")
+}
+
+func TestIsPrivileged(t *testing.T) {
+	fx := newFixture(t)
+	put := func(name, spec, ip string) {
+		fx.put("Pod", name, "", "spec: {"+spec+"}, status: {podIPs: [{ip: "+ip+"}]}")
+	}
+	put("agent", "nodeName: a, containers: [{name: c, securityContext: {privileged: true}}]", "10.244.0.2")
+	put("host-agent", "nodeName: b, hostPID: true, hostNetwork: true", "192.168.0.2")
+	put("tenant", "nodeName: b", "10.244.1.7")
+	for _, tt := range []struct{ node, addr, want string }{
+		{"a", "10.244.0.2", "true"},
+		{"a", "10.244.0.1", "false"},
+		{"b", "10.244.0.2", "false"},
+		{"b", "192.168.0.2", "true"},
+		{"b", "10.244.1.1", "true"}, // the node's bridge
+		{"b", "10.244.1.7", "false"},
+		{"b", "127.0.0.1", "false"},
+		{"c", "10.244.1.1", "false"},
+	} {
+		fx.expect(tt.addr+" for node "+tt.node, fx.inv.IsPrivileged(tt.node, netip.MustParseAddr(tt.addr)), tt.want)
+	}
+}
+
 func TestServiceWithoutSelector(t *testing.T) {
 	fx := newFixture(t)
 	fx.put("Pod", "a", "", running("10.244.0.2", ""))

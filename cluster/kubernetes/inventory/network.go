@@ -78,6 +78,8 @@ func (v *Inventory) OwnersOf(addr netip.AddrPort) []catalog.Placement {
 	for o := range v.graph.byIP[addr.Addr().Unmap()] {
 		switch {
 		case o.pod != nil:
+		case addr.Port() != 0 && !v.loaded.Has(kindEndpointSlice):
+			// Where the Service leads is not known yet.
 		case addr.Port() == 0, !v.graph.hasCustomEndpoints(o) && o.declares(addr.Port()):
 			key := catalog.Key{Namespace: o.namespace}
 			if backends := v.graph.backendsOf(o); len(backends) == 1 {
@@ -103,6 +105,22 @@ func (v *Inventory) EndpointsOf(addr netip.AddrPort) (ips []netip.Addr) {
 		}
 	}
 	return ips
+}
+
+// IsPrivileged implements [catalog.Authority].
+func (v *Inventory) IsPrivileged(node string, addr netip.Addr) bool {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	// A host-network pod may reach a server through a bridge or a tunnel, whose address no API
+	// object has. A port-forward arrives from loopback.
+	mayBeHost := addr.IsGlobalUnicast() && len(v.graph.byIP[addr]) == 0
+	for o := range v.graph.byNode[node] {
+		isOwn := slices.Contains(o.pod.GetIps(), addr.String())
+		if o.privileged && (isOwn || (o.pod.GetHostNetwork() && mayBeHost)) {
+			return true
+		}
+	}
+	return false
 }
 
 func (v *Inventory) podsAtLocked(ip netip.Addr) (out []catalog.Placement) {

@@ -46,6 +46,8 @@ type object struct {
 	pod        *commandv1.Pod
 	desired    int32
 	state      commandv1.WorkloadState
+	// privileged marks a pod that has control of its node.
+	privileged bool
 	// defaultContainer is the value of kubectl's annotation.
 	defaultContainer string
 	// declared has the containers of a template, or those of a pod that have not been created.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/utils/ptr"
 
 	"trivet/cluster/catalog"
 	"trivet/internal/kube"
@@ -38,6 +39,9 @@ func (o *object) setPod(p *corev1.Pod) {
 		ports, _ := parseRoutedPorts(p)
 		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
 	}
+	o.privileged = p.Spec.HostPID || slices.ContainsFunc(p.Spec.Containers, func(c corev1.Container) bool {
+		return c.SecurityContext != nil && ptr.Deref(c.SecurityContext.Privileged, false)
+	})
 	if hash := p.Annotations[corev1.MirrorPodAnnotationKey]; staticPodUID.MatchString(hash) {
 		o.pod.Uid = hash
 	}

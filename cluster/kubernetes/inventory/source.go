@@ -50,7 +50,7 @@ var sources = []source{
 	{catalog.Job, batchv1.SchemeGroupVersion.WithResource("jobs"), false},
 	{catalog.CronJob, batchv1.SchemeGroupVersion.WithResource("cronjobs"), false},
 	{kindNode, kube.Nodes, false},
-	{kindEndpointSlice, discoveryv1.SchemeGroupVersion.WithResource("endpointslices"), true},
+	{kindEndpointSlice, discoveryv1.SchemeGroupVersion.WithResource("endpointslices"), false},
 	{kindIngress, networkingv1.SchemeGroupVersion.WithResource("ingresses"), true},
 	{kindServiceCIDR, networkingv1.SchemeGroupVersion.WithResource("servicecidrs"), true},
 	{catalog.Rollout, kube.Resource{Group: "argoproj.io", Version: "v1alpha1", Resource: "rollouts"}, true},
