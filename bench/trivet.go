@@ -52,8 +52,8 @@ func newTrivet(o trivetOptions) (*trivetStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	// One identity simulates many clients, so disable the per-identity limits.
-	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: limits.Config{Connections: -1, CallsPerSecond: -1, Watches: -1}}
+	// One identity simulates many clients, so disable the per-tenant limits.
+	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: limits.Config{MemoryMiB: -1, CallsPerSecond: -1, Watches: -1}}
 	t := &trivetStore{
 		store:   store{dialect: trivetDialect{}, name: cmp.Or(o.name, "trivet"), desc: "mutual TLS everywhere, log synced to disk", topo: topo},
 		cluster: &launch.Cluster{Exe: o.exe, Dir: o.dir, Defaults: defaults},

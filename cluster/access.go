@@ -7,6 +7,7 @@ import (
 	"trivet/cluster/health/metrics"
 	"trivet/cluster/kubernetes/login"
 	"trivet/cluster/kubernetes/rbac"
+	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -31,13 +32,18 @@ func (s *Server) requireGrant(ctx context.Context, namespace string) error {
 	return s.access.RequireAny(ctx, grants.Caller(ctx), namespace)
 }
 
+// hasGrant may be handed out before wireAccess has run.
+func (s *Server) hasGrant(id pki.ID, user kube.User) bool {
+	return s.access.HasGrant(grants.Subject{Identity: id.String(), User: user})
+}
+
 // wireLogin lets Kubernetes users log in. It returns the source of their permissions.
 func (s *Server) wireLogin(svc *services) *rbac.Reviewer {
 	client := s.cfg.Kubernetes.Client
 	reviewer := rbac.New(client)
 	signer := login.New(login.Config{
 		Client: client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: svc.authority.IssueLogin,
-		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
+		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"), HasGrant: s.hasGrant,
 		Audit: func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error {
 			// A login is no RPC, so the engine cannot tell who asks.
 			switch err := s.access.RequireAny(ctx, grants.Subject{Identity: identity, User: user}, ""); {

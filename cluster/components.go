@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"trivet/cluster/auth/identity"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
@@ -35,9 +37,13 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 	if err := cfg.Source.LoadRevocations(cfg.DataDir); err != nil {
 		return nil, err
 	}
+	s.limiter = limits.New(cfg.Quotas, limits.Callers{
+		HasGrant:  s.hasGrant,
+		IsRevoked: func(chain []*x509.Certificate) bool { return s.verifier.Check(chain) != nil },
+	})
 	s.ports, err = listener.Open(listener.Config{
 		Main: cfg.Listen, Listener: cfg.Listener, Compat: cfg.Compat.Listen, Admin: cfg.Admin,
-		Source: cfg.Source, Quotas: cfg.Quotas, VerifyServer: s.denyList.Verify, Logger: s.log,
+		Source: cfg.Source, Quotas: cfg.Quotas, Limiter: s.limiter, VerifyServer: s.denyList.Verify, Logger: s.log,
 	})
 	if err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ type ConfigFile struct {
 	Snapshot       SnapshotConfig       `json:"snapshot,omitzero" doc:"Raft log compaction."`
 	Backups        backupsConfig        `json:"backups,omitzero" doc:"Scheduled snapshots of the state and the module bundles."`
 	DrainTimeout   config.Duration      `json:"drainTimeout,omitzero" doc:"Maximum wait for open streams at shutdown. Defaults to 5s."`
-	Limits         limits.Config        `json:"limits,omitzero" doc:"Per-identity limits on this server. 0 selects the default and -1 is unlimited."`
+	Limits         limits.Config        `json:"limits,omitzero" doc:"Limits on the callers of this server. 0 selects the default and -1 is unlimited."`
 	Compat         Compat               `json:"compat,omitzero" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
 	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for the stock Tricorder agents that compat.modules accepts."`
 	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API for queue consumers: /consume-here and /intercept-info."`

@@ -40,7 +40,7 @@ type moduleAgents struct {
 	processes *processapi.Service
 }
 
-func (m *moduleAgents) register(g *grpc.Server) {
+func (m *moduleAgents) register(g grpc.ServiceRegistrar) {
 	deployersvc.RegisterModuleDeployerServer(g, m.deployer)
 	deployersvc.RegisterProcessCollectorServer(g, m.processes)
 }

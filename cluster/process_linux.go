@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"context"
+	"os"
 	"runtime"
+	"runtime/debug"
 	"syscall"
 	"time"
 
@@ -32,6 +34,9 @@ func setTimerSlack() error {
 func RunProcess(ctx context.Context, cfg Config) error {
 	if err := setTimerSlack(); err != nil {
 		cfg.Logger.Debug("failed to set timer slack", "err", err)
+	}
+	if limit := cgroupMemoryLimit(os.DirFS("/")); os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(limit / 100 * heapPercent)
 	}
 	srv, err := Start(cfg)
 	if err != nil {

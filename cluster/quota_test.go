@@ -4,20 +4,17 @@ import (
 	"context"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/cluster"
 	"trivet/cluster/auth/limits"
 	"trivet/internal/auth/pki"
-	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
 )
 
-func TestPerIdentityQuotas(t *testing.T) {
-	c := clustertest.Start(t, 1, func(cfg *cluster.Config) { cfg.Quotas = limits.Config{Watches: 2, Connections: 3} })
+func TestWatchesOfATenantAreBounded(t *testing.T) {
+	c := clustertest.Start(t, 1, func(cfg *cluster.Config) { cfg.Quotas = limits.Config{Watches: 2} })
 	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
 	watch := func(target string) error {
@@ -37,11 +34,7 @@ func TestPerIdentityQuotas(t *testing.T) {
 	if err := watch("vera"); !errtest.Is(err, "RESOURCE_EXHAUSTED: open watches") {
 		t.Errorf("third watch: %v", err)
 	}
-	// Each call opened a connection, so vera is now at that limit too.
-	if err := watch("vera"); errs.Code(err) != codes.ResourceExhausted {
-		t.Errorf("fourth connection: %v", err)
-	}
 	if err := watch("victor"); err != nil {
-		t.Errorf("watch by another identity: %v", err)
+		t.Errorf("watch by another tenant: %v", err)
 	}
 }

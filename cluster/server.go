@@ -12,6 +12,7 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/blobs"
 	"trivet/cluster/catalog"
@@ -44,6 +45,7 @@ type Server struct {
 	machine  *fsm.Machine
 	denyList identity.DenyList
 	verifier *identity.Verifier
+	limiter  *limits.Limiter
 	ports    *listener.Ports
 	sealer   *identity.Sealer
 	pool     *peers.Pool
@@ -125,6 +127,9 @@ func (s *Server) Checks() []health.Check { return s.health.Checks() }
 
 // Ports returns the server's listeners, for inspection.
 func (s *Server) Ports() *listener.Ports { return s.ports }
+
+// Limiter returns the accounts of the server's callers, for inspection.
+func (s *Server) Limiter() *limits.Limiter { return s.limiter }
 
 // Run blocks until ctx is done or a fatal error occurs, then shuts the server down.
 func (s *Server) Run(ctx context.Context) error {

@@ -19,7 +19,6 @@ import (
 	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/integrity"
@@ -49,7 +48,6 @@ type services struct {
 	authority *identity.Authority
 	guard     *roles.Guard
 	access    *grants.Authorizer
-	limiter   *limits.Limiter
 	exchange  *rendezvous.Exchange
 	outbound  *compat.Dialer
 	dns       *dns.Broker
@@ -67,7 +65,6 @@ func (s *Server) wireServices() (err error) {
 	cfg := s.cfg
 	svc := &services{
 		guard:    &roles.Guard{Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux, Logger: s.log},
-		limiter:  limits.New(cfg.Quotas),
 		outbound: &compat.Dialer{Idle: cfg.TunnelIdle},
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
@@ -111,7 +108,7 @@ func (s *Server) wireServices() (err error) {
 	})
 	s.relay = relay.New(relay.Config{
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,
-		MaxStreams: cfg.Quotas.Tunnels, Overloaded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
+		Limiter: s.limiter, Overloaded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
 	})
 	svc.diagnosis = diagnosis.New(diagnosis.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
@@ -125,7 +122,7 @@ func (s *Server) wireServices() (err error) {
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), s.replica.Collector(),
 		metrics.Raft(s.replica, s.engine), metrics.State(s.machine, s.monitor), metrics.Membership(s.dir, s.watch),
 		metrics.Health(s.health), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
-		metrics.Admission(s.ports, svc.guard, svc.limiter), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
+		metrics.Admission(s.ports, svc.guard, s.limiter), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns), metrics.Findings(svc.diagnosis),
 		metrics.Audit(s.machine.Root),
 	)
@@ -134,7 +131,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, svc.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
+	s.tasks = append(s.tasks, s.limiter.Run, svc.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
 	return nil
 }
 
@@ -181,14 +178,16 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Core: s.engine, Sessions: svc.sessions, Registry: s.registry, Tickets: carriers.SessionTickets,
 		NodeConnected: s.isNodeConnected, Stopping: s.stopping,
 	})
-	registerUpstream := func(g *grpc.Server) {
+	registerUpstream := func(g grpc.ServiceRegistrar) {
 		managersvc.RegisterManagerServer(g, svc.manager)
 		s.moduleAgents.register(g)
 	}
-	registerEnrollment := func(g *grpc.Server) { operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(svc.authority, svc.guard)) }
+	registerEnrollment := func(g grpc.ServiceRegistrar) {
+		operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(svc.authority, svc.guard))
+	}
 
 	h := listener.Handlers{
-		Main: func(g *grpc.Server) {
+		Main: func(g grpc.ServiceRegistrar) {
 			registerUpstream(g)
 			registerEnrollment(g)
 			operatorsvc.RegisterOperatorServer(g, operator)
@@ -205,7 +204,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Guard:    svc.guard,
 		Access:   svc.access,
 		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},
-		Limiter:  svc.limiter,
+		Limiter:  s.limiter,
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
 		Members:  s.describeMembers,

@@ -65,8 +65,9 @@ func TestStockClientsAreBoundedTogether(t *testing.T) {
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "root"))
 	_, err := op.SetLimits(f.ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{SessionsPerIdentity: 1}})
 	must(t, err)
-	m := managersvc.NewManagerClient(f.compatConn(0))
+	var m managersvc.ManagerClient
 	arrive := func(i int) (*manager.SessionInfo, error) {
+		m = managersvc.NewManagerClient(f.compatConn(0))
 		return m.ArriveAsClient(f.ctx, &manager.ClientInfo{Name: fmt.Sprint(i), InstallId: "i", Product: "telepresence", Version: "2.22.4", Namespace: "default"})
 	}
 	for i := range 64 {
@@ -77,10 +78,13 @@ func TestStockClientsAreBoundedTogether(t *testing.T) {
 	}
 	_, err = arrive(64)
 	wantCode(t, "one more session", err, codes.ResourceExhausted, "the compat port has reached its limit of 64 sessions")
+	// Callers without a session share the limits of their address.
 	watch, err := m.WatchClusterInfo(f.ctx, new(manager.SessionInfo))
+	receive(t, watch, err)
+	watch, err = managersvc.NewManagerClient(f.compatConn(0)).WatchClusterInfo(f.ctx, new(manager.SessionInfo))
 	must(t, err)
 	_, err = watch.Recv()
-	wantCode(t, "one more watch", err, codes.ResourceExhausted, "on the compat port reached the limit of 64 open watches")
+	wantCode(t, "one more watch", err, codes.ResourceExhausted, "address 127.0.0.1 reached the limit of 1 open watches")
 	f.arriveClient(f.manager(0, pki.RoleClient, "alice"), "alice")
 }
 

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
@@ -29,7 +30,6 @@ import (
 
 // Limits of the main and compat ports.
 const (
-	maxMessageBytes       = 4 << 20
 	maxStreams            = 10_000
 	minPingInterval       = 500 * time.Millisecond
 	compatMinPingInterval = time.Second
@@ -61,7 +61,7 @@ type Interceptor interface {
 type Handlers struct {
 	// Main, Compat and Enroll register the services of each endpoint. They may be
 	// called more than once.
-	Main, Compat, Enroll func(*grpc.Server)
+	Main, Compat, Enroll func(grpc.ServiceRegistrar)
 
 	// Metrics runs first, so that it counts rejected RPCs too.
 	Metrics Interceptor
@@ -70,7 +70,7 @@ type Handlers struct {
 	// Access applies namespace grants and RBAC on both ports.
 	Access  Interceptor
 	Gate    Gate
-	Limiter Interceptor
+	Limiter *limits.Limiter
 	// Revision returns the revision of the local state.
 	Revision func() uint64
 	// Members returns the servers as ID@HOST:PORT, and whether callers should avoid this one.
@@ -97,16 +97,16 @@ func (h Handlers) newMainServer() *grpc.Server {
 	healthpb.RegisterHealthServer(g, memberHealth{health.NewServer(), h.Members, h.AccessHeaders})
 	// Only this endpoint offers reflection, as the others accept anonymous callers.
 	reflection.Register(g)
-	return g
+	return g.Server
 }
 
 func (h Handlers) newCompatServer(port *admission.Port, tricorder grpc.StreamServerInterceptor) *grpc.Server {
 	g := h.newAPIServer(insecure.NewCredentials(), streamsThrough{h.CompatGuard, tricorder}, compatMinPingInterval,
-		append(protectCallers(port), grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
+		append(protectCallers(port),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout, MaxConnectionIdle: compatMaxIdle}))...)
 	h.Compat(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
-	return g
+	return g.Server
 }
 
 // streamsThrough passes the streams that an Interceptor admits through another interceptor.
@@ -119,16 +119,11 @@ func (s streamsThrough) Stream(srv any, stream grpc.ServerStream, info *grpc.Str
 	return s.Interceptor.Stream(srv, stream, info, func(srv any, stream grpc.ServerStream) error { return s.inner(srv, stream, info, next) })
 }
 
-func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration, extra ...grpc.ServerOption) *grpc.Server {
+func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration, extra ...grpc.ServerOption) limits.Server {
 	options := []grpc.ServerOption{
-		grpc.Creds(creds),
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary, h.Access.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream, h.Access.Stream),
-		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
-		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: compat.Codec{}}),
-		grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
-		grpc.ConnectionTimeout(admission.PrefaceTimeout),
 		// Dynamic windows cost a ping and its response for almost every small request.
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.NumStreamWorkers(streamWorkers),
@@ -136,7 +131,8 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 	}
-	return grpc.NewServer(append(options, extra...)...)
+	// Tunnel frames and shared watch snapshots bypass protobuf encoding.
+	return h.Limiter.NewServer(creds, encoded.Codec{CodecV2: compat.Codec{}}, append(options, extra...)...)
 }
 
 // setRevisionHeader reports the revision that a response reflects, so the caller
@@ -149,20 +145,17 @@ func (h Handlers) setRevisionHeader(ctx context.Context, req any, _ *grpc.UnaryS
 }
 
 func (h Handlers) newEnrollServer() *grpc.Server {
-	g := grpc.NewServer(
-		grpc.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
+	g := h.Limiter.NewServer(portmux.CredentialsFor(pki.ALPNEnroll), compat.Codec{},
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, h.Guard.Stream),
 		grpc.MaxRecvMsgSize(enrollMaxMessageBytes),
-		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
-		grpc.ConnectionTimeout(admission.PrefaceTimeout),
 		grpc.MaxConcurrentStreams(enrollMaxStreams),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: enrollMaxIdle, MaxConnectionAge: enrollMaxAge, MaxConnectionAgeGrace: enrollGrace,
 		}),
 	)
 	h.Enroll(g)
-	return g
+	return g.Server
 }
 
 func (h Handlers) newAdminServer() *http.Server {

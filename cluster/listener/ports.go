@@ -10,7 +10,6 @@ package listener
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -34,9 +33,6 @@ import (
 )
 
 const (
-	// maxRevokedConns limits the connections of one identity's revoked certificates,
-	// which are admitted only to learn of the revocation.
-	maxRevokedConns = 64
 	// compatFactor scales the limit on unauthenticated connections for the compat port,
 	// where they are long-lived.
 	compatFactor = 2
@@ -55,6 +51,7 @@ type Config struct {
 	Listener net.Listener
 	Source   *pki.Source
 	Quotas   limits.Config
+	Limiter  *limits.Limiter
 	// VerifyServer authorizes Raft and death watch connections, which bypass the
 	// gRPC interceptors.
 	VerifyServer func(pki.ID) error
@@ -104,7 +101,7 @@ func Open(cfg Config) (*Ports, error) {
 		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
 	}), portmux.Options{
-		MaxPending: maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Identify: p.connectionQuota, Expires: roles.Expires,
+		MaxPending: maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
 		OnReject: func(r portmux.Rejection) {
 			cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
 		},
@@ -124,22 +121,6 @@ func Open(cfg Config) (*Ports, error) {
 		}
 	}
 	return p, nil
-}
-
-// connectionQuota returns the name that a connection is counted under and the
-// limit for that name, or 0 for none.
-func (p *Ports) connectionQuota(state tls.ConnectionState) (name string, limit int) {
-	id, err := pki.PeerID(state)
-	switch {
-	case err != nil:
-		return "no identity", maxRevokedConns
-	case p.cfg.Source.Revocations().Check(state.PeerCertificates) != nil:
-		// A stolen key must not use up the quota of its successor.
-		return "revoked " + id.String(), maxRevokedConns
-	case id.Role == pki.RoleServer:
-		return id.String(), 0
-	}
-	return id.String(), max(p.cfg.Quotas.Connections, 0)
 }
 
 // Crowded reports whether the main port is close to its connection limit.

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
 	"trivet/test/kit/needs"
@@ -49,6 +50,7 @@ func runChild() int {
 		}
 		r := New(Config{
 			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: presence.NewRegistry(),
+			Limiter:    limits.New(limits.Config{}, limits.Callers{}),
 			LocateNode: func(string) []Server { return nil }, Denied: func(string) bool { return false },
 			Logger: slog.New(slog.DiscardHandler),
 		})

@@ -16,6 +16,7 @@
 //
 // # Limits
 //
-// Idle connections per node and pipes are bounded. The relay rejects connections at
+// Idle connections per node and pipes are bounded. A stream and its kernel buffers are
+// charged to the client's tenant, and reset if they exceed its budget. The relay rejects connections at
 // 80% of the file descriptor limit, which leaves room for Raft and the API.
 package relay

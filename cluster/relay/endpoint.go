@@ -60,6 +60,13 @@ func newEndpoint(conn net.Conn) (*endpoint, error) {
 	return &endpoint{conn: conn, tcp: tcp, raw: raw}, nil
 }
 
+// protect tells the listener that the connection is no longer a stranger's, to be evicted.
+func (e *endpoint) protect() {
+	if c, ok := e.conn.(interface{ Authenticated() }); ok {
+		c.Authenticated()
+	}
+}
+
 // nearDescriptorLimit reports whether the process is running out of file
 // descriptors. The kernel assigns the lowest free number, so a new socket's number
 // approximates the count in use.

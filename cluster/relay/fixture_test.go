@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
 	"trivet/test/kit/needs"
@@ -54,6 +55,7 @@ func newFixture(t testing.TB, id string, opts ...func(*Config)) *fixture {
 	fx.others.Store(new([]Server))
 	cfg := Config{
 		Self: id, Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: fx.reg, Logger: slog.New(slog.DiscardHandler),
+		Limiter:    limits.New(limits.Config{CallsPerSecond: -1}, limits.Callers{}),
 		LocateNode: func(string) []Server { return *fx.others.Load() },
 		Denied:     func(id string) bool { _, ok := fx.denied.Load(id); return ok },
 	}

@@ -9,8 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/retry"
 )
 
 const (
@@ -18,6 +20,8 @@ const (
 	preambleTimeout = 15 * time.Second
 	// hopTimeout bounds dialing another server and reading its status.
 	hopTimeout = 3 * time.Second
+	// refusalDelay keeps a client at its limit from connecting in a tight loop.
+	refusalDelay = 500 * time.Millisecond
 	// lingerTime and lingerBytes bound the draining of a rejected connection.
 	lingerTime  = time.Second
 	lingerBytes = 64 << 10
@@ -38,8 +42,8 @@ type Config struct {
 	LocateNode func(node string) []Server
 	// Denied reports whether identity is on the deny list.
 	Denied func(identity string) bool
-	// MaxStreams limits the streams per client. Zero means no limit.
-	MaxStreams int
+	// Limiter charges each stream to the tenant of its client.
+	Limiter *limits.Limiter
 	// Overloaded, if set, reports whether the server has too many connections to
 	// accept more.
 	Overloaded func() bool
@@ -59,7 +63,6 @@ type Relay struct {
 	draining bool                  // guarded by mu
 	nodes    map[string]*idleQueue // guarded by mu; by node name
 	streams  map[*stream]struct{}  // guarded by mu
-	clients  map[string]int        // guarded by mu; stream count by client identity
 	// drained is closed when draining is set and no stream is left.
 	drained chan struct{}
 }
@@ -69,7 +72,7 @@ func New(cfg Config) *Relay {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Relay{
 		cfg: cfg, ctx: ctx, cancel: cancel, nodes: make(map[string]*idleQueue),
-		streams: make(map[*stream]struct{}), clients: make(map[string]int), drained: make(chan struct{}),
+		streams: make(map[*stream]struct{}), drained: make(chan struct{}),
 	}
 }
 
@@ -92,10 +95,8 @@ func (r *Relay) Serve(conn net.Conn) {
 		r.reject(e, status, reason)
 		return
 	}
-	if c, ok := conn.(interface{ Authenticated() }); ok {
-		c.Authenticated()
-	}
 	if claims.Use == ticket.Offer {
+		e.protect()
 		r.serveNode(e, claims)
 		return
 	}
@@ -139,16 +140,21 @@ func (r *Relay) reject(e *endpoint, status ticket.Status, reason refusal) {
 // serveClient joins a client to the requested node and returns when the stream
 // ends.
 func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
-	if r.atStreamLimit(claims.Subject) {
+	holding, err := r.cfg.Limiter.HoldRelay(claims.Subject)
+	if err != nil {
+		_ = retry.Sleep(r.ctx, refusalDelay) // a relay that stops does not wait
 		r.reject(e, ticket.Overloaded, refusedStreamLimit)
 		return
 	}
+	defer holding.Release()
+	e.protect()
+	holding.Wait()
 	for c := r.popIdle(claims.Node); c != nil; c = r.popIdle(claims.Node) {
 		if c.endpoint.writeStatus(ticket.Joined) != nil {
 			c.endpoint.reset()
 			continue
 		}
-		r.join(e, c.endpoint, claims.Subject, c.subject)
+		r.join(&stream{client: e, node: c.endpoint, clientID: claims.Subject, nodeID: c.subject}, holding)
 		return
 	}
 	if claims.Use == ticket.Hop {
@@ -160,7 +166,7 @@ func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
 		r.reject(e, status, refusedNoNode)
 		return
 	}
-	r.join(e, other, claims.Subject, "")
+	r.join(&stream{client: e, node: other, clientID: claims.Subject}, holding)
 }
 
 // forward connects to the node through another server.
@@ -203,13 +209,6 @@ func (r *Relay) dialHop(s Server, claims ticket.RelayTicket) (*endpoint, error) 
 		_ = conn.Close()
 	}
 	return e, err
-}
-
-// atStreamLimit reports whether client has reached MaxStreams.
-func (r *Relay) atStreamLimit(client string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.cfg.MaxStreams > 0 && r.clients[client] >= r.cfg.MaxStreams
 }
 
 func (r *Relay) isDraining() bool {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/cluster/auth/limits"
 	"trivet/internal/auth/ticket"
 )
 
@@ -18,8 +19,9 @@ type stream struct {
 
 // join notifies the client, copies data until both directions end, and closes both
 // connections.
-func (r *Relay) join(client, node *endpoint, clientID, nodeID string) {
-	s := &stream{client: client, node: node, clientID: clientID, nodeID: nodeID}
+func (r *Relay) join(s *stream, holding *limits.Holding) {
+	client, node := s.client, s.node
+	defer holding.Attach(s.reset, client.raw, node.raw)()
 	if !r.addStream(s) {
 		node.reset()
 		r.reject(client, ticket.Draining, refusedDraining)
@@ -30,7 +32,7 @@ func (r *Relay) join(client, node *endpoint, clientID, nodeID string) {
 		s.reset()
 		return
 	}
-	if nodeID == "" {
+	if s.nodeID == "" {
 		r.count.hops.Add(1)
 	} else {
 		r.count.local.Add(1)
@@ -67,7 +69,6 @@ func (r *Relay) addStream(s *stream) bool {
 		return false
 	}
 	r.streams[s] = struct{}{}
-	r.clients[s.clientID]++
 	return true
 }
 
@@ -75,10 +76,6 @@ func (r *Relay) removeStream(s *stream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.streams, s)
-	r.clients[s.clientID]--
-	if r.clients[s.clientID] == 0 {
-		delete(r.clients, s.clientID)
-	}
 	if r.draining && len(r.streams) == 0 {
 		close(r.drained)
 	}

@@ -53,7 +53,7 @@ func New(cfg Config) *Service {
 }
 
 // Get returns the caller's session if it has the given kind; zero matches any. It
-// charges the call to the session, and lets the caller's login adopt its intercepts.
+// charges a stock peer's connection to the session, and lets the caller's login adopt its intercepts.
 func (s *Service) Get(ctx context.Context, id string, kind commandv1.SessionKind) (*commandv1.SessionRow, error) {
 	row, err := s.Lookup(ctx, id)
 	if err != nil {
@@ -65,9 +65,7 @@ func (s *Service) Get(ctx context.Context, id string, kind commandv1.SessionKind
 	if err := CheckOwner(ctx, row); err != nil {
 		return nil, err
 	}
-	if err := limits.ChargeSession(ctx, id); err != nil {
-		return nil, err
-	}
+	limits.Recognize(ctx, "session "+id)
 	if err := s.cfg.Access.Adopt(ctx, Subject(ctx, row), id); err != nil {
 		return nil, err
 	}

@@ -228,6 +228,18 @@ var logLevelCases = []testCase{
 			}
 		}
 	}},
+	{"a stock client's level always expires", func(f *fixture) {
+		c := f.connect22("alice")
+		f.arriveAgent(f.modernAgent("db", 0))
+		f.wantCode(c.SetLogLevel(f.ctx, "debug", 25*time.Hour), codes.InvalidArgument)
+		f.must(c.SetLogLevel(f.ctx, "debug", 0))
+		agent := managersvc.NewManagerClient(f.suite.conn(f, f.server, pki.RoleAgent, f.ns+"/deployment/web/uid"))
+		levels, err := agent.WatchLogLevel(f.ctx, empty)
+		f.must(err)
+		recvUntil(f, levels, "a level of an hour", func(m *manager.LogLevelRequest) bool {
+			return m.GetLogLevel() == "debug" && m.GetDuration().AsDuration() > 30*time.Minute
+		})
+	}},
 	{"a refusal tells a stock client the remedy", func(f *fixture) {
 		c := f.connect22("alice")
 		op := operatorsvc.NewOperatorClient(f.suite.conn(f, f.server, pki.RoleOperator, f.user("operator")))

@@ -62,6 +62,13 @@ type compatState struct {
 // serveCompat serves a stock agent.
 func (a *agent) serveCompat(ctx context.Context, info *deployer.Agent) error {
 	a.node = roles.CompatNode(info.GetNodeName())
+	if info.GetId() == "" || info.GetNodeName() == "" {
+		return errs.Errorf(codes.InvalidArgument, "agent ID and node name are required")
+	}
+	ctx, err := processapi.AdmitStockAgent(ctx, a.cfg.Catalog, info.GetNodeName())
+	if err != nil {
+		return err
+	}
 	if err := a.registerCompatNode(ctx, info); err != nil {
 		return err
 	}
@@ -69,7 +76,7 @@ func (a *agent) serveCompat(ctx context.Context, info *deployer.Agent) error {
 	defer cancel(nil)
 	go a.watchCollector(ctx, cancel)
 	closeWatch := a.cfg.Registry.OpenWatch(nodeapi.AttachmentID(a.node))
-	err := a.serve(ctx)
+	err = a.serve(ctx)
 	closeWatch(false)
 	if errors.Is(err, errReplaced) {
 		return a.standBy(a.stream.Context())
@@ -79,9 +86,6 @@ func (a *agent) serveCompat(ctx context.Context, info *deployer.Agent) error {
 
 // registerCompatNode registers the agent's node, replacing any previous agent.
 func (a *agent) registerCompatNode(ctx context.Context, info *deployer.Agent) error {
-	if info.GetId() == "" || info.GetNodeName() == "" {
-		return errs.Errorf(codes.InvalidArgument, "agent ID and node name are required")
-	}
 	// This waits for a catalog that is loading. Agents do not depend on Kubernetes being up.
 	_ = a.cfg.Catalog.Ready(ctx)
 	root, err := a.cfg.Core.Read(ctx, engine.Linearizable, 0)

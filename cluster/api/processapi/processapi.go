@@ -93,6 +93,10 @@ func (s *Service) ReportProcess(stream grpc.BidiStreamingServer[deployer.Process
 	}
 	n := newNode(name, func(string) bool { return true })
 	if c := roles.Confined(ctx); c != nil {
+		ctx, err = AdmitStockAgent(ctx, s.cfg.Catalog, name)
+		if err != nil {
+			return err
+		}
 		extra := &roles.Confinement{Namespaces: s.cfg.StockNamespaces}
 		n = newNode(name, func(namespace string) bool { return c.Allows(namespace) || extra.Allows(namespace) })
 		name = roles.CompatNode(name)
@@ -105,7 +109,7 @@ func (s *Service) ReportProcess(stream grpc.BidiStreamingServer[deployer.Process
 	defer s.register(streamKey{name, caller.String()}, n)()
 	recvErr := make(chan error, 1)
 	go func() { recvErr <- recvResponses(stream, n) }()
-	return s.sendQueries(stream, n, recvErr)
+	return s.sendQueries(ctx, stream, n, recvErr)
 }
 
 // register adds n and ends any earlier stream of the same agent. A stock agent leaves that
@@ -135,7 +139,7 @@ func (s *Service) register(key streamKey, n *node) (unregister func()) {
 
 // sendQueries sends new containers to the agent, and all containers on refresh,
 // until the stream ends.
-func (s *Service) sendQueries(stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error) error {
+func (s *Service) sendQueries(ctx context.Context, stream grpc.BidiStreamingServer[deployer.ProcessWrapper, deployer.ContainerInfo], n *node, recvErr <-chan error) error {
 	changes := s.cfg.Catalog.Watch(catalog.Topic{Node: n.name})
 	defer changes.Close()
 	for {
@@ -151,8 +155,8 @@ func (s *Service) sendQueries(stream grpc.BidiStreamingServer[deployer.ProcessWr
 			return errs.Errorf(codes.Aborted, "the agent has opened another stream")
 		case <-n.refresh:
 		case <-changes.Changed():
-		case <-stream.Context().Done():
-			return stream.Context().Err()
+		case <-ctx.Done():
+			return context.Cause(ctx)
 		case <-s.cfg.Stopping:
 			return errs.Errorf(codes.Unavailable, "this server is shutting down").WithHint("reconnect to another server")
 		}

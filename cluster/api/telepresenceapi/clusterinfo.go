@@ -60,23 +60,24 @@ func (s *Service) WatchClusterInfo(info *manager.SessionInfo, stream grpc.Server
 	})
 }
 
-// maxProbedWorkloads bounds the checks for a client whose grant names single workloads.
-const maxProbedWorkloads = 256
-
 // listExtraRoutes returns the subnets outside the cluster that sub can reach from a namespace.
 // A route to any other would only cut the client off from its own way there.
 func (s *Service) listExtraRoutes(ctx context.Context, sub grants.Subject, namespace string) ([]netip.Prefix, error) {
-	widestFirst := []egress.Workload{{}, {Namespace: namespace}}
-	keys := s.cfg.Catalog.List(namespace)
-	for _, key := range keys[:min(len(keys), maxProbedWorkloads)] {
-		widestFirst = append(widestFirst, egress.Workload(key))
+	if err := s.checkConnect(ctx, sub, egress.Workload{}); !grants.IsDenied(err) {
+		return s.Network().ExtraRoutes(true), err
 	}
-	for _, w := range widestFirst {
-		if err := s.checkConnect(ctx, sub, w); !grants.IsDenied(err) {
-			return s.Network().ExtraRoutes(w == egress.Workload{}), err
-		}
+	if err := s.checkConnect(ctx, sub, egress.Workload{Namespace: namespace}); !grants.IsDenied(err) {
+		return s.Network().ExtraRoutes(false), err
 	}
-	return nil, nil
+	// The grant may name single workloads.
+	var workloads []grants.Request
+	for _, key := range s.cfg.Catalog.List(namespace) {
+		workloads = append(workloads, grants.Request{Namespace: key.Namespace, Workload: key.Name, Verb: grants.Connect})
+	}
+	if ok, err := s.cfg.Access.AllowsAny(ctx, asNetworkUser(sub), workloads); !ok {
+		return nil, err
+	}
+	return s.Network().ExtraRoutes(false), nil
 }
 
 // Network returns the current network configuration.

@@ -24,9 +24,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxClientLevelDuration caps a cluster-wide log level set by a client. Clients never
-// undo it. Operators are exempt.
-const maxClientLevelDuration = time.Hour
+// Clients never undo a log level, so theirs last at most this long: in the whole cluster, which
+// is also the default, and in a namespace. Operators are exempt.
+const maxClusterLevelDuration, maxNamespaceLevelDuration = time.Hour, 24 * time.Hour
 
 // SetLogLevel overrides a log level, optionally for a limited time. An empty level clears
 // the override. It applies to all servers, nodes and agents if the caller has a grant in all
@@ -36,8 +36,14 @@ func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest)
 	if err != nil {
 		return nil, err
 	}
-	limited := keys[0] == settings.KeyLogLevel && roles.Caller(ctx).Role != pki.RoleOperator
-	value, err := encodeLevel(req, limited)
+	limit := maxNamespaceLevelDuration
+	switch {
+	case roles.Caller(ctx).Role == pki.RoleOperator:
+		limit = 0
+	case keys[0] == settings.KeyLogLevel:
+		limit = maxClusterLevelDuration
+	}
+	value, err := encodeLevel(req, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +60,8 @@ func (s *Service) SetLogLevel(ctx context.Context, req *manager.LogLevelRequest)
 }
 
 // encodeLevel returns the configuration value for req, or nil if req clears the override.
-func encodeLevel(req *manager.LogLevelRequest, limited bool) ([]byte, error) {
+// limit is the longest duration, or 0 for any.
+func encodeLevel(req *manager.LogLevelRequest, limit time.Duration) ([]byte, error) {
 	if req.GetLogLevel() == "" {
 		return nil, nil
 	}
@@ -66,11 +73,11 @@ func encodeLevel(req *manager.LogLevelRequest, limited bool) ([]byte, error) {
 	switch {
 	case duration < 0:
 		return nil, errs.Errorf(codes.InvalidArgument, "duration %s is negative", duration)
-	case limited && duration > maxClientLevelDuration:
-		return nil, errs.Errorf(codes.InvalidArgument, "only operators may set the cluster's log level for more than %s", maxClientLevelDuration).
+	case limit > 0 && duration > limit:
+		return nil, errs.Errorf(codes.InvalidArgument, "only operators may set this log level for more than %s", limit).
 			WithHint("pass a shorter --duration")
-	case limited && duration == 0:
-		duration = maxClientLevelDuration
+	case limit > 0 && duration == 0:
+		duration = maxClusterLevelDuration
 	}
 	level := settings.LogLevel{Level: name}
 	if duration > 0 {

@@ -65,6 +65,33 @@ func (f fakeRBAC) Recheck(ctx context.Context, _ string, user kube.User, r kube.
 	return f.Check(ctx, user, r)
 }
 
+// countingRBAC counts the reviews.
+type countingRBAC struct {
+	RBAC
+	reviews int
+}
+
+func (c *countingRBAC) Check(ctx context.Context, user kube.User, r kube.Rule) (bool, error) {
+	c.reviews++
+	return c.RBAC.Check(ctx, user, r)
+}
+
+func TestAllowsAnyMakesOneReview(t *testing.T) {
+	var reqs []Request
+	for i := range 300 {
+		reqs = append(reqs, Request{"a", "web" + strings.Repeat("x", i), Connect})
+	}
+	for group, want := range map[string]bool{"a/webxx/connect": true, "b/web/connect": false} {
+		w := newWorld(t)
+		rbac := &countingRBAC{RBAC: w.cfg.RBAC}
+		w.cfg.RBAC = rbac
+		sub := Subject{Identity: "spiffe://c/client/k8s:u", User: kube.NewUser(authenticationv1.UserInfo{Username: "u", Groups: []string{group}})}
+		if got, err := w.AllowsAny(t.Context(), sub, reqs); got != want || err != nil || rbac.reviews > 1 {
+			t.Errorf("with %s: AllowsAny() = %t, %v after %d reviews; want %t", group, got, err, rbac.reviews, want)
+		}
+	}
+}
+
 func TestCompatPortCanGrantReplace(t *testing.T) {
 	w := newWorld(t)
 	stock := Subject{Identity: "spiffe://c/client/compat:x", Compat: true}

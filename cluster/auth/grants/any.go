@@ -19,11 +19,11 @@ const allowedTTL = 10 * time.Second
 func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace string) error {
 	// The other roles are grants themselves, as is the compat port for callers without a token.
 	tokenless := sub.Compat && sub.User == ""
-	if sub.role() != pki.RoleClient || tokenless || a.hasKnownGrant(ctx, sub) {
+	if sub.role() != pki.RoleClient || tokenless || a.hasKnownGrant(ctx, sub, allowedTTL) {
 		return nil
 	}
 	a.catchUp(ctx)
-	if a.hasKnownGrant(ctx, sub) {
+	if a.hasKnownGrant(ctx, sub, allowedTTL) {
 		return nil
 	}
 	// The API server may have authorizers other than RBAC, which can only be asked.
@@ -34,9 +34,16 @@ func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace stri
 	return err
 }
 
-// hasKnownGrant reports whether a policy or a binding gives sub a verb. It does not ask the
-// API server.
-func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject) bool {
+// HasGrant reports whether a client seems to have a grant in any namespace. It never waits, so
+// it suits the choice of a budget, but must not decide access.
+func (a *Authorizer) HasGrant(sub Subject) bool {
+	const loginLifetime = time.Hour
+	return checkDenyList(a.cfg.Core.Root(), sub) == nil && a.hasKnownGrant(withoutWaiting(context.Background()), sub, loginLifetime)
+}
+
+// hasKnownGrant reports whether a policy or a binding gives sub a verb, or a request was allowed
+// within ttl. It does not ask the API server.
+func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject, ttl time.Duration) bool {
 	root := a.cfg.Core.Root()
 	var first *commandv1.PolicyRow // of those that allow something or deny everything
 	for p := range root.Policies {
@@ -52,7 +59,7 @@ func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject) bool {
 	case sub.User == "" || a.cfg.RBAC == nil:
 		return a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0
 	}
-	if at, ok := a.allowed.Get(sub.User); ok && time.Since(at.(time.Time)) < allowedTTL {
+	if at, ok := a.allowed.Get(sub.User); ok && time.Since(at.(time.Time)) < ttl {
 		return true
 	}
 	rules, _ := a.cfg.RBAC.Candidates(ctx, sub.User, verbNames(grantable)) // on error, the caller asks the API server

@@ -2,6 +2,7 @@ package grants
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -68,6 +69,31 @@ func (a *Authorizer) reviewRequest(ctx context.Context, user kube.User, req Requ
 	allowed, err := a.reviewAll(ctx, user, rules)
 	if len(allowed) > 0 {
 		return true, nil
+	}
+	return false, err
+}
+
+// AllowsAny reports whether sub may perform one of reqs, which must have the same grantable verb.
+// It makes at most one review, of a rule that the user's bindings have in the namespace of a
+// request. The workload that the rule names need not be among reqs.
+func (a *Authorizer) AllowsAny(ctx context.Context, sub Subject, reqs []Request) (bool, error) {
+	root, undecided := a.cfg.Core.Root(), map[string]bool{}
+	for _, req := range reqs {
+		switch err := a.checkLocal(root, sub, req); {
+		case err == nil:
+			return true, nil
+		case errors.Is(err, errNeedsRBAC):
+			undecided[req.Namespace] = true
+		}
+	}
+	if len(undecided) == 0 {
+		return false, nil
+	}
+	rules, err := a.cfg.RBAC.Candidates(ctx, sub.User, []string{string(reqs[0].Verb)})
+	for _, rule := range rules {
+		if rule.Namespace == "" || undecided[rule.Namespace] {
+			return a.review(ctx, sub.User, rule)
+		}
 	}
 	return false, err
 }

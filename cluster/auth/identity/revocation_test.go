@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -91,7 +92,7 @@ func TestAllowDoesNotReviveStolenCredentials(t *testing.T) {
 
 func TestRevokedKeyHasItsOwnCallRate(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 1 })
+	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 20 })
 	fetchList := func(conn grpc.ClientConnInterface) error {
 		_, err := operatorsvc.NewOperatorClient(conn).GetRevocations(f.ctx, new(operatorv1.GetRevocationsRequest))
 		return err
@@ -103,8 +104,19 @@ func TestRevokedKeyHasItsOwnCallRate(t *testing.T) {
 			f.wantReason("set identity", err, "")
 		}
 		owner, thief := f.ConnWith(f.Servers[0], f.enroll(role, "eve")), f.ConnWith(f.Servers[0], stolen)
-		wait.Until(t, "the thief reaches the limit", func() bool { return errtest.Is(fetchList(thief), "RESOURCE_EXHAUSTED: calls per second") })
+		delays := func() map[string]uint64 { return f.Servers[0].Server.Limiter().Stats().Delays }
+		before := delays()
+		var wg sync.WaitGroup
+		for range 50 {
+			wg.Go(func() { _ = fetchList(thief) })
+		}
+		wait.Until(t, "the thief is delayed", func() bool { return delays()["ungranted"] > before["ungranted"] })
 		f.wantReason("call of the owner", fetchList(owner), "")
+		if delays()["granted"] > 0 {
+			t.Error("the owner was delayed")
+		}
+		_ = thief.Close()
+		wg.Wait()
 	}
 }
 

@@ -2,105 +2,245 @@ package limits
 
 import (
 	"context"
+	"encoding/binary"
+	"path"
+	"time"
 
-	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/auth/roles"
-	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
 )
 
-// On the compat port, each session has the limits of one identity. These factors
-// give the limits of a source address, which all port-forwarded clients share, and
-// of the whole port.
 const (
-	compatSourceFactor = 64
-	compatPortFactor   = 256
+	// MaxMessageBytes is the size limit of every message that a server receives.
+	MaxMessageBytes = 4 << 20
+	// maxUserBytes is that of a user's ordinary message. It fits the largest intercept twice.
+	maxUserBytes = 128 << 10
+	// decodedFactor times a message's size limit is the memory that it may take once decoded.
+	decodedFactor = 16
+
+	// requestTimeout lets maxUserBytes arrive over the slowest supported link.
+	requestTimeout = 10 * time.Second
+	// A call stalls when it has queued bytes, and moves less than minProgress in stallTimeout.
+	stallTimeout, minProgress = time.Minute, 64 << 10
+
+	// reasonTooLarge is also the state machine's reason for this.
+	reasonTooLarge = "TOO_LARGE"
 )
 
-// An account is a budget that RPCs are charged to.
-type account struct {
-	// key is unique, and name appears in errors.
-	key, name string
-	// calls and streams multiply the configured limits. Zero is unlimited.
-	calls, streams int
+// bulkMethods carry payload, environments or process lists in the upstream contracts.
+var bulkMethods = map[string]bool{
+	"Tunnel": true, "ReconnectClient": true, "ArriveAsAgent": true, "ReconnectAgent": true, "ReviewIntercept": true, "ReportProcess": true,
 }
 
-func newAccount(name string, factor int) account {
-	return account{key: name, name: name, calls: factor, streams: factor}
-}
-
-func identityAccount(id pki.ID) account {
-	a := newAccount(id.String(), 1)
-	switch id.Role {
-	case pki.RoleServer, "":
-		a.calls, a.streams = 0, 0
-	case pki.RoleNode:
-		a.calls, a.streams = 0, NodeFactor
-	case pki.RoleOperator:
-		a.calls = 0
-	}
-	return a
-}
-
-// A call holds the charges of one RPC.
+// A call is one stream of a conn. It is charged until the stream has closed and its handler
+// has returned. The Limiter's lock guards it.
 type call struct {
-	limiter    *Limiter
-	stream     string // the method, if it streams
-	hasSession bool
-	releases   []func()
+	conn *conn
+	// arrived is closed when the request is complete, or known to be larger than maxUserBytes.
+	arrived chan struct{}
+
+	open, running bool
+	// isTunnel is set once a Tunnel has answered. A tunnel may stall, and its bytes are cheap.
+	isTunnel bool
+	method   string
+	maxBytes int // of one message
+
+	charged int // the sum that the holding includes
+
+	headers  int
+	received int // all DATA so far
+	declared int // the length of the first message, if known
+	unread   int // DATA that the handler has not taken
+	buffers  int // the memory that holds unread
+	unsent   int // of the handler's messages
+	// working is the memory of the largest message. A handler keeps its request, and a watch
+	// what it has sent.
+	working int
+
+	moved   int // bytes since the call last made progress
+	stalled time.Duration
 }
+
+func newCall(c *conn) *call { return &call{conn: c, open: true, arrived: make(chan struct{})} }
 
 type callKey struct{}
 
-// admit charges the caller and returns the context for the handler.
-func (c *call) admit(ctx context.Context) (context.Context, error) {
-	id := roles.Caller(ctx)
-	if roles.IsRevoked(ctx) {
-		// A stolen key must not use up the rate of its successor, or keep its role's exemption.
-		return ctx, c.charge(newAccount("revoked "+id.String(), 1))
-	}
-	if roles.Confined(ctx) == nil {
-		return ctx, c.charge(identityAccount(id))
-	}
-	if err := c.charge(newAccount(id.String()+" on the compat port", compatSourceFactor)); err != nil {
-		return nil, err
-	}
-	return context.WithValue(ctx, callKey{}, c), c.charge(newAccount("the compat port", compatPortFactor))
+// callOf returns the call of a handler's context, or nil if the caller is exempt.
+func callOf(ctx context.Context) *call {
+	c, _ := ctx.Value(callKey{}).(*call)
+	return c
 }
 
-func (c *call) charge(a account) error {
-	if err := c.limiter.allowCall(a); err != nil || c.stream == "" {
+// recharge brings the holding up to date after a change of the call.
+func (c *call) recharge() {
+	var n int
+	if c.open || c.running {
+		n = callBytes + c.headers + c.buffers + c.unsent + c.working
+	}
+	c.conn.grow(n - c.charged)
+	c.charged = n
+}
+
+// price returns the cost of n bytes of messages.
+func (c *call) price(n int) float64 {
+	if c.isTunnel {
+		return float64(n) * tunnelByteCost
+	}
+	return float64(n) * byteCost
+}
+
+// addData records n bytes that take the given memory and begin with start.
+func (c *call) addData(n, memory int, start []byte) {
+	if n == 0 {
+		return
+	}
+	if c.received == 0 && len(start) >= prefixBytes {
+		c.declared = int(binary.BigEndian.Uint32(start[1:]))
+	}
+	c.received += n
+	c.unread += n
+	c.buffers += memory
+	if c.requestSize() > maxUserBytes {
+		c.markArrived()
+	}
+}
+
+// requestSize returns a lower bound for the size of a call's only message.
+func (c *call) requestSize() int { return max(c.declared, c.received-prefixBytes) }
+
+func (c *call) markArrived() {
+	select {
+	case <-c.arrived:
+	default:
+		close(c.arrived)
+	}
+}
+
+// hasStalled must be called once in each sweepInterval.
+func (c *call) hasStalled() bool {
+	if c.isTunnel || c.unread+c.unsent == 0 || c.moved >= minProgress {
+		c.stalled, c.moved = 0, 0
+		return false
+	}
+	c.stalled += sweepInterval
+	return c.stalled > stallTimeout
+}
+
+// The remaining methods take the Limiter's lock.
+
+// run calls handler if the account has room for the call.
+func (c *call) run(isStream bool, handler func() error) error {
+	c.conn.reclassify()
+	isWatch := isStream && path.Base(c.method) != "Tunnel"
+	if err := c.begin(isWatch); err != nil {
 		return err
 	}
-	release, err := c.limiter.acquireStream(a, c.stream)
-	if err == nil {
-		c.releases = append(c.releases, release)
-	}
-	return err
+	defer c.finish(isWatch)
+	return handler()
 }
 
-func (c *call) release() {
-	for _, release := range c.releases {
-		release()
+func (c *call) begin(isWatch bool) error {
+	l := c.conn.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a := c.conn.account
+	if a == nil || !c.open {
+		return errs.Errorf(codes.Canceled, "the call has ended")
 	}
+	if err := a.checkRoom(0); err != nil {
+		return c.refuse("memory", err)
+	}
+	if isWatch {
+		// Each watch wakes for every change of the state, which its memory does not pay for.
+		if float64(a.watches) >= a.pool.accountWatches {
+			return c.refuse("watches", errs.Errorf(codes.ResourceExhausted, "%s reached the limit of %d open watches on this server", a.party, a.watches).
+				WithHint("close some, or raise limits.watchesPerTenant on the servers"))
+		}
+		c.conn.addWatches(1)
+	}
+	c.running, c.maxBytes = true, maxUserBytes
+	if a.class == System || (a.class != Ungranted && bulkMethods[path.Base(c.method)]) {
+		c.maxBytes = MaxMessageBytes
+	}
+	return nil
 }
 
-// ChargeSession counts an RPC on the compat port against the limits of a session,
-// which the handler must have verified. It does nothing for other RPCs or if the RPC
-// has been counted. It must be called from the handler's goroutine.
-func ChargeSession(ctx context.Context, session string) error {
-	c, ok := ctx.Value(callKey{}).(*call)
-	if !ok || c.hasSession {
+func (c *call) finish(isWatch bool) {
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	if isWatch {
+		c.conn.addWatches(-1)
+	}
+	c.running = false
+	c.recharge()
+}
+
+// refuse counts err and returns it as a status. The lock must be held.
+func (c *call) refuse(limit string, err error) error {
+	c.conn.limiter.refused[limit]++
+	if c.conn.plaintext {
+		return errs.PlainStatus(err)
+	}
+	return errs.Status(err)
+}
+
+// awaitRequest waits for the only message of a call, so that gRPC need not.
+func (c *call) awaitRequest(ctx context.Context) error {
+	var late bool
+	select {
+	case <-c.arrived:
+	case <-ctx.Done():
+		return errs.Status(ctx.Err())
+	case <-time.After(requestTimeout):
+		late = true
+	}
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	if late {
+		return c.refuse("time", errs.Errorf(codes.DeadlineExceeded, "the request did not arrive within %s", requestTimeout))
+	}
+	return c.checkSize(c.requestSize())
+}
+
+// checkSize requires the lock.
+func (c *call) checkSize(n int) error {
+	if n <= c.maxBytes {
 		return nil
 	}
-	c.hasSession = true
-	// The session ID is a credential and stays out of errors.
-	return c.charge(account{key: "session " + session, name: "the session", calls: 1, streams: 1})
+	return c.refuse("size", errs.New(codes.ResourceExhausted, reasonTooLarge, "the request has %d bytes, limit is %d", n, c.maxBytes))
 }
 
-type callStream struct {
-	grpc.ServerStream
-	ctx context.Context
+// take admits a message of n bytes that will need the given memory once it is decoded.
+func (c *call) take(n, decoded int) error {
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	defer c.recharge()
+	taken := min(n+prefixBytes, c.unread)
+	c.buffers -= c.buffers * taken / max(c.unread, 1)
+	c.unread -= taken
+	c.moved += taken
+	if err := c.checkSize(n); err != nil {
+		return err
+	}
+	if limit := decodedFactor * c.maxBytes; decoded > limit {
+		return c.refuse("size", errs.New(codes.ResourceExhausted, reasonTooLarge, "the request would take more than %d bytes once decoded", limit))
+	}
+	if a := c.conn.account; a != nil && float64(decoded) > a.pool.accountBytes*fullShare {
+		return c.refuse("size", errs.New(codes.ResourceExhausted, reasonTooLarge, "the request would take %d bytes once decoded, more than %s may use", decoded, a.party))
+	}
+	c.conn.spend(c.price(decoded))
+	c.working = max(c.working, decoded)
+	return nil
 }
 
-func (s *callStream) Context() context.Context { return s.ctx }
+// queue charges a message of n bytes that the handler sends.
+func (c *call) queue(n int) {
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	c.isTunnel = path.Base(c.method) == "Tunnel"
+	c.conn.spend(c.price(n))
+	c.unsent += prefixBytes + n
+	c.working = max(c.working, n)
+	c.recharge()
+}

@@ -58,6 +58,11 @@ func Admission(ports *listener.Ports, guard *roles.Guard, limiter *limits.Limite
 		}
 		e.counters("connections_evicted_total", "Unauthenticated connections closed to make room for newer ones.", "port", ports.Evictions())
 		e.denied("main", guard.Denials())
-		e.counters("limit_refused_total", "RPCs rejected by a per-identity limit.", "limit", limiter.Refused())
+		usage := limiter.Stats()
+		e.counters("limit_refused_total", "Calls rejected and connections closed by a tenant's limit.", "limit", usage.Refused)
+		e.counters("limit_delays_total", "Waits of connections whose tenant exceeded its rate.", "class", usage.Delays)
+		for class, n := range usage.Bytes {
+			e.labeledGauge("limit_memory_bytes", "Memory charged to callers.", "class", class, float64(n))
+		}
 	})
 }

@@ -1,20 +1,22 @@
 package rbac
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	"k8s.io/utils/lru"
 
+	"trivet/cluster/auth/limits"
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/rpc/admission"
@@ -29,9 +31,16 @@ const (
 	maxReviews    = 32
 	// maxDecisions bounds the cache at about 10 MiB. It evicts the least recently used.
 	maxDecisions = 50_000
-	// maxUserReviews limits the reviews that the requests of one user or node may queue. Either
-	// can name endless namespaces, which would make the reviews of others time out.
+	// maxUserReviews limits the reviews that the requests of one tenant may queue. It
+	// can name endless namespaces.
 	maxUserReviews = 8 * maxReviews
+	// Rate (per second) and burst of the reviews for one tenant's requests, whichever way
+	// they reach the server. The burst lists the namespaces of a user with many bindings.
+	tenantRate, tenantBurst = 100, 1000
+	// maxTenants bounds the rates that are remembered. It evicts the least recently used.
+	maxTenants = 4096
+	// reviewCost is the price of a review in calls; see package limits.
+	reviewCost = 2
 )
 
 // A Reviewer makes and caches SubjectAccessReviews. It is safe for concurrent use.
@@ -43,18 +52,21 @@ type Reviewer struct {
 	// Rechecks have their own lanes, so that a flood of requests cannot delay revocation.
 	requests, rechecks, nodeRechecks lane
 
+	mu    sync.Mutex // serializes insertion into rates
+	rates *lru.Cache // *rate.Limiter by tenant
+
 	hits, allowed, denied, failed atomic.Uint64
 }
 
 // A lane limits concurrent reviews and merges identical ones.
 type lane struct {
-	slots   *semaphore.Weighted
+	slots   *admission.Turns[string] // by tenant
 	flights singleflight.Group
-	users   *admission.Quota[string] // by the name of the user or node
+	users   *admission.Quota[string] // by tenant
 }
 
 func newLane(perUser int) lane {
-	return lane{slots: semaphore.NewWeighted(maxReviews), users: admission.NewQuota[string](perUser, math.MaxInt)}
+	return lane{slots: admission.NewTurns[string](maxReviews), users: admission.NewQuota[string](perUser, math.MaxInt)}
 }
 
 type decision struct {
@@ -66,7 +78,7 @@ type decision struct {
 // New returns a Reviewer. Candidates requires a concurrent call to Run.
 func New(client *kube.Client) *Reviewer {
 	return &Reviewer{
-		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(client),
+		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(client), rates: lru.New(maxTenants),
 		requests: newLane(maxUserReviews), rechecks: newLane(math.MaxInt), nodeRechecks: newLane(maxUserReviews),
 	}
 }
@@ -136,16 +148,23 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	if err != nil {
 		return decision{}, fmt.Errorf("decode user: %w", err)
 	}
-	owner := cmp.Or(node, info.Username)
+	owner := pki.ID{Role: pki.RoleClient, Name: pki.KubernetesName(info.Username)}.Tenant()
+	if node != "" {
+		owner = pki.ID{Role: pki.RoleNode, Name: node}.Tenant()
+	}
 	if !l.users.TryAcquire(owner) {
-		return decision{}, errs.New(codes.ResourceExhausted, kube.ReasonUnavailable, "%q has too many checks in progress", owner).
-			WithHint("make fewer requests at once")
+		return decision{}, tooManyChecks(owner)
 	}
 	defer l.users.Release(owner)
-	if err := l.slots.Acquire(ctx, 1); err != nil {
+	// Rechecks are bounded by the access that is in use, and must not be late.
+	if l == &r.requests && r.rateOf(owner).Wait(ctx) != nil {
+		return decision{}, tooManyChecks(owner)
+	}
+	limits.Spend(ctx, reviewCost)
+	if err := l.slots.Acquire(ctx, owner); err != nil {
 		return decision{}, kube.Explain(err, rule)
 	}
-	defer l.slots.Release(1)
+	defer l.slots.Release()
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 		User: info.Username, UID: info.UID, Groups: info.Groups, Extra: map[string]authorizationv1.ExtraValue{},
 		ResourceAttributes: &authorizationv1.ResourceAttributes{
@@ -159,6 +178,21 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	err = r.client.Create(ctx, kube.SubjectAccessReviews, "", review)
 	d.allowed, d.at = review.Status.Allowed, r.now()
 	return d, err
+}
+
+func (r *Reviewer) rateOf(tenant string) *rate.Limiter {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	limiter, ok := r.rates.Get(tenant)
+	if !ok {
+		limiter = rate.NewLimiter(tenantRate, tenantBurst)
+		r.rates.Add(tenant, limiter)
+	}
+	return limiter.(*rate.Limiter)
+}
+
+func tooManyChecks(tenant string) error {
+	return errs.New(codes.ResourceExhausted, kube.ReasonUnavailable, "%s has too many checks in progress", tenant).WithHint("make fewer requests at once")
 }
 
 // unavailable wraps the failure of one of the server's own requests, which must not be

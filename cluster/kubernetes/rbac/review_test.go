@@ -21,6 +21,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/rpc/admission"
 )
 
 func TestReviewCache(t *testing.T) {
@@ -72,10 +73,10 @@ func TestReviewCache(t *testing.T) {
 
 func TestOneUserCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &Reviewer{requests: newLane(maxUserReviews), decisions: lru.New(1)}
-		r.requests.slots.TryAcquire(maxReviews) // every review queues until it times out
+		r := &Reviewer{requests: newLane(maxUserReviews), decisions: lru.New(1), rates: lru.New(2)}
+		r.requests.slots = admission.NewTurns[string](0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
-			user := kube.NewUser(authenticationv1.UserInfo{Username: name, UID: fmt.Sprint(n)})
+			user := kube.NewUser(authenticationv1.UserInfo{Username: fmt.Sprintf("system:serviceaccount:%s:sa-%d", name, n)})
 			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
 			return strings.Contains(err.Error(), "too many checks")
 		}
@@ -123,6 +124,41 @@ func TestOneNodeCannotBlockRechecks(t *testing.T) {
 		synctest.Wait()
 		if err := errors.Join(recheck("honest", "alice"), recheck("", "bob")); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+func TestReviewsOfATenantAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: slowAPIServer{}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := New(client)
+		check := func(account string, n int) error {
+			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:" + account})
+			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
+			return err
+		}
+		const seconds = 20
+		end := time.Now().Add(seconds * time.Second)
+		var wg sync.WaitGroup
+		for account := range 50 {
+			wg.Go(func() {
+				for n := 0; time.Now().Before(end); n++ {
+					_ = check(fmt.Sprint("mallory:", account), n)
+				}
+			})
+		}
+		for n := 0; time.Now().Before(end); n++ {
+			if err := check("shop:alice", n); err != nil {
+				t.Errorf("another tenant: %v", err)
+			}
+		}
+		wg.Wait()
+		// The other tenant makes ten a second.
+		if got, limit := r.Stats()["denied"], uint64(tenantBurst+(seconds+1)*(tenantRate+10)); got > limit {
+			t.Errorf("the API server got %d reviews, want at most %d", got, limit)
 		}
 	})
 }

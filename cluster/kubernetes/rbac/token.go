@@ -4,9 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"net/netip"
 	"time"
 
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	authenticationv1 "k8s.io/api/authentication/v1"
 	"k8s.io/utils/lru"
@@ -26,7 +26,7 @@ const unknownTokenRate, unknownTokenBurst = 50, 200
 type Tokens struct {
 	client  *kube.Client
 	unknown *admission.Rate
-	slots   *semaphore.Weighted
+	slots   *admission.Turns[netip.Addr]
 	valid   *lru.Cache // SHA-256 of a token to reviewedToken
 }
 
@@ -39,7 +39,7 @@ type reviewedToken struct {
 func NewTokens(client *kube.Client) *Tokens {
 	return &Tokens{
 		client: client, unknown: admission.NewRate(unknownTokenRate, unknownTokenBurst),
-		slots: semaphore.NewWeighted(maxReviews), valid: lru.New(maxTokens),
+		slots: admission.NewTurns[netip.Addr](maxReviews), valid: lru.New(maxTokens),
 	}
 }
 
@@ -56,10 +56,10 @@ func (t *Tokens) Review(ctx context.Context, token string) (user authenticationv
 	}
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	if err := t.slots.Acquire(ctx, 1); err != nil {
+	if err := t.slots.Acquire(ctx, admission.SourceOf(ctx)); err != nil {
 		return user, unavailable(err)
 	}
-	defer t.slots.Release(1)
+	defer t.slots.Release()
 	review := &authenticationv1.TokenReview{Spec: authenticationv1.TokenReviewSpec{Token: token}}
 	if err := t.client.Create(ctx, kube.TokenReviews, "", review); err != nil {
 		return user, unavailable(err)

@@ -27,11 +27,9 @@ func (p *peerCertificate) latest() []*x509.Certificate {
 // state share that slice, and gRPC gives handlers no other reference to the connection.
 func handshakeKey(chain []*x509.Certificate) any { return &chain[0] }
 
-// trackCertificate registers the peer's chain. From then on, other goroutines may close c.
+// trackCertificate registers the peer's chain, which must not be empty. From then on, other goroutines may close c.
 func (m *Mux) trackCertificate(c *conn, state tls.ConnectionState) {
-	if len(state.PeerCertificates) == 0 {
-		return
-	}
+	c.onClose = func() { m.untrackCertificate(state.PeerCertificates) }
 	key, p := handshakeKey(state.PeerCertificates), &peerCertificate{conn: c, chain: state.PeerCertificates}
 	if m.opts.Expires != nil && m.opts.Expires(state) {
 		// The reader of the socket then closes c.

@@ -1,6 +1,7 @@
 package portmux
 
 import (
+	"context"
 	"errors"
 	"net"
 	"sync"
@@ -20,6 +21,12 @@ type conn struct {
 	// noALPN is set if the ClientHello offers no supported protocol.
 	noALPN bool
 
+	// routing is done when the time for the handshake is over, or the connection is interrupted.
+	routing     context.Context
+	stopRouting context.CancelFunc
+	// endTurn, if set, ends the connection's turn at Mux.signers.
+	endTurn func()
+
 	release func() // stops counting the connection as pending
 	evicted atomic.Bool
 }
@@ -27,14 +34,34 @@ type conn struct {
 // Authenticated protects the connection from eviction.
 func (c *conn) Authenticated() { c.release() }
 
-// evict closes the socket. Its reader then closes c.
 func (c *conn) evict() {
 	c.evicted.Store(true)
+	c.interrupt()
+}
+
+// interrupt unblocks the goroutine that routes or reads c, which then closes c.
+func (c *conn) interrupt() {
+	c.stopRouting()
 	_ = c.Conn.Close()
+}
+
+// yieldTurn keeps a peer from holding a turn while the handshake waits for it.
+func (c *conn) yieldTurn() {
+	if c.endTurn != nil {
+		c.endTurn()
+		c.endTurn = nil
+	}
+}
+
+// Write implements net.Conn.
+func (c *conn) Write(p []byte) (int, error) {
+	c.yieldTurn()
+	return c.Conn.Write(p)
 }
 
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
+	c.yieldTurn()
 	if len(c.prefix) > 0 {
 		n := copy(p, c.prefix)
 		c.prefix = c.prefix[n:]
@@ -48,6 +75,7 @@ func (c *conn) Close() error {
 	// Update the counts before the close becomes observable.
 	c.closed.Do(func() {
 		c.open.Add(-1)
+		c.stopRouting()
 		c.release()
 		if c.onClose != nil {
 			c.onClose()

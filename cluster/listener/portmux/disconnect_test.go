@@ -13,13 +13,7 @@ import (
 // Disconnect affects only the given identity, which may then reconnect.
 func TestDisconnect(t *testing.T) {
 	t.Parallel()
-	c, m := start(t, Options{Identify: func(s tls.ConnectionState) (string, int) {
-		id, err := pki.PeerID(s)
-		if err != nil {
-			t.Error(err)
-		}
-		return string(id.Role), 0
-	}})
+	c, m := start(t, Options{})
 	disconnect := func() int {
 		conns := m.Select(func(chain []*x509.Certificate) bool {
 			id, _ := pki.CertID(chain[0])

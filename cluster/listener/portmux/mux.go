@@ -7,12 +7,17 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"trivet/internal/retry"
+	"trivet/internal/rpc/admission"
 )
 
 // Backoff bounds for temporary accept errors.
@@ -28,7 +33,11 @@ type Mux struct {
 	opts    Options
 	count   *counters
 	pending *gates
-	done    chan struct{} // closed by shutdown
+	// signers lets source addresses take turns at the costly part of a handshake, and keeps
+	// half of the CPUs for established connections.
+	signers    *admission.Turns[netip.Addr]
+	handshakes *admission.Rate
+	done       chan struct{} // closed by shutdown
 
 	// wg counts the accept loop and the goroutines of connections. Add is
 	// called under mu while closed is false, so never after Wait.
@@ -36,38 +45,39 @@ type Mux struct {
 
 	certificates sync.Map // handshakeKey to *peerCertificate, for open connections
 
-	mu         sync.Mutex
-	serving    bool                      // guarded by mu
-	closed     bool                      // guarded by mu
-	listeners  map[string]*listener      // guarded by mu
-	handlers   map[string]func(net.Conn) // guarded by mu
-	prefixes   []string                  // guarded by mu; longest first
-	owned      map[*conn]struct{}        // guarded by mu; to be closed by shutdown
-	byIdentity map[string]map[*conn]bool // guarded by mu; open connections by identity
-	delivered  map[string]uint64         // guarded by mu
-	rawCount   map[string]uint64         // guarded by mu
+	mu        sync.Mutex
+	serving   bool                      // guarded by mu
+	closed    bool                      // guarded by mu
+	listeners map[string]*listener      // guarded by mu
+	handlers  map[string]func(net.Conn) // guarded by mu
+	prefixes  []string                  // guarded by mu; longest first
+	owned     map[*conn]struct{}        // guarded by mu; to be closed by shutdown
+	delivered map[string]uint64         // guarded by mu
+	rawCount  map[string]uint64         // guarded by mu
 }
 
 // New returns a Mux that takes ownership of ln. It uses a copy of tlsConf, whose
 // NextProtos must list every ALPN protocol. Call Serve to start accepting.
 func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 	opts = opts.withDefaults()
-	pending := newGates(opts.MaxPending)
-	return &Mux{
+	signers := max(runtime.GOMAXPROCS(0)/2, 1)
+	m := &Mux{
 		ln:         ln,
-		conf:       withHelloHook(tlsConf, pending),
 		opts:       opts,
 		count:      newCounters(),
-		pending:    pending,
+		pending:    newGates(opts.MaxPending),
+		signers:    admission.NewTurns[netip.Addr](signers),
+		handshakes: admission.NewRate(rate.Limit(signers*handshakeRate), handshakeBurst),
 		done:       make(chan struct{}),
 		listeners:  make(map[string]*listener),
 		handlers:   make(map[string]func(net.Conn)),
 		prefixes:   []string{RelayPreamble},
 		owned:      make(map[*conn]struct{}),
-		byIdentity: make(map[string]map[*conn]bool),
 		delivered:  make(map[string]uint64),
 		rawCount:   make(map[string]uint64),
 	}
+	m.conf = m.withHelloHook(tlsConf)
+	return m
 }
 
 // Addr returns the listening address.
@@ -184,12 +194,11 @@ func (m *Mux) shutdown() {
 	defer m.wg.Done()
 	m.mu.Unlock()
 
-	// Closing an authenticated connection takes m.mu.
 	for _, l := range listeners {
 		_ = l.Close() // never fails
 	}
 	for c := range owned {
-		_ = c.Conn.Close() // unblocks its goroutine, which closes c
+		c.interrupt()
 	}
 }
 
@@ -240,6 +249,7 @@ func isTemporary(err error) bool {
 func (m *Mux) admit(nc net.Conn) {
 	m.count.accepted.Add(1)
 	c := &conn{Conn: nc, open: &m.count.open}
+	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
 	m.count.open.Add(1)
 	m.pending.enter(c, stageAccepted)
 	if reason := m.own(c); reason != "" {
@@ -259,38 +269,6 @@ func (m *Mux) own(c *conn) Reason {
 	m.owned[c] = struct{}{}
 	m.wg.Add(1)
 	return ""
-}
-
-// trackIdentity counts c against its identity until it is closed. It reports false
-// if the identity is at its limit.
-func (m *Mux) trackIdentity(c *conn, state tls.ConnectionState) bool {
-	if m.opts.Identify == nil {
-		return true
-	}
-	name, limit := m.opts.Identify(state)
-	if name == "" {
-		return true
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if limit > 0 && len(m.byIdentity[name]) >= limit {
-		return false
-	}
-	if m.byIdentity[name] == nil {
-		m.byIdentity[name] = make(map[*conn]bool)
-	}
-	m.byIdentity[name][c] = true
-	c.onClose = func() {
-		m.untrackCertificate(state.PeerCertificates)
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.byIdentity[name], c)
-		if len(m.byIdentity[name]) == 0 {
-			delete(m.byIdentity, name)
-		}
-	}
-	m.trackCertificate(c, state)
-	return true
 }
 
 // disown ends the Mux's ownership of c.

@@ -2,7 +2,6 @@ package portmux
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -104,7 +103,7 @@ func TestRawHandlerRegistration(t *testing.T) {
 func TestCloseDropsPendingConnections(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	m := New(listen(t), c.server(), Options{HandshakeTimeout: time.Hour, Identify: func(tls.ConnectionState) (string, int) { return "alice", 0 }})
+	m := New(listen(t), c.server(), Options{HandshakeTimeout: time.Hour})
 	l := m.ALPN(alpnH2)
 	entered := make(chan struct{})
 	m.Raw(RelayPreamble, func(nc net.Conn) {

@@ -26,10 +26,10 @@ type Options struct {
 	// the rest of the handshake; see package admission. Each uses a goroutine and about
 	// 20 KiB. A quarter as many may stay open without a client certificate.
 	MaxPending int
-	// Identify, if set, returns the peer's identity and its connection limit, or 0
-	// for no limit. Connections without a certificate or a name are not tracked.
-	Identify func(tls.ConnectionState) (name string, limit int)
-	// Expires, if set, reports whether a tracked connection closes when its certificate expires.
+	// Admit, if set, may refuse a peer that has a certificate. After refusalDelay, a gRPC
+	// peer receives ResourceExhausted.
+	Admit func(tls.ConnectionState) error
+	// Expires, if set, reports whether a connection closes when its certificate expires.
 	Expires func(tls.ConnectionState) bool
 	// MaxConns limits open connections. Excess connections are rejected after the
 	// handshake, with a gRPC status where possible.

@@ -2,7 +2,9 @@ package portmux
 
 import (
 	"net/netip"
+	"time"
 
+	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
 
@@ -38,6 +40,28 @@ func (g *gates) enter(c *conn, s stage) {
 		defer c.release()
 	}
 	c.release = g[s].Admit(c.RemoteAddr(), c.evict)
+}
+
+// Rate (per second) and burst of the handshakes of each signer. Beyond them, only quiet
+// addresses go on at once, and the others try again after handshakePause.
+const (
+	handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
+	handshakePause                = 50 * time.Millisecond
+)
+
+// awaitTurn waits until c may use the CPU for its handshake.
+func (m *Mux) awaitTurn(c *conn) error {
+	source := admission.Source(c.RemoteAddr())
+	for !m.handshakes.Allow(source.String()) {
+		if err := retry.Sleep(c.routing, handshakePause); err != nil {
+			return err
+		}
+	}
+	if err := m.signers.Acquire(c.routing, source); err != nil {
+		return err
+	}
+	c.endTurn = m.signers.Release
+	return nil
 }
 
 func (g *gates) count() (n int) {

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -218,22 +219,26 @@ func TestStalledFloodSparesHandshakeAtSameAddress(t *testing.T) {
 	echo(t, dialTLS(t, m, conf), accept(t, l))
 }
 
-func TestIdentityLimit(t *testing.T) {
+func TestAdmit(t *testing.T) {
 	t.Parallel()
-	c, m := start(t, Options{Identify: func(s tls.ConnectionState) (string, int) {
-		return s.PeerCertificates[0].URIs[0].String(), 1
+	var full atomic.Bool
+	c, m := start(t, Options{Admit: func(s tls.ConnectionState) error {
+		if id, _ := pki.PeerID(s); id.Role == pki.RoleClient && full.Swap(true) {
+			return io.ErrShortBuffer
+		}
+		return nil
 	}})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	wantRPCError(t, c, m, codes.ResourceExhausted, "close some")
-	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonIdentityLimit] > 0 })
-	if diff := cmp.Diff(map[Reason]uint64{ReasonIdentityLimit: 1}, rejected(m)); diff != "" {
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonTenantLimit] > 0 })
+	if diff := cmp.Diff(map[Reason]uint64{ReasonTenantLimit: 1}, rejected(m)); diff != "" {
 		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleOperator, alpnH2)), accept(t, l))
 	echo(t, first, server)
-	_ = server.Close()
+	full.Store(false)
 	echo(t, dialTLS(t, m, c.client(pki.RoleClient, alpnH2)), accept(t, l))
 }
 

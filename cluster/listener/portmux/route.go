@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 )
 
 // Limits on draining a rejected connection; see rejectAndDrain.
@@ -21,11 +22,14 @@ const (
 	lingerBytes = 64 << 10
 )
 
-// withHelloHook returns a copy of conf that moves a connection to stageHello, and sets
-// conn.noALPN if there is no common protocol.
+// refusalDelay keeps a refused peer from making handshakes in a tight loop.
+const refusalDelay = 500 * time.Millisecond
+
+// withHelloHook returns a copy of conf that moves a connection to stageHello, waits for its
+// turn, and sets conn.noALPN if there is no common protocol.
 // crypto/tls has no typed error for that, and tolerates clients that
 // offer no ALPN, or only http/1.1 to an h2 server.
-func withHelloHook(conf *tls.Config, pending *gates) *tls.Config {
+func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 	conf = conf.Clone()
 	conf.MinVersion = max(conf.MinVersion, tls.VersionTLS13)
 	choose := conf.GetConfigForClient
@@ -42,7 +46,10 @@ func withHelloHook(conf *tls.Config, pending *gates) *tls.Config {
 			offered = chosen.NextProtos
 		}
 		if c, ok := hello.Conn.(*conn); ok {
-			pending.enter(c, stageHello)
+			m.pending.enter(c, stageHello)
+			if m.awaitTurn(c) != nil {
+				return nil, os.ErrDeadlineExceeded
+			}
 			c.noALPN = !slices.ContainsFunc(hello.SupportedProtos, func(p string) bool {
 				return slices.Contains(offered, p)
 			})
@@ -57,6 +64,7 @@ func (m *Mux) handle(c *conn) {
 	defer m.wg.Done()
 	defer m.disown(c)
 	handler := m.route(c)
+	c.stopRouting()
 	if handler != nil {
 		handler(c)
 	}
@@ -129,7 +137,9 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
-	if err := tc.Handshake(); err != nil {
+	err := tc.Handshake()
+	c.yieldTurn()
+	if err != nil {
 		m.rejectAndDrain(c, handshakeReason(c, err), err)
 		return
 	}
@@ -157,11 +167,13 @@ func (m *Mux) handshake(c *conn) {
 	case len(state.PeerCertificates) == 0:
 		// A peer without a certificate stays under the limits for pending connections.
 		m.pending.enter(c, stageAnonymous)
-	case m.trackIdentity(c, state):
-		c.release()
-	default:
-		m.rejectWithStatus(c, tc, ReasonIdentityLimit, codes.ResourceExhausted, "too many open connections for this identity; close some")
+	case m.opts.Admit != nil && m.opts.Admit(state) != nil:
+		_ = retry.Sleep(c.routing, refusalDelay) // it only ends sooner
+		m.rejectWithStatus(c, tc, ReasonTenantLimit, codes.ResourceExhausted, "you or your namespace have too many open connections and calls; close some")
 		return
+	default:
+		m.trackCertificate(c, state)
+		c.release()
 	}
 	if reason, ok := m.deliver(c, l, tc); !ok {
 		m.reject(c, reason, nil)

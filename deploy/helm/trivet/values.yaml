@@ -200,8 +200,8 @@ telepresence:
 
 tricorder:
   # Accepts stock Tricorder agents at trivet-tricorder.NAMESPACE:50051. They are not
-  # authenticated: whoever reaches the pod network can read the deployed modules,
-  # pose as an agent and fail a rollout. See docs/guides/integrate/peers.md.
+  # authenticated: host-network pods and machines that reach the pod network can read the
+  # deployed modules, pose as an agent and fail a rollout. See docs/guides/integrate/peers.md.
   enabled: false
   # The namespaces whose processes the agents report, besides telepresence.namespaces.
   # "*" selects all. Whoever poses as an agent learns the names of their pods.

@@ -10,7 +10,7 @@ import (
 	"trivet/internal/auth/ticket"
 )
 
-// manyConnections exceeds the default of limits.connectionsPerIdentity.
+// manyConnections exceeds what a tenant without a grant may hold under the chart.
 const manyConnections = 70
 
 // Unfinished messages of several protocols. Each announces more bytes than it has.
