@@ -36,7 +36,7 @@ type Mux struct {
 	// signers lets source addresses take turns at the costly part of a handshake, and keeps
 	// half of the CPUs for established connections.
 	signers    *admission.Turns[netip.Addr]
-	handshakes *admission.Rate
+	handshakes *rate.Limiter
 	done       chan struct{} // closed by shutdown
 
 	// wg counts the accept loop and the goroutines of connections. Add is
@@ -67,7 +67,7 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 		count:      newCounters(),
 		pending:    newGates(opts.MaxPending),
 		signers:    admission.NewTurns[netip.Addr](signers),
-		handshakes: admission.NewRate(rate.Limit(signers*handshakeRate), handshakeBurst),
+		handshakes: rate.NewLimiter(rate.Limit(signers*handshakeRate), handshakeBurst),
 		done:       make(chan struct{}),
 		listeners:  make(map[string]*listener),
 		handlers:   make(map[string]func(net.Conn)),

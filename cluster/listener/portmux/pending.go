@@ -2,9 +2,7 @@ package portmux
 
 import (
 	"net/netip"
-	"time"
 
-	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
 
@@ -42,22 +40,17 @@ func (g *gates) enter(c *conn, s stage) {
 	c.release = g[s].Admit(c.RemoteAddr(), c.evict)
 }
 
-// Rate (per second) and burst of the handshakes of each signer. Beyond them, only quiet
-// addresses go on at once, and the others try again after handshakePause.
-const (
-	handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
-	handshakePause                = 50 * time.Millisecond
-)
+// Rate (per second) and burst of the handshakes of each signer.
+const handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
 
-// awaitTurn waits until c may use the CPU for its handshake.
+// awaitTurn waits until c may use the CPU for its handshake. It waits for the rate during its
+// turn, so that the addresses share the rate equally.
 func (m *Mux) awaitTurn(c *conn) error {
-	source := admission.Source(c.RemoteAddr())
-	for !m.handshakes.Allow(source.String()) {
-		if err := retry.Sleep(c.routing, handshakePause); err != nil {
-			return err
-		}
+	if err := m.signers.Acquire(c.routing, admission.Source(c.RemoteAddr())); err != nil {
+		return err
 	}
-	if err := m.signers.Acquire(c.routing, source); err != nil {
+	if err := m.handshakes.Wait(c.routing); err != nil {
+		m.signers.Release()
 		return err
 	}
 	c.endTurn = m.signers.Release

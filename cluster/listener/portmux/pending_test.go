@@ -3,9 +3,13 @@ package portmux
 import (
 	"crypto/tls"
 	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
+
+	"golang.org/x/time/rate"
 
 	"trivet/internal/rpc/admission"
 )
@@ -20,22 +24,31 @@ func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10
 func TestHandshakeFloodDelaysOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := New(nil, &tls.Config{MinVersion: tls.VersionTLS13}, Options{})
-		m.handshakes = admission.NewRate(10, 10)
-		handshakes := func(host byte, n int) time.Duration {
-			start := time.Now()
-			for range n {
-				c := &conn{Conn: fromAddress{host: host}, routing: t.Context()}
-				if err := m.awaitTurn(c); err != nil {
-					t.Fatal(err)
-				}
-				c.yieldTurn()
+		m.signers, m.handshakes = admission.NewTurns[netip.Addr](1), rate.NewLimiter(10, 1)
+		var flooded atomic.Int32
+		handshake := func(host byte) {
+			c := &conn{Conn: fromAddress{host: host}, routing: t.Context()}
+			if err := m.awaitTurn(c); err != nil {
+				t.Error(err)
 			}
-			return time.Since(start)
+			c.yieldTurn()
 		}
-		// One of two addresses shares the flood's allowance only once in a million.
-		flood, quiet := handshakes(1, 100), min(handshakes(2, 3), handshakes(3, 3))
-		if flood < 5*time.Second || quiet > 0 {
-			t.Errorf("the flood waited %s and a quiet address %s", flood, quiet)
+		var flood sync.WaitGroup
+		defer flood.Wait()
+		for range 1000 {
+			flood.Go(func() {
+				handshake(1)
+				flooded.Add(1)
+			})
+		}
+		synctest.Wait()
+		// All users of port-forwards have one address.
+		const users = 20
+		for range users {
+			handshake(2)
+		}
+		if n := flooded.Load(); n > 3*users {
+			t.Errorf("the flood made %d handshakes while another address made %d", n, users)
 		}
 	})
 }
