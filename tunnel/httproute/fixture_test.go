@@ -31,6 +31,7 @@ type fixture struct {
 	events          sync.Map
 	pool            *fairshare.Pool
 	drain           chan struct{}
+	oneRequest      atomic.Bool
 	closeIdle, stop context.CancelFunc
 }
 
@@ -49,7 +50,7 @@ func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *
 	wg.Go(func() {
 		for conn, err := f.front.Accept(); err == nil; conn, err = f.front.Accept() {
 			wg.Go(func() {
-				Serve(ctx, conn, f, Options{Account: pod.Child(), StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle})
+				Serve(ctx, conn, f, Options{Account: pod.Child(), StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, OneRequest: f.oneRequest.Load()})
 			})
 		}
 	})

@@ -244,7 +244,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *up
 }
 
 func (c *http1Conn) canSendLocked(to Destination) bool {
-	if c.closing {
+	if c.closing || (c.opts.OneRequest && len(c.pending) > 0) {
 		return false
 	}
 	if len(c.pending) == 0 {

@@ -110,6 +110,8 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 		length, end = 0, endSwitch
 	case resp.Close, length == http1.UntilClose, ex.close && u.diverted:
 		end = endClose
+	case c.opts.OneRequest:
+		end, announce = endClose, true
 	case len(c.pending) == 1 && !c.admitting && !c.backlog && (isClosed(c.opts.Drain) || c.throttled.Load()):
 		// The port is draining or overloaded, and no request would be lost: ask the caller to reconnect.
 		end, announce = endClose, true

@@ -346,7 +346,7 @@ func (m *mover) move(c *oldConn, s takeover.Socket) error {
 		}
 		return m.release(c, s, req)
 	}
-	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s)); err != nil {
+	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s, certain)); err != nil {
 		return err
 	}
 	m.moved[c.From] = true

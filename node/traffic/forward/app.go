@@ -73,11 +73,12 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 
 // Adopt moves a connection to dst away from the application and serves it like a stolen one. If
 // the pod is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
-func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket) error {
+// Unless it is certain that a request comes next, only one is routed.
+func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket, certain bool) error {
 	if !pod.Acquire() {
 		return errAgentStopped
 	}
-	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, account: pod.account.Child(), accepted: time.Now()}
+	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, account: pod.account.Child(), accepted: time.Now(), doubtful: !certain}
 	if !in.account.Take(in.cost(), fairshare.Normal) {
 		pod.markOverloaded() // which stops the moving and lets held requests pass
 		pod.Release()

@@ -29,6 +29,8 @@ type inbound struct {
 	idleTimeout time.Duration
 	// reserved is set if the connection holds one of the reservedSlots.
 	reserved bool
+	// doubtful is set if what the connection starts with may be the body of an earlier request.
+	doubtful bool
 }
 
 func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }

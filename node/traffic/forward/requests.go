@@ -67,7 +67,7 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	defer c.pod.spliced.Delete(c)
 	c.limitUnread()
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
-		Account: c.account, StallTimeout: c.forwarder.cfg.StallTimeout, Drain: rules.drain, CloseIdle: stale,
+		Account: c.account, StallTimeout: c.forwarder.cfg.StallTimeout, Drain: rules.drain, CloseIdle: stale, OneRequest: c.doubtful,
 	})
 	return outcomeRouted, reasonClean
 }
