@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -87,8 +88,10 @@ func startVirtualNode(t *testing.T) *virtualNode {
 
 func (v *virtualNode) install(t *testing.T) {
 	t.Cleanup(func() { logPodsOnFailure(t, kubetest.Namespace) })
+	// The machine has one CPU, and during an upgrade two node pods.
 	must(t, cluster.Install(t.Context(), harness.Binary(t), "--timeout", timeout.String(), "--set", fmt.Sprint("node.drainSeconds=", int(timeout.Seconds())),
-		"--set", `node.nodeSelector.kubernetes\.io/hostname=`+v.name, "--set", fmt.Sprintf("node.resources.limits.memory=%dMi", 2*vmModulesMiB)))
+		"--set", `node.nodeSelector.kubernetes\.io/hostname=`+v.name, "--set", fmt.Sprintf("node.resources.limits.memory=%dMi", 2*vmModulesMiB),
+		"--set", "node.resources.requests.cpu=450m"))
 	shared.Lock()
 	defer shared.Unlock()
 	shared.installed = true
@@ -143,28 +146,41 @@ func (v *virtualNode) exhaustMemory(t *testing.T) {
 	awaitBody(t, v.url, "laptop")
 }
 
-// openConnection makes a request to url. The returned function makes another on the same
-// connection and closes it.
+// openConnection opens a connection to url that server answers. The returned function makes
+// another request on it and closes it.
 func openConnection(t *testing.T, url, server string) (finish func()) {
-	conn, err := cluster.Dialer(kubetest.Node1)(t.Context(), "tcp", strings.TrimPrefix(url, "http://"))
-	must(t, err)
-	t.Cleanup(func() { conn.Close() })
-	responses := bufio.NewReader(conn)
-	request := func() {
-		must(t, conn.SetDeadline(time.Now().Add(timeout)))
-		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: checkout\r\n\r\n")
-		must(t, err)
-		resp, err := http.ReadResponse(responses, &http.Request{Method: http.MethodHead})
-		must(t, err)
+	var conn net.Conn
+	request := func() error {
+		_ = conn.SetDeadline(time.Now().Add(timeout)) // the write fails too
+		if _, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: checkout\r\n\r\n"); err != nil {
+			return err
+		}
+		resp, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: http.MethodHead})
+		if err != nil {
+			return err
+		}
 		defer resp.Body.Close()
 		if got := resp.Header.Get("Served-By"); got != server {
-			t.Errorf("the open connection is served by %q, want %q", got, server)
+			return fmt.Errorf("the connection is served by %q, want %q", got, server)
 		}
+		return nil
 	}
-	request()
+	// New connections bypass a node that is short of CPU.
+	wait.For(t, timeout, "a connection reaches "+server, func() (err error) {
+		conn, err = cluster.Dialer(kubetest.Node1)(t.Context(), "tcp", strings.TrimPrefix(url, "http://"))
+		if err != nil {
+			return err
+		}
+		if err := request(); err != nil {
+			return errors.Join(err, conn.Close())
+		}
+		return nil
+	})
+	t.Cleanup(func() { conn.Close() })
 	return func() {
-		request()
-		conn.Close()
+		if err := errors.Join(request(), conn.Close()); err != nil {
+			t.Errorf("the open connection did not survive: %v", err)
+		}
 	}
 }
 
