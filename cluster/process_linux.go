@@ -35,8 +35,8 @@ func RunProcess(ctx context.Context, cfg Config) error {
 	if err := setTimerSlack(); err != nil {
 		cfg.Logger.Debug("failed to set timer slack", "err", err)
 	}
-	if limit := cgroupMemoryLimit(os.DirFS("/")); os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(limit / 100 * heapPercent)
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(cgroupMemoryLimit(os.DirFS("/")) / 100 * heapPercent)
 	}
 	srv, err := Start(cfg)
 	if err != nil {
