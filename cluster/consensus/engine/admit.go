@@ -65,6 +65,9 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if isRelease(cmd) && !rejected {
 		return nil, nil // paid for with what it releases, and a user must always be able to let go
 	}
+	if hold := cmd.GetHoldWorkload(); hold != nil && hold.GetSessionId() == "" {
+		return nil, nil // the leader paces what annotations cause, and must not wait for one tenant
+	}
 	return nil, e.budgets.spend(ctx, preview.Tenant, size, e.Root().WriteBytesPerTenant())
 }
 

@@ -66,16 +66,14 @@ func (o *object) setController(from runtime.Object) {
 			o.templateFrom = &id{ref.Kind, o.namespace, ref.Name}
 		}
 	}
-	o.labels, o.containers, o.state = flatten(template.Labels), toContainers(&template.Spec), stateOf(settled, failed)
+	o.labels, o.state = flatten(template.Labels), stateOf(settled, failed)
 	o.defaultContainer = template.Annotations[defaultContainerAnnotation]
 	meta := template.ObjectMeta
 	meta.Namespace, meta.Name, meta.UID = o.namespace, o.name, ""
 	if o.kind == catalog.StatefulSet {
 		meta.Name += "-0" // applications parse their ordinal from the name
 	}
-	for _, c := range servingContainers(&template.Spec) {
-		o.declared = append(o.declared, declare(&meta, &template.Spec, &c))
-	}
+	o.setContainers(&meta, &template.Spec, nil)
 }
 
 // decodeRollout returns as much of a Rollout as is valid.

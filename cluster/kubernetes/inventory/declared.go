@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"cmp"
+	"fmt"
 	"path"
 	"slices"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/ptr"
 
 	"trivet/cluster/catalog"
@@ -20,6 +22,13 @@ import (
 
 // Declared implements [catalog.Authority].
 func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) (out []*carrierv1.DeclaredContainer) {
+	for _, c := range v.findDeclared(w, pod) {
+		out = append(out, proto.CloneOf(c))
+	}
+	return out
+}
+
+func (v *Inventory) findDeclared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	key := id{w.GetKind(), w.GetNamespace(), fsm.ObjectName(w)}
@@ -33,15 +42,75 @@ func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) (out 
 	if o.templateFrom != nil {
 		o = cmp.Or(v.graph.objects[*o.templateFrom], o)
 	}
-	for _, c := range o.declared {
-		out = append(out, proto.CloneOf(c))
-	}
-	return out
+	return o.declared
 }
 
-// declare describes a container of a pod or template. It names ConfigMaps and Secrets
-// without reading them, which the servers may not do.
-func declare(meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container) *carrierv1.DeclaredContainer {
+// setContainers converts the containers of a pod or template, and declares those that have not
+// been created. If they exceed a limit, it sets only o.tooLarge.
+func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, created sets.Set[string]) {
+	o.tooLarge = checkCounts(spec)
+	if o.tooLarge != "" {
+		return
+	}
+	d := newDeclarer(meta, spec)
+	for _, c := range servingContainers(spec) {
+		if !created.Has(c.Name) {
+			o.declared = append(o.declared, d.declare(&c))
+		}
+	}
+	if d.budget.exceeded() {
+		o.declared, o.tooLarge = nil, fmt.Sprintf("its variables and mounted files take more than %d MiB", maxDeclaredBytes>>20)
+		return
+	}
+	o.containers = toContainers(spec)
+}
+
+// A declarer describes the containers of a pod or template. It names ConfigMaps and Secrets
+// without reading them, which the servers may not do. Its results share the files of a volume
+// and the value of a field, and are incomplete once the budget is exceeded.
+type declarer struct {
+	meta      *metav1.ObjectMeta
+	spec      *corev1.PodSpec
+	budget    budget
+	volumes   map[string]*corev1.Volume
+	resources map[string]corev1.ResourceRequirements // by container
+	filled    sets.Set[string]                       // the volumes that an init container mounts
+	contents  map[string]content                     // by volume
+	escaped   map[string]string                      // by value
+}
+
+// A content is the files of a volume, and the bytes that each mount of it is charged.
+type content struct {
+	files []*carrierv1.DeclaredVariable
+	size  int
+}
+
+func newDeclarer(meta *metav1.ObjectMeta, spec *corev1.PodSpec) *declarer {
+	d := &declarer{
+		meta: meta, spec: spec, budget: maxDeclaredBytes, volumes: indexVolumes(spec), filled: sets.New[string](),
+		resources: map[string]corev1.ResourceRequirements{}, contents: map[string]content{}, escaped: map[string]string{},
+	}
+	for _, c := range spec.Containers {
+		d.resources[c.Name] = c.Resources
+	}
+	for _, c := range spec.InitContainers {
+		d.resources[c.Name] = c.Resources
+		for _, m := range c.VolumeMounts {
+			d.filled.Insert(m.Name)
+		}
+	}
+	return d
+}
+
+// add appends v to list if the budget covers it.
+func (d *declarer) add(list []*carrierv1.DeclaredVariable, v *carrierv1.DeclaredVariable) []*carrierv1.DeclaredVariable {
+	if d.budget.exceeded() || !d.budget.spend(entryBytes+proto.Size(v)) {
+		return nil
+	}
+	return append(list, v)
+}
+
+func (d *declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 	out := &carrierv1.DeclaredContainer{Name: c.Name}
 	for _, from := range c.EnvFrom {
 		v := &carrierv1.DeclaredVariable{Name: from.Prefix}
@@ -50,7 +119,7 @@ func declare(meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container)
 		} else if ref := from.SecretRef; ref != nil {
 			v.Source, v.Optional = &carrierv1.DeclaredVariable_Secret{Secret: ref.Name}, ptr.Deref(ref.Optional, false)
 		}
-		out.Variables = append(out.Variables, v)
+		out.Variables = d.add(out.Variables, v)
 	}
 	for _, env := range c.Env {
 		v := &carrierv1.DeclaredVariable{Name: env.Name}
@@ -64,33 +133,47 @@ func declare(meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container)
 			ref := from.SecretKeyRef
 			v.Source, v.Key, v.Optional = &carrierv1.DeclaredVariable_Secret{Secret: ref.Name}, ref.Key, ptr.Deref(ref.Optional, false)
 		case from.FieldRef != nil:
-			setField(v, from.FieldRef.FieldPath, meta, spec)
+			d.setField(v, from.FieldRef.FieldPath)
 		case from.ResourceFieldRef != nil:
-			setResource(v, from.ResourceFieldRef, c, spec)
+			setResource(v, from.ResourceFieldRef, d.resources[cmp.Or(from.ResourceFieldRef.ContainerName, c.Name)])
 		default:
 			v.Source = &carrierv1.DeclaredVariable_Field{Field: "valueFrom"}
 		}
-		out.Variables = append(out.Variables, v)
+		out.Variables = d.add(out.Variables, v)
 	}
 	for _, m := range c.VolumeMounts {
-		out.Volumes = append(out.Volumes, declareVolume(m, meta, spec, c))
+		out.Volumes = append(out.Volumes, &carrierv1.DeclaredVolume{Path: path.Join("/", m.MountPath), SubPath: m.SubPath, Files: d.mount(m)})
 	}
 	return out
 }
 
-// declareVolume describes the content of a volume, as far as it exists without a pod.
-func declareVolume(m corev1.VolumeMount, meta *metav1.ObjectMeta, spec *corev1.PodSpec, c *corev1.Container) *carrierv1.DeclaredVolume {
-	out := &carrierv1.DeclaredVolume{Path: path.Join("/", m.MountPath), SubPath: m.SubPath}
-	projections, needsPod := listProjections(m, spec)
+// mount returns the files of a volume mount, and charges them.
+func (d *declarer) mount(m corev1.VolumeMount) []*carrierv1.DeclaredVariable {
+	if m.SubPathExpr != "" {
+		return d.add(nil, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "subPathExpr"}})
+	}
+	if c, ok := d.contents[m.Name]; ok {
+		d.budget.spend(c.size)
+		return c.files
+	}
+	before := d.budget
+	files := slices.Clip(d.listFiles(m.Name))
+	d.contents[m.Name] = content{files, int(before - d.budget)}
+	return files
+}
+
+// listFiles describes the content of a volume, as far as it exists without a pod.
+func (d *declarer) listFiles(volume string) (files []*carrierv1.DeclaredVariable) {
+	projections, needsPod := d.listProjections(volume)
 	if needsPod != "" {
-		out.Files = append(out.Files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: needsPod}})
+		files = d.add(files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: needsPod}})
 	}
 	addKeys := func(from *carrierv1.DeclaredVariable, items []corev1.KeyToPath, optional *bool) {
 		if len(items) == 0 {
 			items = []corev1.KeyToPath{{}} // all keys
 		}
 		for _, item := range items {
-			out.Files = append(out.Files, &carrierv1.DeclaredVariable{Name: item.Path, Key: item.Key, Source: from.GetSource(), Optional: ptr.Deref(optional, false)})
+			files = d.add(files, &carrierv1.DeclaredVariable{Name: item.Path, Key: item.Key, Source: from.GetSource(), Optional: ptr.Deref(optional, false)})
 		}
 	}
 	for _, p := range projections {
@@ -103,32 +186,25 @@ func declareVolume(m corev1.VolumeMount, meta *metav1.ObjectMeta, spec *corev1.P
 			for _, item := range p.DownwardAPI.Items {
 				file := &carrierv1.DeclaredVariable{Name: item.Path}
 				if item.FieldRef != nil {
-					setField(file, item.FieldRef.FieldPath, meta, spec)
+					d.setField(file, item.FieldRef.FieldPath)
 				} else if item.ResourceFieldRef != nil {
-					setResource(file, item.ResourceFieldRef, c, spec)
+					setResource(file, item.ResourceFieldRef, d.resources[item.ResourceFieldRef.ContainerName])
 				}
-				out.Files = append(out.Files, file)
+				files = d.add(files, file)
 			}
 		default:
-			out.Files = append(out.Files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "a token or a certificate"}})
+			files = d.add(files, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "a token or a certificate"}})
 		}
 	}
-	return out
+	return files
 }
 
 // listProjections returns the sources of a volume, or what keeps it from existing without a pod.
-func listProjections(m corev1.VolumeMount, spec *corev1.PodSpec) (_ []corev1.VolumeProjection, needsPod string) {
-	var v corev1.Volume
-	if i := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name }); i >= 0 {
-		v = spec.Volumes[i]
-	}
-	mounts := func(c corev1.Container) bool {
-		return slices.ContainsFunc(c.VolumeMounts, func(other corev1.VolumeMount) bool { return other.Name == m.Name })
-	}
+func (d *declarer) listProjections(volume string) (_ []corev1.VolumeProjection, needsPod string) {
 	var p corev1.VolumeProjection
-	switch {
-	case m.SubPathExpr != "":
-		return nil, "subPathExpr"
+	switch v := d.volumes[volume]; {
+	case v == nil:
+		return nil, "storage" // a StatefulSet's claim
 	case v.Projected != nil:
 		return v.Projected.Sources, ""
 	case v.ConfigMap != nil:
@@ -140,7 +216,7 @@ func listProjections(m corev1.VolumeMount, spec *corev1.PodSpec) (_ []corev1.Vol
 		p.DownwardAPI = &corev1.DownwardAPIProjection{Items: v.DownwardAPI.Items}
 	case v.EmptyDir == nil:
 		return nil, "storage"
-	case slices.ContainsFunc(spec.InitContainers, mounts):
+	case d.filled.Has(volume):
 		return nil, "filled by an init container"
 	default:
 		return nil, ""
@@ -149,39 +225,39 @@ func listProjections(m corev1.VolumeMount, spec *corev1.PodSpec) (_ []corev1.Vol
 }
 
 // setField sets v to a field of the downward API, if the metadata or the spec has it.
-func setField(v *carrierv1.DeclaredVariable, field string, meta *metav1.ObjectMeta, spec *corev1.PodSpec) {
+func (d *declarer) setField(v *carrierv1.DeclaredVariable, field string) {
+	if d.budget.exceeded() {
+		return
+	}
 	var value string
 	name, key, isMap := strings.Cut(strings.TrimSuffix(field, "']"), "['")
 	switch name {
 	case "metadata.name":
-		value = meta.Name
+		value = d.meta.Name
 	case "metadata.namespace":
-		value = meta.Namespace
+		value = d.meta.Namespace
 	case "metadata.uid":
-		value = string(meta.UID)
+		value = string(d.meta.UID)
 	case "metadata.labels":
-		value = meta.Labels[key]
+		value = d.meta.Labels[key]
 	case "metadata.annotations":
-		value = meta.Annotations[key]
+		value = d.meta.Annotations[key]
 	case "spec.serviceAccountName":
-		value = cmp.Or(spec.ServiceAccountName, "default")
+		value = cmp.Or(d.spec.ServiceAccountName, "default")
 	}
 	if value == "" && !isMap {
 		v.Source = &carrierv1.DeclaredVariable_Field{Field: field}
 		return
 	}
-	v.Source = &carrierv1.DeclaredVariable_Value{Value: strings.ReplaceAll(value, "$", "$$")}
+	if _, ok := d.escaped[value]; !ok {
+		d.escaped[value] = strings.ReplaceAll(value, "$", "$$")
+	}
+	v.Source = &carrierv1.DeclaredVariable_Value{Value: d.escaped[value]}
 }
 
 // setResource sets v to a request or limit, rounded up as the kubelet does. A missing
 // limit is unknown, because it stands for the capacity of the node.
-func setResource(v *carrierv1.DeclaredVariable, ref *corev1.ResourceFieldSelector, c *corev1.Container, spec *corev1.PodSpec) {
-	resources := c.Resources
-	for _, other := range spec.Containers {
-		if other.Name == ref.ContainerName {
-			resources = other.Resources
-		}
-	}
+func setResource(v *carrierv1.DeclaredVariable, ref *corev1.ResourceFieldSelector, resources corev1.ResourceRequirements) {
 	list, name, _ := strings.Cut(ref.Resource, ".")
 	amount, found := resources.Limits[corev1.ResourceName(name)]
 	if request, ok := resources.Requests[corev1.ResourceName(name)]; ok && list == "requests" {

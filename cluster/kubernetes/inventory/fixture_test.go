@@ -35,6 +35,8 @@ type fixture struct {
 
 	mu    sync.Mutex
 	index uint64
+	// written is the size of all commands, in bytes.
+	written int
 }
 
 func newUnsynced(t testing.TB, apiServer string) *fixture {
@@ -78,6 +80,7 @@ func (fx *fixture) Propose(_ context.Context, identity string, _ *engine.Request
 	fx.mu.Lock()
 	defer fx.mu.Unlock()
 	fx.index++
+	fx.written += proto.Size(cmd)
 	cmd.Version, cmd.Identity, cmd.StampedId = fsm.CommandVersion, identity, fmt.Sprint("id-", fx.index)
 	results, err := fx.Apply(fsm.Position{Index: fx.index, Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{cmd}})
 	if err != nil || results[0].GetCode() != commandv1.Code_CODE_OK || proto.Size(cmd) > 2*maxDiffBytes {

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"math"
 	"net/netip"
 	"slices"
 
@@ -158,6 +159,16 @@ func (g *graph) podsOf(key id) (pods []*object) {
 // named returns the workloads of all kinds that have a name.
 func (g *graph) named(namespace, name string) []id { return defined(g.byName[scoped{namespace, name}]) }
 
+// hasNamesake reports whether a workload of another kind has the name of w.
+func (g *graph) hasNamesake(w id) bool {
+	for o := range g.byName[scoped{w.namespace, w.name}] {
+		if other, _ := o.defines(); other != w {
+			return true
+		}
+	}
+	return false
+}
+
 func defined(objects sets.Set[*object]) []id {
 	found := sets.New[id]()
 	for o := range objects {
@@ -167,8 +178,8 @@ func defined(objects sets.Set[*object]) []id {
 	return found.UnsortedList()
 }
 
-// selected returns the pods and controllers that a Service selects.
-func (g *graph) selected(service *object) (out []*object) {
+// selected returns the pods and controllers that a Service selects, as far as b lasts.
+func (g *graph) selected(service *object, b *budget) (out []*object) {
 	var fewest sets.Set[*object]
 	for i, label := range service.selector {
 		if set := g.byLabel[scoped{service.namespace, label}]; i == 0 || len(set) < len(fewest) {
@@ -176,6 +187,9 @@ func (g *graph) selected(service *object) (out []*object) {
 		}
 	}
 	for o := range fewest {
+		if !b.spend(comparisonBytes * len(service.selector)) {
+			break
+		}
 		if service.selects(o) {
 			out = append(out, o)
 		}
@@ -183,10 +197,14 @@ func (g *graph) selected(service *object) (out []*object) {
 	return out
 }
 
-// servicesOf returns the sorted names of the Services that select a pod or controller.
-func (g *graph) servicesOf(o *object) (names []string) {
+// servicesOf returns the sorted names of the Services that select a pod or controller, as far as
+// b lasts.
+func (g *graph) servicesOf(o *object, b *budget) (names []string) {
 	for _, label := range o.labels {
 		for service := range g.bySelector[scoped{o.namespace, label}] {
+			if !b.spend(comparisonBytes * len(service.selector)) {
+				return nil
+			}
 			if service.selects(o) {
 				names = append(names, service.name)
 			}
@@ -196,9 +214,10 @@ func (g *graph) servicesOf(o *object) (names []string) {
 	return names
 }
 
-// addDependents adds the workloads whose description includes o, which may be nil.
-func (g *graph) addDependents(found sets.Set[id], o *object) {
-	if o == nil {
+// addDependents adds the workloads whose description includes o, which may be nil. Some are
+// missing if b is exceeded.
+func (g *graph) addDependents(found sets.Set[id], o *object, b *budget) {
+	if o == nil || !b.spend(entryBytes*(1+len(g.byTemplate[o.id]))) {
 		return
 	}
 	if w, ok := g.workloadOf(o); ok {
@@ -207,11 +226,11 @@ func (g *graph) addDependents(found sets.Set[id], o *object) {
 	for rollout := range g.byTemplate[o.id] {
 		found.Insert(rollout.id)
 	}
-	for _, member := range g.selected(o) {
-		g.addDependents(found, member)
+	for _, member := range g.selected(o, b) {
+		g.addDependents(found, member, b)
 	}
 	for service := range o.routes {
-		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}])
+		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}], b)
 	}
 }
 
@@ -219,8 +238,10 @@ func (g *graph) addDependents(found sets.Set[id], o *object) {
 // those whose templates it selects.
 func (g *graph) backendsOf(service *object) []id {
 	live, all := sets.New[id](), sets.New[id]()
-	for _, o := range g.selected(service) {
-		g.addDependents(all, o)
+	// The answer decides about access and must be complete. One Service reads each object once.
+	unlimited := budget(math.MaxInt)
+	for _, o := range g.selected(service, &unlimited) {
+		g.addDependents(all, o, &unlimited)
 		if w, ok := g.workloadOf(o); ok && o.pod != nil && o.pod.GetPhase() != commandv1.PodPhase_POD_PHASE_TERMINATING {
 			live.Insert(w)
 		}

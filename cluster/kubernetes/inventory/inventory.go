@@ -73,19 +73,22 @@ func New(cfg Config) (*Inventory, error) {
 func (v *Inventory) update(key id, o *object) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	old, affected := v.graph.objects[key], sets.New[id]()
+	old, affected, work := v.graph.objects[key], sets.New[id](), budget(maxAssemblyBytes)
 	if v.graph.set(key, o) {
 		v.resetNetworkLocked()
 	}
 	for _, version := range []*object{old, o} {
-		v.graph.addDependents(affected, version)
+		v.graph.addDependents(affected, version, &work)
 		if version != nil && version.pod.GetNode() != "" {
 			v.Invalidate(catalog.Topic{Node: version.pod.GetNode()})
 		}
 	}
-	for w := range affected {
-		v.publishLocked(w)
+	if work.exceeded() {
+		v.Invalidate(catalog.Topic{Namespace: key.namespace})
+		v.Invalidate(catalog.Topic{})
+		return
 	}
+	v.publishLocked(affected.UnsortedList()...)
 }
 
 // replace sets all objects of a kind.
@@ -106,11 +109,18 @@ func (v *Inventory) replace(kind string, objects []*object) {
 	v.InvalidateAll()
 }
 
-// publishLocked announces every key that w or its namesakes have or may have had.
-func (v *Inventory) publishLocked(w id) {
-	v.Publish(catalog.Key{Namespace: w.namespace, Name: w.name})
-	for _, other := range append(v.graph.named(w.namespace, w.name), w) {
-		v.Publish(catalog.Key{Namespace: w.namespace, Name: fsm.QualifiedName(w.name, other.kind)})
+// publishLocked announces every key that the workloads or their namesakes have or may have had.
+func (v *Inventory) publishLocked(workloads ...id) {
+	names := sets.New[scoped]()
+	for _, w := range workloads {
+		names.Insert(scoped{w.namespace, w.name})
+		v.Publish(catalog.Key{Namespace: w.namespace, Name: fsm.QualifiedName(w.name, w.kind)})
+	}
+	for name := range names {
+		v.Publish(catalog.Key{Namespace: name.namespace, Name: name.text})
+		for _, w := range v.graph.named(name.namespace, name.text) {
+			v.Publish(catalog.Key{Namespace: w.namespace, Name: fsm.QualifiedName(w.name, w.kind)})
+		}
 	}
 }
 
@@ -121,23 +131,30 @@ func (v *Inventory) nameLocked(w id) string {
 	if row, ok := root.WorkloadOfKind(w.namespace, w.name, w.kind); ok {
 		return row.GetName()
 	}
-	if _, taken := root.Workload(w.namespace, w.name); taken || len(v.graph.named(w.namespace, w.name)) > 1 {
+	if _, taken := root.Workload(w.namespace, w.name); taken || v.graph.hasNamesake(w) {
 		return fsm.QualifiedName(w.name, w.kind)
 	}
 	return w.name
 }
 
-// Get implements [catalog.Catalog].
+// Get implements [catalog.Catalog]. A workload that is too large is failed and has no parts.
 func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
+	row, _ := v.get(namespace, name) // Find and Hold report the error
+	return row, row != nil
+}
+
+// get returns the results of [graph.assemble], or nil if the workload does not exist.
+func (v *Inventory) get(namespace, name string) (*commandv1.WorkloadRow, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	plain, _, _ := strings.Cut(name, ":")
 	for _, w := range v.graph.named(namespace, plain) {
 		if v.nameLocked(w) == name {
-			return v.graph.assemble(w, name), true
+			work := budget(maxAssemblyBytes)
+			return v.graph.assemble(w, name, &work)
 		}
 	}
-	return nil, false
+	return nil, nil
 }
 
 // List implements [catalog.Catalog].
@@ -192,27 +209,37 @@ func (v *Inventory) Find(namespace, text string) (catalog.Target, error) {
 }
 
 func (v *Inventory) findLocked(namespace string, ref catalog.Ref) (catalog.Target, error) {
-	assemble := func(w id) *commandv1.WorkloadRow { return v.graph.assemble(w, v.nameLocked(w)) }
-	if ref.Kind == catalog.Service {
-		backends, err := v.graph.findBackends(namespace, ref)
-		if err != nil {
-			return catalog.Target{}, err
-		}
-		var rows []*commandv1.WorkloadRow
-		for _, w := range backends {
-			rows = append(rows, assemble(w))
-		}
-		slices.SortFunc(rows, compareBackends)
-		return catalog.Target{Workload: rows[0], Service: ref.Name, Others: rows[1:]}, nil
+	var target catalog.Target
+	var err error
+	workloads := make([]id, 1)
+	switch owner, owned := v.graph.findOwner(namespace, ref.Name); {
+	case ref.Kind == catalog.Service:
+		target.Service = ref.Name
+		workloads, err = v.graph.findBackends(namespace, ref)
+	case ref.Kind == catalog.Pod && owned:
+		target.Pod, workloads[0] = ref.Name, owner
+	default:
+		workloads[0], err = v.graph.find(namespace, ref)
 	}
-	if w, ok := v.graph.findOwner(namespace, ref.Name); ok && ref.Kind == catalog.Pod {
-		return catalog.Target{Workload: assemble(w), Pod: ref.Name}, nil
-	}
-	w, err := v.graph.find(namespace, ref)
 	if err != nil {
 		return catalog.Target{}, err
 	}
-	return catalog.Target{Workload: assemble(w)}, nil
+	rows, work := make([]*commandv1.WorkloadRow, len(workloads)), budget(maxAssemblyBytes)
+	for i, w := range workloads {
+		rows[i], err = v.graph.assemble(w, v.nameLocked(w), &work)
+		if work.exceeded() && len(workloads) > 1 {
+			err = errAssemblyTooLarge(id{ref.Kind, namespace, ref.Name})
+		}
+		if err != nil {
+			return catalog.Target{}, err
+		}
+	}
+	slices.SortFunc(rows, compareBackends)
+	target.Workload = rows[0]
+	if target.Service != "" {
+		target.Others = rows[1:]
+	}
+	return target, nil
 }
 
 // Resolve implements [catalog.Catalog].
@@ -241,6 +268,9 @@ func (v *Inventory) Resolve(ctx context.Context, namespace, ref string) (catalog
 func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.WorkloadRow) error {
 	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
 		return nil
+	}
+	if _, err := v.get(w.GetNamespace(), w.GetName()); err != nil {
+		return err
 	}
 	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
 		return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "the %d pods of workload %s take %d bytes, more than %d",

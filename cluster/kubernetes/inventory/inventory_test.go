@@ -375,7 +375,8 @@ func TestRefusedStartIsRetriedLater(t *testing.T) {
 	var proposals []int
 	now := time.Now()
 	for _, after := range []time.Duration{0, sweepInterval, startRetry} {
-		proposals = append(proposals, len(fx.mirror.planStarts(now.Add(after), fx.inv.listRouted())))
+		fx.mirror.refreshRouted()
+		proposals = append(proposals, len(fx.mirror.planRouted(now.Add(after))))
 	}
 	fx.expect("proposals", proposals, "[1 0 1]")
 }

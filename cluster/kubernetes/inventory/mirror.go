@@ -28,11 +28,6 @@ const (
 	linger = settings.PortLinger
 	// maxDiffBytes keeps a command well below the size limit of a log entry.
 	maxDiffBytes = 256 << 10
-	// maxRoutedBytes bounds the rows that annotations keep stored for one namespace, because
-	// writing an annotation takes no grant. It allows for about two thousand pods.
-	maxRoutedBytes = 1 << 20
-	// startRetry keeps a namespace that is over its quota from costing log entries every second.
-	startRetry = time.Minute
 	// maxProposals is the number of concurrent commands, which Raft commits together.
 	maxProposals   = 16
 	proposeTimeout = 10 * time.Second
@@ -54,18 +49,30 @@ type Mirror struct {
 
 	// retryAt has the workloads with routed ports that have been proposed but are not stored.
 	retryAt map[catalog.Key]time.Time
-	leading bool
+	// routed has the workloads with routed ports by namespace and name, and routedChanges
+	// tells which of them are stale.
+	routed        map[string]map[string]*routedRow
+	routedChanges *catalog.Subscription
+
+	// usedPacer paces the updates of workloads that sessions use, and routedPacer all that
+	// annotations cause.
+	usedPacer, routedPacer *pacer
+	leading                bool
 }
 
 // NewMirror returns a Mirror. connected reports whether a node has a control stream.
 func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) bool) *Mirror {
-	return &Mirror{inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key]()}
+	return &Mirror{
+		inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key](),
+		routedChanges: v.Watch(catalog.Topic{}), usedPacer: newPacer(time.Second), routedPacer: newPacer(routedPeriod),
+	}
 }
 
 // Run mirrors changes until ctx is done. It must run on every server.
 func (m *Mirror) Run(ctx context.Context) {
 	changes := m.inventory.Watch(catalog.Topic{})
 	defer changes.Close()
+	defer m.routedChanges.Close()
 	cursor := m.core.WatchFrom(m.core.Root())
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -74,9 +81,9 @@ func (m *Mirror) Run(ctx context.Context) {
 		case <-cursor.Wait():
 			m.publishRows(cursor.Next())
 		case <-changes.Changed():
-			m.syncRows(ctx, m.listStored(changes.Take()))
-		case now := <-tick.C:
-			m.sweep(ctx, now)
+			m.syncRows(ctx, time.Now(), m.listStored(changes.Take()))
+		case <-tick.C:
+			m.sweep(ctx, time.Now())
 		case <-ctx.Done():
 			return
 		}
@@ -122,20 +129,36 @@ func (m *Mirror) listStored(keys []catalog.Key, all bool) (rows []*commandv1.Wor
 	return rows
 }
 
-// syncRows updates rows. The next sweep checks those that may not have succeeded.
-func (m *Mirror) syncRows(ctx context.Context, rows []*commandv1.WorkloadRow) {
+// isUsed reports whether a session uses a stored workload, or did so within linger.
+func (m *Mirror) isUsed(row *commandv1.WorkloadRow, now time.Time) bool {
+	lingers := len(row.GetHolders()) > 0 && now.Sub(cmp.Or(m.idleSince[keyOf(row)], now)) < linger
+	return lingers || m.core.Root().InUse(row)
+}
+
+// syncRows updates the rows that are used. The next sweep checks those that may not have
+// succeeded, or whose namespace is over its rate.
+func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.WorkloadRow) {
 	if !m.isLeader() {
 		m.leading = false
 		return
 	}
 	var cmds []*commandv1.Command
+	perSecond := m.core.Root().WriteBytesPerTenant()
 	for _, row := range rows {
-		if m.inventory.checkCurrent(row.GetKind()) != nil {
+		if !m.isUsed(row, now) {
+			continue // planRouted or planDrops takes care of it
+		}
+		if m.inventory.checkCurrent(row.GetKind()) != nil || !m.usedPacer.allows(row.GetNamespace(), now) {
 			m.dirty.Insert(keyOf(row))
 			continue
 		}
-		want, ok := m.inventory.Get(row.GetNamespace(), row.GetName())
-		if !ok {
+		want, err := m.inventory.get(row.GetNamespace(), row.GetName())
+		if err != nil {
+			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
+			m.usedPacer.spend(row.GetNamespace(), now, maxDiffBytes, perSecond)
+			continue
+		}
+		if want == nil {
 			want = &commandv1.WorkloadRow{
 				Namespace: row.GetNamespace(), Name: row.GetName(), Kind: row.GetKind(),
 				Kubernetes: &commandv1.KubernetesWorkload{Deleted: true},
@@ -143,6 +166,7 @@ func (m *Mirror) syncRows(ctx context.Context, rows []*commandv1.WorkloadRow) {
 		}
 		if op := diff(row, want); op != nil {
 			m.dirty.Insert(keyOf(row))
+			m.usedPacer.spend(row.GetNamespace(), now, proto.Size(op), perSecond)
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}})
 		}
 	}
@@ -176,70 +200,34 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	pending, elected := m.dirty.UnsortedList(), !m.leading
 	m.dirty.Clear()
 	m.leading = m.isLeader()
+	m.usedPacer.prune(now)
+	m.routedPacer.prune(now)
 	if !m.leading {
-		m.idleSince = nil
+		m.idleSince, m.routed = nil, nil
+		m.routedChanges.Take()
 		return
 	}
-	m.syncRows(ctx, m.listStored(pending, elected))
+	m.syncRows(ctx, now, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
-		routed := m.inventory.listRouted()
-		m.propose(ctx, slices.Concat(m.planStarts(now, routed), m.planDrops(now, routed), m.planNodeRemovals(), m.planTerminations()))
+		m.refreshRouted()
+		m.propose(ctx, slices.Concat(m.planDrops(now), m.planRouted(now), m.planNodeRemovals(), m.planTerminations()))
 	}
 }
 
-// listRouted returns the workloads with routed ports, as far as they fit in maxRoutedBytes.
-func (v *Inventory) listRouted() map[catalog.Key]*commandv1.WorkloadRow {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	rows := make(map[catalog.Key]*commandv1.WorkloadRow)
-	for _, pods := range v.graph.routed {
-		workloads, size := make(map[string]id), 0
-		for pod := range pods {
-			if w, ok := v.graph.workloadOf(pod); ok {
-				workloads[w.ref().String()] = w
-			}
-		}
-		for _, ref := range slices.Sorted(maps.Keys(workloads)) {
-			row := v.graph.assemble(workloads[ref], v.nameLocked(workloads[ref]))
-			size += proto.Size(row)
-			if size > maxRoutedBytes {
-				break
-			}
-			rows[keyOf(row)] = row
-		}
-	}
-	return rows
-}
-
-// planStarts stores the workloads with routed ports and requests their agents.
-func (m *Mirror) planStarts(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
-	root, started, retryAt := m.core.Root(), sets.New[catalog.Key](), make(map[catalog.Key]time.Time)
-	for key, w := range routed {
-		if row, stored := root.Workload(key.Namespace, key.Name); stored && (row.GetAgentWanted() || m.started.Has(key)) {
-			started.Insert(key)
-			continue
-		}
-		retryAt[key] = m.retryAt[key]
-		if now.Before(retryAt[key]) {
-			continue
-		}
-		retryAt[key] = now.Add(startRetry)
-		op := &commandv1.HoldWorkload{Workload: diff(nil, w).GetWorkload()}
-		cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
-	}
-	m.started, m.retryAt = started, retryAt
-	return cmds
-}
-
-func (m *Mirror) planDrops(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
+// planDrops drops the workloads that neither a session nor an annotation keeps. Only the use
+// by a session makes one linger.
+func (m *Mirror) planDrops(now time.Time) (cmds []*commandv1.Command) {
 	root, idle := m.core.Root(), make(map[catalog.Key]time.Time)
 	for row := range root.Workloads {
 		key := keyOf(row)
-		if root.InUse(row) || routed[key] != nil {
+		if root.InUse(row) {
 			continue
 		}
 		idle[key] = cmp.Or(m.idleSince[key], now)
-		if now.Sub(idle[key]) >= linger || len(row.GetPods()) == 0 {
+		// An annotation may be missing only because the workload's kind is out of date.
+		mayBeLoading := now.Sub(idle[key]) < linger && m.inventory.checkCurrent(row.GetKind()) != nil
+		lingers := len(row.GetPods()) > 0 && (mayBeLoading || m.isUsed(row, now))
+		if !lingers && m.routed[key.Namespace][key.Name] == nil {
 			op := &commandv1.DropWorkload{Namespace: key.Namespace, Name: key.Name}
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_DropWorkload{DropWorkload: op}})
 		}

@@ -11,6 +11,7 @@ import (
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/utils/ptr"
 
@@ -46,6 +47,10 @@ type object struct {
 	pod        *commandv1.Pod
 	desired    int32
 	state      commandv1.WorkloadState
+	// size is the encoded size of pod, in bytes.
+	size int
+	// tooLarge describes the limit that the containers exceed. They are then left out.
+	tooLarge string
 	// privileged marks a pod that has control of its node.
 	privileged bool
 	// defaultContainer is the value of kubectl's annotation.
@@ -176,19 +181,38 @@ func (o *object) setEndpoints(slice *discoveryv1.EndpointSlice) {
 // setRoutes records a route for each host and Service port of an Ingress.
 func (o *object) setRoutes(in *networkingv1.Ingress) {
 	o.routes = make(map[string][]*commandv1.Route)
+	var addresses []string
+	for _, lb := range in.Status.LoadBalancer.Ingress {
+		addresses = append(addresses, cmp.Or(lb.Hostname, lb.IP))
+	}
+	tlsHosts, allTLS := sets.New[string](), false
+	for _, t := range in.Spec.TLS {
+		tlsHosts.Insert(t.Hosts...)
+		allTLS = allTLS || len(t.Hosts) == 0
+	}
+	type routeKey struct {
+		backend networkingv1.IngressServiceBackend
+		host    string
+	}
+	routes := make(map[routeKey]*commandv1.Route)
 	add := func(backend *networkingv1.IngressServiceBackend, host, path string) {
 		if backend == nil {
 			return
 		}
-		routes := o.routes[backend.Name]
-		i := slices.IndexFunc(routes, func(r *commandv1.Route) bool {
-			return r.GetPort() == backend.Port.Number && r.GetPortName() == backend.Port.Name && strings.Join(r.GetHosts(), "") == host
-		})
-		if i < 0 {
-			i, routes = len(routes), append(routes, newRoute(in, host, backend.Port))
+		r := routes[routeKey{*backend, host}]
+		if r == nil {
+			_, domain, _ := strings.Cut(host, ".")
+			r = &commandv1.Route{
+				Type: kindIngress, Name: in.Name, PortName: backend.Port.Name, Port: backend.Port.Number,
+				Tls: allTLS || tlsHosts.HasAny(host, "*."+domain), Addresses: addresses,
+			}
+			if host != "" {
+				r.Hosts = []string{host}
+			}
+			routes[routeKey{*backend, host}] = r
+			o.routes[backend.Name] = append(o.routes[backend.Name], r)
 		}
-		routes[i].Paths = append(routes[i].Paths, cmp.Or(path, "/"))
-		o.routes[backend.Name] = routes
+		r.Paths = append(r.Paths, cmp.Or(path, "/"))
 	}
 	for _, rule := range in.Spec.Rules {
 		if rule.HTTP != nil {
@@ -200,21 +224,6 @@ func (o *object) setRoutes(in *networkingv1.Ingress) {
 	if in.Spec.DefaultBackend != nil {
 		add(in.Spec.DefaultBackend.Service, "", "")
 	}
-}
-
-func newRoute(in *networkingv1.Ingress, host string, port networkingv1.ServiceBackendPort) *commandv1.Route {
-	r := &commandv1.Route{Type: kindIngress, Name: in.Name, PortName: port.Name, Port: port.Number}
-	if host != "" {
-		r.Hosts = []string{host}
-	}
-	_, domain, _ := strings.Cut(host, ".")
-	r.Tls = slices.ContainsFunc(in.Spec.TLS, func(t networkingv1.IngressTLS) bool {
-		return len(t.Hosts) == 0 || slices.Contains(t.Hosts, host) || slices.Contains(t.Hosts, "*."+domain)
-	})
-	for _, lb := range in.Status.LoadBalancer.Ingress {
-		r.Addresses = append(r.Addresses, cmp.Or(lb.Hostname, lb.IP))
-	}
-	return r
 }
 
 // selects reports whether the Service o selects a pod or template.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/ptr"
 
 	"trivet/cluster/catalog"
@@ -29,13 +30,27 @@ var staticPodUID = regexp.MustCompile(`^[0-9a-f]{32}$`)
 const defaultContainerAnnotation = "kubectl.kubernetes.io/default-container"
 
 func (o *object) setPod(p *corev1.Pod) {
-	o.labels, o.containers, o.desired = flatten(p.Labels), toContainers(&p.Spec), 1
+	created, running := sets.New[string](), make(map[string]string)
+	for _, s := range slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses) {
+		if wasCreated(s) {
+			created.Insert(s.Name)
+		}
+		if s.State.Running != nil {
+			running[s.Name] = s.ContainerID
+		}
+	}
+	o.labels, o.desired = flatten(p.Labels), 1
+	o.setContainers(&p.ObjectMeta, &p.Spec, created)
 	o.pod = &commandv1.Pod{
 		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName, HostNetwork: p.Spec.HostNetwork,
-		Phase: phaseOf(p), Containers: o.containers, Spec: encodeSpec(p), QosClass: string(p.Status.QOSClass),
+		Phase: phaseOf(p), Containers: o.containers, QosClass: string(p.Status.QOSClass),
 	}
 	o.state, o.defaultContainer = stateOf(isReady(o), false), p.Annotations[defaultContainerAnnotation]
-	if p.Annotations[routedPortsAnnotation] != "" {
+	// A pod that is too large keeps its identity and addresses, which decide who may reach it.
+	if o.tooLarge == "" {
+		o.pod.Spec = encodeSpec(p)
+	}
+	if o.tooLarge == "" && p.Annotations[routedPortsAnnotation] != "" {
 		ports, _ := parseRoutedPorts(p)
 		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
 	}
@@ -52,20 +67,11 @@ func (o *object) setPod(p *corev1.Pod) {
 	if !p.Spec.HostNetwork {
 		o.ips = parseAll(o.pod.GetIps(), netip.ParseAddr)
 	}
-	statuses := slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses)
 	for _, c := range o.containers {
 		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == catalog.SidecarContainer
-		for _, s := range statuses {
-			if s.Name == c.GetName() && s.State.Running != nil {
-				c.Id = s.ContainerID
-			}
-		}
+		c.Id = running[c.GetName()]
 	}
-	for _, c := range servingContainers(&p.Spec) {
-		if !slices.ContainsFunc(statuses, func(s corev1.ContainerStatus) bool { return s.Name == c.Name && wasCreated(s) }) {
-			o.declared = append(o.declared, declare(&p.ObjectMeta, &p.Spec, &c))
-		}
-	}
+	o.size = proto.Size(o.pod)
 }
 
 func wasCreated(s corev1.ContainerStatus) bool {
@@ -160,15 +166,15 @@ func parseRoutedPorts(p *corev1.Pod) (ports []uint32, problem string) {
 
 // encodeSpec returns a nodev1.PodSpec without its kind. Equal specs have equal encodings.
 func encodeSpec(p *corev1.Pod) []byte {
-	spec, out := &p.Spec, new(nodev1.PodSpec)
+	volumes, out := indexVolumes(&p.Spec), new(nodev1.PodSpec)
 	out.RoutedPorts, out.RoutedPortsProblem = parseRoutedPorts(p)
-	for _, c := range servingContainers(spec) {
+	for _, c := range servingContainers(&p.Spec) {
 		container := &nodev1.ContainerSpec{Name: c.Name}
 		container.Probes = slices.DeleteFunc([]*nodev1.Probe{
 			toProbe("startup", c.StartupProbe, c.Ports), toProbe("liveness", c.LivenessProbe, c.Ports), toProbe("readiness", c.ReadinessProbe, c.Ports),
 		}, func(p *nodev1.Probe) bool { return p == nil })
 		for _, m := range c.VolumeMounts {
-			container.Volumes = append(container.Volumes, toVolumeMount(m, spec.Volumes))
+			container.Volumes = append(container.Volumes, toVolumeMount(m, volumes[m.Name]))
 		}
 		out.Containers = append(out.Containers, container)
 	}
@@ -179,14 +185,20 @@ func encodeSpec(p *corev1.Pod) []byte {
 	return raw
 }
 
-func toVolumeMount(m corev1.VolumeMount, volumes []corev1.Volume) *nodev1.VolumeMount {
-	out := &nodev1.VolumeMount{Path: path.Join("/", m.MountPath)}
-	i := slices.IndexFunc(volumes, func(v corev1.Volume) bool { return v.Name == m.Name })
-	if i < 0 {
-		return out
+func indexVolumes(spec *corev1.PodSpec) map[string]*corev1.Volume {
+	volumes := make(map[string]*corev1.Volume, len(spec.Volumes))
+	for i := range spec.Volumes {
+		volumes[spec.Volumes[i].Name] = &spec.Volumes[i]
 	}
+	return volumes
+}
+
+func toVolumeMount(m corev1.VolumeMount, v *corev1.Volume) *nodev1.VolumeMount {
+	out := &nodev1.VolumeMount{Path: path.Join("/", m.MountPath)}
 	var plugin string
-	switch v := volumes[i]; {
+	switch {
+	case v == nil:
+		return out
 	case v.ConfigMap != nil:
 		plugin = "configmap"
 	case v.Secret != nil:

@@ -9,6 +9,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/cluster/catalog"
@@ -17,8 +19,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// assemble returns the row of an existing workload, under the given name.
-func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
+// assemble returns the row of an existing workload, under the given name, and charges the work
+// to b. If the workload is too large, it returns an error, and a failed row without any parts.
+func (g *graph) assemble(w id, name string, b *budget) (*commandv1.WorkloadRow, error) {
 	pods := g.podsOf(w)
 	slices.SortFunc(pods, func(a, b *object) int {
 		return cmp.Or(cmp.Compare(a.pod.GetNode(), b.pod.GetNode()), cmp.Compare(a.name, b.name))
@@ -36,75 +39,146 @@ func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
 	if o.templateFrom != nil {
 		o = cmp.Or(g.objects[*o.templateFrom], o)
 	}
-	mergeContainers(k, o.containers)
-	k.DefaultContainer = o.defaultContainer
-	services := sets.New(g.servicesOf(o)...)
-	for _, p := range pods {
-		mergeContainers(k, p.containers)
-		k.DefaultContainer = cmp.Or(k.GetDefaultContainer(), p.defaultContainer) // service meshes annotate only pods
-		names := g.servicesOf(p)
-		services.Insert(names...)
-		if p.pod.GetNode() != "" {
-			pod := proto.CloneOf(p.pod)
+	if err := g.addParts(row, w, o, pods, b); err != nil {
+		row.Pods = nil
+		row.Kubernetes = &commandv1.KubernetesWorkload{Uid: k.GetUid(), State: stateOf(false, true), DesiredReplicas: k.GetDesiredReplicas()}
+		return row, err
+	}
+	return row, nil
+}
+
+// addParts adds the containers, pods and Services of w to row.
+func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pods []*object, b *budget) error {
+	k, services := row.GetKubernetes(), sets.New[string]()
+	merged := merger{k: k, containers: map[string]*commandv1.Container{}, ports: sets.New[portKey]()}
+	byLabels := make(map[string][]string) // most pods have the labels of their siblings
+	for i, o := range slices.Concat([]*object{template}, pods) {
+		if err := o.checkSize(); err != nil {
+			return err
+		}
+		labels := strings.Join(o.labels, ",")
+		names, known := byLabels[labels]
+		if !known {
+			names = g.servicesOf(o, b)
+			byLabels[labels] = names
+			services.Insert(names...)
+		}
+		for _, name := range names {
+			b.spend(len(name) + 2) // with its tag and length
+		}
+		if !b.spend(len(labels) + o.size) {
+			return errAssemblyTooLarge(w)
+		}
+		merged.add(o.containers, b)
+		k.DefaultContainer = cmp.Or(k.GetDefaultContainer(), o.defaultContainer) // service meshes annotate only pods
+		// A pod without a controller is also its own template.
+		if i > 0 && o.pod.GetNode() != "" {
+			pod := shallowCopy(o.pod)
 			pod.Services = names
 			row.Pods = append(row.Pods, pod)
 		}
 	}
 	for _, name := range sets.List(services) {
-		k.Services = append(k.Services, g.assembleService(g.objects[id{catalog.Service, w.namespace, name}]))
+		k.Services = append(k.Services, g.assembleService(g.objects[id{catalog.Service, w.namespace, name}], b))
 	}
-	return row
+	if b.exceeded() {
+		return errAssemblyTooLarge(w)
+	}
+	return nil
 }
 
-// mergeContainers adds the containers and ports that k lacks. The first number for a
-// port name wins.
-func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Container) {
+// shallowCopy returns a message that shares the values of its fields with m.
+func shallowCopy[M proto.Message](m M) M {
+	out := m.ProtoReflect().New()
+	m.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		out.Set(field, value)
+		return true
+	})
+	return out.Interface().(M)
+}
+
+// A merger collects the containers and ports of a workload in k.
+type merger struct {
+	k          *commandv1.KubernetesWorkload
+	containers map[string]*commandv1.Container
+	ports      sets.Set[portKey]
+}
+
+// A portKey identifies a port by its name or, if it has none, by its number.
+type portKey struct {
+	container, protocol, name string
+	number                    int32
+}
+
+// add adds the containers and ports that m lacks. The first number for a port name wins.
+func (m *merger) add(containers []*commandv1.Container, b *budget) {
+	renamed := listRenamedPorts(containers)
 	for _, c := range containers {
 		if c.GetName() == catalog.SidecarContainer {
 			continue // its ports stand in for the application's
 		}
-		i := slices.IndexFunc(k.GetContainers(), func(have *commandv1.Container) bool { return have.GetName() == c.GetName() })
-		if i < 0 {
-			i, k.Containers = len(k.GetContainers()), append(k.Containers, &commandv1.Container{Name: c.GetName()})
+		merged := m.containers[c.GetName()]
+		if merged == nil {
+			merged = &commandv1.Container{Name: c.GetName()}
+			m.containers[c.GetName()], m.k.Containers = merged, append(m.k.Containers, merged)
+			b.spend(entryBytes)
 		}
-		merged := k.GetContainers()[i]
 		for _, p := range c.GetPorts() {
-			p = restorePortName(p, containers)
-			if !slices.ContainsFunc(merged.GetPorts(), func(have *commandv1.ContainerPort) bool {
-				return have.GetProtocol() == p.GetProtocol() && have.GetName() == p.GetName() && (p.GetName() != "" || have.GetPort() == p.GetPort())
-			}) {
+			if name, ok := renamed[p.GetName()]; ok {
+				p = &commandv1.ContainerPort{Name: name, Port: p.GetPort(), Protocol: p.GetProtocol()}
+			}
+			key := portKey{container: c.GetName(), protocol: p.GetProtocol(), name: p.GetName()}
+			if key.name == "" {
+				key.number = p.GetPort()
+			}
+			if !m.ports.Has(key) {
+				m.ports.Insert(key)
 				merged.Ports = append(merged.Ports, p)
+				b.spend(entryBytes)
 			}
 		}
 	}
 }
 
-// restorePortName undoes the renaming by which a stock agent takes over a named port:
-// the application's port gets the prefix "tm-" and is cut to 15 characters.
-func restorePortName(port *commandv1.ContainerPort, containers []*commandv1.Container) *commandv1.ContainerPort {
-	for _, c := range containers {
-		for _, p := range c.GetPorts() {
-			if c.GetName() == catalog.SidecarContainer && port.GetName() == fmt.Sprintf("tm-%.12s", p.GetName()) {
-				return &commandv1.ContainerPort{Name: p.GetName(), Port: port.GetPort(), Protocol: port.GetProtocol()}
-			}
-		}
+// listRenamedPorts maps the names of the ports that a stock agent has taken over to their
+// original names. The application's port gets the prefix "tm-" and is cut to 15 characters.
+func listRenamedPorts(containers []*commandv1.Container) map[string]string {
+	i := slices.IndexFunc(containers, func(c *commandv1.Container) bool { return c.GetName() == catalog.SidecarContainer })
+	if i < 0 {
+		return nil
 	}
-	return port
+	renamed := make(map[string]string)
+	for _, p := range slices.Backward(containers[i].GetPorts()) { // the first name wins
+		renamed[fmt.Sprintf("tm-%.12s", p.GetName())] = p.GetName()
+	}
+	return renamed
 }
 
-func (g *graph) assembleService(o *object) *commandv1.Service {
+// assembleService describes a Service. The result is incomplete if b is exceeded.
+func (g *graph) assembleService(o *object, b *budget) *commandv1.Service {
 	s := &commandv1.Service{Name: o.name, Uid: o.uid, Ports: o.ports}
 	for _, ip := range o.ips {
 		s.Ips = append(s.Ips, ip.AsSlice())
 	}
+	if b.exceeded() || !b.spend(entryBytes+proto.Size(s)) {
+		return s
+	}
+	// An Ingress has either the name or the number of the port.
+	ports := make(map[networkingv1.ServiceBackendPort]*commandv1.ServicePort)
+	for _, p := range slices.Backward(o.ports) { // the first protocol wins
+		ports[networkingv1.ServiceBackendPort{Number: p.GetPort()}] = p
+		if p.GetName() != "" {
+			ports[networkingv1.ServiceBackendPort{Name: p.GetName()}] = p
+		}
+	}
 	for ingress := range g.byBackend[scoped{o.namespace, o.name}] {
 		for _, route := range ingress.routes[o.name] {
-			// An Ingress has either the name or the number of the port.
-			route = proto.CloneOf(route)
-			if i := slices.IndexFunc(o.ports, func(p *commandv1.ServicePort) bool {
-				return p.GetPort() == route.GetPort() || (p.GetName() != "" && p.GetName() == route.GetPortName())
-			}); i >= 0 {
-				route.Port, route.PortName = o.ports[i].GetPort(), o.ports[i].GetName()
+			if !b.spend(entryBytes + proto.Size(route)) {
+				return s
+			}
+			if p := ports[networkingv1.ServiceBackendPort{Name: route.GetPortName(), Number: route.GetPort()}]; p != nil {
+				route = shallowCopy(route)
+				route.Port, route.PortName = p.GetPort(), p.GetName()
 			}
 			s.Routes = append(s.Routes, route)
 		}

@@ -1,0 +1,259 @@
+package inventory
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	kruntime "k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/utils/ptr"
+
+	"trivet/cluster/catalog"
+	"trivet/fsm"
+	"trivet/internal/errs"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+func (fx *fixture) store(kind string, obj kruntime.Object) {
+	o := trim(kind, obj)
+	fx.inv.update(o.id, o)
+}
+
+func (fx *fixture) expectTooLarge(ref, cause string) {
+	fx.t.Helper()
+	if _, err := fx.inv.Find("shop", ref); errs.Reason(err) != fsm.ReasonTooLarge || !strings.Contains(err.Error(), cause) {
+		fx.t.Errorf("Find(%s) = %v, want an error about %q", ref, err, cause)
+	}
+}
+
+func allocatedBy(f func()) int {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	f()
+	runtime.ReadMemStats(&after)
+	return int(after.TotalAlloc - before.TotalAlloc)
+}
+
+func repeat[T any](n int, element func(i int) T) (out []T) {
+	for i := range n {
+		out = append(out, element(i))
+	}
+	return out
+}
+
+func newPod(name string) *corev1.Pod {
+	return &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: "shop", Name: name, UID: "uid", Labels: map[string]string{"app": "web"}, Annotations: map[string]string{routedPortsAnnotation: "80"},
+		},
+		Spec: corev1.PodSpec{NodeName: "n1", Containers: []corev1.Container{{Name: "app"}}},
+	}
+}
+
+// newPaddedPod returns a pod whose row has about size bytes, which depend on filler.
+func newPaddedPod(name string, filler rune, size int) *corev1.Pod {
+	p := newPod(name)
+	p.Spec.Containers[0].LivenessProbe = &corev1.Probe{ProbeHandler: corev1.ProbeHandler{Exec: &corev1.ExecAction{Command: []string{strings.Repeat(string(filler), size)}}}}
+	return p
+}
+
+func withMounts(n int) func(*corev1.Pod) {
+	return func(p *corev1.Pod) {
+		items := repeat(n, func(i int) corev1.KeyToPath { return corev1.KeyToPath{Key: "k", Path: fmt.Sprint("file-", i)} })
+		p.Spec.Volumes = []corev1.Volume{{Name: "v", VolumeSource: corev1.VolumeSource{ConfigMap: &corev1.ConfigMapVolumeSource{Items: items}}}}
+		p.Spec.Containers[0].VolumeMounts = repeat(n, func(i int) corev1.VolumeMount {
+			return corev1.VolumeMount{Name: "v", MountPath: fmt.Sprint("/mnt/", i)}
+		})
+	}
+}
+
+func withFields(n, size int) func(*corev1.Pod) {
+	return func(p *corev1.Pod) {
+		p.Annotations["a"] = strings.Repeat("$", size)
+		from := &corev1.EnvVarSource{FieldRef: &corev1.ObjectFieldSelector{FieldPath: "metadata.annotations['a']"}}
+		p.Spec.Containers[0].Env = repeat(n, func(i int) corev1.EnvVar { return corev1.EnvVar{Name: fmt.Sprint("V", i), ValueFrom: from} })
+	}
+}
+
+func withPorts(n int) func(*corev1.Pod) {
+	return func(p *corev1.Pod) {
+		ports := func(prefix string) []corev1.ContainerPort {
+			return repeat(n, func(i int) corev1.ContainerPort {
+				return corev1.ContainerPort{Name: fmt.Sprint(prefix, i), ContainerPort: int32(i + 1)}
+			})
+		}
+		p.Spec.Containers = []corev1.Container{{Name: "app", Ports: ports("tm-p")}, {Name: catalog.SidecarContainer, Ports: ports("p")}}
+	}
+}
+
+func TestObjectsCostInProportionToTheirSize(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		edit    func(*corev1.Pod)
+		refusal string
+	}{
+		{"items times mounts", withMounts(6000), "variables and mounted files"},
+		{"variables times an annotation", withFields(10_000, 200<<10), "variables and mounted files"},
+		{"ports times the agent's ports", withPorts(10_000), "20000 ports"},
+		{"containers", func(p *corev1.Pod) {
+			p.Spec.Containers = repeat(1000, func(i int) corev1.Container { return corev1.Container{Name: fmt.Sprint("c", i)} })
+		}, "1000 containers"},
+		{"many mounts", withMounts(200), ""},
+		{"many variables", withFields(1000, 1000), ""},
+		{"many ports", withPorts(maxPorts / 2), ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			fx, pod := newFixture(t), newPod("web")
+			tc.edit(pod)
+			pod.Status.PodIPs = []corev1.PodIP{{IP: "10.0.0.1"}}
+			deployment := &appsv1.Deployment{ObjectMeta: pod.ObjectMeta, Spec: appsv1.DeploymentSpec{
+				Replicas: ptr.To[int32](0), Template: corev1.PodTemplateSpec{ObjectMeta: pod.ObjectMeta, Spec: pod.Spec},
+			}}
+			for kind, obj := range map[string]kruntime.Object{catalog.Pod: pod, catalog.Deployment: deployment} {
+				fx.store(kind, obj) // the first use of a message type allocates its tables
+				cost := allocatedBy(func() {
+					fx.store(kind, obj)
+					fx.inv.Get("shop", fsm.QualifiedName("web", kind))
+					fx.inv.listRouted("shop")
+				})
+				// This counts garbage too. The refused objects would take thousands of times their size.
+				if cost > 128*pod.Size() {
+					t.Errorf("a %s of %d bytes allocated %d", kind, pod.Size(), cost)
+				}
+			}
+			fx.expect("pods with an address", len(fx.inv.graph.byIP), "1")
+			if tc.refusal == "" {
+				declared, app := fx.inv.Declared(fx.find("deploy/web"), nil)[0], pod.Spec.Containers[0]
+				got := fmt.Sprint(len(declared.GetVariables()), len(declared.GetVolumes()), len(fx.find("pod/web").GetKubernetes().GetContainers()[0].GetPorts()))
+				fx.expect("variables, volumes and ports", got, fmt.Sprint(len(app.Env), len(app.VolumeMounts), len(app.Ports)))
+				return
+			}
+			fx.expectTooLarge("pod/web", tc.refusal)
+			fx.expectTooLarge("deploy/web", tc.refusal)
+			listed, _ := fx.inv.Get("shop", "web:deployment")
+			fx.expect("listed state", listed.GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
+			fx.expect("reason of Hold", errs.Reason(fx.inv.Hold(t.Context(), "session", listed)), fsm.ReasonTooLarge)
+			fx.mirror.sweep(t.Context(), time.Now())
+			fx.expect("bytes written", fx.written, "0")
+		})
+	}
+}
+
+func TestObjectsDoNotMultiply(t *testing.T) {
+	const n = 1000
+	fx := newFixture(t)
+	name := func(i int) string { return fmt.Sprint("a-service-of-web-", i) }
+	for i := range n {
+		fx.store(catalog.Service, &corev1.Service{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name(i)}, Spec: corev1.ServiceSpec{Selector: map[string]string{"app": "web"}},
+		})
+	}
+	for i := range n {
+		pod := newPod(fmt.Sprint("web-", i))
+		pod.OwnerReferences = []metav1.OwnerReference{{APIVersion: "x/v1", Kind: "X", Name: "web", Controller: ptr.To(true)}}
+		fx.store(catalog.Pod, pod)
+	}
+	fx.expectTooLarge("web", "pods, Services and Ingresses")
+
+	// Finding the workloads behind this Ingress would visit each pod for each Service.
+	changes := fx.inv.Watch(catalog.Topic{Namespace: "shop"})
+	defer changes.Close()
+	ingress := &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "in"}}
+	ingress.Spec.Rules = repeat(n, func(i int) (r networkingv1.IngressRule) {
+		r.HTTP = &networkingv1.HTTPIngressRuleValue{Paths: []networkingv1.HTTPIngressPath{
+			{Backend: networkingv1.IngressBackend{Service: &networkingv1.IngressServiceBackend{Name: name(i)}}},
+		}}
+		return r
+	})
+	ingress.Status.LoadBalancer.Ingress = repeat(n, func(i int) networkingv1.IngressLoadBalancerIngress {
+		return networkingv1.IngressLoadBalancerIngress{Hostname: name(i)}
+	})
+	if cost := allocatedBy(func() { trim(kindIngress, ingress) }); cost > 64*ingress.Size() {
+		t.Errorf("an Ingress of %d bytes allocated %d", ingress.Size(), cost)
+	}
+	fx.store(kindIngress, ingress)
+	_, all := changes.Take()
+	fx.expect("whole namespace invalidated", all, "true")
+}
+
+func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {
+	fx := newFixture(t)
+	fx.store(catalog.Pod, newPod("web"))
+	fx.mirror.refreshRouted()
+	first := fx.mirror.routed["shop"]["web"]
+	fx.put("Pod", "other", "namespace: data", "")
+	fx.mirror.refreshRouted()
+	fx.expect("kept", first != nil && fx.mirror.routed["shop"]["web"] == first, "true")
+}
+
+func TestChangingAnnotatedPodsStayWithinLimits(t *testing.T) {
+	const pods, size, sweeps = 8, maxRoutedBytes / 5, 12
+	for name, change := range map[string]func(fx *fixture, round, i int){
+		"grow": func(fx *fixture, round, i int) {
+			fx.store(catalog.Pod, newPaddedPod(fmt.Sprint("web-", i), rune('A'+round), min(round, 1)*size))
+		},
+		"rotate": func(fx *fixture, round, i int) {
+			fx.inv.update(id{catalog.Pod, "shop", fmt.Sprintf("web-%d-%d", 99-round/2, i)}, nil)
+			fx.store(catalog.Pod, newPaddedPod(fmt.Sprintf("web-%d-%d", 98-round/2, i), 'x', size))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fx, start, peak := newFixture(t), time.Now(), 0
+			for round := range sweeps {
+				for i := range pods {
+					change(fx, round, i)
+				}
+				now := start.Add(time.Duration(round) * sweepInterval)
+				fx.mirror.syncRows(t.Context(), now, fx.mirror.listStored(nil, true))
+				fx.mirror.sweep(t.Context(), now)
+				stored := 0
+				for row := range fx.Root().Workloads {
+					stored += proto.Size(row)
+				}
+				peak = max(peak, stored)
+			}
+			if peak > maxRoutedBytes || peak < maxRoutedBytes/2 {
+				t.Errorf("stored up to %d bytes, want most of %d", peak, maxRoutedBytes)
+			}
+			perSecond := int(fx.Root().WriteBytesPerTenant())
+			if limit := perSecond + sweeps*perSecond/16 + size; fx.written > limit {
+				t.Errorf("wrote %d bytes, want at most %d", fx.written, limit)
+			}
+		})
+	}
+}
+
+func TestUpdatesOfANamespaceArePaced(t *testing.T) {
+	const size = 200 << 10
+	fx, now := newFixture(t), time.Now()
+	storedPod := func(namespace string) *commandv1.Pod {
+		row, _ := fx.Root().Workload(namespace, "web")
+		return row.GetPods()[0]
+	}
+	other := newPod("web")
+	other.Namespace = "data"
+	fx.store(catalog.Pod, other)
+	fx.store(catalog.Pod, newPod("web"))
+	row, _ := fx.inv.Get("data", "web")
+	fx.must(fx.inv.Hold(t.Context(), fx.hold("web"), row))
+	for i := range 20 {
+		fx.store(catalog.Pod, newPaddedPod("web", rune('a'+i), size))
+		other.Status.PodIP = fmt.Sprint("10.0.0.", i)
+		fx.store(catalog.Pod, other)
+		fx.mirror.syncRows(t.Context(), now, fx.mirror.listStored(nil, true))
+	}
+	if limit := int(fx.Root().WriteBytesPerTenant()) + size; fx.written > limit {
+		t.Errorf("wrote %d bytes at once, want at most %d", fx.written, limit)
+	}
+	fx.expect("address in another namespace", storedPod("data").GetIp(), other.Status.PodIP)
+	fx.mirror.leading = true
+	fx.mirror.sweep(t.Context(), now.Add(sweepInterval))
+	fx.expect("caught up", proto.Equal(storedPod("shop"), fx.find("web").GetPods()[0]), "true")
+}
