@@ -32,8 +32,10 @@ type bindings struct {
 // An entry is a role or a binding, reduced to the fields in use.
 type entry struct {
 	metav1.ObjectMeta
-	rules    []rbacv1.PolicyRule // on workloads
-	usesRole bool                // a rule grants a role of trivet
+	// names has, for each verb on workloads, a name that it applies to, or "" for all. A role's
+	// rules are read once, however many bindings refer to it.
+	names    map[string]string
+	usesRole bool // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []rbacv1.Subject
 }
@@ -57,11 +59,12 @@ func newBindings(client *kube.Client) *bindings {
 
 func toEntry(obj any) (any, error) {
 	var e entry
+	var rules []rbacv1.PolicyRule
 	switch o := obj.(type) {
 	case *rbacv1.Role:
-		e = entry{ObjectMeta: o.ObjectMeta, rules: o.Rules}
+		e, rules = entry{ObjectMeta: o.ObjectMeta}, o.Rules
 	case *rbacv1.ClusterRole:
-		e = entry{ObjectMeta: o.ObjectMeta, rules: o.Rules}
+		e, rules = entry{ObjectMeta: o.ObjectMeta}, o.Rules
 	case *rbacv1.RoleBinding:
 		e = entry{ObjectMeta: o.ObjectMeta, role: o.RoleRef, subjects: o.Subjects}
 	case *rbacv1.ClusterRoleBinding:
@@ -71,13 +74,19 @@ func toEntry(obj any) (any, error) {
 	}
 	e.Labels, e.Annotations, e.ManagedFields = nil, nil, nil
 	use := kube.RoleRule("")
-	e.usesRole = slices.ContainsFunc(e.rules, func(r rbacv1.PolicyRule) bool {
+	e.usesRole = slices.ContainsFunc(rules, func(r rbacv1.PolicyRule) bool {
 		return covers(r.APIGroups, use.Group) && covers(r.Resources, use.Resource) && covers(r.Verbs, use.Verb)
 	})
 	want := kube.WorkloadRule("", "", "")
-	e.rules = slices.DeleteFunc(e.rules, func(r rbacv1.PolicyRule) bool {
-		return !covers(r.APIGroups, want.Group) || !covers(r.Resources, want.Resource)
-	})
+	e.names = make(map[string]string)
+	for _, r := range slices.Backward(rules) { // the first rule wins
+		if covers(r.APIGroups, want.Group) && covers(r.Resources, want.Resource) {
+			name := cmp.Or(r.ResourceNames...)
+			for _, verb := range r.Verbs {
+				e.names[verb] = name
+			}
+		}
+	}
 	return &e, nil
 }
 
@@ -172,10 +181,10 @@ func (b *bindings) findRule(binding *entry, verbs []string) (kube.Rule, bool) {
 	if role == nil {
 		return kube.Rule{}, false
 	}
-	for _, rule := range role.rules {
-		for _, verb := range verbs {
-			if covers(rule.Verbs, verb) {
-				return kube.WorkloadRule(verb, binding.Namespace, cmp.Or(rule.ResourceNames...)), true
+	for _, verb := range verbs {
+		for _, granted := range []string{verb, rbacv1.VerbAll} {
+			if name, ok := role.names[granted]; ok {
+				return kube.WorkloadRule(verb, binding.Namespace, name), true
 			}
 		}
 	}
