@@ -126,8 +126,6 @@ prepare() {
 			hostname ${name%%.*}
 			echo "127.0.0.1 localhost" >/etc/hosts
 			echo "nameserver 127.0.0.1" >/etc/resolv.conf
-			# The emulated CPU is always busy, and pods must not wait for the kubelet's housekeeping.
-			systemctl set-property --runtime system.slice CPUWeight=5
 			sysctl -qw net.ipv4.ip_forward=1
 			ip address add $address/24 dev eth0
 			ip link set eth0 up
