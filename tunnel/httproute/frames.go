@@ -1,7 +1,6 @@
 package httproute
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/binary"
 	"net"
@@ -14,6 +13,7 @@ const (
 	http2Preface    = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 	frameHeaderSize = 9
 
+	frameData         = 0x0
 	frameHeaders      = 0x1
 	frameReset        = 0x3
 	frameSettings     = 0x4
@@ -22,6 +22,11 @@ const (
 
 	flagEndStream  = 0x1
 	flagEndHeaders = 0x4
+	flagPadded     = 0x8
+	flagPriority   = 0x20
+
+	settingSize         = 6
+	settingMaxFrameSize = 0x5
 
 	// shutdownNotice is a GOAWAY frame with the highest stream ID. Unlike the frame that
 	// net/http sends, it refuses no request that is already on its way (section 6.8).
@@ -30,9 +35,11 @@ const (
 
 func frameLength(header []byte) int { return int(header[0])<<16 | int(header[1])<<8 | int(header[2]) }
 
+func frameStream(header []byte) uint32 { return binary.BigEndian.Uint32(header[5:]) &^ (1 << 31) }
+
 // isSettingsFrame reports whether b starts like the first frame of an HTTP/2 peer.
 func isSettingsFrame(b []byte) bool {
-	const settingSize, maxSettings = 6, 100
+	const maxSettings = 100
 	return len(b) >= frameHeaderSize && frameLength(b)%settingSize == 0 && frameLength(b) <= maxSettings*settingSize &&
 		b[3] == frameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
 }
@@ -47,6 +54,8 @@ type frameTracker struct {
 	resetCodes map[uint32]byte
 	// count and headBytes sum up the frames and the lengths of those with header fields.
 	count, headBytes int
+	// onFrame, if set, is called at the start of each frame.
+	onFrame func(kind, flags byte, stream uint32)
 }
 
 // advance consumes output and returns it with resetCodes applied.
@@ -55,7 +64,7 @@ func (t *frameTracker) advance(out []byte) []byte {
 		skip := min(t.remaining, len(p))
 		// The error code is the last byte of an RST_STREAM frame.
 		if skip > 0 && skip == t.remaining && t.header[3] == frameReset {
-			stream := binary.BigEndian.Uint32(t.header[5:])
+			stream := frameStream(t.header[:])
 			if code, ok := t.resetCodes[stream]; ok {
 				delete(t.resetCodes, stream)
 				out = bytes.Clone(out)
@@ -75,14 +84,12 @@ func (t *frameTracker) advance(out []byte) []byte {
 				t.headBytes += t.remaining
 			}
 			t.sawGoAway = t.sawGoAway || kind == frameGoAway
+			if t.onFrame != nil {
+				t.onFrame(kind, flags, frameStream(t.header[:]))
+			}
 		}
 	}
 	return out
-}
-
-// isInLongHead reports whether the input ends within a head of several frames.
-func (t *frameTracker) isInLongHead() bool {
-	return !t.mayFollow || (t.remaining > 0 && t.header[3] == frameContinuation)
 }
 
 func (t *frameTracker) canInsertGoAway() bool {
@@ -104,6 +111,7 @@ type batchConn struct {
 	batch   *bytes.Buffer // guarded by mu; nil if empty
 	err     error         // guarded by mu
 	taken   uint64        // guarded by mu; counts the batches that flushLoop has taken
+	behind  bool          // guarded by mu; set while flushLoop sends a full batch
 }
 
 // newBatchConn wraps conn. The caller must run flushLoop.
@@ -149,6 +157,15 @@ func (c *batchConn) awaitProgress() {
 	}
 }
 
+// awaitNoBacklog returns once the peer keeps up with the output, or writes are stopped.
+func (c *batchConn) awaitNoBacklog() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.isFullLocked() || (c.behind && c.err == nil) {
+		c.changed.Wait()
+	}
+}
+
 // flushLoop returns when writes are stopped and the remaining data is sent.
 func (c *batchConn) flushLoop() {
 	for batch := c.nextBatch(); batch != nil; batch = c.nextBatch() {
@@ -162,6 +179,10 @@ func (c *batchConn) flushLoop() {
 
 func (c *batchConn) nextBatch() *bytes.Buffer {
 	c.mu.Lock()
+	if c.behind {
+		c.behind = false
+		c.changed.Broadcast()
+	}
 	for c.batch == nil && c.err == nil {
 		c.changed.Wait()
 	}
@@ -170,6 +191,7 @@ func (c *batchConn) nextBatch() *bytes.Buffer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	batch := c.batch
+	c.behind = c.isFullLocked()
 	c.batch = nil
 	c.taken++
 	c.changed.Broadcast()
@@ -191,7 +213,7 @@ func (c *batchConn) Close() error {
 // A serverConn is the caller's connection as the HTTP/2 server sees it.
 type serverConn struct {
 	*batchConn
-	in *bufio.Reader
+	in *headReader
 	// onClose takes the place of Close, so that unsent frames are not lost.
 	onClose func()
 

@@ -1,7 +1,6 @@
 package httproute
 
 import (
-	"bufio"
 	"context"
 	"io"
 	"log"
@@ -47,6 +46,10 @@ type http2Conn struct {
 	upgraded atomic.Pointer[upgradedConn]
 	// requestReconnect asks the caller to use a new connection.
 	requestReconnect func()
+	// closed is closed when package net/http is done with the connection.
+	closed <-chan struct{}
+	// unpaid holds an element while a stream exists that the account could not pay for.
+	unpaid chan struct{}
 	// busy is set while streams are open. wasBusy is set whenever that changes.
 	busy, wasBusy atomic.Bool
 	// refusing is set once the caller has had time to obey the shutdown notice.
@@ -60,7 +63,8 @@ type http2Conn struct {
 	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
 	diverted int                   // guarded by mu; streams in progress
 	refused  int                   // guarded by mu; streams so far
-	retained int                   // guarded by mu; bytes paid by retainLocked
+	streams  map[uint32]*stream    // guarded by mu
+	buffers  charge                // guarded by mu; see retain
 }
 
 // serveHTTP2 serves conn, which is the caller's connection from its preface on. admitHTTP2 must
@@ -69,10 +73,15 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	defer s.opts.Account.Give(fairshare.Bytes(connMemory))
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(s.caller) })()
 	closed, reconnect, flushed := make(chan struct{}), make(chan struct{}), make(chan struct{})
-	c := &http2Conn{session: s, ctx: ctx, pools: map[Destination]*pool{}, requestReconnect: sync.OnceFunc(func() { close(reconnect) })}
+	c := &http2Conn{
+		session: s, ctx: ctx, closed: closed, requestReconnect: sync.OnceFunc(func() { close(reconnect) }),
+		pools: map[Destination]*pool{}, streams: map[uint32]*stream{}, unpaid: make(chan struct{}, 1),
+	}
 	c.upgraded.Store(upgraded)
 	meter := &frameMeter{src: conn, conn: c, frames: frameTracker{remaining: len(http2Preface), mayFollow: true}}
-	sc := &serverConn{batchConn: newBatchConn(conn), in: bufio.NewReader(meter), onClose: sync.OnceFunc(func() { close(closed) })}
+	sc := &serverConn{batchConn: newBatchConn(conn), in: newHeadReader(meter, c.payForRequestHead), onClose: sync.OnceFunc(func() { close(closed) })}
+	sc.in.cleared = len(http2Preface)
+	sc.frames.onFrame = c.noteFrameToCaller
 	c.wire = sc
 	s.workers.Go(func() {
 		defer close(flushed)
@@ -93,7 +102,7 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	stopWatching()
 	_ = sc.Close()
 	c.closePools()
-	meter.releaseHeads()
+	c.releaseUnclaimed()
 	_ = s.caller.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
 	<-flushed
 	s.closeCaller(ctx)
@@ -158,25 +167,24 @@ func (c *http2Conn) drain(closed <-chan struct{}) {
 
 // ServeHTTP routes one stream.
 func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(responseWriter{w, c, fairshare.Bytes(tunnelWindow)}, r)
-		return
-	}
-	size, fields := measureHead(r)
-	finish, ok := c.admitStream(w, size, fields)
-	if !ok {
+	s, admitted := c.claimStream(w)
+	defer c.finishStream(w, s)
+	if !admitted {
 		_ = r.Body.Close() // discards the upload even if the reset cannot be sent
 		c.resetStream(w, codeRefusedStream)
 	}
-	defer finish()
+	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
+		u.respond(responseWriter{w, c, fairshare.Bytes(tunnelWindow)}, r, s)
+		return
+	}
 	var d Decision
-	if size > http1.MaxHead || fields > http1.MaxFields {
+	if h := measureHeader(r.Header); h.text+len(r.Method)+len(r.RequestURI)+len(r.Host) > http1.MaxHead || h.fields > http1.MaxFields {
 		c.router.Observe(PassedLong)
 		d.To = c.router.Default()
 	} else {
 		d = c.route(r)
 	}
-	c.spend(streamWork + d.Work + time.Duration(size)*headByteWork)
+	c.spend(streamWork + d.Work)
 	p := c.acquirePool(d)
 	if p == nil {
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
@@ -186,11 +194,12 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	var taps copies
 	if len(d.Taps) > 0 {
+		d.copyExtra = socketWindow + 2*s.head.memory()
 		taps = startCopies(c.ctx, &c.workers, d, c.router.Dial, sendHTTP2(r))
 	}
 	body := c.startUpload(r, taps)
 	defer body.stop()
-	if err := p.forward(w, r, body); err != nil {
+	if err := p.forward(w, r, s, body); err != nil {
 		c.passFailure(w, r, err)
 	}
 }

@@ -77,7 +77,9 @@ func writeHTTP2Error(w http.ResponseWriter, status int, text string) {
 // so the code is replaced on the wire.
 func (c *http2Conn) resetStream(w http.ResponseWriter, code uint32) {
 	if id, ok := findStreamID(w); ok && code <= math.MaxUint8 {
+		c.writing.Add(1) // it waits for a blocked write
 		c.wire.setResetCode(id, byte(code))
+		c.writing.Add(-1)
 	}
 	panic(http.ErrAbortHandler)
 }

@@ -52,8 +52,10 @@ type pool struct {
 type member struct {
 	*http.ClientConn
 	raw     net.Conn
-	window  int // of each response, in bytes
-	streams int // guarded by the pool's mutex
+	out     *batchConn  // wraps raw
+	wire    *clientConn // wraps out
+	window  int         // of each response, in bytes
+	streams int         // guarded by the pool's mutex
 }
 
 func newPool(c *http2Conn, d Decision) *pool {
@@ -64,22 +66,31 @@ func newPool(c *http2Conn, d Decision) *pool {
 
 // forward proxies a request. It has written nothing if it returns an error other
 // than errCutResponse.
-func (p *pool) forward(w http.ResponseWriter, r *http.Request, body *upload) error {
+func (p *pool) forward(w http.ResponseWriter, r *http.Request, s *stream, body *upload) error {
 	for attempt := 1; ; attempt++ {
-		err := p.tryForward(w, r, body)
+		err := p.tryForward(w, r, s, body)
 		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
 }
 
-func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, body *upload) error {
+func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, body *upload) error {
 	m, err := p.reserve(r.Context())
 	if err != nil {
 		return err
 	}
 	defer p.release(m)
-	out := newOutgoing(r.Context(), r)
+	if !p.conn.retain(&m.wire.buffers, s.head) {
+		m.Release()
+		return errNoMemory
+	}
+	defer func() {
+		if r.Context().Err() != nil || !body.isSent() {
+			s.abandoned = m.out
+		}
+	}()
+	out := newOutgoing(m.wire.chargeTo(r.Context(), s), r)
 	body.attach(out)
 	resp, err := m.RoundTrip(out)
 	if err != nil {
@@ -138,17 +149,26 @@ func (p *pool) dial() (*member, error) {
 		return nil, err
 	}
 	conn := newBatchConn(raw)
+	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
+	wire := p.conn.meterDestination(notifyingConn{conn, stop})
 	p.conn.workers.Go(func() {
 		conn.flushLoop()
+		wire.release()
 		p.conn.opts.Account.Give(cost)
 		p.mirrorClose()
 	})
-	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
 	window := tunnelWindow
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
-	cc, err := newClientConn(p.ctx, notifyingConn{conn, stop}, window)
+	wire.in.onData = func(stream uint32, size int) error {
+		if !conn.isFull() {
+			return nil
+		}
+		// The reader of the body is stuck behind its window update.
+		return wire.payForUnread(stream, size, window)
+	}
+	cc, err := newClientConn(p.ctx, wire, window)
 	if err == nil {
 		err = cc.Reserve()
 	}
@@ -157,7 +177,7 @@ func (p *pool) dial() (*member, error) {
 		_ = conn.Close()
 		return nil, err
 	}
-	return &member{ClientConn: cc, raw: raw, window: window}, nil
+	return &member{ClientConn: cc, raw: raw, out: conn, wire: wire, window: window}, nil
 }
 
 // A notifyingConn calls a function when it is closed.
@@ -215,6 +235,7 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 	for name := range resp.Trailer {
 		header.Add("Trailer", name)
 	}
+	w.retain(header)
 	w.WriteHeader(resp.StatusCode)
 	if resp.StatusCode == http.StatusNotModified {
 		return nil // Content-Length describes a body that is not sent
@@ -237,6 +258,7 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 		}
 	}
 	copyBuffers.Put(buf)
+	w.retain(resp.Trailer)
 	for name, values := range resp.Trailer {
 		header[http.TrailerPrefix+name] = values
 	}

@@ -20,9 +20,12 @@ const (
 	// uploadMemory is for a request body that exceeds one frame.
 	uploadMemory = uploadWindow + maxReplay
 	// fieldMemory is for a field of a head, without its text.
-	fieldMemory = 64
-	// openHeadMemory is for a head of several frames, until the last has arrived.
-	openHeadMemory = 3 * maxHeaderBytes
+	fieldMemory = 128
+	// smallHeadMemory is the part of connMemory that is for the head in transit.
+	smallHeadMemory = 32 << 10
+	// includedHeadMemory is the part of streamMemory that is for the request's trailers, and
+	// again for the heads of the response.
+	includedHeadMemory = 4 << 10
 )
 
 const (
@@ -32,6 +35,8 @@ const (
 	maxUnanswered = 32 << 10
 	// noticeGrace is how long after the shutdown notice new streams are still served.
 	noticeGrace = 3 * time.Second
+	// refusalTimeout is how long the input waits for a caller to read that a stream was refused.
+	refusalTimeout = 10 * time.Second
 )
 
 var errNoMemory = errors.New("connection has used up its share of memory")
@@ -66,58 +71,15 @@ func (c *http2Conn) spend(work time.Duration) {
 	}
 }
 
-// measureHead returns the bytes of text in the head of r, and the number of its fields.
-func measureHead(r *http.Request) (size, fields int) {
-	size = len(r.RequestURI) + len(r.Host)
-	for name, values := range r.Header {
+// measureHeader describes a head that has the given fields.
+func measureHeader(header http.Header) (h head) {
+	for name, values := range header {
 		for _, value := range values {
-			size += len(name) + len(value)
+			h.text += len(name) + len(value)
 		}
-		fields += len(values)
+		h.fields += len(values)
 	}
-	return size, fields
-}
-
-// admitStream pays for the stream of w. If it succeeds, the handler must call finish before it
-// returns.
-func (c *http2Conn) admitStream(w http.ResponseWriter, headSize, fields int) (finish func(), ok bool) {
-	cost := fairshare.Bytes(streamMemory + headSize + fields*fieldMemory)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.pools == nil || c.refusing.Load() || !c.retainLocked(headSize) || !c.take(cost) {
-		c.refused++
-		if c.refused > maxStreams {
-			tunnel.Reset(c.caller) // it ignores the shutdown notice
-		}
-		return nil, false
-	}
-	c.workers.Add(1)
-	return func() { go c.releaseStream(w.(interface{ CloseNotify() <-chan bool }).CloseNotify(), cost) }, true
-}
-
-// releaseStream waits for the stream, which outlives its handler and its context if the caller
-// does not read the response.
-func (c *http2Conn) releaseStream(closed <-chan bool, cost fairshare.Cost) {
-	defer c.workers.Done()
-	c.writing.Add(1)
-	<-closed
-	c.writing.Add(-1)
-	c.stalled.Store(false)
-	c.opts.Account.Give(cost)
-}
-
-// retainLocked pays for the buffers of the header compression, which keep the size of the
-// largest head for as long as the connection lasts.
-func (c *http2Conn) retainLocked(headSize int) bool {
-	more := 4*(headSize-maxFrameSize) - c.retained
-	if more <= 0 {
-		return true
-	}
-	ok := c.take(fairshare.Bytes(more))
-	if ok {
-		c.retained += more
-	}
-	return ok
+	return h
 }
 
 // A responseWriter pays for the window of a response while the caller keeps it waiting,
@@ -126,6 +88,13 @@ type responseWriter struct {
 	http.ResponseWriter
 	conn   *http2Conn
 	window fairshare.Cost
+}
+
+// retain pays for encoding header. It aborts the handler if it fails.
+func (w responseWriter) retain(header http.Header) {
+	if !w.conn.retain(&w.conn.buffers, measureHeader(header)) {
+		w.conn.resetStream(w.ResponseWriter, codeEnhanceYourCalm)
+	}
 }
 
 // send writes p, and optionally flushes. It aborts the handler if it fails.
@@ -158,15 +127,12 @@ func (c *http2Conn) endIfStalled() {
 	}
 }
 
-// A frameMeter reads the caller's frames for package net/http, and pays for those that cost
-// memory or time without reaching a handler.
+// A frameMeter reads the caller's frames for package net/http, and pays for the time that they
+// cost without reaching a handler.
 type frameMeter struct {
 	src    io.Reader
 	conn   *http2Conn
 	frames frameTracker
-	// openHead counts the bytes of a head that has several frames and is incomplete, or is 0.
-	// The http2Conn's mutex guards writes.
-	openHead int
 	// unanswered counts the bytes read while the output was stalled.
 	unanswered int
 }
@@ -183,40 +149,6 @@ func (m *frameMeter) Read(p []byte) (int, error) {
 	m.unanswered += n
 	m.frames.count, m.frames.headBytes = 0, 0
 	m.frames.advance(p[:n])
-	if !m.payForHead(n) {
-		return 0, errNoMemory
-	}
 	m.conn.spend(time.Duration(m.frames.count)*frameWork + time.Duration(m.frames.headBytes)*compressedByteWork)
 	return n, err
-}
-
-// payForHead accounts for n more bytes of input.
-func (m *frameMeter) payForHead(n int) bool {
-	c, isOpen := m.conn, m.frames.isInLongHead()
-	if !isOpen && m.openHead == 0 {
-		return true
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case c.pools == nil:
-		return false // releaseHeads has settled the account
-	case !isOpen:
-		size := m.openHead + n
-		m.openHead = 0
-		c.opts.Account.Give(fairshare.Bytes(openHeadMemory))
-		return c.retainLocked(size)
-	case m.openHead == 0 && !c.take(fairshare.Bytes(openHeadMemory)):
-		return false
-	}
-	m.openHead += max(n, 1)
-	return true
-}
-
-// releaseHeads returns the memory for heads after the connection has ended.
-func (m *frameMeter) releaseHeads() {
-	c := m.conn
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.opts.Account.Give(fairshare.Bytes(c.retained + min(m.openHead, 1)*openHeadMemory))
 }

@@ -31,9 +31,9 @@ func (p peer) awaitClose() {
 	}
 }
 
+// It is not parallel, because the limit must be reached within noticeGrace.
 func TestStreamsShareALimit(t *testing.T) {
-	t.Parallel()
-	const memory = 32 << 20
+	const memory = 8 << 20
 	f := newLimitedFixture(t, memory, 0)
 	serveH2C(t, f.app, echo)
 	innocent := f.call("").startHTTP2()
@@ -44,7 +44,7 @@ func TestStreamsShareALimit(t *testing.T) {
 	}
 	check()
 	conn, hostile := f.startUnreading()
-	for id := uint32(1); id < 1000; id += 2 {
+	for id := uint32(1); id < 250; id += 2 {
 		hostile.post(id, "x-other", "a response that is never read")
 	}
 	for hostile.await(http2.FrameRSTStream).(*http2.RSTStreamFrame).ErrCode != http2.ErrCodeRefusedStream {
@@ -75,8 +75,8 @@ func TestApplicationClosesUnusedHTTP2Connection(t *testing.T) {
 	go func() { _ = s.Serve(f.app) }()
 	defer s.Close()
 	conn := f.call("")
-	_ = conn.startFrames(http2Preface).WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x82}})
-	wait.Until(t, "the unfinished head is charged", func() bool { return f.used() > openHeadMemory || f.used() == 0 })
+	_ = conn.startFrames(http2Preface).WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: bomb("cookie", 250)})
+	wait.Until(t, "the unfinished head is charged", func() bool { return f.used() > 3*maxHeaderBytes || f.used() == 0 })
 	conn.awaitClose()
 }
 

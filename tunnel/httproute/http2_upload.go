@@ -115,12 +115,20 @@ func (u *upload) rewind() bool {
 
 func (u *upload) commit() { u.update(func() { u.committed = true }) }
 
+// isSent reports whether an attempt has read the whole body.
+func (u *upload) isSent() bool {
+	sent := true
+	u.update(func() { sent = errors.Is(u.err, io.EOF) && u.offset == len(u.data) })
+	return sent
+}
+
 // stop must be called before the handler returns.
 func (u *upload) stop() {
 	if u != nil {
 		_ = u.req.Body.Close()
 		u.update(func() { u.stopped = true })
 		u.pumping.Wait()
+		u.update(func() { u.reader, u.data, u.offset = nil, nil, 0 }) // an attempt may outlive the handler
 		if u.paid {
 			u.conn.opts.Account.Give(fairshare.Bytes(uploadMemory))
 		}

@@ -14,6 +14,14 @@ func (f *fixture) used() int64 {
 	return used.Bytes
 }
 
+func heap() int64 {
+	runtime.GC()
+	runtime.GC() // empties the pools
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
 func TestApplicationTimesOutSlowHead(t *testing.T) {
 	const line = "GET / HTTP/1.1\r\n"
 	t.Run("first request", func(t *testing.T) {
@@ -83,13 +91,6 @@ func TestHeadWithoutMemoryGoesToApplication(t *testing.T) {
 // It is not parallel, because it measures the heap.
 func TestIdleConnectionKeepsNoPeakMemory(t *testing.T) {
 	const conns = 50
-	heap := func() int64 {
-		runtime.GC()
-		runtime.GC() // empties the pools
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc)
-	}
 	f, before := newFixture(t), heap()
 	fields := strings.Repeat("a:\r\n", 4090) + "\r\n"
 	request := "GET / HTTP/1.1\r\n" + fields

@@ -28,6 +28,9 @@ type Decision struct {
 	Confirm func(context.Context, *Tap) bool
 	// Work is the CPU time that the decision took.
 	Work time.Duration
+
+	// copyExtra is what each copy for the Taps costs beyond copyMemory, in bytes.
+	copyExtra int
 }
 
 // A Router directs the traffic of one caller. Its answers may change at any time, and

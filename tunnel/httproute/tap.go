@@ -117,7 +117,7 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 func sendHTTP2(r *http.Request) sendFunc {
 	template := newOutgoing(context.Background(), r)
 	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		cc, err := newClientConn(ctx, conn, tunnelWindow)
+		cc, err := newClientConn(ctx, tunnel.WithReader(conn, newHeadReader(conn, refuseLargeHead)), socketWindow)
 		if err != nil {
 			return err
 		}
@@ -135,13 +135,22 @@ func sendHTTP2(r *http.Request) sendFunc {
 	}
 }
 
+// refuseLargeHead ends a copy whose response would need more than copyMemory covers.
+func refuseLargeHead(h head) error {
+	if h.memory() > smallHeadMemory {
+		return errNoMemory
+	}
+	return nil
+}
+
 // copies are the queues for the taps of one request or connection.
 type copies []*queue
 
 func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial DialFunc, send sendFunc) copies {
 	var c copies
+	cost := fairshare.Bytes(copyMemory + d.copyExtra)
 	for _, tap := range d.Taps {
-		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(fairshare.Bytes(copyMemory), fairshare.Optional) {
+		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(cost, fairshare.Optional) {
 			tap.copies.Add(-1)
 			tap.OnDrop()
 			continue
@@ -152,7 +161,7 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 		c = append(c, q)
 		workers.Go(func() {
 			defer tap.copies.Add(-1)
-			defer tap.Account.Give(fairshare.Bytes(copyMemory))
+			defer tap.Account.Give(cost)
 			defer q.release()
 			wanted := d.Confirm == nil || d.Confirm(ctx, tap)
 			if wanted && q.deliver(ctx, dial, send) != nil {

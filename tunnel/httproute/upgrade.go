@@ -77,14 +77,16 @@ type upgradedConn struct {
 	markOpened func()
 }
 
-func (u *upgradedConn) respond(w responseWriter, r *http.Request) {
+func (u *upgradedConn) respond(w responseWriter, r *http.Request, s *stream) {
+	wire := w.conn.meterDestination(u)
+	defer wire.release()
 	defer u.Close()
-	cc, err := newClientConn(r.Context(), u, tunnelWindow)
+	cc, err := newClientConn(r.Context(), wire, tunnelWindow)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
 	u.dropNext.Store(true)
-	resp, err := cc.RoundTrip(newOutgoing(r.Context(), r))
+	resp, err := cc.RoundTrip(newOutgoing(wire.chargeTo(r.Context(), s), r))
 	if err != nil || copyResponse(w, resp) != nil {
 		panic(http.ErrAbortHandler)
 	}

@@ -1,0 +1,210 @@
+package httproute
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+
+	"trivet/test/kit/wait"
+)
+
+// bomb returns a field block that starts with the given pairs, and then repeats a field of
+// 4 kB at one byte each.
+func bomb(name string, times int, pairs ...string) []byte {
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for pair := range slices.Chunk(pairs, 2) {
+		_ = encoder.WriteField(hpack.HeaderField{Name: pair[0], Value: pair[1], Sensitive: true})
+	}
+	field := hpack.HeaderField{Name: name, Value: strings.Repeat("x", 4000)}
+	if name != "cookie" { // package net/http copies cookies and names, but shares other values
+		field = hpack.HeaderField{Name: name + field.Value}
+	}
+	for range times {
+		_ = encoder.WriteField(field)
+	}
+	return block.Bytes()
+}
+
+func request(pairs ...string) []string {
+	return append([]string{":method", "POST", ":scheme", "http", ":path", "/"}, pairs...)
+}
+
+func (p framePeer) sendBlock(stream uint32, end bool, block []byte) {
+	_ = p.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: block, EndStream: end, EndHeaders: true})
+}
+
+// sync waits until the router has processed all frames so far.
+func (p framePeer) sync() {
+	p.t.Helper()
+	_ = p.WritePing(false, [8]byte{})
+	p.await(http2.FramePing)
+}
+
+// Each case makes the router keep heads of 400 kB or more, on streams whose caller does not read.
+func TestHeadsAreCharged(t *testing.T) {
+	const streams, times = 8, 100
+	open := func(caller, app framePeer, id uint32) {
+		caller.sendHeaders(id, false, request("trailer", "a")...)
+		app.await(http2.FrameHeaders)
+	}
+	for name, attack := range map[string]func(caller, app framePeer, id uint32){
+		"response": func(caller, app framePeer, id uint32) {
+			open(caller, app, id)
+			app.sendBlock(id, false, bomb("a", times, ":status", "200", "content-length", "10"))
+		},
+		"response trailers": func(caller, app framePeer, id uint32) {
+			open(caller, app, id)
+			app.sendHeaders(id, false, ":status", "200")
+			_ = app.WriteData(id, false, []byte("unread"))
+			app.sendBlock(id, true, bomb("a", times))
+		},
+		"request trailers": func(caller, app framePeer, id uint32) {
+			open(caller, app, id)
+			caller.sendBlock(id, true, bomb("a", times))
+		},
+		"declared trailers": func(caller, _ framePeer, id uint32) {
+			var names strings.Builder
+			for i := range 2500 {
+				fmt.Fprintf(&names, "%x,", i)
+			}
+			caller.sendHeaders(id, false, request("trailer", names.String()+"a")...)
+		},
+		"status 400 from net/http": func(caller, _ framePeer, id uint32) {
+			caller.sendBlock(id, true, bomb("cookie", times, request("connection", "close")...))
+		},
+		"status 431 from net/http": func(caller, _ framePeer, id uint32) {
+			caller.sendBlock(id, true, bomb("cookie", 300, request()...))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			_, caller := f.startUnreading()
+			caller.sendHeaders(1, true, request()...)
+			app := f.accept(f.app, http2Preface).startFrames("")
+			app.await(http2.FrameHeaders)
+			attack(caller, app, 3) // pays for the buffers of the connections
+			caller.sync()
+			app.sync()
+			before := f.used()
+			for i := range uint32(streams) {
+				attack(caller, app, 5+2*i)
+			}
+			caller.sync()
+			app.sync()
+			if each := (f.used() - before) / streams; each < times*4000 {
+				t.Errorf("a stream is charged %d bytes", each)
+			}
+		})
+	}
+}
+
+func TestStreamsWithoutHandlerAreReleased(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	caller := f.call("").startFrames(http2Preface)
+	caller.sendHeaders(1, true, request("connection", "close")...)
+	caller.await(http2.FrameData)
+	caller.sendHeaders(3, true, ":method", "GET")
+	caller.expectReset(3, http2.ErrCodeProtocol)
+	if used := f.used(); used%connMemory != 0 {
+		t.Errorf("%d bytes are charged, want only connections", used)
+	}
+}
+
+func TestResponseHeadsShareALimit(t *testing.T) {
+	f := newLimitedFixture(t, 64<<20, 0)
+	caller := f.call("").startFrames(http2Preface)
+	const streams = 40
+	for i := range uint32(streams) {
+		caller.sendHeaders(1+2*i, true, request()...)
+	}
+	app := f.accept(f.app, http2Preface).startFrames("")
+	for range streams {
+		app.await(http2.FrameHeaders)
+	}
+	for i := range uint32(streams) {
+		app.sendBlock(1+2*i, false, bomb("a", 250, ":status", "200", "content-length", "10"))
+	}
+	caller.await(http2.FrameRSTStream)
+	f.wantEvent(Overloaded)
+}
+
+// It is not parallel, because it measures the heap.
+func TestRefusedHeadsAreNotKept(t *testing.T) {
+	const memory, heads = 32 << 20, 60
+	f := newLimitedFixture(t, memory, 0)
+	caller, near := net.Pipe()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		Serve(t.Context(), near, f, Options{Account: f.pool.Open("tenant").Child()})
+	}()
+	defer func() {
+		caller.Close()
+		<-done
+	}()
+	before := heap()
+	_, _ = io.WriteString(caller, http2Preface)
+	frames := framePeer{http2.NewFramer(caller, nil), t}
+	_ = frames.WriteSettings()
+	// The replies block the output, which is never read.
+	for range (maxBatch + 8<<10) / 17 {
+		_ = frames.WritePing(false, [8]byte{})
+	}
+	// After the first, a head takes 265 bytes.
+	frames.sendBlock(1, true, bomb("cookie", 250, request()...))
+	repeated := append([]byte("\x83\x86\x84"), bytes.Repeat([]byte{0xbe}, 250)...)
+	_ = caller.SetWriteDeadline(time.Now().Add(2 * time.Second)) // the router stops reading
+	for i := range uint32(heads) {
+		frames.sendBlock(3+2*i, true, repeated)
+	}
+	if held := heap() - before; held > memory/2 {
+		t.Errorf("refused streams hold %d MiB", held>>20)
+	}
+}
+
+func TestUploadsUseSmallFrames(t *testing.T) {
+	t.Parallel()
+	var settings bytes.Buffer
+	_ = http2.NewFramer(&settings, nil).WriteSettings(http2.Setting{ID: http2.SettingMaxFrameSize, Val: 1 << 20})
+	frame, err := http2.NewFramer(nil, newHeadReader(&settings, nil)).ReadFrame()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if size, _ := frame.(*http2.SettingsFrame).Value(http2.SettingMaxFrameSize); size != maxFrameSize {
+		t.Errorf("package net/http sees a frame size of %d", size)
+	}
+}
+
+func TestPaddedHeadWithPriority(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	serveH2C(t, f.app, echo)
+	caller := f.call("").startFrames(http2Preface)
+	_ = caller.WriteHeaders(http2.HeadersFrameParam{
+		StreamID: 1, BlockFragment: bomb("cookie", 2, request()...), EndHeaders: true, PadLength: 7, Priority: http2.PriorityParam{Weight: 9},
+	})
+	_ = caller.WriteData(1, true, []byte("body"))
+	caller.expectData(1, "body")
+}
+
+func TestTapKeepsNoLargeResponse(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	serveH2C(t, f.app, func(http.ResponseWriter, *http.Request) {})
+	f.call("").startFrames(http2Preface).sendHeaders(1, true, request("x-tap", "1")...)
+	dev := f.accept(f.dev, http2Preface).startFrames("")
+	dev.await(http2.FrameHeaders)
+	dev.sendBlock(1, true, bomb("a", 250, ":status", "200"))
+	wait.Until(t, "the copy is dropped", func() bool { return f.dropped.Load() == 1 })
+}
