@@ -10,14 +10,14 @@ import (
 )
 
 // mustPass performs a run with a random seed. A failed run keeps its directory.
-func mustPass(t *testing.T, o chaos.Options) {
+func mustPass(t *testing.T, o chaos.Options, tags ...string) {
 	t.Helper()
 	needs.Machine(t)
 	if err := o.Suite.CheckSupported(); err != nil {
 		t.Skipf("SKIP reason: %v", err)
 	}
 	t.Parallel()
-	o.Exe, o.Progress = harness.Binary(t), t.Output()
+	o.Exe, o.Progress = harness.Binary(t, tags...), t.Output()
 	res, err := chaos.Execute(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
@@ -38,4 +38,12 @@ func TestSmoke(t *testing.T) {
 func TestSystem(t *testing.T) {
 	needs.Long(t)
 	mustPass(t, chaos.Options{Suite: chaos.System, Duration: 45 * time.Second, Faults: []string{"server-lost", "node-dead", "client-denied"}})
+}
+
+// TestHostileTenants attacks a server's log, a server's memory and a node's connections once
+// each, and lets a server with a wrong clock lead.
+func TestHostileTenants(t *testing.T) {
+	needs.Long(t)
+	faults := []string{"tenant-writes", "tenant-buffers", "tenant-connections", "clock-leader"}
+	mustPass(t, chaos.Options{Suite: chaos.System, Duration: time.Second, Faults: faults}, chaos.Tags)
 }

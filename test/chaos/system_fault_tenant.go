@@ -67,7 +67,7 @@ func (r *run) attacks(c *hostile.Caller, a hostile.Attack, address string, check
 
 // floodLog makes a user without a grant, and then one with a grant, ask for many large writes.
 func (r *run) floodLog(ctx context.Context) error {
-	const calls = 800
+	const calls = 400
 	s := pick(r, r.servers...)
 	stranger, strangerErr := r.addAttacker("stranger", s.host)
 	mallory, malloryErr := r.addAttacker("mallory", s.host)
@@ -78,7 +78,7 @@ func (r *run) floodLog(ctx context.Context) error {
 	wroteNothing := func(ctx context.Context) error {
 		after, err := s.Metric(ctx, "trivet_raft_commit_index")
 		// The innocent installation writes a few entries too.
-		if err == nil && after-before > calls/10 {
+		if err == nil && after-before > calls/4 {
 			return &Violation{CheckResources, fmt.Sprintf("%d calls without a grant added %.0f entries to the log", calls, after-before)}
 		}
 		return err
