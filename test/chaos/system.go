@@ -55,7 +55,10 @@ var System = &Suite{
 		{name: "tenant-filters", run: (*run).addCostlyFilters, overlaps: true},
 		{name: "tenant-carriers", run: (*run).breakCarriers},
 	},
-	bugs:      []fault.Bug{fault.NoModuleFailover, fault.NoBundleRepair, fault.NoRevocationAtNode, fault.LeaderOnlyLeases},
+	bugs: []fault.Bug{
+		fault.NoModuleFailover, fault.NoBundleRepair, fault.NoRevocationAtNode, fault.LeaderOnlyLeases,
+		fault.UnadmittedWrites, fault.UnmeteredConnections, fault.FailClosed, fault.TimeRatchet,
+	},
 	required:  []string{countRequests, countExchanges, countRows, countRollouts, string(CheckSteering), string(CheckDoctor)},
 	supported: func() error { return errors.Join(sklookup.Probe(), pgtest.CheckInstalled()) },
 	// Large packets save CPU time in the simulated network.

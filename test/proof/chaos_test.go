@@ -128,6 +128,10 @@ func TestPlantedSystemBugsAreFound(t *testing.T) {
 		{fault.NoBundleRepair, "servers-replaced", `^programs: |^status: .*module list`},
 		{fault.NoRevocationAtNode, "client-denied", `^revocation: `},
 		{fault.LeaderOnlyLeases, "quorum-lost", `^steering: `},
+		{fault.UnadmittedWrites, "tenant-writes", `^resources: .* without a grant added`},
+		{fault.UnmeteredConnections, "tenant-buffers", `^resources: .* of memory`},
+		{fault.FailClosed, "tenant-connections", `^traffic: |^resources: .* without a request`},
+		{fault.TimeRatchet, "clock-leader", `^clock: `},
 	} {
 		t.Run(string(bug.name), func(t *testing.T) {
 			o := chaos.Options{Suite: chaos.System, Duration: 2 * detectTimeout, Faults: []string{bug.fault}, Plant: bug.name}

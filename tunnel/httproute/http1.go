@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fault"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -160,7 +161,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 
 // limitHead starts the deadline of a head that has begun but is incomplete.
 func (c *http1Conn) limitHead() {
-	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
+	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 || fault.Planted(fault.FailClosed) {
 		return
 	}
 	c.headTimed = true

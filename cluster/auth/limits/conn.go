@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/fault"
 	"trivet/internal/rpc/admission"
 )
 
@@ -40,8 +41,8 @@ type meteredCredentials struct {
 
 func (m meteredCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	nc, info, err := m.TransportCredentials.ServerHandshake(raw)
-	if err != nil {
-		return nil, nil, err
+	if err != nil || fault.Planted(fault.UnmeteredConnections) {
+		return nc, info, err
 	}
 	return m.limiter.meter(nc), info, nil
 }

@@ -15,6 +15,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fault"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -37,6 +38,9 @@ func errDiskFull() error {
 // admit decides whether cmd may enter the log, and waits for its tenant's budget. If it returns a
 // result, cmd would change nothing and must not be proposed. See ADR 41.
 func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.Result, error) {
+	if fault.Planted(fault.UnadmittedWrites) {
+		return nil, nil
+	}
 	size := proto.Size(cmd)
 	if err := replica.CheckSize(size); err != nil {
 		return nil, transportError(err)

@@ -15,6 +15,7 @@ import (
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
+	"trivet/internal/fault"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -193,7 +194,9 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.wg.Add(1)
 	go r.monitor()
 	r.wg.Go(r.applyNotices)
-	r.wg.Go(r.compactLoop)
+	if !fault.Planted(fault.UnadmittedWrites) {
+		r.wg.Go(r.compactLoop)
+	}
 	r.wg.Go(r.keepTime)
 	return r, nil
 }

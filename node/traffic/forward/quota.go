@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/fairshare"
+	"trivet/internal/fault"
 	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -73,6 +74,9 @@ func (s inbound) release() {
 
 // markOverloaded makes the pod count as overloaded for overloadHold.
 func (p *Pod) markOverloaded() {
+	if fault.Planted(fault.FailClosed) {
+		return
+	}
 	until := time.Now().Add(overloadHold)
 	if previous := p.overloadedUntil.Swap(&until); previous == nil || time.Now().After(*previous) {
 		select {
