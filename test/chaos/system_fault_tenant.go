@@ -67,7 +67,8 @@ func (r *run) attacks(c *hostile.Caller, a hostile.Attack, address string, check
 
 // floodLog makes a user without a grant, and then one with a grant, ask for many large writes.
 func (r *run) floodLog(ctx context.Context) error {
-	const calls = 400
+	// Servers read slowly from a caller without a grant, so more calls would take minutes.
+	const calls = 120
 	s := pick(r, r.servers...)
 	stranger, strangerErr := r.addAttacker("stranger", s.host)
 	mallory, malloryErr := r.addAttacker("mallory", s.host)
@@ -77,15 +78,15 @@ func (r *run) floodLog(ctx context.Context) error {
 	}
 	wroteNothing := func(ctx context.Context) error {
 		after, err := s.Metric(ctx, "trivet_raft_commit_index")
+		r.logf("  the log grew by %.0f entries", after-before)
 		// The innocent installation writes a few entries too.
-		if err == nil && after-before > calls/4 {
+		if err == nil && after-before > calls/3 {
 			return &Violation{CheckResources, fmt.Sprintf("%d calls without a grant added %.0f entries to the log", calls, after-before)}
 		}
 		return err
 	}
-	names := hostile.OversizedNames.Times(calls)
-	return sequence(ctx, r.attacks(stranger, names, s.Config.Advertise, wroteNothing),
-		r.attacks(mallory, names, s.Config.Advertise, apply(r.checkVolume, r.servers...), r.serveInnocents))
+	return sequence(ctx, r.attacks(stranger, hostile.OversizedNames.Times(calls), s.Config.Advertise, wroteNothing),
+		r.attacks(mallory, hostile.OversizedNames.Times(5*calls), s.Config.Advertise, apply(r.checkVolume, r.servers...), r.serveInnocents))
 }
 
 func (r *run) checkVolume(s *server) error {
