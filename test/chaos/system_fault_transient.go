@@ -45,8 +45,8 @@ func (r *run) pickClockError() time.Duration {
 	return pick(r, -day, -10*time.Minute, 3*time.Hour, 6*day, dueForRenewal)
 }
 
-// checkTime checks that the cluster dates a token and its audit record by the real time.
-func (r *run) checkTime(ctx context.Context) error {
+// checkTime checks that the cluster dates a token's audit record by the real time plus offset.
+func (r *run) checkTime(ctx context.Context, offset time.Duration) error {
 	const tolerance = time.Minute
 	name := r.newName("guest")
 	if out := r.query(ctx, "token", "create", "--role", "client", "--name", name); out.code != 0 {
@@ -65,8 +65,8 @@ func (r *run) checkTime(ctx context.Context) error {
 		if !strings.Contains(record.Subject+record.Detail, name) {
 			continue
 		}
-		if off := time.Until(record.Time); off.Abs() > tolerance {
-			return fmt.Errorf("a new audit record is off by %s", off.Round(time.Second))
+		if off := time.Until(record.Time); (off - offset).Abs() > tolerance {
+			return fmt.Errorf("a new audit record is off by %s, want %s", off.Round(time.Second), offset)
 		}
 		return nil
 	}
@@ -75,17 +75,21 @@ func (r *run) checkTime(ctx context.Context) error {
 
 // recoversTime waits until a corrected clock has left nothing behind.
 func (r *run) recoversTime(ctx context.Context) error {
-	return sequence(ctx, r.awaitServers, r.eventually(CheckClock, r.checkTime), r.awaitModel, r.serveInnocents)
+	isRight := func(ctx context.Context) error { return r.checkTime(ctx, 0) }
+	return sequence(ctx, r.awaitServers, r.eventually(CheckClock, isRight), r.awaitModel, r.serveInnocents)
 }
 
 // leadWithWrongClock lets a server with a wrong clock lead while no majority can contradict it.
 func (r *run) leadWithWrongClock(ctx context.Context) error {
+	const offset = 3 * time.Hour
 	wrong := pick(r, r.servers...)
-	right, stopped := r.others(wrong)[0], r.others(wrong)[1]
-	// The leader reads the clock when its term starts.
-	lead := steps(r.awaitServers, r.makesLeader(right), r.setsFaults(fault.Faults{ClockOffset: 3 * time.Hour}, wrong.Name), pause(time.Second), r.makesLeader(wrong))
-	return sequence(ctx, apply(r.killServer, stopped), lead, r.writeKey, r.awaitTraffic,
-		r.setsFaults(fault.Faults{}, wrong.Name), apply(r.startServer, stopped), r.recoversTime)
+	stopped := pick(r, r.others(wrong)...)
+	r.allow(failsNew, isOutbound) // there is no leader during the restart
+	r.allow(diverts, isTunneled)
+	datesWrongly := steps(r.makesLeader(wrong), func(ctx context.Context) error { return r.checkTime(ctx, offset) })
+	// The restart makes the server forget the clock of the stopped one.
+	during := steps(apply(r.startServer, wrong), r.awaitServers, r.eventually(CheckFault, datesWrongly))
+	return sequence(ctx, apply(r.killServer, stopped, wrong), r.withClock(offset, during, wrong.Name), apply(r.startServer, stopped), r.recoversTime)
 }
 
 func (r *run) makesLeader(s *server) action {
