@@ -90,11 +90,11 @@ func (m machine) recordPackets(t *testing.T, ns namespace) {
 	ns.apply(t, deployment("pair", 2, m.place()+"containers: ["+sampleContainer+"]"))
 	ns.awaitRollout(t, "deployment/pair")
 	pods := ns.pods(t, "app=pair")
-	// Both ports are closed, so each call sends one packet.
-	ns.kubectl(t, "exec", pods[0].Name, "--", "sh", "-c", "! nc "+pods[1].Status.PodIP+" 18000")
-	m.run(t, `! bash -c ': </dev/tcp/127.0.0.1/18001'`)
 	query := fmt.Sprintf(`SELECT DISTINCT port FROM ports WHERE node = '%s'`, m.name)
 	wait.For(t, timeout, "the module records both packets", func() error {
+		// Both ports are closed, so each call sends one packet. A slow node may be restarting the module.
+		ns.kubectl(t, "exec", pods[0].Name, "--", "sh", "-c", "! nc "+pods[1].Status.PodIP+" 18000")
+		m.run(t, `! bash -c ': </dev/tcp/127.0.0.1/18001'`)
 		if r := admin.trivet(t, "module", "query", query); r.Code != 0 || !strings.Contains(r.Out, "18000") || !strings.Contains(r.Out, "18001") {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 		}
