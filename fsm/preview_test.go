@@ -20,7 +20,9 @@ func TestPreviewPredictsApply(t *testing.T) {
 			if c.GetStampedId() == "" {
 				c.StampedId = previewID
 			}
+			// A step back moves deadlines, which is a write of the clock and not of the command.
 			now = max(now, c.GetTime())
+			c.Time = now
 			before, original := m.Root(), proto.CloneOf(c)
 			rows, changes := contents(before), m.WatchFrom(before)
 			p, err := before.Preview(c, c.GetTime())
