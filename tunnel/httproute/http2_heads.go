@@ -156,8 +156,10 @@ func fieldBlock(payload []byte, flags byte) ([]byte, error) {
 // give each upload a buffer of that size, up to 512 KiB.
 func limitFrameSize(settings []byte) {
 	for ; len(settings) >= settingSize; settings = settings[settingSize:] {
-		if binary.BigEndian.Uint16(settings) == settingMaxFrameSize {
-			binary.BigEndian.PutUint32(settings[2:], min(binary.BigEndian.Uint32(settings[2:]), maxFrameSize))
+		value := binary.BigEndian.Uint32(settings[2:])
+		// An invalid value stays, so that the peer gets its error.
+		if binary.BigEndian.Uint16(settings) == settingMaxFrameSize && value < 1<<24 {
+			binary.BigEndian.PutUint32(settings[2:], min(value, maxFrameSize))
 		}
 	}
 }
