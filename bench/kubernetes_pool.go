@@ -19,6 +19,10 @@ const (
 	poolCallers = 16
 	// poolPause is the time between the requests of a caller.
 	poolPause = 10 * time.Millisecond
+	// poolPhase is the number of responses before a filter starts, and before it stops.
+	poolPhase = 50 * poolCallers
+	// poolTimeout is the time after which a request has failed.
+	poolTimeout = 3 * time.Second
 )
 
 // A busyPool sends POST requests, which are never retried, on connections that it keeps.
@@ -71,7 +75,7 @@ func (b *kubernetesBench) timeFilters(ctx context.Context, pool *busyPool) (seco
 		return nil
 	}
 	for i := range seconds {
-		if err := await(&pool.app, 50*poolCallers); err != nil {
+		if err := await(&pool.app, poolPhase); err != nil {
 			return seconds, fmt.Errorf("wait for the application: %w", err)
 		}
 		running, interrupt := context.WithCancel(ctx)
@@ -84,7 +88,7 @@ func (b *kubernetesBench) timeFilters(ctx context.Context, pool *busyPool) (seco
 		err := await(&pool.laptop, 1)
 		seconds[i] = time.Since(start).Seconds()
 		if err == nil {
-			err = await(&pool.laptop, 50*poolCallers) // until every connection has moved
+			err = await(&pool.laptop, poolPhase) // until every connection has moved
 		}
 		interrupt()
 		_ = cmd.Wait()
@@ -104,13 +108,15 @@ func (p *busyPool) start(ctx context.Context, b *kubernetesBench) (stop func()) 
 		dev := []string{"me", "other"}[i%2]
 		wg.Go(func() {
 			for retry.Sleep(ctx, poolPause) == nil {
+				// At first, the Service may still lead to a deleted pod.
+				warm := p.app.Load() >= poolPhase
 				switch body := post(ctx, transport, b.url, dev); {
 				case body == "app":
 					p.app.Add(1)
 				case dev == "me" && body == "laptop":
 					p.laptop.Add(1)
-				case dev != "me" && ctx.Err() == nil && p.app.Load() > poolCallers:
-					p.failed.Add(1) // earlier, the Service may still lead to a deleted pod
+				case dev != "me" && warm && ctx.Err() == nil:
+					p.failed.Add(1)
 				}
 			}
 		})
@@ -124,6 +130,8 @@ func (p *busyPool) start(ctx context.Context, b *kubernetesBench) (stop func()) 
 
 // post returns the body of the response, or "" if the request fails.
 func post(ctx context.Context, transport *http.Transport, url, dev string) string {
+	ctx, cancel := context.WithTimeout(ctx, poolTimeout)
+	defer cancel()
 	// Without GetBody, the transport cannot send the request again.
 	req, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, io.NopCloser(strings.NewReader("order")))
 	req.Header.Set("X-Dev", dev)
