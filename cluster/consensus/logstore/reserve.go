@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReserveFile, beside the log, holds disk space and no data.
+// ReserveFile is a file beside the log that holds disk space and no data.
 const ReserveFile = "reserve"
 
 const (

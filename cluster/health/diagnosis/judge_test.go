@@ -50,7 +50,9 @@ func (f *fixture) Identity(uri string) (*commandv1.IdentityRow, bool) {
 	}
 	return &commandv1.IdentityRow{Denied: true}, true
 }
-func (f *fixture) Node(name string) (*commandv1.NodeRow, bool)         { return f.nodes[0], name != "bare" }
+
+func (f *fixture) Node(name string) (*commandv1.NodeRow, bool) { return f.nodes[0], name != "bare" }
+
 func (f *fixture) Nodes(yield func(*commandv1.NodeRow) bool)           { slices.Values(f.nodes)(yield) }
 func (f *fixture) Keys(yield func(*commandv1.KeyRow) bool)             { yield(&f.key) }
 func (f *fixture) Intercepts(yield func(*commandv1.InterceptRow) bool) { yield(&f.intercept) }

@@ -61,7 +61,7 @@ func TestNetworkPrograms(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer w.Stop()
+			defer func() { _ = w.Stop() }()
 			if got, want := strings.Contains(fmt.Sprint(w.Warnings()), "attached to no interface"), target == "pod*"; got != want {
 				t.Errorf("Warnings() = %q at the start", w.Warnings())
 			}
