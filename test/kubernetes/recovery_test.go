@@ -97,8 +97,8 @@ func testTwoLostVolumes(t *testing.T) {
 	guide, err := os.ReadFile("../../docs/guides/kubernetes/install.md")
 	must(t, err)
 	run(t, kubetest.Laptop, "sh", "-ec", regexp.MustCompile("survivor=[^`]*").FindString(string(guide)))
-	if got := awaitHealthy(t, admin); got != epoch {
-		t.Errorf("epoch = %d, want %d", got, epoch)
+	if got := awaitHealthy(t, admin); got <= epoch {
+		t.Errorf("epoch = %d, want the recovery to raise it above %d", got, epoch)
 	}
 }
 
