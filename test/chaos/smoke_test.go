@@ -16,7 +16,10 @@ func mustPass(t *testing.T, o chaos.Options, tags ...string) {
 	if err := o.Suite.CheckSupported(); err != nil {
 		t.Skipf("SKIP reason: %v", err)
 	}
-	t.Parallel()
+	// The events of a system run are signals to this process, which another run would record too.
+	if o.Suite != chaos.System {
+		t.Parallel()
+	}
 	o.Exe, o.Progress = harness.Binary(t, tags...), t.Output()
 	res, err := chaos.Execute(t.Context(), o)
 	if err != nil {
