@@ -90,9 +90,13 @@ func testTwoLostVolumes(t *testing.T) {
 			t.Errorf("doctor as %s: exit %d, want a failure that names the loss:\n%s%s", u.name, r.Code, r.Out, r.Err)
 		}
 	}
-	if r := admin.trivet(t, "status"); strings.Contains(r.Out, "follower") || strings.Count(r.Err, "lost its data") != 2 {
-		t.Errorf("status does not report two lost servers:\n%s%s", r.Out, r.Err)
-	}
+	// The survivor may not have dialed the second new pod yet.
+	wait.For(t, timeout, "status reports two lost servers", func() error {
+		if r := admin.trivet(t, "status"); strings.Contains(r.Out, "follower") || strings.Count(r.Err, "lost its data") != 2 {
+			return fmt.Errorf("%s%s", r.Out, r.Err)
+		}
+		return nil
+	})
 
 	guide, err := os.ReadFile("../../docs/guides/kubernetes/install.md")
 	must(t, err)
