@@ -153,12 +153,34 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 				return nil, false
 			}
 			w, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
-			if !ok {
+			if !ok || (req.GetName() != "" && req.GetName() != fsm.ObjectName(w)) {
 				return nil, false
 			}
-			return toWorkload(root, w), true
+			x := toWorkload(root, w)
+			if req.GetName() != "" {
+				x.PodDetails = describePods(w)
+			}
+			return x, true
 		})
 	return out, err
+}
+
+var podStates = map[commandv1.PodPhase]string{
+	commandv1.PodPhase_POD_PHASE_UNSPECIFIED: "ready",
+	commandv1.PodPhase_POD_PHASE_UNREADY:     "unready",
+	commandv1.PodPhase_POD_PHASE_PENDING:     "pending",
+	commandv1.PodPhase_POD_PHASE_TERMINATING: "terminating",
+}
+
+func describePods(w *commandv1.WorkloadRow) (pods []*operatorv1.Pod) {
+	for _, p := range w.GetPods() {
+		pod := &operatorv1.Pod{Name: p.GetName(), Node: p.GetNode(), Ip: p.GetIp(), State: podStates[p.GetPhase()]}
+		for _, c := range p.GetContainers() {
+			pod.Containers = append(pod.Containers, c.GetName())
+		}
+		pods = append(pods, pod)
+	}
+	return pods
 }
 
 // describeWorkload converts a workload, without its agents and intercepts.

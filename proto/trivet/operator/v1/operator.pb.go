@@ -1913,7 +1913,9 @@ type ListWorkloadsRequest struct {
 	// Namespace to list. Empty for all.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Page to return.
-	Page          *Page `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
+	Page *Page `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
+	// If set, only the workloads with this name are listed, and they include pod_details.
+	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1960,6 +1962,13 @@ func (x *ListWorkloadsRequest) GetPage() *Page {
 		return x.Page
 	}
 	return nil
+}
+
+func (x *ListWorkloadsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // ListWorkloadsResponse is the response of ListWorkloads.
@@ -2050,7 +2059,9 @@ type Workload struct {
 	// Number of pods that the workload should have.
 	Desired uint32 `protobuf:"varint,10,opt,name=desired,proto3" json:"desired,omitempty"`
 	// Ports of the Kubernetes Services that select the workload.
-	ServicePorts  []*ServicePort `protobuf:"bytes,11,rep,name=service_ports,json=servicePorts,proto3" json:"service_ports,omitempty"`
+	ServicePorts []*ServicePort `protobuf:"bytes,11,rep,name=service_ports,json=servicePorts,proto3" json:"service_ports,omitempty"`
+	// The pods, ordered by node. Set only if the request names the workload.
+	PodDetails    []*Pod `protobuf:"bytes,12,rep,name=pod_details,json=podDetails,proto3" json:"pod_details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2162,6 +2173,95 @@ func (x *Workload) GetServicePorts() []*ServicePort {
 	return nil
 }
 
+func (x *Workload) GetPodDetails() []*Pod {
+	if x != nil {
+		return x.PodDetails
+	}
+	return nil
+}
+
+// Pod is one pod of a workload.
+type Pod struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Pod name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Name of the node. Empty until the pod is scheduled.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// Primary address. Empty until the pod has one.
+	Ip string `protobuf:"bytes,3,opt,name=ip,proto3" json:"ip,omitempty"`
+	// One of "ready", "unready", "pending" and "terminating".
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// Names of the containers.
+	Containers    []string `protobuf:"bytes,5,rep,name=containers,proto3" json:"containers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pod) Reset() {
+	*x = Pod{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pod) ProtoMessage() {}
+
+func (x *Pod) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pod.ProtoReflect.Descriptor instead.
+func (*Pod) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Pod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Pod) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Pod) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *Pod) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Pod) GetContainers() []string {
+	if x != nil {
+		return x.Containers
+	}
+	return nil
+}
+
 // ServicePort is one port of a Kubernetes Service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2181,7 +2281,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2293,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2306,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ServicePort) GetService() string {
@@ -2261,7 +2361,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2273,7 +2373,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2286,7 +2386,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Port) GetName() string {
@@ -2479,14 +2579,15 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x11DrainNodeResponse\"'\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
-	"\x12RemoveNodeResponse\"b\n" +
+	"\x12RemoveNodeResponse\"v\n" +
 	"\x14ListWorkloadsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12,\n" +
-	"\x04page\x18\x02 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x97\x01\n" +
+	"\x04page\x18\x02 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"\x97\x01\n" +
 	"\x15ListWorkloadsResponse\x12:\n" +
 	"\tworkloads\x18\x01 \x03(\v2\x1c.trivet.operator.v1.WorkloadR\tworkloads\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xdf\x02\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x99\x03\n" +
 	"\bWorkload\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2499,7 +2600,17 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x05ready\x18\t \x01(\rR\x05ready\x12\x18\n" +
 	"\adesired\x18\n" +
 	" \x01(\rR\adesired\x12D\n" +
-	"\rservice_ports\x18\v \x03(\v2\x1f.trivet.operator.v1.ServicePortR\fservicePorts\"\x83\x01\n" +
+	"\rservice_ports\x18\v \x03(\v2\x1f.trivet.operator.v1.ServicePortR\fservicePorts\x128\n" +
+	"\vpod_details\x18\f \x03(\v2\x17.trivet.operator.v1.PodR\n" +
+	"podDetails\"s\n" +
+	"\x03Pod\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
+	"\x02ip\x18\x03 \x01(\tR\x02ip\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x1e\n" +
+	"\n" +
+	"containers\x18\x05 \x03(\tR\n" +
+	"containers\"\x83\x01\n" +
 	"\vServicePort\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2524,7 +2635,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                    // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),           // 1: trivet.operator.v1.StatusRequest
@@ -2552,41 +2663,43 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*ListWorkloadsRequest)(nil),    // 23: trivet.operator.v1.ListWorkloadsRequest
 	(*ListWorkloadsResponse)(nil),   // 24: trivet.operator.v1.ListWorkloadsResponse
 	(*Workload)(nil),                // 25: trivet.operator.v1.Workload
-	(*ServicePort)(nil),             // 26: trivet.operator.v1.ServicePort
-	(*Port)(nil),                    // 27: trivet.operator.v1.Port
-	nil,                             // 28: trivet.operator.v1.Intercept.HeaderFiltersEntry
-	(*timestamppb.Timestamp)(nil),   // 29: google.protobuf.Timestamp
-	(deployer.AgentState)(0),        // 30: tricorder.deployer.servicepb.AgentState
-	(*durationpb.Duration)(nil),     // 31: google.protobuf.Duration
+	(*Pod)(nil),                     // 26: trivet.operator.v1.Pod
+	(*ServicePort)(nil),             // 27: trivet.operator.v1.ServicePort
+	(*Port)(nil),                    // 28: trivet.operator.v1.Port
+	nil,                             // 29: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	(*timestamppb.Timestamp)(nil),   // 30: google.protobuf.Timestamp
+	(deployer.AgentState)(0),        // 31: tricorder.deployer.servicepb.AgentState
+	(*durationpb.Duration)(nil),     // 32: google.protobuf.Duration
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	3,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	0,  // 1: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	6,  // 2: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	29, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	30, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 4: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	10, // 5: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	29, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	29, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	29, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	28, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	30, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	30, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	30, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	29, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
 	11, // 10: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
 	0,  // 11: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
 	16, // 12: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	29, // 13: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	30, // 13: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
 	18, // 14: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
 	17, // 15: trivet.operator.v1.Node.stock_agent:type_name -> trivet.operator.v1.StockAgent
-	30, // 16: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
-	31, // 17: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
+	31, // 16: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
+	32, // 17: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
 	0,  // 18: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
 	25, // 19: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	27, // 20: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	26, // 21: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	28, // 20: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	27, // 21: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	26, // 22: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -2600,7 +2713,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
