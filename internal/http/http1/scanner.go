@@ -56,6 +56,8 @@ type Scanner struct {
 	Line, Method, Target []byte
 	// Status is set at [Start].
 	Status int
+	// OnField, if set, is called for each header line. The field is valid during the call.
+	OnField func(Field)
 
 	state            scanState
 	partial          []byte // an unfinished line
@@ -76,6 +78,9 @@ func (s *Scanner) IsIdle() bool { return s.state == inStartLine && len(s.partial
 // EndsAtClose reports whether the end of the connection completes the current message.
 func (s *Scanner) EndsAtClose() bool { return s.state == inUnlimitedBody }
 
+// Unfinished returns the start of a line whose end has not been scanned.
+func (s *Scanner) Unfinished() []byte { return s.partial }
+
 // Part returns the kind of the bytes that the next call of Scan consumes.
 func (s *Scanner) Part() Part {
 	switch s.state {
@@ -93,19 +98,10 @@ func (s *Scanner) Part() Part {
 func (s *Scanner) Scan(p []byte) (t Token, rest []byte) {
 	for state := s.state; len(p) > 0 && t == NeedMore && s.state == state; {
 		switch s.state {
-		case inUnlimitedBody:
-			p = nil
-		case inBody, inChunk:
-			n := min(s.remaining, int64(len(p)))
-			s.remaining, p = s.remaining-n, p[n:]
-			if s.remaining > 0 {
-				break
-			}
-			if s.state == inBody {
-				t = s.endMessage()
-			} else {
-				s.state = inChunkSize
-			}
+		case inBody, inChunk, inUnlimitedBody:
+			var n int
+			t, n = s.Skip(len(p))
+			p = p[n:]
 		default:
 			i := bytes.IndexByte(p, '\n')
 			if i < 0 {
@@ -115,6 +111,24 @@ func (s *Scanner) Scan(p []byte) (t Token, rest []byte) {
 		}
 	}
 	return t, p
+}
+
+// Skip consumes up to n bytes without seeing them, and returns how many. The current [Part]
+// must be [Body].
+func (s *Scanner) Skip(n int) (t Token, skipped int) {
+	if s.state == inUnlimitedBody {
+		return NeedMore, n
+	}
+	skipped = int(min(s.remaining, int64(n)))
+	s.remaining -= int64(skipped)
+	switch {
+	case s.remaining > 0:
+	case s.state == inBody:
+		t = s.endMessage()
+	default:
+		s.state = inChunkSize
+	}
+	return t, skipped
 }
 
 func (s *Scanner) keepPartial(p []byte) Token {
@@ -180,11 +194,19 @@ func (s *Scanner) scanStartLine(line []byte) Token {
 }
 
 func (s *Scanner) scanField(line []byte) Token {
-	// Only Connection, Content-Length and Transfer-Encoding matter.
-	if c := line[0] | 0x20; c != 'c' && c != 't' {
+	// Only Connection, Content-Length and Transfer-Encoding matter to the Scanner itself.
+	if c := line[0] | 0x20; c != 'c' && c != 't' && s.OnField == nil {
 		return NeedMore
 	}
-	if i := bytes.IndexByte(line, ':'); i >= 0 && s.framing.add(Field{line[:i], trimSpace(line[i+1:])}) != nil {
+	i := bytes.IndexByte(line, ':')
+	if i < 0 {
+		return NeedMore
+	}
+	field := Field{line[:i], trimSpace(line[i+1:])}
+	if s.OnField != nil {
+		s.OnField(field)
+	}
+	if s.framing.add(field) != nil {
 		return Invalid
 	}
 	s.framing.lengthText = nil // it points into the caller's buffer
