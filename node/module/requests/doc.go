@@ -1,0 +1,8 @@
+// Package requests turns the socket events of the built-in module "requests" into one
+// [Request] for each exchange of HTTP/1, HTTP/2, gRPC, PostgreSQL, MySQL, Redis and DNS,
+// and for each connect that fails or hangs.
+//
+// It does no I/O, reads no clock and starts no goroutine. Payloads are hostile input, and
+// only a prefix of each may have been captured. A response is paired with a request only
+// where the bytes in between are accounted for; all else is reported as [Undecoded].
+package requests

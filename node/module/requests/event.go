@@ -1,0 +1,152 @@
+package requests
+
+import (
+	"net/netip"
+	"syscall"
+	"time"
+)
+
+// A Kind says what happened to a socket.
+type Kind uint8
+
+// Kinds of events.
+const (
+	// Data is a part of a TCP stream.
+	Data Kind = iota
+	// Close ends a connection, inside and outside of TLS. Send it when the process closes
+	// the socket or can no longer use it, but not for a half-close.
+	Close
+	ConnectStarted
+	ConnectSucceeded
+	ConnectFailed
+	// Datagram is a UDP message that may be DNS.
+	Datagram
+)
+
+// A Side is the part that a process plays in a connection or request.
+type Side uint8
+
+// Sides. Only an [Event] can have UnknownSide.
+const (
+	UnknownSide Side = iota
+	Client
+	Server
+)
+
+// String returns "client", "server" or "".
+func (s Side) String() string { return [...]string{"", "client", "server"}[s] }
+
+// An Event is something that a process did with a socket. The events of one direction of
+// a connection must be in order. A Close needs only Kind, Conn and Time.
+type Event struct {
+	Kind Kind
+	// Conn identifies the socket. It may be reused after a Close.
+	Conn uint64
+	// Time is on a monotonic clock. For a send, the start of the call is better than its
+	// end, which can be later than the arrival of the response in another thread.
+	Time time.Duration
+	// Sent is true if the process sent the bytes, and false if it received them.
+	Sent bool
+	// TLS marks plaintext from a TLS library. It has the Conn of its socket, so that the
+	// ciphertext is not reported as undecoded, and offsets of its own.
+	TLS bool
+	// Side is Client if the process connected and Server if it accepted, if that is known.
+	Side Side
+
+	// Offset is the position of the first byte in its direction of the stream. It may start
+	// anywhere. A jump means that events were lost.
+	Offset uint64
+	// Size is the number of bytes that moved.
+	Size int
+	// Data is a prefix of those bytes, and empty for sendfile. The Tracker does not keep it.
+	// A call may be split into several events to capture more of it.
+	Data []byte
+	// Errno is the reason for ConnectFailed.
+	Errno syscall.Errno
+
+	PID    uint32
+	Cgroup uint64
+	// Command is the name of the process, without trailing zeros. The Tracker does not keep it.
+	Command []byte
+	Peer    netip.AddrPort
+	// Weight is the number of connections that this one stands for while the caller samples.
+	// Zero means 1.
+	Weight uint32
+}
+
+// Advice tells the source of events how much of a stream is worth capturing. It applies
+// to both directions of the events with the same Conn and TLS, and may be disregarded.
+type Advice uint8
+
+// Kinds of advice.
+const (
+	// CapturePrefix asks for the start of each call.
+	CapturePrefix Advice = iota
+	// CaptureAll asks for as much as possible. HTTP/2 needs it from its preface on: a header
+	// block that follows a large body in one call changes the table for all later requests.
+	CaptureAll
+	// CaptureNothing means that the stream is hopeless. Events without Data, however rare,
+	// still count its bytes by their Offset and Size. The Close is still needed.
+	CaptureNothing
+)
+
+// An Outcome classifies the end of a request.
+type Outcome string
+
+// Outcomes.
+const (
+	OK Outcome = "ok"
+	// Error is a 5xx status, a gRPC code other than OK, an error response of a database,
+	// a failed connect, or a DNS query that failed or needed a retry.
+	Error Outcome = "error"
+	// Unanswered means that the connection or stream ended first, or that [Deadline] passed.
+	Unanswered Outcome = "unanswered"
+	// Undecoded means that the outcome is unknown. The status says why.
+	Undecoded Outcome = "undecoded"
+)
+
+// Statuses of [Undecoded] requests.
+const (
+	// StatusLost means that events were lost, or that the bytes which tell where a request or
+	// its response begins were not captured.
+	StatusLost = "lost"
+	// StatusHeaderTable means that HTTP/2 headers refer to earlier ones that were not seen.
+	StatusHeaderTable = "header table missed"
+	// StatusMemory means that the request was dropped to stay within a memory limit.
+	StatusMemory = "memory limit"
+	// StatusEncrypted stands for TLS traffic whose library has no probes.
+	StatusEncrypted = "encrypted"
+	// StatusUnknown stands for traffic in a protocol that has no decoder.
+	StatusUnknown = "unknown protocol"
+)
+
+// A Request is a row of the table "requests". Its text is valid UTF-8, and holds no query
+// string, header value, SQL literal, key or error message.
+type Request struct {
+	// Time is when the first byte moved, on the clock of the events.
+	Time    time.Duration
+	PID     uint32
+	Cgroup  uint64
+	Command string
+	Side    Side
+	// Protocol is http, http2, grpc, postgres, mysql, redis, dns, tcp, tls or unknown.
+	Protocol string
+	TLS      bool
+	// Operation is a method, a command, the first word of a statement, a DNS type or "connect".
+	Operation string
+	// Route is a path with IDs collapsed, or a DNS name.
+	Route string
+	// Statement is SQL without literals and comments.
+	Statement string
+	Status    string
+	Outcome   Outcome
+	// Latency lasts until the last byte of the response, or is the time that an Unanswered
+	// request had waited. It has no meaning for an Undecoded one.
+	Latency                     time.Duration
+	RequestBytes, ResponseBytes uint64
+	// TraceID is 16 or 32 hexadecimal digits, or empty.
+	TraceID string
+	Peer    netip.AddrPort
+	// Weight is at least 1.
+	Weight uint32
+}
