@@ -98,7 +98,8 @@ type Program struct {
 	// function, symbol, network interface, iterator type or cgroup hook.
 	Target string `json:"target,omitempty"`
 	// Binary is the file that contains a uprobe's symbol, on the host and in each
-	// container: an absolute path, or the name of a program or library.
+	// container: an absolute path, or names of programs and libraries separated by commas.
+	// The name * stands for every program and library that a process runs.
 	Binary string `json:"binary,omitempty"`
 	// Hertz is the sampling frequency of a perf program on each CPU.
 	Hertz int `json:"hertz,omitempty"`

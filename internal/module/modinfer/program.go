@@ -30,7 +30,9 @@ func parseSection(name string, prog *ebpf.ProgramSpec) modbundle.Program {
 		if binary, function, ok := strings.Cut(target, ":"); ok && p.IsUprobe() {
 			p.Binary, target = binary, function
 		}
-		if !strings.ContainsAny(target, "*?") && !strings.HasPrefix(target, "dummy") { // a loader's placeholder
+		// In the name of a Go method, "(*" is no wildcard.
+		pattern := strings.ContainsAny(strings.ReplaceAll(target, "(*", ""), "*?")
+		if !pattern && !strings.HasPrefix(target, "dummy") { // a loader's placeholder
 			p.Target = target
 		}
 	case prog.Type == ebpf.PerfEvent:
