@@ -1,6 +1,7 @@
 name: block-latency
 version: 1.0.0
 description: Histograms of the time that disks take for a request
+observable: true
 poll: {map: latencies, every: 5s}
 paramHelp:
   disk: Only this disk, such as nvme0n1; empty for all

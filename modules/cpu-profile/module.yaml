@@ -1,6 +1,7 @@
 name: cpu-profile
 version: 1.0.0
 description: CPU stack samples at 99 Hz
+observable: true
 programs:
   - {name: on_sample, hertz: 99}
 paramHelp:

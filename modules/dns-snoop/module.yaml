@@ -1,6 +1,7 @@
 name: dns-snoop
 version: 1.0.0
 description: DNS queries over UDP and their responses
+observable: true
 paramHelp:
   pid: Only this process; 0 for all
   port: The port of DNS servers

@@ -1,6 +1,7 @@
 name: open-snoop
 version: 1.0.0
 description: Opened files and failed attempts
+observable: true
 framing: variable
 paramHelp:
   pid: Only this process; 0 for all

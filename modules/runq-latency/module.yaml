@@ -1,6 +1,7 @@
 name: runq-latency
 version: 1.0.0
 description: Histograms of the time that threads wait for a CPU
+observable: true
 poll: {map: latencies, every: 5s}
 paramHelp:
   pid: Only this process; 0 for all

@@ -1,6 +1,7 @@
 name: signal-snoop
 version: 1.0.0
 description: Signals from processes and from the kernel
+observable: true
 paramHelp:
   pid: Only signals to this process; 0 for all
   signal: Only this signal number; 0 for all
@@ -14,7 +15,7 @@ columns:
   - {name: signal, description: Such as SIGTERM; a number for real-time signals}
   - {name: code, description: "si_code: 0 for kill, -6 for tgkill, positive for the kernel"}
   - {name: outcome, description: "queued, ignored, already_pending, queue_full or queued_without_info"}
-  - {name: sender_pid, nullIf: 0, description: NULL for the kernel}
-  - {name: sender_command}
+  - {name: sender_pid, private: true, nullIf: 0, description: NULL for the kernel}
+  - {name: sender_command, private: true}
 metrics:
   - {name: signals, type: counter, labels: [namespace, workload, signal], help: "Signals, by target."}

@@ -1,6 +1,7 @@
 name: tcp-connect
 version: 1.0.0
 description: Outbound TCP handshakes, with their latency and result
+observable: true
 paramHelp:
   port: Only this remote port; 0 for all
   min_latency_us: Omit handshakes that took fewer microseconds
@@ -12,8 +13,8 @@ columns:
   - {name: cgroup, description: Of the socket}
   - {name: local_ip}
   - {name: local_port, nullIf: 0, description: NULL if no port was free}
-  - {name: remote_ip}
-  - {name: remote_port}
+  - {name: remote_ip, role: peerAddress}
+  - {name: remote_port, role: peerPort}
   - {name: latency, description: Until the handshake succeeded or failed}
   - {name: error, nullIf: 0, description: NULL on success; ECANCELED if the process gave up}
 metrics:

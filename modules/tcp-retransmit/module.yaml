@@ -1,6 +1,7 @@
 name: tcp-retransmit
 version: 1.0.0
 description: Retransmitted TCP data, SYNs and SYN-ACKs
+observable: true
 paramHelp:
   port: Only this local or remote port; 0 for all
 columns:
@@ -10,8 +11,8 @@ columns:
   - {name: cgroup, description: Of the socket}
   - {name: local_ip}
   - {name: local_port}
-  - {name: remote_ip}
-  - {name: remote_port}
+  - {name: remote_ip, role: peerAddress}
+  - {name: remote_port, role: peerPort}
   - {name: state, description: SYN_SENT for a SYN and SYN_RECV for a SYN-ACK}
   - {name: bytes, unit: bytes, description: "The payload, which may span several segments"}
 metrics:

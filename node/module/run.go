@@ -50,7 +50,7 @@ func (r *run) Stop() error {
 // start is a [deploy.StartFunc].
 func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 	m := b.Manifest
-	table := r.router.Open(sink.Schema{Module: m.Name, Columns: pods.Columns(m.Schema()), Metrics: m.Metrics})
+	table := r.router.Open(sink.Schema{Module: m.Name, Columns: m.Schema().WithPodNames(), Metrics: m.Metrics})
 	lookup := r.pods.Open(m)
 	w, err := r.workers.Start(ctx, b, func(rows rowset.Block) { table.Append(lookup.Annotate(rows)) })
 	if err != nil {

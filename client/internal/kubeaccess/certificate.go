@@ -88,7 +88,7 @@ func (c *Cluster) explainForbidden(req Request, user string, err error) error {
 	if user == "" || c.opts.ManagerNamespace != "" { // the namespace may be wrong
 		return err
 	}
-	rule, role, namespace := kube.WorkloadRule("steal, copy, replace, connect, env, files", req.Namespace, ""), "developer", req.Namespace
+	rule, role, namespace := kube.WorkloadRule("steal, copy, replace, connect, env, files, observe", req.Namespace, ""), "developer", req.Namespace
 	if len(req.Roles) > 0 && !slices.Contains(req.Roles, pki.RoleClient) {
 		// Suggest the least privilege that suffices.
 		least := max(0, slices.IndexFunc(req.Roles, func(r pki.Role) bool { return r != pki.RoleOperator }))

@@ -165,6 +165,8 @@ func allows(p *commandv1.PolicyRow, verb Verb) bool {
 		return p.GetAllowEnv()
 	case Files:
 		return p.GetAllowFiles()
+	case Observe:
+		return p.GetAllowObserve()
 	case Use, List:
 		return slices.ContainsFunc(grantable, func(v Verb) bool { return allows(p, v) })
 	}

@@ -20,6 +20,7 @@ const (
 	Connect Verb = "connect" // open connections to and from pods
 	Env     Verb = "env"     // read the environment
 	Files   Verb = "files"   // access files
+	Observe Verb = "observe" // read the rows of modules
 )
 
 // The verbs that follow from other grants.
@@ -30,7 +31,7 @@ const (
 	List Verb = "list"
 )
 
-var grantable = []Verb{Steal, Copy, Replace, Connect, Env, Files}
+var grantable = []Verb{Steal, Copy, Replace, Connect, Env, Files, Observe}
 
 // sufficient returns the grantable verbs of which v requires one.
 func (v Verb) sufficient() []Verb {

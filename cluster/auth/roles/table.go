@@ -133,6 +133,7 @@ var table = map[string][]pki.Role{
 	nodeSvc + "AdmitClient":     roles(pki.RoleNode),
 	nodeSvc + "ReportHealth":    roles(pki.RoleNode),
 	nodeSvc + "ListPodOwners":   roles(pki.RoleNode),
+	nodeSvc + "ResolvePeers":    roles(pki.RoleNode),
 
 	// Narrowed per service by serviceRoles.
 	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),

@@ -25,7 +25,8 @@ type Column struct {
 	// Bits is the width of a bit field, which starts Shift bits after Offset.
 	Bits  int `json:"bits,omitempty"`
 	Shift int `json:"shift,omitempty"`
-	// Role is pid, cgroup, count or [RoleNone].
+	// Role is pid, cgroup, count, peerAddress, peerPort or [RoleNone]. The columns
+	// peer_address and peer_port have their roles by default.
 	Role rowset.Role `json:"role,omitempty"`
 	// Unit is informational, such as "bytes". For times and durations, "us" and "ms"
 	// give the unit of the field, which is otherwise nanoseconds.
@@ -47,6 +48,8 @@ type Column struct {
 	Histogram Scale `json:"histogram,omitempty"`
 	// Step is the width of linear buckets. The default is 1.
 	Step uint64 `json:"step,omitempty"`
+	// Private keeps the column of an observable module to the operator and debug roles.
+	Private bool `json:"private,omitempty"`
 	// Hidden omits the column from rows. Other columns can still refer to it.
 	Hidden      bool   `json:"hidden,omitempty"`
 	Description string `json:"description,omitempty"`
@@ -134,15 +137,19 @@ func (m *Manifest) Offsets() (offsets []int, size int) {
 // columns in order. A histogram becomes the columns low, high and, for an array,
 // count.
 func (m *Manifest) Schema() rowset.Columns {
-	schema := rowset.Columns{{Name: rowset.ColumnTime, Type: rowset.Time}}
+	schema := rowset.Columns{{Name: rowset.ColumnTime, Type: rowset.Time, Observable: m.Observable}}
 	pid := m.PIDIndex()
 	for i, c := range m.Columns {
 		if i == pid {
 			c.Role = rowset.RolePID
 		}
+		if c.Role == "" {
+			c.Role = m.findPeerRole(c)
+		}
 		if c.Type.StackRole() != "" && len(m.Programs) == 1 && m.Programs[0].Attach == Perf {
 			c.Unit = fmt.Sprintf("%dHz", m.Programs[0].Hertz) // gives profiles their period
 		}
+		first := len(schema)
 		switch {
 		case c.Hidden || c.IsEventTime():
 			// The event's time is already the first column.
@@ -156,9 +163,28 @@ func (m *Manifest) Schema() rowset.Columns {
 		default:
 			schema = append(schema, c.describe(schema))
 		}
+		for j := first; j < len(schema); j++ {
+			schema[j].Observable = m.Observable && !c.Private
+		}
 	}
 	return schema
 }
+
+// findPeerRole returns the role that c has by its name, unless another column claims it.
+func (m *Manifest) findPeerRole(c Column) (role rowset.Role) {
+	switch {
+	case c.Name == "peer_address" && c.Type.Logical() == rowset.IP:
+		role = rowset.RolePeerAddress
+	case c.Name == "peer_port" && c.isPort():
+		role = rowset.RolePeerPort
+	}
+	if c.Private || slices.ContainsFunc(m.Columns, func(other Column) bool { return other.Role == role }) {
+		return ""
+	}
+	return role
+}
+
+func (c Column) isPort() bool { return c.Type.Logical() == rowset.Uint && len(c.Enum) == 0 }
 
 // describe returns the schema entry of c, given the preceding entries.
 func (c Column) describe(preceding rowset.Columns) rowset.Column {
@@ -184,7 +210,8 @@ func (c Column) describe(preceding rowset.Columns) rowset.Column {
 // IsReserved reports whether trivet supplies a column with this name.
 func IsReserved(name string) bool {
 	switch name = strings.ToLower(name); name {
-	case rowset.ColumnTime, rowset.ColumnNode, rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload:
+	case rowset.ColumnTime, rowset.ColumnNode, rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload,
+		rowset.ColumnPeerNamespace, rowset.ColumnPeerWorkload, rowset.ColumnPeerService:
 		return true
 	}
 	return strings.HasPrefix(name, "trivet_")
@@ -251,8 +278,13 @@ func (c Column) validate() (p problems) {
 	case rowset.RolePID, rowset.RoleCgroup, rowset.RoleCount:
 		// An enum would make the column text.
 		p.require(integer && len(c.Enum) == 0, "role %s requires an integer", c.Role)
+	case rowset.RolePeerAddress:
+		// The names of the peer would tell observers the address.
+		p.require(c.Type.Logical() == rowset.IP && !c.Private, "role %s requires an IP address that is not private", c.Role)
+	case rowset.RolePeerPort:
+		p.require(c.isPort(), "role %s requires an unsigned integer", c.Role)
 	default:
-		p.require(false, "role %q: want pid, cgroup, count or none", c.Role)
+		p.require(false, "role %q: want pid, cgroup, count, peerAddress, peerPort or none", c.Role)
 	}
 	p.require(len(c.Enum) == 0 || integer, "enum requires an integer")
 	for number := range c.Enum {

@@ -67,6 +67,10 @@ type Manifest struct {
 	WasmFunction string `json:"wasmFunction,omitempty"`
 	// Privileged allows attach types and helpers that can change system behavior.
 	Privileged bool `json:"privileged,omitempty"`
+	// Observable lets users with the verb observe read the rows of their workloads. By
+	// setting it, the author asserts that a row tells only of its own pod and holds no
+	// secrets, apart from the columns that are private.
+	Observable bool `json:"observable,omitempty"`
 	// Sample makes an overloaded node sample events at random instead of dropping
 	// those that arrive while the ring buffer is full.
 	Sample bool `json:"sample,omitempty"`

@@ -56,10 +56,7 @@ func (m *Manifest) validateMetrics() error {
 	if len(m.Metrics) == 0 {
 		return nil
 	}
-	columns := m.Schema()
-	for _, name := range []string{rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload} {
-		columns = append(columns, rowset.Column{Name: name, Type: rowset.Text})
-	}
+	columns := m.Schema().WithPodNames().WithPeerNames()
 	var p problems
 	p.require(len(m.Metrics) <= maxMetrics, "metrics: want at most %d", maxMetrics)
 	for i, metric := range m.Metrics {

@@ -96,7 +96,10 @@ func (w *rowWriter) setColumns(columns rowset.Columns) {
 
 // isPodColumn reports whether c is NULL on machines without containers.
 func isPodColumn(c rowset.Column) bool {
-	return c.Name == rowset.ColumnNamespace || c.Name == rowset.ColumnPod || c.Name == rowset.ColumnContainer || c.Name == rowset.ColumnWorkload
+	return slices.Contains([]string{
+		rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload,
+		rowset.ColumnPeerNamespace, rowset.ColumnPeerWorkload, rowset.ColumnPeerService,
+	}, c.Name)
 }
 
 // flush prints the header and the rows that wait for it.

@@ -3,7 +3,6 @@ package pods
 import (
 	"fmt"
 	"math"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -15,15 +14,6 @@ import (
 // readLag is the longest expected time from an event until a worker reads it. The time
 // of a row may be either.
 const readLag = 5 * time.Second
-
-// Columns returns columns followed by the four that [Lookup.Annotate] adds.
-func Columns(columns rowset.Columns) rowset.Columns {
-	columns = slices.Clip(columns)
-	for _, name := range []string{rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload} {
-		columns = append(columns, rowset.Column{Name: name, Type: rowset.Text})
-	}
-	return columns
-}
 
 // A Lookup annotates the rows of one module. Only Warnings may be called concurrently.
 type Lookup struct {
@@ -50,7 +40,7 @@ func (r *Resolver) Open(m *modbundle.Manifest) *Lookup {
 
 func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
 	l := &Lookup{
-		resolver: r, columns: Columns(columns), lag: lag,
+		resolver: r, columns: columns.WithPodNames(), lag: lag,
 		pid: columns.IndexRole(rowset.RolePID), cgroup: columns.IndexRole(rowset.RoleCgroup),
 	}
 	named := (l.pid >= 0 || l.cgroup >= 0) && (r.cfg.Containerd != nil || r.cfg.WorkloadsFile != "")

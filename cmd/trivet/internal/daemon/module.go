@@ -136,7 +136,7 @@ func wrapLoadError(b *modbundle.Bundle, err error) error {
 
 // run prints the module's rows until ctx is done or a limit is reached.
 func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
-	filter, err := r.newFilter(pods.Columns(b.Manifest.Schema()))
+	filter, err := r.newFilter(b.Manifest.Schema().WithPodNames())
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ metadata:
 rules:
   - apiGroups: [trivet.dev]
     resources: [workloads]
-    verbs: [steal, copy, replace, connect, env, files]
+    verbs: [steal, copy, replace, connect, env, files, observe]
 ---
 # Bind this role in a namespace whose Services a developer only calls, such as a database's.
 apiVersion: rbac.authorization.k8s.io/v1

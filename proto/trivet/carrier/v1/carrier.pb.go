@@ -36,7 +36,8 @@ const (
 	Service_SERVICE_TUNNEL Service = 1
 	// Logs, tracing and image loading. Requires the debug or operator role.
 	Service_SERVICE_DEBUG Service = 2
-	// The rows that modules produce. Requires the debug or operator role.
+	// The rows that modules produce. Requires the debug or operator role, or the client
+	// role with the verb observe.
 	Service_SERVICE_ROWS Service = 3
 	// Actor supervision trees. Requires the debug or operator role.
 	Service_SERVICE_INSPECT Service = 4
@@ -2377,7 +2378,10 @@ type Access struct {
 	// The unique ID of that pod.
 	PodUid string `protobuf:"bytes,8,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
 	// The ID of an intercept. It is denied once the intercept is deleted or revoked.
-	Intercept     string `protobuf:"bytes,9,opt,name=intercept,proto3" json:"intercept,omitempty"`
+	Intercept string `protobuf:"bytes,9,opt,name=intercept,proto3" json:"intercept,omitempty"`
+	// Set, without a verb, for a client that reads rows. Decisions then carry its view. It
+	// is denied once the client has the verb observe nowhere.
+	Observer      bool `protobuf:"varint,10,opt,name=observer,proto3" json:"observer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2475,6 +2479,123 @@ func (x *Access) GetIntercept() string {
 	return ""
 }
 
+func (x *Access) GetObserver() bool {
+	if x != nil {
+		return x.Observer
+	}
+	return false
+}
+
+// View lists the workloads on which a user has the verb observe.
+type View struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first rule that matches a workload decides. Without one, it is hidden.
+	Rules         []*ViewRule `protobuf:"bytes,1,rep,name=rules,proto3" json:"rules,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *View) Reset() {
+	*x = View{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *View) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*View) ProtoMessage() {}
+
+func (x *View) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use View.ProtoReflect.Descriptor instead.
+func (*View) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *View) GetRules() []*ViewRule {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+// ViewRule shows or hides workloads.
+type ViewRule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Globs of namespaces. Empty matches all.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Globs of workload names. Empty matches all.
+	Workloads []string `protobuf:"bytes,2,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	// Whether the workloads are visible.
+	Allow         bool `protobuf:"varint,3,opt,name=allow,proto3" json:"allow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewRule) Reset() {
+	*x = ViewRule{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewRule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewRule) ProtoMessage() {}
+
+func (x *ViewRule) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
+func (*ViewRule) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ViewRule) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *ViewRule) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
+func (x *ViewRule) GetAllow() bool {
+	if x != nil {
+		return x.Allow
+	}
+	return false
+}
+
 // HoldAccessResponse reports decisions about the accesses of a stream.
 type HoldAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2488,7 +2609,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2500,7 +2621,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2513,7 +2634,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -2536,14 +2657,16 @@ type AccessDecision struct {
 	// Whether the access may continue.
 	Allowed bool `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	// Why the access must end.
-	Denial        *Problem `protobuf:"bytes,2,opt,name=denial,proto3" json:"denial,omitempty"`
+	Denial *Problem `protobuf:"bytes,2,opt,name=denial,proto3" json:"denial,omitempty"`
+	// For an observer that is allowed, what it may see from now on.
+	View          *View `protobuf:"bytes,3,opt,name=view,proto3" json:"view,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2678,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2691,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -2581,6 +2704,13 @@ func (x *AccessDecision) GetAllowed() bool {
 func (x *AccessDecision) GetDenial() *Problem {
 	if x != nil {
 		return x.Denial
+	}
+	return nil
+}
+
+func (x *AccessDecision) GetView() *View {
+	if x != nil {
+		return x.View
 	}
 	return nil
 }
@@ -2600,7 +2730,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2742,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2755,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -2671,7 +2801,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2813,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2826,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -2910,7 +3040,7 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
 	"AddedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.trivet.carrier.v1.AccessR\x05value:\x028\x01\"\x95\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.trivet.carrier.v1.AccessR\x05value:\x028\x01\"\xb1\x02\n" +
 	"\x06Access\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
@@ -2921,16 +3051,27 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\n" +
 	"session_id\x18\a \x01(\tR\tsessionId\x12\x17\n" +
 	"\apod_uid\x18\b \x01(\tR\x06podUid\x12\x1c\n" +
-	"\tintercept\x18\t \x01(\tR\tintercept\"\xe7\x01\n" +
+	"\tintercept\x18\t \x01(\tR\tintercept\x12\x1a\n" +
+	"\bobserver\x18\n" +
+	" \x01(\bR\bobserver\"9\n" +
+	"\x04View\x121\n" +
+	"\x05rules\x18\x01 \x03(\v2\x1b.trivet.carrier.v1.ViewRuleR\x05rules\"^\n" +
+	"\bViewRule\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tR\n" +
+	"namespaces\x12\x1c\n" +
+	"\tworkloads\x18\x02 \x03(\tR\tworkloads\x12\x14\n" +
+	"\x05allow\x18\x03 \x01(\bR\x05allow\"\xe7\x01\n" +
 	"\x12HoldAccessResponse\x12R\n" +
 	"\tdecisions\x18\x01 \x03(\v24.trivet.carrier.v1.HoldAccessResponse.DecisionsEntryR\tdecisions\x12\x1c\n" +
 	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x1a_\n" +
 	"\x0eDecisionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x127\n" +
-	"\x05value\x18\x02 \x01(\v2!.trivet.carrier.v1.AccessDecisionR\x05value:\x028\x01\"^\n" +
+	"\x05value\x18\x02 \x01(\v2!.trivet.carrier.v1.AccessDecisionR\x05value:\x028\x01\"\x8b\x01\n" +
 	"\x0eAccessDecision\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x122\n" +
-	"\x06denial\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x06denial\"w\n" +
+	"\x06denial\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x06denial\x12+\n" +
+	"\x04view\x18\x03 \x01(\v2\x17.trivet.carrier.v1.ViewR\x04view\"w\n" +
 	"\x15AdmitPodStreamRequest\x124\n" +
 	"\x06stream\x18\x01 \x01(\v2\x1c.trivet.carrier.v1.PodStreamR\x06stream\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
@@ -2962,7 +3103,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
@@ -2995,16 +3136,18 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*GrantedPod)(nil),              // 28: trivet.carrier.v1.GrantedPod
 	(*HoldAccessRequest)(nil),       // 29: trivet.carrier.v1.HoldAccessRequest
 	(*Access)(nil),                  // 30: trivet.carrier.v1.Access
-	(*HoldAccessResponse)(nil),      // 31: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 32: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 33: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 34: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 35: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 36: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 37: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 38: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 39: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 40: trivet.node.v1.PodSpec
+	(*View)(nil),                    // 31: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 32: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 33: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 34: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 35: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 36: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 37: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 38: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 39: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 40: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 41: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 42: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -3025,33 +3168,35 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	17, // 15: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
 	18, // 16: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
 	17, // 17: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	39, // 18: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	41, // 18: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
 	19, // 19: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
 	21, // 20: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
 	28, // 21: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
 	27, // 22: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	35, // 23: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	37, // 23: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
 	24, // 24: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
 	2,  // 25: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
 	26, // 26: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
 	25, // 27: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
 	26, // 28: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	36, // 29: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	37, // 30: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	38, // 29: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	39, // 30: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
 	21, // 31: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	38, // 32: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	27, // 33: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	14, // 34: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	21, // 35: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	40, // 36: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	27, // 37: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	30, // 38: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	32, // 39: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	32, // 32: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	40, // 33: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	27, // 34: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	31, // 35: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	14, // 36: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	21, // 37: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	42, // 38: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	27, // 39: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	30, // 40: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	34, // 41: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	42, // [42:42] is the sub-list for method output_type
+	42, // [42:42] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -3087,7 +3232,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

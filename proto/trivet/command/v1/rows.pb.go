@@ -3059,6 +3059,7 @@ type PolicyRow struct {
 	AllowConnect        bool     `protobuf:"varint,15,opt,name=allow_connect,json=allowConnect,proto3" json:"allow_connect,omitempty"`
 	AllowEnv            bool     `protobuf:"varint,16,opt,name=allow_env,json=allowEnv,proto3" json:"allow_env,omitempty"`
 	AllowFiles          bool     `protobuf:"varint,17,opt,name=allow_files,json=allowFiles,proto3" json:"allow_files,omitempty"`
+	AllowObserve        bool     `protobuf:"varint,18,opt,name=allow_observe,json=allowObserve,proto3" json:"allow_observe,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -3208,6 +3209,13 @@ func (x *PolicyRow) GetAllowEnv() bool {
 func (x *PolicyRow) GetAllowFiles() bool {
 	if x != nil {
 		return x.AllowFiles
+	}
+	return false
+}
+
+func (x *PolicyRow) GetAllowObserve() bool {
+	if x != nil {
+		return x.AllowObserve
 	}
 	return false
 }
@@ -4055,7 +4063,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12\x18\n" +
 	"\aretired\x18\v \x01(\bR\aretired\x12\x12\n" +
-	"\x04kept\x18\f \x03(\tR\x04kept\"\xc9\x04\n" +
+	"\x04kept\x18\f \x03(\tR\x04kept\"\xee\x04\n" +
 	"\tPolicyRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\rR\x05order\x12\x1e\n" +
@@ -4082,7 +4090,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\rallow_connect\x18\x0f \x01(\bR\fallowConnect\x12\x1b\n" +
 	"\tallow_env\x18\x10 \x01(\bR\ballowEnv\x12\x1f\n" +
 	"\vallow_files\x18\x11 \x01(\bR\n" +
-	"allowFiles\"\xbd\x03\n" +
+	"allowFiles\x12#\n" +
+	"\rallow_observe\x18\x12 \x01(\bR\fallowObserve\"\xbd\x03\n" +
 	"\bAuditRow\x123\n" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1a\n" +

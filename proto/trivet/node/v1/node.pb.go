@@ -2553,6 +2553,302 @@ func (x *PodOwner) GetWorkload() string {
 	return ""
 }
 
+// ResolvePeersRequest is the request of ResolvePeers.
+type ResolvePeersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 1,024 addresses.
+	Queries       []*PeerQuery `protobuf:"bytes,1,rep,name=queries,proto3" json:"queries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolvePeersRequest) Reset() {
+	*x = ResolvePeersRequest{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolvePeersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolvePeersRequest) ProtoMessage() {}
+
+func (x *ResolvePeersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolvePeersRequest.ProtoReflect.Descriptor instead.
+func (*ResolvePeersRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *ResolvePeersRequest) GetQueries() []*PeerQuery {
+	if x != nil {
+		return x.Queries
+	}
+	return nil
+}
+
+// PeerQuery is an address that a process on the calling node has used.
+type PeerQuery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the process, or empty for the host's.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// An IP address of 4 or 16 bytes.
+	Address       []byte `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerQuery) Reset() {
+	*x = PeerQuery{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerQuery) ProtoMessage() {}
+
+func (x *PeerQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerQuery.ProtoReflect.Descriptor instead.
+func (*PeerQuery) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *PeerQuery) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *PeerQuery) GetAddress() []byte {
+	if x != nil {
+		return x.Address
+	}
+	return nil
+}
+
+// ResolvePeersResponse is the response of ResolvePeers.
+type ResolvePeersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each query, in order.
+	Answers       []*PeerAnswer `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolvePeersResponse) Reset() {
+	*x = ResolvePeersResponse{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolvePeersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolvePeersResponse) ProtoMessage() {}
+
+func (x *ResolvePeersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolvePeersResponse.ProtoReflect.Descriptor instead.
+func (*ResolvePeersResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *ResolvePeersResponse) GetAnswers() []*PeerAnswer {
+	if x != nil {
+		return x.Answers
+	}
+	return nil
+}
+
+// PeerAnswer names an address.
+type PeerAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The present owner and a recent one, as far as they are known. Their periods do
+	// not overlap.
+	Owners []*PeerOwner `protobuf:"bytes,1,rep,name=owners,proto3" json:"owners,omitempty"`
+	// For a loopback address, the names of the namespace's pods on the node that share
+	// the node's network. In all others, the address is the pod's own.
+	HostNetworkPods []string `protobuf:"bytes,2,rep,name=host_network_pods,json=hostNetworkPods,proto3" json:"host_network_pods,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *PeerAnswer) Reset() {
+	*x = PeerAnswer{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerAnswer) ProtoMessage() {}
+
+func (x *PeerAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerAnswer.ProtoReflect.Descriptor instead.
+func (*PeerAnswer) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *PeerAnswer) GetOwners() []*PeerOwner {
+	if x != nil {
+		return x.Owners
+	}
+	return nil
+}
+
+func (x *PeerAnswer) GetHostNetworkPods() []string {
+	if x != nil {
+		return x.HostNetworkPods
+	}
+	return nil
+}
+
+// PeerOwner is a pod or a Service that has had an address. Its times are ages in
+// nanoseconds, so they do not depend on the node's clock.
+type PeerOwner struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the workload and the Services.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The pod's workload, or the only one behind the Service. It may be empty.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// The Service whose cluster IP the address is, if any.
+	Service string `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
+	// By port, the headless Service that lists the address, where exactly one does.
+	HeadlessServices map[uint32]string `protobuf:"bytes,4,rep,name=headless_services,json=headlessServices,proto3" json:"headless_services,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// How long ago the period began, or 0 if that is longer than the server remembers.
+	StartAge int64 `protobuf:"varint,5,opt,name=start_age,json=startAge,proto3" json:"start_age,omitempty"`
+	// How long ago the period ended, or 0 if it has not.
+	EndAge        int64 `protobuf:"varint,6,opt,name=end_age,json=endAge,proto3" json:"end_age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerOwner) Reset() {
+	*x = PeerOwner{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerOwner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerOwner) ProtoMessage() {}
+
+func (x *PeerOwner) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerOwner.ProtoReflect.Descriptor instead.
+func (*PeerOwner) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *PeerOwner) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *PeerOwner) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *PeerOwner) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *PeerOwner) GetHeadlessServices() map[uint32]string {
+	if x != nil {
+		return x.HeadlessServices
+	}
+	return nil
+}
+
+func (x *PeerOwner) GetStartAge() int64 {
+	if x != nil {
+		return x.StartAge
+	}
+	return 0
+}
+
+func (x *PeerOwner) GetEndAge() int64 {
+	if x != nil {
+		return x.EndAge
+	}
+	return 0
+}
+
 // Drain instructs a node to end its intercepted and forwarded connections.
 type Drain struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2566,7 +2862,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2578,7 +2874,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2591,7 +2887,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Drain) GetId() uint64 {
@@ -2621,7 +2917,7 @@ type DrainResult struct {
 
 func (x *DrainResult) Reset() {
 	*x = DrainResult{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2929,7 @@ func (x *DrainResult) String() string {
 func (*DrainResult) ProtoMessage() {}
 
 func (x *DrainResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2942,7 @@ func (x *DrainResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResult.ProtoReflect.Descriptor instead.
 func (*DrainResult) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DrainResult) GetId() uint64 {
@@ -2682,7 +2978,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2990,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +3003,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReportHealthRequest) GetProcess() string {
@@ -2758,7 +3054,7 @@ type TrafficSample struct {
 
 func (x *TrafficSample) Reset() {
 	*x = TrafficSample{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +3066,7 @@ func (x *TrafficSample) String() string {
 func (*TrafficSample) ProtoMessage() {}
 
 func (x *TrafficSample) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +3079,7 @@ func (x *TrafficSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficSample.ProtoReflect.Descriptor instead.
 func (*TrafficSample) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TrafficSample) GetDuration() int64 {
@@ -2819,7 +3115,7 @@ type InterceptCounts struct {
 
 func (x *InterceptCounts) Reset() {
 	*x = InterceptCounts{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2831,7 +3127,7 @@ func (x *InterceptCounts) String() string {
 func (*InterceptCounts) ProtoMessage() {}
 
 func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2844,7 +3140,7 @@ func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterceptCounts.ProtoReflect.Descriptor instead.
 func (*InterceptCounts) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *InterceptCounts) GetConnections() uint64 {
@@ -2891,7 +3187,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +3199,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +3212,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 // HealthProblem is a failing check of a node.
@@ -2934,7 +3230,7 @@ type HealthProblem struct {
 
 func (x *HealthProblem) Reset() {
 	*x = HealthProblem{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3242,7 @@ func (x *HealthProblem) String() string {
 func (*HealthProblem) ProtoMessage() {}
 
 func (x *HealthProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3255,7 @@ func (x *HealthProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProblem.ProtoReflect.Descriptor instead.
 func (*HealthProblem) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HealthProblem) GetCheck() string {
@@ -3219,7 +3515,28 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\bworkload\x18\x04 \x01(\tR\bworkload\"-\n" +
+	"\bworkload\x18\x04 \x01(\tR\bworkload\"J\n" +
+	"\x13ResolvePeersRequest\x123\n" +
+	"\aqueries\x18\x01 \x03(\v2\x19.trivet.node.v1.PeerQueryR\aqueries\"C\n" +
+	"\tPeerQuery\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\fR\aaddress\"L\n" +
+	"\x14ResolvePeersResponse\x124\n" +
+	"\aanswers\x18\x01 \x03(\v2\x1a.trivet.node.v1.PeerAnswerR\aanswers\"k\n" +
+	"\n" +
+	"PeerAnswer\x121\n" +
+	"\x06owners\x18\x01 \x03(\v2\x19.trivet.node.v1.PeerOwnerR\x06owners\x12*\n" +
+	"\x11host_network_pods\x18\x02 \x03(\tR\x0fhostNetworkPods\"\xb8\x02\n" +
+	"\tPeerOwner\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
+	"\aservice\x18\x03 \x01(\tR\aservice\x12\\\n" +
+	"\x11headless_services\x18\x04 \x03(\v2/.trivet.node.v1.PeerOwner.HeadlessServicesEntryR\x10headlessServices\x12\x1b\n" +
+	"\tstart_age\x18\x05 \x01(\x03R\bstartAge\x12\x17\n" +
+	"\aend_age\x18\x06 \x01(\x03R\x06endAge\x1aC\n" +
+	"\x15HeadlessServicesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x05Drain\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05grace\x18\x02 \x01(\x03R\x05grace\"5\n" +
@@ -3273,7 +3590,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(ExistingConnections)(0),        // 0: trivet.node.v1.ExistingConnections
 	(PodState)(0),                   // 1: trivet.node.v1.PodState
@@ -3309,50 +3626,56 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*ListPodOwnersRequest)(nil),    // 31: trivet.node.v1.ListPodOwnersRequest
 	(*ListPodOwnersResponse)(nil),   // 32: trivet.node.v1.ListPodOwnersResponse
 	(*PodOwner)(nil),                // 33: trivet.node.v1.PodOwner
-	(*Drain)(nil),                   // 34: trivet.node.v1.Drain
-	(*DrainResult)(nil),             // 35: trivet.node.v1.DrainResult
-	(*ReportHealthRequest)(nil),     // 36: trivet.node.v1.ReportHealthRequest
-	(*TrafficSample)(nil),           // 37: trivet.node.v1.TrafficSample
-	(*InterceptCounts)(nil),         // 38: trivet.node.v1.InterceptCounts
-	(*ReportHealthResponse)(nil),    // 39: trivet.node.v1.ReportHealthResponse
-	(*HealthProblem)(nil),           // 40: trivet.node.v1.HealthProblem
-	nil,                             // 41: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 42: trivet.node.v1.Container.EnvironmentEntry
-	nil,                             // 43: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 44: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 45: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 46: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 47: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 48: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 49: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 50: trivet.node.v1.TrafficSample.InterceptsEntry
+	(*ResolvePeersRequest)(nil),     // 34: trivet.node.v1.ResolvePeersRequest
+	(*PeerQuery)(nil),               // 35: trivet.node.v1.PeerQuery
+	(*ResolvePeersResponse)(nil),    // 36: trivet.node.v1.ResolvePeersResponse
+	(*PeerAnswer)(nil),              // 37: trivet.node.v1.PeerAnswer
+	(*PeerOwner)(nil),               // 38: trivet.node.v1.PeerOwner
+	(*Drain)(nil),                   // 39: trivet.node.v1.Drain
+	(*DrainResult)(nil),             // 40: trivet.node.v1.DrainResult
+	(*ReportHealthRequest)(nil),     // 41: trivet.node.v1.ReportHealthRequest
+	(*TrafficSample)(nil),           // 42: trivet.node.v1.TrafficSample
+	(*InterceptCounts)(nil),         // 43: trivet.node.v1.InterceptCounts
+	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
+	(*HealthProblem)(nil),           // 45: trivet.node.v1.HealthProblem
+	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                             // 47: trivet.node.v1.Container.EnvironmentEntry
+	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	6,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
 	7,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
-	35, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
+	40, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
 	4,  // 3: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	41, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	46, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
 	8,  // 5: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
 	9,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
 	10, // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
 	11, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	42, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	47, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
 	4,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
 	24, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
 	23, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	34, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
 	13, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
 	2,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	43, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	44, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	48, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	49, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
 	0,  // 18: trivet.node.v1.Intercept.existing:type_name -> trivet.node.v1.ExistingConnections
 	14, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	45, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	46, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	50, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	51, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
 	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	47, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	48, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	52, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	53, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
 	1,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
 	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
 	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
@@ -3361,19 +3684,23 @@ var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
 	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
 	3,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	49, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	54, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
 	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	40, // 35: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
-	37, // 36: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	50, // 37: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	1,  // 38: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	17, // 39: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	38, // 40: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	55, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	45, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	56, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	1,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3387,7 +3714,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   47,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1341,7 +1341,12 @@ func (x *DeleteInterceptResponse) GetDisconnectedNodes() []string {
 type ListNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Page to return.
-	Page          *Page `protobuf:"bytes,1,opt,name=page,proto3" json:"page,omitempty"`
+	Page *Page `protobuf:"bytes,1,opt,name=page,proto3" json:"page,omitempty"`
+	// If set, a client gets the nodes that may have rows for it: those that run modules,
+	// and have run a pod of a namespace that it observes within a day. The call fails with
+	// PERMISSION_DENIED without the verb observe, and with NOT_FOUND without such a node.
+	// It has no effect for other roles.
+	Rows          *RowSelection `protobuf:"bytes,2,opt,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1383,6 +1388,68 @@ func (x *ListNodesRequest) GetPage() *Page {
 	return nil
 }
 
+func (x *ListNodesRequest) GetRows() *RowSelection {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+// RowSelection names the rows that a client is about to read.
+type RowSelection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A namespace. Empty selects all that the client observes.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A workload's name. Empty selects all that the client observes.
+	Workload      string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RowSelection) Reset() {
+	*x = RowSelection{}
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RowSelection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RowSelection) ProtoMessage() {}
+
+func (x *RowSelection) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RowSelection.ProtoReflect.Descriptor instead.
+func (*RowSelection) Descriptor() ([]byte, []int) {
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RowSelection) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RowSelection) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
 // ListNodesResponse is the response of ListNodes.
 type ListNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1398,7 +1465,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1477,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[15]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1490,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{15}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1486,7 +1553,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1565,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[16]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1578,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{16}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Node) GetName() string {
@@ -1626,7 +1693,7 @@ type StockAgent struct {
 
 func (x *StockAgent) Reset() {
 	*x = StockAgent{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1638,7 +1705,7 @@ func (x *StockAgent) String() string {
 func (*StockAgent) ProtoMessage() {}
 
 func (x *StockAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[17]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1651,7 +1718,7 @@ func (x *StockAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StockAgent.ProtoReflect.Descriptor instead.
 func (*StockAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{17}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StockAgent) GetState() deployer.AgentState {
@@ -1681,7 +1748,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1760,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[18]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1773,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{18}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NodeDrain) GetComplete() bool {
@@ -1738,7 +1805,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1817,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[19]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1830,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{19}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DrainNodeRequest) GetName() string {
@@ -1796,7 +1863,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1808,7 +1875,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[20]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1821,7 +1888,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{20}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{21}
 }
 
 // RemoveNodeRequest is the request of RemoveNode.
@@ -1835,7 +1902,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1914,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[21]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1927,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{21}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveNodeRequest) GetName() string {
@@ -1879,7 +1946,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +1958,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[22]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +1971,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{22}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{23}
 }
 
 // ListWorkloadsRequest is the request of ListWorkloads.
@@ -1922,7 +1989,7 @@ type ListWorkloadsRequest struct {
 
 func (x *ListWorkloadsRequest) Reset() {
 	*x = ListWorkloadsRequest{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +2001,7 @@ func (x *ListWorkloadsRequest) String() string {
 func (*ListWorkloadsRequest) ProtoMessage() {}
 
 func (x *ListWorkloadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[23]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2014,7 @@ func (x *ListWorkloadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkloadsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkloadsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{23}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListWorkloadsRequest) GetNamespace() string {
@@ -1986,7 +2053,7 @@ type ListWorkloadsResponse struct {
 
 func (x *ListWorkloadsResponse) Reset() {
 	*x = ListWorkloadsResponse{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2065,7 @@ func (x *ListWorkloadsResponse) String() string {
 func (*ListWorkloadsResponse) ProtoMessage() {}
 
 func (x *ListWorkloadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2078,7 @@ func (x *ListWorkloadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkloadsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkloadsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListWorkloadsResponse) GetWorkloads() []*Workload {
@@ -2068,7 +2135,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2147,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2160,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -2199,7 +2266,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2278,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2291,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Pod) GetName() string {
@@ -2281,7 +2348,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2360,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2373,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ServicePort) GetService() string {
@@ -2361,7 +2428,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2440,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_trivet_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2453,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_trivet_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Port) GetName() string {
@@ -2540,9 +2607,13 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"d\n" +
 	"\x17DeleteInterceptResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12-\n" +
-	"\x12disconnected_nodes\x18\x02 \x03(\tR\x11disconnectedNodes\"@\n" +
+	"\x12disconnected_nodes\x18\x02 \x03(\tR\x11disconnectedNodes\"v\n" +
 	"\x10ListNodesRequest\x12,\n" +
-	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x87\x01\n" +
+	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\x124\n" +
+	"\x04rows\x18\x02 \x01(\v2 .trivet.operator.v1.RowSelectionR\x04rows\"H\n" +
+	"\fRowSelection\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bworkload\x18\x02 \x01(\tR\bworkload\"\x87\x01\n" +
 	"\x11ListNodesResponse\x12.\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x18.trivet.operator.v1.NodeR\x05nodes\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
@@ -2635,7 +2706,7 @@ func file_trivet_operator_v1_operator_proto_rawDescGZIP() []byte {
 	return file_trivet_operator_v1_operator_proto_rawDescData
 }
 
-var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_trivet_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*Page)(nil),                    // 0: trivet.operator.v1.Page
 	(*StatusRequest)(nil),           // 1: trivet.operator.v1.StatusRequest
@@ -2652,54 +2723,56 @@ var file_trivet_operator_v1_operator_proto_goTypes = []any{
 	(*DeleteInterceptRequest)(nil),  // 12: trivet.operator.v1.DeleteInterceptRequest
 	(*DeleteInterceptResponse)(nil), // 13: trivet.operator.v1.DeleteInterceptResponse
 	(*ListNodesRequest)(nil),        // 14: trivet.operator.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),       // 15: trivet.operator.v1.ListNodesResponse
-	(*Node)(nil),                    // 16: trivet.operator.v1.Node
-	(*StockAgent)(nil),              // 17: trivet.operator.v1.StockAgent
-	(*NodeDrain)(nil),               // 18: trivet.operator.v1.NodeDrain
-	(*DrainNodeRequest)(nil),        // 19: trivet.operator.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 20: trivet.operator.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),       // 21: trivet.operator.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 22: trivet.operator.v1.RemoveNodeResponse
-	(*ListWorkloadsRequest)(nil),    // 23: trivet.operator.v1.ListWorkloadsRequest
-	(*ListWorkloadsResponse)(nil),   // 24: trivet.operator.v1.ListWorkloadsResponse
-	(*Workload)(nil),                // 25: trivet.operator.v1.Workload
-	(*Pod)(nil),                     // 26: trivet.operator.v1.Pod
-	(*ServicePort)(nil),             // 27: trivet.operator.v1.ServicePort
-	(*Port)(nil),                    // 28: trivet.operator.v1.Port
-	nil,                             // 29: trivet.operator.v1.Intercept.HeaderFiltersEntry
-	(*timestamppb.Timestamp)(nil),   // 30: google.protobuf.Timestamp
-	(deployer.AgentState)(0),        // 31: tricorder.deployer.servicepb.AgentState
-	(*durationpb.Duration)(nil),     // 32: google.protobuf.Duration
+	(*RowSelection)(nil),            // 15: trivet.operator.v1.RowSelection
+	(*ListNodesResponse)(nil),       // 16: trivet.operator.v1.ListNodesResponse
+	(*Node)(nil),                    // 17: trivet.operator.v1.Node
+	(*StockAgent)(nil),              // 18: trivet.operator.v1.StockAgent
+	(*NodeDrain)(nil),               // 19: trivet.operator.v1.NodeDrain
+	(*DrainNodeRequest)(nil),        // 20: trivet.operator.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 21: trivet.operator.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),       // 22: trivet.operator.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 23: trivet.operator.v1.RemoveNodeResponse
+	(*ListWorkloadsRequest)(nil),    // 24: trivet.operator.v1.ListWorkloadsRequest
+	(*ListWorkloadsResponse)(nil),   // 25: trivet.operator.v1.ListWorkloadsResponse
+	(*Workload)(nil),                // 26: trivet.operator.v1.Workload
+	(*Pod)(nil),                     // 27: trivet.operator.v1.Pod
+	(*ServicePort)(nil),             // 28: trivet.operator.v1.ServicePort
+	(*Port)(nil),                    // 29: trivet.operator.v1.Port
+	nil,                             // 30: trivet.operator.v1.Intercept.HeaderFiltersEntry
+	(*timestamppb.Timestamp)(nil),   // 31: google.protobuf.Timestamp
+	(deployer.AgentState)(0),        // 32: tricorder.deployer.servicepb.AgentState
+	(*durationpb.Duration)(nil),     // 33: google.protobuf.Duration
 }
 var file_trivet_operator_v1_operator_proto_depIdxs = []int32{
 	3,  // 0: trivet.operator.v1.StatusResponse.servers:type_name -> trivet.operator.v1.Server
 	0,  // 1: trivet.operator.v1.ListSessionsRequest.page:type_name -> trivet.operator.v1.Page
 	6,  // 2: trivet.operator.v1.ListSessionsResponse.sessions:type_name -> trivet.operator.v1.Session
-	30, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
+	31, // 3: trivet.operator.v1.Session.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 4: trivet.operator.v1.ListInterceptsRequest.page:type_name -> trivet.operator.v1.Page
 	10, // 5: trivet.operator.v1.ListInterceptsResponse.intercepts:type_name -> trivet.operator.v1.Intercept
-	30, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
-	30, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
-	30, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
-	29, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
+	31, // 6: trivet.operator.v1.Intercept.created_at:type_name -> google.protobuf.Timestamp
+	31, // 7: trivet.operator.v1.Intercept.modified_at:type_name -> google.protobuf.Timestamp
+	31, // 8: trivet.operator.v1.Intercept.lease_until:type_name -> google.protobuf.Timestamp
+	30, // 9: trivet.operator.v1.Intercept.header_filters:type_name -> trivet.operator.v1.Intercept.HeaderFiltersEntry
 	11, // 10: trivet.operator.v1.Intercept.traffic:type_name -> trivet.operator.v1.InterceptTraffic
 	0,  // 11: trivet.operator.v1.ListNodesRequest.page:type_name -> trivet.operator.v1.Page
-	16, // 12: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
-	30, // 13: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
-	18, // 14: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
-	17, // 15: trivet.operator.v1.Node.stock_agent:type_name -> trivet.operator.v1.StockAgent
-	31, // 16: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
-	32, // 17: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
-	0,  // 18: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
-	25, // 19: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
-	28, // 20: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
-	27, // 21: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
-	26, // 22: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	15, // 12: trivet.operator.v1.ListNodesRequest.rows:type_name -> trivet.operator.v1.RowSelection
+	17, // 13: trivet.operator.v1.ListNodesResponse.nodes:type_name -> trivet.operator.v1.Node
+	31, // 14: trivet.operator.v1.Node.reported_at:type_name -> google.protobuf.Timestamp
+	19, // 15: trivet.operator.v1.Node.drain:type_name -> trivet.operator.v1.NodeDrain
+	18, // 16: trivet.operator.v1.Node.stock_agent:type_name -> trivet.operator.v1.StockAgent
+	32, // 17: trivet.operator.v1.StockAgent.state:type_name -> tricorder.deployer.servicepb.AgentState
+	33, // 18: trivet.operator.v1.DrainNodeRequest.grace:type_name -> google.protobuf.Duration
+	0,  // 19: trivet.operator.v1.ListWorkloadsRequest.page:type_name -> trivet.operator.v1.Page
+	26, // 20: trivet.operator.v1.ListWorkloadsResponse.workloads:type_name -> trivet.operator.v1.Workload
+	29, // 21: trivet.operator.v1.Workload.ports:type_name -> trivet.operator.v1.Port
+	28, // 22: trivet.operator.v1.Workload.service_ports:type_name -> trivet.operator.v1.ServicePort
+	27, // 23: trivet.operator.v1.Workload.pod_details:type_name -> trivet.operator.v1.Pod
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_trivet_operator_v1_operator_proto_init() }
@@ -2713,7 +2786,7 @@ func file_trivet_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_operator_v1_operator_proto_rawDesc), len(file_trivet_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

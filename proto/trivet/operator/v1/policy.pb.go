@@ -57,7 +57,9 @@ type Policy struct {
 	// Allow reading the environment.
 	AllowEnv bool `protobuf:"varint,15,opt,name=allow_env,json=allowEnv,proto3" json:"allow_env,omitempty"`
 	// Allow access to files.
-	AllowFiles    bool `protobuf:"varint,16,opt,name=allow_files,json=allowFiles,proto3" json:"allow_files,omitempty"`
+	AllowFiles bool `protobuf:"varint,16,opt,name=allow_files,json=allowFiles,proto3" json:"allow_files,omitempty"`
+	// Allow reading the rows of modules.
+	AllowObserve  bool `protobuf:"varint,17,opt,name=allow_observe,json=allowObserve,proto3" json:"allow_observe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +202,13 @@ func (x *Policy) GetAllowEnv() bool {
 func (x *Policy) GetAllowFiles() bool {
 	if x != nil {
 		return x.AllowFiles
+	}
+	return false
+}
+
+func (x *Policy) GetAllowObserve() bool {
+	if x != nil {
+		return x.AllowObserve
 	}
 	return false
 }
@@ -852,7 +861,7 @@ var File_trivet_operator_v1_policy_proto protoreflect.FileDescriptor
 
 const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/operator/v1/policy.proto\x12\x12trivet.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!trivet/operator/v1/operator.proto\"\xb9\x04\n" +
+	"\x1ftrivet/operator/v1/policy.proto\x12\x12trivet.operator.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a!trivet/operator/v1/operator.proto\"\xde\x04\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\rR\x05order\x12\x1e\n" +
@@ -878,7 +887,8 @@ const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\rallow_connect\x18\x0e \x01(\bR\fallowConnect\x12\x1b\n" +
 	"\tallow_env\x18\x0f \x01(\bR\ballowEnv\x12\x1f\n" +
 	"\vallow_files\x18\x10 \x01(\bR\n" +
-	"allowFiles\"C\n" +
+	"allowFiles\x12#\n" +
+	"\rallow_observe\x18\x11 \x01(\bR\fallowObserve\"C\n" +
 	"\x13ListPoliciesRequest\x12,\n" +
 	"\x04page\x18\x01 \x01(\v2\x18.trivet.operator.v1.PageR\x04page\"\x92\x01\n" +
 	"\x14ListPoliciesResponse\x126\n" +

@@ -912,12 +912,14 @@ type Table struct {
 	// The columns of all stored versions, newest first. A name appears once for each
 	// of its types.
 	Columns []*Column `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
-	// The ID after that of the newest row.
+	// The ID after that of the newest row. It is zero for an observer.
 	EndRow uint64 `protobuf:"varint,3,opt,name=end_row,json=endRow,proto3" json:"end_row,omitempty"`
 	// The current state.
 	State *ModuleState `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// The reason why the rows cannot be read, if any.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// For an observer, an opaque form of end_row. It lasts until the node restarts.
+	EndToken      []byte `protobuf:"bytes,6,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -987,6 +989,13 @@ func (x *Table) GetError() string {
 	return ""
 }
 
+func (x *Table) GetEndToken() []byte {
+	if x != nil {
+		return x.EndToken
+	}
+	return nil
+}
+
 // ScanRequest selects stored rows. It is limited to 256 KiB.
 type ScanRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1003,10 +1012,13 @@ type ScanRequest struct {
 	// Whether to accept a column that no stored version has. A missing column is NULL
 	// in conditions and is omitted from blocks.
 	AllowMissing bool `protobuf:"varint,5,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Excludes rows from this ID on. Pass Table.end_row to repeat a scan.
+	// Excludes rows from this ID on. Pass Table.end_row to repeat a scan. It is ignored
+	// for an observer.
 	EndRow *uint64 `protobuf:"varint,6,opt,name=end_row,json=endRow,proto3,oneof" json:"end_row,omitempty"`
 	// Restricts the matching rows to those that sort first.
-	Top           *Top `protobuf:"bytes,7,opt,name=top,proto3" json:"top,omitempty"`
+	Top *Top `protobuf:"bytes,7,opt,name=top,proto3" json:"top,omitempty"`
+	// Replaces end_row for an observer. Pass Table.end_token.
+	EndToken      []byte `protobuf:"bytes,8,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1086,6 +1098,13 @@ func (x *ScanRequest) GetEndRow() uint64 {
 func (x *ScanRequest) GetTop() *Top {
 	if x != nil {
 		return x.Top
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetEndToken() []byte {
+	if x != nil {
+		return x.EndToken
 	}
 	return nil
 }
@@ -1620,13 +1639,14 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x05state\x18\x05 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\"\x11\n" +
 	"\x0fDescribeRequest\"@\n" +
 	"\x10DescribeResponse\x12,\n" +
-	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\"\xb1\x01\n" +
+	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\"\xce\x01\n" +
 	"\x05Table\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x17\n" +
 	"\aend_row\x18\x03 \x01(\x04R\x06endRow\x120\n" +
 	"\x05state\x18\x04 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x86\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1b\n" +
+	"\tend_token\x18\x06 \x01(\fR\bendToken\"\xa3\x02\n" +
 	"\vScanRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
@@ -1636,7 +1656,8 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x06packed\x18\x04 \x01(\bR\x06packed\x12#\n" +
 	"\rallow_missing\x18\x05 \x01(\bR\fallowMissing\x12\x1c\n" +
 	"\aend_row\x18\x06 \x01(\x04H\x00R\x06endRow\x88\x01\x01\x12$\n" +
-	"\x03top\x18\a \x01(\v2\x12.trivet.row.v1.TopR\x03topB\n" +
+	"\x03top\x18\a \x01(\v2\x12.trivet.row.v1.TopR\x03top\x12\x1b\n" +
+	"\tend_token\x18\b \x01(\fR\bendTokenB\n" +
 	"\n" +
 	"\b_end_row\"Q\n" +
 	"\x03Top\x12\x16\n" +

@@ -33,11 +33,11 @@ type policyView struct {
 	ModifyRevision      uint64   `json:"modifyRevision"`
 }
 
-var verbs = []string{"steal", "copy", "replace", "connect", "env", "files"}
+var verbs = []string{"steal", "copy", "replace", "connect", "env", "files", "observe"}
 
 // verbFields returns the fields of p in the order of verbs.
 func verbFields(p *operatorv1.Policy) []*bool {
-	return []*bool{&p.AllowSteal, &p.AllowCopy, &p.AllowReplace, &p.AllowConnect, &p.AllowEnv, &p.AllowFiles}
+	return []*bool{&p.AllowSteal, &p.AllowCopy, &p.AllowReplace, &p.AllowConnect, &p.AllowEnv, &p.AllowFiles, &p.AllowObserve}
 }
 
 func allowVerbs(p *operatorv1.Policy, names []string) error {
@@ -84,6 +84,7 @@ running intercepts and connections. The verbs are:
   connect  Open connections to and from pods
   env      Read the environment
   files    Access files
+  observe  Read the requests, profiles and other rows of modules
 
 Any verb in a namespace allows listing its workloads.
 

@@ -25,7 +25,7 @@ var File_trivet_node_v1_nodesvc_node_service_proto protoreflect.FileDescriptor
 
 const file_trivet_node_v1_nodesvc_node_service_proto_rawDesc = "" +
 	"\n" +
-	")trivet/node/v1/nodesvc/node_service.proto\x12\x0etrivet.node.v1\x1a\x19trivet/node/v1/node.proto2\xe4\x04\n" +
+	")trivet/node/v1/nodesvc/node_service.proto\x12\x0etrivet.node.v1\x1a\x19trivet/node/v1/node.proto2\xbf\x05\n" +
 	"\vNodeControl\x12D\n" +
 	"\x04Sync\x12\x1a.trivet.node.v1.NodeReport\x1a\x1c.trivet.node.v1.DesiredState(\x010\x01\x12K\n" +
 	"\n" +
@@ -34,6 +34,7 @@ const file_trivet_node_v1_nodesvc_node_service_proto_rawDesc = "" +
 	"\x0fReviewIntercept\x12&.trivet.node.v1.ReviewInterceptRequest\x1a'.trivet.node.v1.ReviewInterceptResponse\x12V\n" +
 	"\vAdmitClient\x12\".trivet.node.v1.AdmitClientRequest\x1a#.trivet.node.v1.AdmitClientResponse\x12\\\n" +
 	"\rListPodOwners\x12$.trivet.node.v1.ListPodOwnersRequest\x1a%.trivet.node.v1.ListPodOwnersResponse\x12Y\n" +
+	"\fResolvePeers\x12#.trivet.node.v1.ResolvePeersRequest\x1a$.trivet.node.v1.ResolvePeersResponse\x12Y\n" +
 	"\fReportHealth\x12#.trivet.node.v1.ReportHealthRequest\x1a$.trivet.node.v1.ReportHealthResponseB-Z+trivet/proto/trivet/node/v1/nodesvc;nodesvcb\x06proto3"
 
 var file_trivet_node_v1_nodesvc_node_service_proto_goTypes = []any{
@@ -43,14 +44,16 @@ var file_trivet_node_v1_nodesvc_node_service_proto_goTypes = []any{
 	(*v1.ReviewInterceptRequest)(nil),  // 3: trivet.node.v1.ReviewInterceptRequest
 	(*v1.AdmitClientRequest)(nil),      // 4: trivet.node.v1.AdmitClientRequest
 	(*v1.ListPodOwnersRequest)(nil),    // 5: trivet.node.v1.ListPodOwnersRequest
-	(*v1.ReportHealthRequest)(nil),     // 6: trivet.node.v1.ReportHealthRequest
-	(*v1.DesiredState)(nil),            // 7: trivet.node.v1.DesiredState
-	(*v1.AgentSession)(nil),            // 8: trivet.node.v1.AgentSession
-	(*v1.EndAgentResponse)(nil),        // 9: trivet.node.v1.EndAgentResponse
-	(*v1.ReviewInterceptResponse)(nil), // 10: trivet.node.v1.ReviewInterceptResponse
-	(*v1.AdmitClientResponse)(nil),     // 11: trivet.node.v1.AdmitClientResponse
-	(*v1.ListPodOwnersResponse)(nil),   // 12: trivet.node.v1.ListPodOwnersResponse
-	(*v1.ReportHealthResponse)(nil),    // 13: trivet.node.v1.ReportHealthResponse
+	(*v1.ResolvePeersRequest)(nil),     // 6: trivet.node.v1.ResolvePeersRequest
+	(*v1.ReportHealthRequest)(nil),     // 7: trivet.node.v1.ReportHealthRequest
+	(*v1.DesiredState)(nil),            // 8: trivet.node.v1.DesiredState
+	(*v1.AgentSession)(nil),            // 9: trivet.node.v1.AgentSession
+	(*v1.EndAgentResponse)(nil),        // 10: trivet.node.v1.EndAgentResponse
+	(*v1.ReviewInterceptResponse)(nil), // 11: trivet.node.v1.ReviewInterceptResponse
+	(*v1.AdmitClientResponse)(nil),     // 12: trivet.node.v1.AdmitClientResponse
+	(*v1.ListPodOwnersResponse)(nil),   // 13: trivet.node.v1.ListPodOwnersResponse
+	(*v1.ResolvePeersResponse)(nil),    // 14: trivet.node.v1.ResolvePeersResponse
+	(*v1.ReportHealthResponse)(nil),    // 15: trivet.node.v1.ReportHealthResponse
 }
 var file_trivet_node_v1_nodesvc_node_service_proto_depIdxs = []int32{
 	0,  // 0: trivet.node.v1.NodeControl.Sync:input_type -> trivet.node.v1.NodeReport
@@ -59,16 +62,18 @@ var file_trivet_node_v1_nodesvc_node_service_proto_depIdxs = []int32{
 	3,  // 3: trivet.node.v1.NodeControl.ReviewIntercept:input_type -> trivet.node.v1.ReviewInterceptRequest
 	4,  // 4: trivet.node.v1.NodeControl.AdmitClient:input_type -> trivet.node.v1.AdmitClientRequest
 	5,  // 5: trivet.node.v1.NodeControl.ListPodOwners:input_type -> trivet.node.v1.ListPodOwnersRequest
-	6,  // 6: trivet.node.v1.NodeControl.ReportHealth:input_type -> trivet.node.v1.ReportHealthRequest
-	7,  // 7: trivet.node.v1.NodeControl.Sync:output_type -> trivet.node.v1.DesiredState
-	8,  // 8: trivet.node.v1.NodeControl.ServeAgent:output_type -> trivet.node.v1.AgentSession
-	9,  // 9: trivet.node.v1.NodeControl.EndAgent:output_type -> trivet.node.v1.EndAgentResponse
-	10, // 10: trivet.node.v1.NodeControl.ReviewIntercept:output_type -> trivet.node.v1.ReviewInterceptResponse
-	11, // 11: trivet.node.v1.NodeControl.AdmitClient:output_type -> trivet.node.v1.AdmitClientResponse
-	12, // 12: trivet.node.v1.NodeControl.ListPodOwners:output_type -> trivet.node.v1.ListPodOwnersResponse
-	13, // 13: trivet.node.v1.NodeControl.ReportHealth:output_type -> trivet.node.v1.ReportHealthResponse
-	7,  // [7:14] is the sub-list for method output_type
-	0,  // [0:7] is the sub-list for method input_type
+	6,  // 6: trivet.node.v1.NodeControl.ResolvePeers:input_type -> trivet.node.v1.ResolvePeersRequest
+	7,  // 7: trivet.node.v1.NodeControl.ReportHealth:input_type -> trivet.node.v1.ReportHealthRequest
+	8,  // 8: trivet.node.v1.NodeControl.Sync:output_type -> trivet.node.v1.DesiredState
+	9,  // 9: trivet.node.v1.NodeControl.ServeAgent:output_type -> trivet.node.v1.AgentSession
+	10, // 10: trivet.node.v1.NodeControl.EndAgent:output_type -> trivet.node.v1.EndAgentResponse
+	11, // 11: trivet.node.v1.NodeControl.ReviewIntercept:output_type -> trivet.node.v1.ReviewInterceptResponse
+	12, // 12: trivet.node.v1.NodeControl.AdmitClient:output_type -> trivet.node.v1.AdmitClientResponse
+	13, // 13: trivet.node.v1.NodeControl.ListPodOwners:output_type -> trivet.node.v1.ListPodOwnersResponse
+	14, // 14: trivet.node.v1.NodeControl.ResolvePeers:output_type -> trivet.node.v1.ResolvePeersResponse
+	15, // 15: trivet.node.v1.NodeControl.ReportHealth:output_type -> trivet.node.v1.ReportHealthResponse
+	8,  // [8:16] is the sub-list for method output_type
+	0,  // [0:8] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

@@ -26,6 +26,7 @@ const (
 	NodeControl_ReviewIntercept_FullMethodName = "/trivet.node.v1.NodeControl/ReviewIntercept"
 	NodeControl_AdmitClient_FullMethodName     = "/trivet.node.v1.NodeControl/AdmitClient"
 	NodeControl_ListPodOwners_FullMethodName   = "/trivet.node.v1.NodeControl/ListPodOwners"
+	NodeControl_ResolvePeers_FullMethodName    = "/trivet.node.v1.NodeControl/ResolvePeers"
 	NodeControl_ReportHealth_FullMethodName    = "/trivet.node.v1.NodeControl/ReportHealth"
 )
 
@@ -56,6 +57,9 @@ type NodeControlClient interface {
 	// ListPodOwners returns the workloads of the node's Kubernetes pods. Any server
 	// answers from its inventory, without consulting the leader.
 	ListPodOwners(ctx context.Context, in *v1.ListPodOwnersRequest, opts ...grpc.CallOption) (*v1.ListPodOwnersResponse, error)
+	// ResolvePeers returns the pods and Services behind addresses. Any server answers
+	// from its catalog. It fails with UNAVAILABLE while that may be out of date.
+	ResolvePeers(ctx context.Context, in *v1.ResolvePeersRequest, opts ...grpc.CallOption) (*v1.ResolvePeersResponse, error)
 	// ReportHealth stores the health of one of the node's processes in the server's
 	// memory. It needs no leader, and fails with NOT_FOUND until the node is registered.
 	ReportHealth(ctx context.Context, in *v1.ReportHealthRequest, opts ...grpc.CallOption) (*v1.ReportHealthResponse, error)
@@ -135,6 +139,16 @@ func (c *nodeControlClient) ListPodOwners(ctx context.Context, in *v1.ListPodOwn
 	return out, nil
 }
 
+func (c *nodeControlClient) ResolvePeers(ctx context.Context, in *v1.ResolvePeersRequest, opts ...grpc.CallOption) (*v1.ResolvePeersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(v1.ResolvePeersResponse)
+	err := c.cc.Invoke(ctx, NodeControl_ResolvePeers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeControlClient) ReportHealth(ctx context.Context, in *v1.ReportHealthRequest, opts ...grpc.CallOption) (*v1.ReportHealthResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.ReportHealthResponse)
@@ -172,6 +186,9 @@ type NodeControlServer interface {
 	// ListPodOwners returns the workloads of the node's Kubernetes pods. Any server
 	// answers from its inventory, without consulting the leader.
 	ListPodOwners(context.Context, *v1.ListPodOwnersRequest) (*v1.ListPodOwnersResponse, error)
+	// ResolvePeers returns the pods and Services behind addresses. Any server answers
+	// from its catalog. It fails with UNAVAILABLE while that may be out of date.
+	ResolvePeers(context.Context, *v1.ResolvePeersRequest) (*v1.ResolvePeersResponse, error)
 	// ReportHealth stores the health of one of the node's processes in the server's
 	// memory. It needs no leader, and fails with NOT_FOUND until the node is registered.
 	ReportHealth(context.Context, *v1.ReportHealthRequest) (*v1.ReportHealthResponse, error)
@@ -202,6 +219,9 @@ func (UnimplementedNodeControlServer) AdmitClient(context.Context, *v1.AdmitClie
 }
 func (UnimplementedNodeControlServer) ListPodOwners(context.Context, *v1.ListPodOwnersRequest) (*v1.ListPodOwnersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPodOwners not implemented")
+}
+func (UnimplementedNodeControlServer) ResolvePeers(context.Context, *v1.ResolvePeersRequest) (*v1.ResolvePeersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResolvePeers not implemented")
 }
 func (UnimplementedNodeControlServer) ReportHealth(context.Context, *v1.ReportHealthRequest) (*v1.ReportHealthResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportHealth not implemented")
@@ -313,6 +333,24 @@ func _NodeControl_ListPodOwners_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeControl_ResolvePeers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(v1.ResolvePeersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeControlServer).ResolvePeers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeControl_ResolvePeers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeControlServer).ResolvePeers(ctx, req.(*v1.ResolvePeersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeControl_ReportHealth_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.ReportHealthRequest)
 	if err := dec(in); err != nil {
@@ -353,6 +391,10 @@ var NodeControl_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListPodOwners",
 			Handler:    _NodeControl_ListPodOwners_Handler,
+		},
+		{
+			MethodName: "ResolvePeers",
+			Handler:    _NodeControl_ResolvePeers_Handler,
 		},
 		{
 			MethodName: "ReportHealth",

@@ -62,6 +62,10 @@ const (
 	// RoleKernelStack and RoleUserStack distinguish the stacks of a profile.
 	RoleKernelStack Role = "kernelStack"
 	RoleUserStack   Role = "userStack"
+	// RolePeerAddress and RolePeerPort are the other end of a connection, as the row's
+	// process sees it.
+	RolePeerAddress Role = "peerAddress"
+	RolePeerPort    Role = "peerPort"
 )
 
 // Names of the columns that trivet supplies.
@@ -76,6 +80,11 @@ const (
 	ColumnPod       = "pod"
 	ColumnContainer = "container"
 	ColumnWorkload  = "workload"
+	// The node appends these three to rows with a [RolePeerAddress]. They are NULL if
+	// they are unknown, or if the reader may not observe the peer.
+	ColumnPeerNamespace = "peer_namespace"
+	ColumnPeerWorkload  = "peer_workload"
+	ColumnPeerService   = "peer_service"
 )
 
 // A Column describes one value of each row.
@@ -85,6 +94,9 @@ type Column struct {
 	Role Role   `json:"role,omitempty"`
 	// Unit is informational, such as "bytes".
 	Unit string `json:"unit,omitempty"`
+	// Observable lets those who observe a row's workload read the column. It is known
+	// only on the node.
+	Observable bool `json:"observable,omitempty"`
 }
 
 // Columns lists the columns of a row in order.
@@ -98,4 +110,28 @@ func (cs Columns) Index(name string) int {
 // IndexRole returns the position of the first column with the role, or -1.
 func (cs Columns) IndexRole(role Role) int {
 	return slices.IndexFunc(cs, func(c Column) bool { return c.Role == role })
+}
+
+// WithPodNames returns the columns of a module followed by the four that name a row's
+// container. It does not modify cs.
+func (cs Columns) WithPodNames() Columns {
+	return cs.withNames(ColumnNamespace, ColumnPod, ColumnContainer, ColumnWorkload)
+}
+
+// WithPeerNames is like WithPodNames for the three columns that name a row's peer. It
+// returns cs if the rows have none.
+func (cs Columns) WithPeerNames() Columns {
+	if cs.IndexRole(RolePeerAddress) < 0 {
+		return cs
+	}
+	return cs.withNames(ColumnPeerNamespace, ColumnPeerWorkload, ColumnPeerService)
+}
+
+func (cs Columns) withNames(names ...string) Columns {
+	observable := slices.ContainsFunc(cs, func(c Column) bool { return c.Observable })
+	cs = slices.Clip(cs)
+	for _, name := range names {
+		cs = append(cs, Column{Name: name, Type: Text, Observable: observable})
+	}
+	return cs
 }

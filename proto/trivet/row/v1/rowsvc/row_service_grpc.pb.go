@@ -34,7 +34,12 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Rows provides the output of one node's modules. Clients reach it through a
-// server's relay and need the operator or debug role.
+// server's relay. The operator and debug roles read all rows.
+//
+// A caller with the client role is an observer. It gets the rows of the workloads on
+// which it has the verb observe, from the modules and columns that are observable. It
+// gets no count that includes other rows, its row IDs are in no order, and its tenant
+// may have 8 watches and 8 scans.
 type RowsClient interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
@@ -49,7 +54,7 @@ type RowsClient interface {
 	// minutes.
 	Scan(ctx context.Context, in *v1.ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ScanResponse], error)
 	// Status returns a module's state and counters. An unknown module is reported as
-	// not running, with zero counters.
+	// not running, with zero counters. Observers may not call it.
 	Status(ctx context.Context, in *v1.StatusRequest, opts ...grpc.CallOption) (*v1.StatusResponse, error)
 	// Purge deletes a module's stored rows. It requires the operator role.
 	Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grpc.CallOption) (*v1.PurgeResponse, error)
@@ -136,7 +141,12 @@ func (c *rowsClient) Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grp
 // for forward compatibility.
 //
 // Rows provides the output of one node's modules. Clients reach it through a
-// server's relay and need the operator or debug role.
+// server's relay. The operator and debug roles read all rows.
+//
+// A caller with the client role is an observer. It gets the rows of the workloads on
+// which it has the verb observe, from the modules and columns that are observable. It
+// gets no count that includes other rows, its row IDs are in no order, and its tenant
+// may have 8 watches and 8 scans.
 type RowsServer interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
@@ -151,7 +161,7 @@ type RowsServer interface {
 	// minutes.
 	Scan(*v1.ScanRequest, grpc.ServerStreamingServer[v1.ScanResponse]) error
 	// Status returns a module's state and counters. An unknown module is reported as
-	// not running, with zero counters.
+	// not running, with zero counters. Observers may not call it.
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	// Purge deletes a module's stored rows. It requires the operator role.
 	Purge(context.Context, *v1.PurgeRequest) (*v1.PurgeResponse, error)
