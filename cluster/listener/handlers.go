@@ -83,13 +83,9 @@ type Handlers struct {
 	Gatherer prometheus.Gatherer
 }
 
-const (
-	// The flow-control windows allow 25 MB/s per stream at a round trip of 40 ms.
-	streamWindowBytes, connWindowBytes = 1 << 20, 8 << 20
-	// streamWorkers goroutines are reused for handlers, which saves growing a stack for
-	// each RPC. When all are busy, gRPC starts a new goroutine.
-	streamWorkers = 64
-)
+// streamWorkers goroutines are reused for handlers, which saves growing a stack for
+// each RPC. When all are busy, gRPC starts a new goroutine.
+const streamWorkers = 64
 
 func (h Handlers) newMainServer() *grpc.Server {
 	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval)
@@ -124,8 +120,6 @@ func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Int
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary, h.Access.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream, h.Access.Stream),
 		grpc.MaxConcurrentStreams(maxStreams),
-		// Dynamic windows cost a ping and its response for almost every small request.
-		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),

@@ -91,7 +91,7 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 	f.Limiter = New(cfg, Callers{HasGrant: func(id pki.ID, _ kube.User) bool {
 		return f.allGranted.Load() || strings.HasPrefix(id.Tenant(), "namespace dev")
 	}})
-	s := f.NewServer(insecure.NewCredentials(), encoding.GetCodecV2("proto"), grpc.StaticStreamWindowSize(1<<20), grpc.WaitForHandlers(true))
+	s := f.NewServer(insecure.NewCredentials(), encoding.GetCodecV2("proto"), grpc.WaitForHandlers(true))
 	managersvc.RegisterManagerServer(s, f)
 	deployersvc.RegisterProcessCollectorServer(s, f)
 	go func() { _ = s.Serve(f) }()

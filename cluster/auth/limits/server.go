@@ -16,8 +16,13 @@ import (
 	"trivet/internal/rpc/admission"
 )
 
-// headerValueBytes is the memory of a header's entry in the metadata, besides its text.
-const headerValueBytes = 64
+const (
+	// headerValueBytes is the memory of a header's entry in the metadata, besides its text.
+	headerValueBytes = 64
+	// The flow-control windows allow 25 MB/s per stream at a round trip of 40 ms. A stream's must
+	// exceed maxUserBytes, because awaitRequest waits for that much while nothing reads it.
+	streamWindowBytes, connWindowBytes = 1 << 20, 8 << 20
+)
 
 // A Server is a gRPC server whose callers are charged to a Limiter.
 type Server struct{ *grpc.Server }
@@ -29,6 +34,8 @@ func (l *Limiter) NewServer(creds credentials.TransportCredentials, codec encodi
 		grpc.ForceServerCodecV2(meteredCodec{codec}),
 		grpc.InTapHandle(l.attachCall),
 		grpc.ReadBufferSize(0), // the connections have one
+		// Dynamic windows cost a ping and its response for almost every small request.
+		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.MaxRecvMsgSize(MaxMessageBytes),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
 		grpc.ConnectionTimeout(admission.PrefaceTimeout),
