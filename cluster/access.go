@@ -57,7 +57,7 @@ func (s *Server) wireLogin(svc *services) *rbac.Reviewer {
 		},
 	})
 	svc.metrics.MustRegister(metrics.Login(signer, reviewer))
-	s.tasks = append(s.tasks, reviewer.Run, signer.Run, func(ctx context.Context) {
+	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run, func(ctx context.Context) {
 		reviewer.BindLogins(ctx, rbac.LoginConfig{
 			Namespace: s.cfg.Kubernetes.Namespace, Verbs: grants.VerbNames(), IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
 		})

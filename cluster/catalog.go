@@ -1,15 +1,19 @@
 package cluster
 
 import (
+	"context"
 	"net"
 	"net/netip"
 	"os"
+	"runtime/debug"
 
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/catalog"
 	"trivet/cluster/health/diagnosis"
 	"trivet/cluster/health/metrics"
+	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/kubernetes/inventory"
+	"trivet/cluster/kubernetes/values"
 )
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
@@ -24,15 +28,18 @@ func (s *Server) wireCatalog(svc *services) error {
 	if err != nil {
 		s.log.Warn("cannot discover the cluster domain", "err", err)
 	}
-	inv, err := inventory.New(inventory.Config{
-		Client: s.cfg.Kubernetes.Client, Core: s.engine, ResolvConf: string(resolvConf), Logger: s.log.With("component", "inventory"),
-	})
+	// The callers' budget is half of the heap; see package limits.
+	svc.feeds, err = feed.NewClient(s.cfg.Kubernetes.Client, debug.SetMemoryLimit(-1)/3)
 	if err != nil {
 		return err
 	}
+	inv := inventory.New(inventory.Config{Feeds: svc.feeds, Core: s.engine, ResolvConf: string(resolvConf), Logger: s.log.With("component", "inventory")})
 	mirror := inventory.NewMirror(inv, s.replica.IsLeader, s.isNodeConnected)
 	s.catalog, s.tasks = inv, append(s.tasks, inv.Run, mirror.Run)
 	s.health.Add(inv.Check)
+	egress := values.NewPodEgress(s.engine, s.replica.IsLeader)
+	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
+	s.health.Add(egress.Check)
 	svc.placement = &diagnosis.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
 	svc.metrics.MustRegister(metrics.Catalog(&inv.Hub), metrics.Inventory(inv.Counts))
 	return nil

@@ -21,7 +21,6 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/settings"
 	"trivet/tunnel"
 )
 
@@ -126,17 +125,8 @@ type Kubernetes struct {
 	Namespace string
 	// PodIP is the address of the server's pod.
 	PodIP netip.Addr
-	// PodEgress adds to the subnets of [settings.Network.PodEgress].
-	PodEgress []netip.Prefix
 	// Installation is nil if the server's credentials were prepared by other means.
 	Installation *bootstrap.Installation
-}
-
-func (k *Kubernetes) podEgress() []netip.Prefix {
-	if k == nil {
-		return nil
-	}
-	return k.PodEgress
 }
 
 // installation returns nil unless the Helm chart started the server.
@@ -195,7 +185,6 @@ func (c Config) Validate() error {
 	if c.TunnelIdle.TCP < 0 || c.TunnelIdle.UDP < 0 {
 		addf("tunnelIdle is negative")
 	}
-	problems = append(problems, settings.CheckSubnets("kubernetes.podEgress", c.Kubernetes.podEgress()))
 	problems = append(problems, c.Compat.validate(c.Kubernetes)...)
 	switch n := len(c.Peers); {
 	case n == 0 && len(c.Join) > 0:

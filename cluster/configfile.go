@@ -218,11 +218,10 @@ func (f *ConfigFile) describe() []byte {
 }
 
 type kubernetesConfig struct {
-	Namespace   string         `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
-	PodIP       netip.Addr     `json:"podAddress,omitzero" doc:"IP address of the server's pod."`
-	ClusterName string         `json:"clusterName" doc:"Cluster name in the certificates of a new installation."`
-	Ephemeral   bool           `json:"ephemeral,omitempty" doc:"Start an empty cluster if all servers have lost their data, instead of waiting for an administrator."`
-	PodEgress   []netip.Prefix `json:"podEgress,omitempty" doc:"Subnets outside the cluster that users with the verb connect may reach, in addition to those in telepresence/cluster.yaml."`
+	Namespace   string     `json:"namespace" doc:"Namespace of the server's pod. If set, the server issues its own credentials."`
+	PodIP       netip.Addr `json:"podAddress,omitzero" doc:"IP address of the server's pod."`
+	ClusterName string     `json:"clusterName" doc:"Cluster name in the certificates of a new installation."`
+	Ephemeral   bool       `json:"ephemeral,omitempty" doc:"Start an empty cluster if all servers have lost their data, instead of waiting for an administrator."`
 }
 
 // openKubernetes returns a configuration with the Kubernetes client and the credentials
@@ -244,7 +243,7 @@ func (f *ConfigFile) openKubernetes(ctx context.Context, logger *slog.Logger) (c
 	if err != nil {
 		return cfg, err
 	}
-	cfg.Kubernetes = &Kubernetes{Client: client, Namespace: k.Namespace, PodIP: k.PodIP, PodEgress: k.PodEgress, Installation: installation}
+	cfg.Kubernetes = &Kubernetes{Client: client, Namespace: k.Namespace, PodIP: k.PodIP, Installation: installation}
 	cfg.Keyring = installation.Keyring()
 	cfg.Source, cfg.Issuing, err = installation.IssueCredentials(f.Name)
 	return cfg, err

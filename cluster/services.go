@@ -28,6 +28,7 @@ import (
 	"trivet/cluster/health/diagnosis"
 	"trivet/cluster/health/metrics"
 	"trivet/cluster/health/support"
+	"trivet/cluster/kubernetes/feed"
 	"trivet/cluster/listener"
 	"trivet/cluster/listener/portmux"
 	"trivet/cluster/relay"
@@ -56,6 +57,7 @@ type services struct {
 	modules   *moduleapi.Service
 	diagnosis *diagnosis.Service
 	placement *diagnosis.Kubernetes
+	feeds     *feed.Client
 	metrics   *prometheus.Registry
 }
 
@@ -102,9 +104,9 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, Registry: s.registry, View: s.view, Exchange: svc.exchange, Outbound: svc.outbound,
 		Sessions: svc.sessions, ContainerEnvironments: s.sealer.ContainerEnvironments,
 		Digest: s.sealer.Digest, Endpoint: s.managerEndpoint(), Compat: cfg.Compat.confinement(),
-		APIServer: s.findAPIService(), PodEgress: cfg.Kubernetes.podEgress(),
-		Names:    dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
-		Resolver: dns.NewResolver(cfg.DNS), EndedByPeer: s.endedByPeer, Stopping: s.stopping, Logger: s.log,
+		APIServer: s.findAPIService(),
+		Names:     dns.Router{Broker: svc.dns, Self: s.ID(), Locate: s.view.Servers, Client: s.dir.ClientOf},
+		Resolver:  dns.NewResolver(cfg.DNS), EndedByPeer: s.endedByPeer, Stopping: s.stopping, Logger: s.log,
 	})
 	s.relay = relay.New(relay.Config{
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,

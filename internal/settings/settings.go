@@ -28,8 +28,13 @@ const (
 // [Network.PodEgress].
 const KeyPodEgress = "network/pod-egress"
 
+// KeyChartPodEgress is like KeyPodEgress. The leader keeps it equal to the chart's value podEgress.
+const KeyChartPodEgress = "network/chart-pod-egress"
+
 // IsNetwork reports whether key is part of the network configuration.
-func IsNetwork(key string) bool { return key == KeyClusterInfo || key == KeyPodEgress }
+func IsNetwork(key string) bool {
+	return key == KeyClusterInfo || key == KeyPodEgress || key == KeyChartPodEgress
+}
 
 // ParsePodEgress parses the value of KeyPodEgress. The result is empty after an error.
 func ParsePodEgress(text []byte) ([]netip.Prefix, error) {
@@ -37,12 +42,12 @@ func ParsePodEgress(text []byte) ([]netip.Prefix, error) {
 	for field := range strings.FieldsSeq(strings.ReplaceAll(string(text), ",", " ")) {
 		p, err := netip.ParsePrefix(field)
 		if err != nil {
-			return nil, errs.Errorf(codes.InvalidArgument, "%s: invalid subnet %.100q", KeyPodEgress, field).
+			return nil, errs.Errorf(codes.InvalidArgument, "podEgress: invalid subnet %.100q", field).
 				WithHint("use a list such as 10.20.0.0/24,10.30.0.5/32")
 		}
 		subnets = append(subnets, p)
 	}
-	if err := CheckSubnets(KeyPodEgress, subnets); err != nil {
+	if err := checkSubnets("podEgress", subnets); err != nil {
 		return nil, err
 	}
 	return subnets, nil
@@ -84,14 +89,14 @@ func ParseNetwork(text []byte) (Network, error) {
 		return Network{}, errs.Errorf(codes.InvalidArgument, "%s: %w", KeyClusterInfo, err).
 			WithHint("the value is YAML; docs/guides/integrate/peers.md lists its keys")
 	}
-	if err := CheckSubnets(KeyClusterInfo, slices.Concat(n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress)); err != nil {
+	if err := checkSubnets(KeyClusterInfo, slices.Concat(n.ServiceSubnets, n.PodSubnets, n.AlsoProxy, n.NeverProxy, n.AllowConflicting, n.PodEgress)); err != nil {
 		return Network{}, err
 	}
 	return n, nil
 }
 
-// CheckSubnets returns an error, which names setting, if a subnet has host bits set.
-func CheckSubnets(setting string, subnets []netip.Prefix) error {
+// checkSubnets returns an error, which names setting, if a subnet has host bits set.
+func checkSubnets(setting string, subnets []netip.Prefix) error {
 	for _, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
 			return errs.Errorf(codes.InvalidArgument, "%s: invalid subnet %s: host bits are set", setting, p).WithHint("did you mean %s?", p.Masked())
@@ -118,6 +123,8 @@ func Check(key string, value []byte) error {
 	case key == KeyPodEgress:
 		_, err := ParsePodEgress(value)
 		return err
+	case key == KeyChartPodEgress:
+		return errs.Errorf(codes.InvalidArgument, "%s follows the chart's value podEgress", key).WithHint("change that value, or set %s", KeyPodEgress)
 	case key == KeyAccessLease:
 		_, err := ParseAccessLease(value)
 		return err

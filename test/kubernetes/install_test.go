@@ -119,6 +119,21 @@ func TestSmallInstallation(t *testing.T) {
 		t.Errorf("changing the number of servers: %v, %s", err, out)
 	}
 
+	// podEgress applies without a restart, and doctor names a value that cannot.
+	readServer := func() string {
+		return run(t, kubetest.Laptop, "kubectl", "-n", kubetest.Namespace, "get", "statefulset", "traffic-manager", "-o", "jsonpath={.metadata.generation}")
+	}
+	before := readServer()
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "podEgress={192.0.2.1/24}")
+	awaitDoctor("doctor finds the invalid subnet", func(r harness.Result) bool { return strings.Contains(r.Out, "did you mean 192.0.2.0/24?") })
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "podEgress={192.0.2.0/24}")
+	wait.Until(t, "podEgress applies", func() bool {
+		return strings.Contains(admin.trivet(t, "operator", "config", "get", "network/chart-pod-egress").Out, "192.0.2.0/24")
+	})
+	if after := readServer(); after != before {
+		t.Errorf("changing podEgress took the servers from generation %s to %s", before, after)
+	}
+
 	// The upgrade replaces the server, and with it the state.
 	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "node.containerdSocket=,log.format=text")
 	awaitTrivet(t)

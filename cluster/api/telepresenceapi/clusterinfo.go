@@ -90,12 +90,14 @@ func (s *Service) network(root *fsm.Root) egress.Network {
 	if err != nil {
 		s.cfg.Logger.Warn("ignoring invalid network configuration", "key", settings.KeyClusterInfo, "err", err)
 	}
-	row, _ = root.Config(settings.KeyPodEgress)
-	opened, err := settings.ParsePodEgress(row.GetValue())
-	if err != nil {
-		s.cfg.Logger.Warn("ignoring invalid network configuration", "key", settings.KeyPodEgress, "err", err)
+	for _, key := range []string{settings.KeyPodEgress, settings.KeyChartPodEgress} {
+		row, _ = root.Config(key)
+		opened, err := settings.ParsePodEgress(row.GetValue())
+		if err != nil {
+			s.cfg.Logger.Warn("ignoring invalid network configuration", "key", key, "err", err)
+		}
+		n.PodEgress = append(n.PodEgress, opened...)
 	}
-	n.PodEgress = slices.Concat(n.PodEgress, opened, s.cfg.PodEgress)
 	if s.authority != nil {
 		found := s.authority.Network()
 		n.ClusterDomain, n.DNSAddress = cmp.Or(n.ClusterDomain, found.Domain), cmp.Or(n.DNSAddress, found.DNSAddress)

@@ -60,8 +60,6 @@ type Config struct {
 	Endpoint Endpoint
 	// APIServer is the address at which pods reach the Kubernetes API server, if any.
 	APIServer netip.AddrPort
-	// PodEgress adds to the subnets in the network configuration.
-	PodEgress []netip.Prefix
 	// Stopping is closed when shutdown begins.
 	Stopping <-chan struct{}
 	// EndedByPeer reports whether a stream that just ended was closed by the peer.

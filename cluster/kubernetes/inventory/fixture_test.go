@@ -21,6 +21,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
 	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -39,21 +40,22 @@ type fixture struct {
 	written int
 }
 
-func newUnsynced(t testing.TB, apiServer string) *fixture {
+func newUnsynced(t testing.TB, apiServer string, memory int64) *fixture {
 	fx := &fixture{Machine: fsm.New(fsm.Options{}), t: t}
 	client, err := kube.NewClient(&rest.Config{Host: apiServer})
 	fx.must(err)
-	fx.inv, err = New(Config{
-		Client: client, Core: fx, Logger: slog.New(slog.DiscardHandler),
+	feeds, err := feed.NewClient(client, memory)
+	fx.must(err)
+	fx.inv = New(Config{
+		Feeds: feeds, Core: fx, Logger: slog.New(slog.DiscardHandler),
 		ResolvConf: "search svc.svc.k8s.test svc.k8s.test k8s.test corp.test\nnameserver 10.96.0.10\n",
 	})
-	fx.must(err)
 	fx.mirror = NewMirror(fx.inv, func() bool { return true }, func(node string) bool { return node == "connected" })
 	return fx
 }
 
 func newFixture(t testing.TB) *fixture {
-	fx := newUnsynced(t, "127.0.0.1:1")
+	fx := newUnsynced(t, "127.0.0.1:1", 1<<30)
 	for _, s := range sources {
 		fx.inv.replace(s.kind, nil)
 		fx.inv.setProblem(s.kind, nil)
@@ -123,7 +125,7 @@ func (fx *fixture) put(kind, name, metadata, fields string) {
 	if kind != kindNode && obj.(metav1.Object).GetNamespace() == "" {
 		obj.(metav1.Object).SetNamespace("shop")
 	}
-	fx.must((&feed{source: source{kind: kind}, inventory: fx.inv}).Update(obj))
+	fx.inv.update(id{kind, obj.(metav1.Object).GetNamespace(), name}, trim(kind, obj))
 }
 
 func ownedBy(apiVersion, kind, name string) string {

@@ -51,7 +51,7 @@ func explain(err error, verb string, r kube.Resource) error {
 }
 
 func (v *Inventory) pingLoop(ctx context.Context) {
-	services := v.listWatch(kube.Services)
+	services := v.cfg.Feeds.ListWatch(kube.Services, metav1.NamespaceAll)
 	for retry.Sleep(ctx, pingInterval) == nil {
 		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := services.ListWithContext(pingCtx, metav1.ListOptions{Limit: 1})
@@ -117,6 +117,10 @@ func (v *Inventory) Check() health.Check {
 		case errs.Reason(err) == kube.ReasonForbidden && !strings.Contains(c.Message, errs.From(err).Message):
 			c.Message += "; " + errs.From(err).Message
 		}
+	}
+	if namespaces := v.cfg.Feeds.Overflowing(); len(namespaces) > 0 && c.Level == health.OK {
+		err := errs.From(errOverflow(namespaces[0]))
+		c.Level, c.Message, c.Hint = health.Warning, err.Message, err.Hint
 	}
 	return c
 }

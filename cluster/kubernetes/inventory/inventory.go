@@ -3,7 +3,6 @@ package inventory
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -13,13 +12,12 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/client-go/dynamic"
 
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -34,8 +32,8 @@ type Core interface {
 
 // Config configures an [Inventory].
 type Config struct {
-	Client *kube.Client
-	Core   Core
+	Feeds *feed.Client
+	Core  Core
 	// ResolvConf is the content of /etc/resolv.conf in the server's pod.
 	ResolvConf string
 	Logger     *slog.Logger
@@ -44,8 +42,7 @@ type Config struct {
 // An Inventory is the [catalog.Authority] for a Kubernetes cluster.
 type Inventory struct {
 	catalog.Hub
-	cfg     Config
-	dynamic *dynamic.DynamicClient
+	cfg Config
 
 	mu      sync.RWMutex
 	graph   *graph                 // guarded by mu
@@ -56,17 +53,13 @@ type Inventory struct {
 }
 
 // New returns an Inventory that is empty until [Inventory.Run] fills it.
-func New(cfg Config) (*Inventory, error) {
-	client, err := dynamic.NewForConfigAndClient(cfg.Client.Config(), cfg.Client.HTTP())
-	if err != nil {
-		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
-	}
-	v := &Inventory{cfg: cfg, dynamic: client, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error)}
+func New(cfg Config) *Inventory {
+	v := &Inventory{cfg: cfg, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error)}
 	for _, s := range sources {
 		v.problems[s.kind] = errLoading
 	}
 	v.resetNetworkLocked()
-	return v, nil
+	return v
 }
 
 // update stores o, or deletes the object if o is nil, and publishes the effects.
@@ -200,6 +193,9 @@ func (v *Inventory) Find(namespace, text string) (catalog.Target, error) {
 	defer v.mu.RUnlock()
 	if slices.ContainsFunc(sources, func(s source) bool { return !s.optional && !v.loaded.Has(s.kind) }) {
 		return catalog.Target{}, cmp.Or[error](v.errLocked(), errLoading)
+	}
+	if slices.Contains(v.cfg.Feeds.Overflowing(), namespace) {
+		return catalog.Target{}, errOverflow(namespace) // a Service or an Ingress may be missing
 	}
 	target, err := v.findLocked(namespace, ref)
 	if problem := v.problems[catalog.Rollout]; problem != nil && errs.Code(err) == codes.NotFound {

@@ -477,7 +477,7 @@ func TestRun(t *testing.T) {
 		}
 	}))
 	t.Cleanup(api.Close)
-	fx := newUnsynced(t, api.URL)
+	fx := newUnsynced(t, api.URL, 1<<30)
 	_, err := fx.inv.Find("shop", "x")
 	fx.expect("reason before the first list", errs.Reason(err), kube.ReasonUnavailable)
 	var wg sync.WaitGroup
@@ -502,6 +502,39 @@ func TestRun(t *testing.T) {
 		return nil
 	})
 	fx.find("job/x")
+}
+
+// TestNamespaceWithoutMemory lists a pod whose labels would take more memory than there is.
+func TestNamespaceWithoutMemory(t *testing.T) {
+	labels := strings.Join(repeat(5000, func(i int) string { return fmt.Sprintf(`"l%d": ""`, i) }), ",")
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s := sources[slices.IndexFunc(sources, func(s source) bool { return strings.HasSuffix(r.URL.Path, "/"+s.resource.Resource) })]
+		w.Header().Set("Content-Type", "application/json")
+		var items string
+		if s.kind == catalog.Pod {
+			items = `{"metadata": {"namespace": "flood", "name": "big", "labels": {` + labels + `}}, "status": {"podIPs": [{"ip": "10.0.0.1"}]}},
+				{"metadata": {"namespace": "shop", "name": "web"}}`
+		}
+		if r.FormValue("watch") == "" {
+			_, _ = fmt.Fprintf(w, `{"apiVersion": %q, "kind": "%sList", "items": [%s]}`, s.resource.GroupVersion(), s.kind, items)
+			return
+		}
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}))
+	t.Cleanup(api.Close)
+	fx := newUnsynced(t, api.URL, 1<<20)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() { fx.inv.Run(t.Context()) })
+
+	wait.Until(t, "health names the namespace", func() bool { return strings.Contains(fx.inv.Check().Message, `namespace "flood"`) })
+	fx.find("web")
+	_, err := fx.inv.Find("flood", "big")
+	fx.expect("reason", errs.Reason(err), fsm.ReasonTooLarge)
+	row, _ := fx.inv.Get("flood", "big")
+	fx.expect("state", row.GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
+	fx.expect("owner of its address", fx.inv.OwnersOf(netip.MustParseAddrPort("10.0.0.1:80"))[0].Namespace, "flood")
 }
 
 // BenchmarkPodChange applies a pod event and rebuilds its workload, with 30,000 pods in one namespace.

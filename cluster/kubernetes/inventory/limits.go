@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"fmt"
+	"net/netip"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -9,6 +10,7 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/errs"
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // Anyone who may create an object chooses its content, without a grant. Converting an object
@@ -27,6 +29,8 @@ const (
 	entryBytes = 32
 	// comparisonBytes is charged for each label of a selector that is tried on an object.
 	comparisonBytes = 2
+	// otherKeys is about how often the graph indexes an object, besides by its labels and routes.
+	otherKeys = 3
 )
 
 // A budget is the number of bytes that a computation may still process.
@@ -62,6 +66,27 @@ func (o *object) checkSize() error {
 	}
 	return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "%s in namespace %q is too large: %s", o.ref(), o.namespace, o.tooLarge).
 		WithHint("declare fewer of them in %s", o.ref())
+}
+
+// stub returns what is kept of o when its namespace has no memory left: enough to tell whose
+// its addresses are. A Service then has no port, and a slice leads to an address that no grant covers.
+func (o *object) stub() *object {
+	s := &object{
+		id: o.id, uid: o.uid, ips: o.ips, owner: o.owner, desired: o.desired, state: o.state, privileged: o.privileged,
+		service: o.service, selected: o.selected, tooLarge: "the objects of its namespace do not fit in the memory of trivet's servers",
+	}
+	if p := o.pod; p != nil {
+		s.pod = &commandv1.Pod{Name: p.Name, Uid: p.Uid, Ip: p.Ip, Ips: p.Ips, Node: p.Node, HostNetwork: p.HostNetwork, Phase: p.Phase}
+	}
+	if len(o.endpoints) > 0 {
+		s.endpoints = make([]netip.Addr, 1)
+	}
+	return s
+}
+
+func errOverflow(namespace string) error {
+	return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "the objects of namespace %q do not fit in the memory of trivet's servers", namespace).
+		WithHint("delete large or unused objects there and wait five minutes, or raise the chart's value server.resources.limits.memory")
 }
 
 func errAssemblyTooLarge(w id) error {

@@ -11,10 +11,11 @@ import (
 	"google.golang.org/grpc/codes"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/tools/cache"
 
+	"trivet/cluster/kubernetes/feed"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 )
@@ -23,10 +24,16 @@ const bySubject = "subject"
 
 // bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
 type bindings struct {
-	roles, clusterRoles, local, clusterWide cache.Indexer
+	roles, clusterRoles, local, clusterWide *store
 
-	informers  []cache.Controller
 	generation atomic.Uint64 // counts changes
+}
+
+// A store has the entries of one resource. Its methods cannot fail for an *entry.
+type store struct {
+	cache.Indexer
+	resource string
+	synced   atomic.Bool
 }
 
 // An entry is a role or a binding, reduced to the fields in use.
@@ -40,39 +47,59 @@ type entry struct {
 	subjects []rbacv1.Subject
 }
 
-func newBindings(client *kube.Client) *bindings {
-	b := new(bindings)
-	changed := func(any) { b.generation.Add(1) }
-	watch := func(resource string, obj runtime.Object) cache.Indexer {
-		store, informer := cache.NewInformerWithOptions(cache.InformerOptions{
-			ListerWatcher: cache.NewListWatchFromClient(client.REST(kube.ClusterRoles), resource, "", fields.Everything()),
-			ObjectType:    obj, Transform: toEntry, Indexers: cache.Indexers{bySubject: subjectKeys},
-			Handler: cache.ResourceEventHandlerFuncs{AddFunc: changed, DeleteFunc: changed, UpdateFunc: func(_, obj any) { changed(obj) }},
-		})
-		b.informers = append(b.informers, informer)
-		return store.(cache.Indexer)
+func newBindings() *bindings {
+	newStore := func(resource string) *store {
+		return &store{Indexer: cache.NewIndexer(cache.MetaNamespaceKeyFunc, cache.Indexers{bySubject: subjectKeys}), resource: resource}
 	}
-	b.roles, b.clusterRoles = watch("roles", &rbacv1.Role{}), watch("clusterroles", &rbacv1.ClusterRole{})
-	b.local, b.clusterWide = watch("rolebindings", &rbacv1.RoleBinding{}), watch("clusterrolebindings", &rbacv1.ClusterRoleBinding{})
-	return b
+	return &bindings{roles: newStore("roles"), clusterRoles: newStore("clusterroles"), local: newStore("rolebindings"), clusterWide: newStore("clusterrolebindings")}
 }
 
-func toEntry(obj any) (any, error) {
-	var e entry
+func (b *bindings) stores() []*store {
+	return []*store{b.roles, b.clusterRoles, b.local, b.clusterWide}
+}
+
+// newFeed returns the feed that fills s. An entry that it leaves out only grants less.
+func (b *bindings) newFeed(s *store) feed.Feed[entry] {
+	return feed.Feed[entry]{
+		Resource: rbacv1.SchemeGroupVersion.WithResource(s.resource),
+		Trim: func(obj runtime.Object) (*entry, int) {
+			e := toEntry(obj)
+			return e, 1 + len(e.subjects)
+		},
+		Update: func(name types.NamespacedName, e *entry) {
+			defer b.generation.Add(1)
+			if e == nil {
+				_ = s.Delete(&entry{ObjectMeta: metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}})
+				return
+			}
+			_ = s.Update(e)
+		},
+		Replace: func(entries []*entry) {
+			defer b.generation.Add(1)
+			items := make([]any, len(entries))
+			for i, e := range entries {
+				items[i] = e
+			}
+			_ = s.Replace(items, "")
+			s.synced.Store(true)
+		},
+	}
+}
+
+func toEntry(obj runtime.Object) *entry {
+	m := obj.(metav1.Object)
+	e := entry{ObjectMeta: metav1.ObjectMeta{Namespace: m.GetNamespace(), Name: m.GetName()}}
 	var rules []rbacv1.PolicyRule
 	switch o := obj.(type) {
 	case *rbacv1.Role:
-		e, rules = entry{ObjectMeta: o.ObjectMeta}, o.Rules
+		rules = o.Rules
 	case *rbacv1.ClusterRole:
-		e, rules = entry{ObjectMeta: o.ObjectMeta}, o.Rules
+		rules = o.Rules
 	case *rbacv1.RoleBinding:
-		e = entry{ObjectMeta: o.ObjectMeta, role: o.RoleRef, subjects: o.Subjects}
+		e.role, e.subjects = o.RoleRef, o.Subjects
 	case *rbacv1.ClusterRoleBinding:
-		e = entry{ObjectMeta: o.ObjectMeta, role: o.RoleRef, subjects: o.Subjects}
-	default:
-		return obj, nil
+		e.role, e.subjects = o.RoleRef, o.Subjects
 	}
-	e.Labels, e.Annotations, e.ManagedFields = nil, nil, nil
 	use := kube.RoleRule("")
 	e.usesRole = slices.ContainsFunc(rules, func(r rbacv1.PolicyRule) bool {
 		return covers(r.APIGroups, use.Group) && covers(r.Resources, use.Resource) && covers(r.Verbs, use.Verb)
@@ -87,7 +114,7 @@ func toEntry(obj any) (any, error) {
 			}
 		}
 	}
-	return &e, nil
+	return &e
 }
 
 func covers(list []string, item string) bool {
@@ -106,10 +133,10 @@ func subjectKeys(obj any) (keys []string, _ error) {
 }
 
 // Run watches roles and bindings until ctx is done.
-func (r *Reviewer) Run(ctx context.Context) {
+func (r *Reviewer) Run(ctx context.Context, feeds *feed.Client) {
 	var wg sync.WaitGroup
-	for _, informer := range r.bindings.informers {
-		wg.Go(func() { informer.RunWithContext(ctx) })
+	for _, s := range r.bindings.stores() {
+		wg.Go(func() { r.bindings.newFeed(s).Run(ctx, feeds) })
 	}
 	wg.Wait()
 }
@@ -130,8 +157,8 @@ func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []strin
 	}
 	var rules []kube.Rule
 	for _, subject := range subjects {
-		for _, store := range []cache.Indexer{r.bindings.local, r.bindings.clusterWide} {
-			found, err := store.ByIndex(bySubject, subject)
+		for _, s := range []*store{r.bindings.local, r.bindings.clusterWide} {
+			found, err := s.ByIndex(bySubject, subject)
 			if err != nil {
 				return nil, err
 			}
@@ -161,16 +188,16 @@ func (b *bindings) awaitSync(ctx context.Context) error {
 }
 
 func (b *bindings) hasSynced() bool {
-	return !slices.ContainsFunc(b.informers, func(c cache.Controller) bool { return !c.HasSynced() })
+	return !slices.ContainsFunc(b.stores(), func(s *store) bool { return !s.synced.Load() })
 }
 
 // findRole returns the role of binding, or nil if it does not exist.
 func (b *bindings) findRole(binding *entry) *entry {
-	store, key := b.clusterRoles, binding.role.Name
+	roles, key := b.clusterRoles, binding.role.Name
 	if binding.role.Kind == "Role" {
-		store, key = b.roles, binding.Namespace+"/"+key
+		roles, key = b.roles, binding.Namespace+"/"+key
 	}
-	obj, _, _ := store.GetByKey(key) // an informer's store cannot fail
+	obj, _, _ := roles.GetByKey(key)
 	role, _ := obj.(*entry)
 	return role
 }

@@ -8,21 +8,15 @@ import (
 	"github.com/google/go-cmp/cmp"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/rest"
-	"k8s.io/client-go/tools/cache"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/internal/kube"
 )
 
 func TestOnlyGranteesMayLogIn(t *testing.T) {
-	client, err := kube.NewClient(&rest.Config{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := newBindings(client)
-	add := func(store cache.Indexer, obj any) {
-		e, _ := toEntry(obj)
-		if err := store.Add(e); err != nil {
+	b := newBindings()
+	add := func(s *store, obj runtime.Object) {
+		if err := s.Add(toEntry(obj)); err != nil {
 			t.Fatal(err)
 		}
 	}

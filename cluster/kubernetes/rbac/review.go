@@ -78,7 +78,7 @@ type decision struct {
 // New returns a Reviewer. Candidates requires a concurrent call to Run.
 func New(client *kube.Client) *Reviewer {
 	return &Reviewer{
-		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(client), rates: lru.New(maxTenants),
+		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(), rates: lru.New(maxTenants),
 		requests: newLane(maxUserReviews), rechecks: newLane(math.MaxInt), nodeRechecks: newLane(maxUserReviews),
 	}
 }

@@ -20,9 +20,6 @@ kubernetes:
   namespace: {{ .Release.Namespace | quote }}
   clusterName: {{ .Values.clusterName | quote }}
   ephemeral: {{ not .Values.server.storage.enabled }}
-  {{- with .Values.podEgress }}
-  podEgress: {{ toJson . }}
-  {{- end }}
 {{- if or .Values.telepresence.namespaces .Values.tricorder.enabled }}
 {{- $sidecars := and .Values.telepresence.namespaces .Values.telepresence.sidecarAgents }}
 compat:

@@ -1,0 +1,153 @@
+package feed
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/runtime/protoimpl"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+)
+
+// A budget divides memory between namespaces. Sizes are in bytes.
+type budget struct {
+	mu   sync.Mutex
+	free int64 // guarded by mu
+	// By namespace, used is the size of the objects that are kept, and missing that of the
+	// refused ones. Neither has zero entries. Guarded by mu.
+	used, missing map[string]int64
+}
+
+func newBudget(total int64) *budget {
+	return &budget{free: total, used: make(map[string]int64), missing: make(map[string]int64)}
+}
+
+// fitsLocked reports whether a namespace may grow by n bytes.
+func (b *budget) fitsLocked(namespace string, n int64) bool {
+	return namespace == "" || b.used[namespace]+n <= b.free-n
+}
+
+// addLocked records a charge, or with sign -1 takes it back.
+func (b *budget) addLocked(namespace string, c charge, sign int64) {
+	sums := b.missing
+	if c.kept {
+		sums = b.used
+		b.free -= sign * c.size
+	}
+	sums[namespace] += sign * c.size
+	if sums[namespace] == 0 {
+		delete(sums, namespace)
+	}
+}
+
+func (b *budget) listOverflowing() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Sorted(maps.Keys(b.missing))
+}
+
+// An account has the charges of one feed's objects. The budget's lock guards it.
+type account struct {
+	budget  *budget
+	charges map[types.NamespacedName]charge
+}
+
+type charge struct {
+	size int64
+	kept bool
+}
+
+func (b *budget) open() *account {
+	return &account{budget: b, charges: make(map[types.NamespacedName]charge)}
+}
+
+// charge replaces an object's charge and reports whether the object may be kept.
+func (a *account) charge(name types.NamespacedName, size int64) bool {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	old := a.charges[name]
+	// A namespace keeps what it has when others take the memory that was free.
+	hasGrown := !old.kept || size > old.size
+	b.addLocked(name.Namespace, old, -1)
+	c := charge{size: size, kept: !hasGrown || b.fitsLocked(name.Namespace, size)}
+	b.addLocked(name.Namespace, c, 1)
+	a.charges[name] = c
+	return c.kept
+}
+
+func (a *account) release(name types.NamespacedName) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.releaseLocked(name)
+}
+
+func (a *account) releaseLocked(name types.NamespacedName) {
+	a.budget.addLocked(name.Namespace, a.charges[name], -1)
+	delete(a.charges, name)
+}
+
+// keepOnly releases the objects that are not among names.
+func (a *account) keepOnly(names sets.Set[types.NamespacedName]) {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	for name := range a.charges {
+		if !names.Has(name) {
+			a.releaseLocked(name)
+		}
+	}
+}
+
+// canRestore reports whether a refused object's namespace now has room for all that it misses.
+func (a *account) canRestore() bool {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for name, c := range a.charges {
+		if !c.kept && b.fitsLocked(name.Namespace, b.missing[name.Namespace]) {
+			return true
+		}
+	}
+	return false
+}
+
+// sizeOf estimates the memory of what o points to. A part counts once for each reference to it,
+// so o must have no cycles.
+func sizeOf(o any) int64 { return indirectSize(reflect.ValueOf(o)) }
+
+// indirectSize returns the bytes that v refers to, without those of v itself.
+func indirectSize(v reflect.Value) (n int64) {
+	switch v.Kind() {
+	case reflect.String:
+		return int64(v.Len())
+	case reflect.Pointer, reflect.Interface:
+		if !v.IsNil() {
+			return int64(v.Elem().Type().Size()) + indirectSize(v.Elem())
+		}
+	case reflect.Slice:
+		n = int64(v.Cap()) * int64(v.Type().Elem().Size())
+		for i := 0; i < v.Len() && v.Type().Elem().Kind() != reflect.Uint8; i++ {
+			n += indirectSize(v.Index(i))
+		}
+	case reflect.Map:
+		// A map is between half full and full.
+		n = 2 * int64(v.Len()) * int64(v.Type().Key().Size()+v.Type().Elem().Size())
+		for entry := v.MapRange(); entry.Next(); {
+			n += indirectSize(entry.Key()) + indirectSize(entry.Value())
+		}
+	case reflect.Struct:
+		if v.Type() == messageState {
+			return 0
+		}
+		for i := range v.NumField() {
+			n += indirectSize(v.Field(i))
+		}
+	default:
+	}
+	return n
+}
+
+// messageState is the field by which a protobuf message refers to the description of its type.
+var messageState = reflect.TypeFor[protoimpl.MessageState]()

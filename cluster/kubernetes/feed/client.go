@@ -1,0 +1,67 @@
+package feed
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/tools/cache"
+
+	"trivet/internal/kube"
+)
+
+// maxPageBytes bounds a list response. It exceeds etcd's limit for one object, 1.5 MiB.
+const maxPageBytes = 4 << 20
+
+// A Client is what the feeds of one process share. It is safe for concurrent use.
+type Client struct {
+	typed   *kube.Client
+	dynamic *dynamic.DynamicClient
+	budget  *budget
+}
+
+// NewClient returns a Client whose feeds together keep about memory bytes of objects, and
+// a stub for each of the others. A feed that lists again briefly holds its objects twice.
+func NewClient(client *kube.Client, memory int64) (*Client, error) {
+	config := client.Config()
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return pageLimiter{next} })
+	typed, err := kube.NewClient(config)
+	if err != nil {
+		return nil, err
+	}
+	untyped, err := dynamic.NewForConfigAndClient(config, typed.HTTP())
+	if err != nil {
+		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
+	}
+	return &Client{typed: typed, dynamic: untyped, budget: newBudget(memory)}, nil
+}
+
+// ListWatch returns the API of a resource in a namespace, or in all if that is empty. A list
+// that is larger than a page fails with an [http.MaxBytesError].
+func (c *Client) ListWatch(r kube.Resource, namespace string) *cache.ListWatch {
+	if client := c.typed.REST(r); client != nil {
+		return cache.NewFilteredListWatchFromClient(client, r.Resource, namespace, func(*metav1.ListOptions) {})
+	}
+	client := c.dynamic.Resource(r).Namespace(namespace)
+	return &cache.ListWatch{
+		ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return client.List(ctx, o) },
+		WatchFuncWithContext: client.Watch,
+	}
+}
+
+// Overflowing returns the sorted namespaces of which some objects are stubs.
+func (c *Client) Overflowing() []string { return c.budget.listOverflowing() }
+
+// pageLimiter bounds every response except that of a watch, which is decoded object by object.
+type pageLimiter struct{ next http.RoundTripper }
+
+func (l pageLimiter) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := l.next.RoundTrip(req)
+	if err == nil && !req.URL.Query().Has("watch") {
+		resp.Body = http.MaxBytesReader(nil, resp.Body, maxPageBytes)
+	}
+	return resp, err
+}

@@ -1,0 +1,171 @@
+package feed
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
+
+	"trivet/internal/kube"
+	"trivet/test/kit/wait"
+)
+
+// fakeAPI serves ConfigMaps in pages, and their deletions to a watch.
+type fakeAPI struct {
+	deleted chan corev1.ConfigMap
+
+	mu      sync.Mutex
+	objects []corev1.ConfigMap
+}
+
+func (a *fakeAPI) add(namespace string, count, size int) {
+	for i := range count {
+		a.objects = append(a.objects, corev1.ConfigMap{
+			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "ConfigMap"},
+			ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: strconv.Itoa(i)},
+			Data:       map[string]string{"text": strings.Repeat("x", size)},
+		})
+	}
+}
+
+func (a *fakeAPI) deleteFirst(n int) {
+	a.mu.Lock()
+	gone := a.objects[:n]
+	a.objects = a.objects[n:]
+	a.mu.Unlock()
+	for _, o := range gone {
+		o.Data = nil
+		a.deleted <- o
+	}
+}
+
+func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	for r.FormValue("watch") != "" {
+		w.(http.Flusher).Flush()
+		select {
+		case o := <-a.deleted:
+			_ = json.NewEncoder(w).Encode(map[string]any{"type": "DELETED", "object": o})
+		case <-r.Context().Done():
+			return
+		}
+	}
+	from, _ := strconv.Atoi(r.FormValue("continue"))
+	limit, _ := strconv.Atoi(r.FormValue("limit"))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	page := corev1.ConfigMapList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "ConfigMapList"}, Items: a.objects[from:min(from+limit, len(a.objects))]}
+	if from+limit < len(a.objects) {
+		page.Continue = strconv.Itoa(from + limit)
+	}
+	_ = json.NewEncoder(w).Encode(page)
+}
+
+type kept struct {
+	name types.NamespacedName
+	text string // empty in a stub
+}
+
+// TestFloodCostsOnlyItsNamespace lists more large objects than fit in a page or in memory.
+func TestFloodCostsOnlyItsNamespace(t *testing.T) {
+	restoreInterval = 10 * time.Millisecond
+	api := &fakeAPI{deleted: make(chan corev1.ConfigMap)}
+	api.add("flood", 12, 500<<10)
+	api.add("shop", 100, 1<<10)
+	server := httptest.NewServer(api)
+	t.Cleanup(server.Close)
+	typed, err := kube.NewClient(&rest.Config{Host: server.URL})
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := NewClient(typed, 4<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.ListWatch(kube.ConfigMaps, "").ListWithContext(t.Context(), metav1.ListOptions{Limit: maxPageObjects}); err == nil {
+		t.Error("a page of 6 MiB was read")
+	}
+
+	var mu sync.Mutex
+	objects := make(map[types.NamespacedName]*kept)
+	f := Feed[kept]{
+		Resource: kube.ConfigMaps,
+		Trim:     func(o runtime.Object) (*kept, int) { return &kept{nameOf(o), o.(*corev1.ConfigMap).Data["text"]}, 0 },
+		Stub:     func(o *kept) *kept { return &kept{name: o.name} },
+		Update: func(name types.NamespacedName, _ *kept) {
+			mu.Lock()
+			defer mu.Unlock()
+			delete(objects, name)
+		},
+		Replace: func(all []*kept) {
+			mu.Lock()
+			defer mu.Unlock()
+			clear(objects)
+			for _, o := range all {
+				objects[o.name] = o
+			}
+		},
+	}
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() { f.Run(t.Context(), client) })
+	await := func(want map[string]int, overflowing ...string) {
+		t.Helper()
+		wait.For(t, time.Minute, "the objects are as expected", func() error {
+			mu.Lock()
+			defer mu.Unlock()
+			got := make(map[string]int)
+			for name, o := range objects {
+				if o.text == "" {
+					name.Namespace += " stub"
+				}
+				got[name.Namespace]++
+			}
+			if !maps.Equal(got, want) || !slices.Equal(client.Overflowing(), overflowing) {
+				return fmt.Errorf("got %v with %v overflowing, want %v with %v", got, client.Overflowing(), want, overflowing)
+			}
+			return nil
+		})
+	}
+	await(map[string]int{"flood": 4, "flood stub": 8, "shop": 100}, "flood")
+	api.deleteFirst(9)
+	await(map[string]int{"flood": 3, "shop": 100})
+}
+
+func TestNamespaceKeepsWhatItHas(t *testing.T) {
+	a := newBudget(1000).open()
+	for i, step := range []struct {
+		namespace, name string
+		size            int64
+		want            bool
+	}{
+		{"shop", "a", 400, true},
+		{"flood", "a", 301, false},
+		{"flood", "a", 300, true},
+		{"shop", "a", 400, true}, // although only 300 are free
+		{"shop", "b", 1, false},
+		{"small", "a", 100, true},
+		{"", "node", 500, true},
+	} {
+		if got := a.charge(types.NamespacedName{Namespace: step.namespace, Name: step.name}, step.size); got != step.want {
+			t.Errorf("step %d: charge() = %t, want %t", i, got, step.want)
+		}
+	}
+	a.keepOnly(nil)
+	if b := a.budget; b.free != 1000 || len(b.used)+len(b.missing) != 0 {
+		t.Errorf("without objects: free %d, used %v, missing %v", b.free, b.used, b.missing)
+	}
+}
