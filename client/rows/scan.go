@@ -161,7 +161,7 @@ func filterNodes(nodes []*node, conditions []Condition) (_ []*node, rest []Condi
 }
 
 func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out chan<- Batch) error {
-	t := s.tables[n.index][req.Module]
+	t, previous := s.tables[n.index][req.Module], s.previous[tableID{n.name, req.Module}]
 	s.log.addState(n.name, req.Module, t.GetState())
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -169,7 +169,8 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 	defer silence.Stop()
 	stream, err := n.api.Scan(ctx, &rowv1.ScanRequest{
 		Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
-		Top: req.Top, EndRow: proto.Uint64(t.GetEndRow()), Packed: true, AllowMissing: true,
+		FirstRow: previous.GetEndRow(), FirstToken: previous.GetEndToken(), EndRow: proto.Uint64(t.GetEndRow()),
+		Top: req.Top, Packed: true, AllowMissing: true,
 	}, grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)

@@ -5,16 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	modulev1 "trivet/proto/trivet/module/v1"
+	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
@@ -25,11 +28,13 @@ const maxNamedFailures = 5
 // Its scans never see later rows. It does not delay retention; rows that are evicted
 // meanwhile are reported as gaps. A Snapshot is safe for concurrent use.
 type Snapshot struct {
-	scope   Scope
-	nodes   []*node
-	tables  []map[string]table          // by node index and module
-	modules map[string]*modulev1.Module // nil if unknown
-	log     warningLog
+	reader   *Reader
+	scope    Scope
+	previous map[tableID]table // each table as of the last Advance; scans begin at its end
+	nodes    []*node
+	tables   []map[string]table          // by node index and module
+	modules  map[string]*modulev1.Module // nil if unknown
+	log      warningLog
 
 	mu       sync.Mutex
 	failures map[*node]error // guarded by mu
@@ -39,24 +44,78 @@ type Snapshot struct {
 type table struct {
 	*rowv1.Table
 	columns Columns
+	// clockOffset is how far the node's clock was ahead of the local one.
+	clockOffset time.Duration
 }
+
+type tableID struct{ node, module string }
 
 // Snapshot asks the nodes for their tables. A node that fails affects only the scans
 // that need it. The caller must close the snapshot.
 func (r *Reader) Snapshot(ctx context.Context, scope Scope) (*Snapshot, error) {
-	listed, err := r.listNodes(ctx)
-	if err != nil {
+	s := &Snapshot{reader: r, scope: scope, previous: make(map[tableID]table)}
+	if err := s.describeNodes(ctx); err != nil {
+		s.Close()
 		return nil, err
 	}
-	s := &Snapshot{scope: scope, tables: make([]map[string]table, len(listed)), failures: make(map[*node]error)}
-	s.modules, err = r.listModules(ctx)
-	if err != nil {
-		return nil, err
+	return s, nil
+}
+
+// Advance replaces the snapshot's rows with those that the nodes have stored since, over
+// the same connections. A node that was unreachable catches up. If a scan has failed or
+// a node has lost its store, the snapshot holds all rows again and continued is false.
+//
+// No stream may be open, and no other call in progress. After an error, the snapshot can
+// only be closed.
+func (s *Snapshot) Advance(ctx context.Context) (continued bool, err error) {
+	continued = true
+	for _, n := range s.nodes {
+		described := s.tables[n.index] != nil
+		if described && s.failures[n] != nil {
+			continued = false // some of its rows may have been delivered
+		}
 	}
-	s.nodes, err = r.dial(ctx, listed)
-	if err != nil {
-		return nil, err
+	for id, t := range s.readableTables() {
+		s.previous[id] = t
 	}
+	if err := s.describeNodes(ctx); err != nil {
+		return false, err
+	}
+	for id, t := range s.readableTables() {
+		continued = continued && t.GetEndRow() >= s.previous[id].GetEndRow()
+	}
+	if !continued {
+		clear(s.previous)
+	}
+	return continued, nil
+}
+
+func (s *Snapshot) readableTables() iter.Seq2[tableID, table] {
+	return func(yield func(tableID, table) bool) {
+		for _, n := range s.nodes {
+			for module, t := range s.tables[n.index] {
+				if t.GetError() == "" && !yield(tableID{n.name, module}, t) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// describeNodes connects to the current nodes and replaces what is known about them.
+func (s *Snapshot) describeNodes(ctx context.Context) error {
+	listed, err := s.reader.listNodes(ctx)
+	if err != nil {
+		return err
+	}
+	s.modules, err = s.reader.listModules(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.connect(ctx, listed); err != nil {
+		return err
+	}
+	s.tables, s.failures, s.log = make([]map[string]table, len(s.nodes)), make(map[*node]error), warningLog{}
 	forEach(s.nodes, maxCalls, func(n *node) {
 		var err error
 		s.tables[n.index], err = n.describe(ctx)
@@ -65,10 +124,33 @@ func (r *Reader) Snapshot(ctx context.Context, scope Scope) (*Snapshot, error) {
 		}
 	})
 	if _, failures := s.selectNodes(s.nodes, ""); len(failures) == len(s.nodes) {
-		s.Close()
-		return nil, cmp.Or(context.Cause(ctx), noAnswer(failures))
+		return cmp.Or(context.Cause(ctx), noAnswer(failures))
 	}
-	return s, nil
+	return nil
+}
+
+// connect makes s.nodes match listed. It keeps the connections that it has.
+func (s *Snapshot) connect(ctx context.Context, listed []*operatorv1.Node) error {
+	open := make(map[string]*node)
+	for _, n := range s.nodes {
+		open[n.name] = n
+	}
+	added, err := s.reader.dial(ctx, slices.DeleteFunc(slices.Clone(listed), func(n *operatorv1.Node) bool { return open[n.GetName()] != nil }))
+	if err != nil {
+		return err
+	}
+	for _, n := range added {
+		open[n.name] = n
+	}
+	s.nodes = nil
+	for i, l := range listed {
+		n := open[l.GetName()]
+		delete(open, n.name)
+		n.index, n.connected = i, l.GetConnected()
+		s.nodes = append(s.nodes, n)
+	}
+	closeAll(slices.Collect(maps.Values(open)))
+	return nil
 }
 
 // describe returns the node's tables by module.
@@ -79,13 +161,14 @@ func (n *node) describe(ctx context.Context) (map[string]table, error) {
 	if err != nil {
 		return nil, err
 	}
+	offset := time.Until(resp.GetTime().AsTime())
 	tables := make(map[string]table)
 	for _, t := range resp.GetTables() {
 		columns, err := rowproto.DecodeColumns(t.GetColumns())
 		if err != nil {
 			return nil, malformed(err)
 		}
-		tables[t.GetModule()] = table{t, columns}
+		tables[t.GetModule()] = table{t, columns, offset}
 	}
 	return tables, nil
 }
@@ -126,6 +209,36 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 			WithHint("run 'trivet module status %s' to see where it runs", module)
 	}
 	return nil, moduleNotFound(module)
+}
+
+// A Source describes a module on one node.
+type Source struct {
+	Node    string
+	Running bool
+	// Start is the time from which the node has rows, apart from gaps. It is zero if the
+	// module has never run there.
+	Start time.Time
+	// ClockOffset is how far the node's clock is ahead of the local one. The time that
+	// the node's response took to arrive makes it too small.
+	ClockOffset time.Duration
+}
+
+// Sources describes a module on each node that has answered, sorted by node name. A node
+// that does not know the module has only its name set.
+func (s *Snapshot) Sources(module string) []Source {
+	var sources []Source
+	for _, n := range s.nodes {
+		if s.tables[n.index] == nil {
+			continue
+		}
+		t := s.tables[n.index][module]
+		source := Source{Node: n.name, Running: t.GetState().GetRunning(), ClockOffset: t.clockOffset}
+		if start := t.GetStartTime(); start != nil {
+			source.Start = start.AsTime()
+		}
+		sources = append(sources, source)
+	}
+	return sources
 }
 
 // Warnings returns the warnings about all scans so far, sorted by module and node.

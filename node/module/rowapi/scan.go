@@ -83,7 +83,7 @@ func (s *scan) run(ctx context.Context) error {
 		filter = rowfilter.New(conditions, columns.Names())
 	}
 	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
-	s.bounds.EndRow = math.MaxInt64
+	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
 	if s.req.EndRow != nil {
 		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
@@ -72,7 +73,7 @@ func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
 
 // Describe lists the stored modules. An unreadable table does not hide the others.
 func (s *Service) Describe(context.Context, *rowv1.DescribeRequest) (*rowv1.DescribeResponse, error) {
-	resp := new(rowv1.DescribeResponse)
+	resp := &rowv1.DescribeResponse{Time: timestamppb.Now()}
 	for _, module := range s.cfg.Store.Modules() {
 		// Read the bounds first, so that the columns cover all rows within them.
 		_, end, boundsErr := s.cfg.Store.Bounds(module)
@@ -80,10 +81,14 @@ func (s *Service) Describe(context.Context, *rowv1.DescribeRequest) (*rowv1.Desc
 		if errs.Code(err) == codes.NotFound {
 			continue
 		}
-		resp.Tables = append(resp.Tables, &rowv1.Table{
+		table := &rowv1.Table{
 			Module: module, Columns: rowproto.EncodeColumns(columns), EndRow: end,
 			State: omitCounters(s.readStatus(module).GetState()), Error: errorText(cmp.Or(boundsErr, err)),
-		})
+		}
+		if start := s.cfg.Store.Start(module); !start.IsZero() {
+			table.StartTime = timestamppb.New(start)
+		}
+		resp.Tables = append(resp.Tables, table)
 	}
 	return resp, nil
 }

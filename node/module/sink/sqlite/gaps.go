@@ -47,6 +47,8 @@ type Gap struct {
 type history struct {
 	Owner owner `json:"owner"`
 	Gaps  []Gap `json:"gaps"` // ordered by From
+	// Started is when the module first ran.
+	Started time.Time `json:"started"`
 	// Alive is the last time at which the module was known to run, and StopCause
 	// explains why it has not run since. A running module saves CauseCrash.
 	Alive     time.Time `json:"alive"`
@@ -110,10 +112,28 @@ func (s *Store) RecordStart(module string) {
 	t.update(func() {
 		if t.history.StopCause != "" {
 			t.history.add(t.history.downtime())
+		} else {
+			t.history.Started = time.Now()
 		}
 		t.running, t.history.StopCause = true, CauseCrash
 	})
 	t.flush()
+}
+
+// Start returns the time from which a module's rows are complete apart from the gaps:
+// when it first ran, or the age limit. It is zero if the module has never run.
+func (s *Store) Start(module string) time.Time {
+	t := s.table(module)
+	if t == nil {
+		return time.Time{}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	limit := time.Now().Add(-s.opts.Age)
+	if started := t.history.Started; started.IsZero() || started.After(limit) {
+		return started
+	}
+	return limit
 }
 
 // RecordStop records that a module stopped capturing events at the given time.

@@ -295,6 +295,7 @@ func (t *table) load() error {
 	t.index, t.size = saved.Index, size
 	t.history.add(saved.History.Gaps...)
 	t.history.Owner = cmp.Or(saved.History.Owner, t.history.Owner)
+	t.history.Started = cmp.Or(saved.History.Started, t.history.Started)
 	if t.history.Alive.IsZero() {
 		t.history.Alive, t.history.StopCause = saved.History.Alive, saved.History.StopCause
 	}

@@ -862,7 +862,9 @@ func (*DescribeRequest) Descriptor() ([]byte, []int) {
 type DescribeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's modules, sorted by name.
-	Tables        []*Table `protobuf:"bytes,1,rep,name=tables,proto3" json:"tables,omitempty"`
+	Tables []*Table `protobuf:"bytes,1,rep,name=tables,proto3" json:"tables,omitempty"`
+	// The node's clock, which dates its rows.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -904,6 +906,13 @@ func (x *DescribeResponse) GetTables() []*Table {
 	return nil
 }
 
+func (x *DescribeResponse) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 // Table describes the stored rows of a module.
 type Table struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -919,7 +928,10 @@ type Table struct {
 	// The reason why the rows cannot be read, if any.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// For an observer, an opaque form of end_row. It lasts until the node restarts.
-	EndToken      []byte `protobuf:"bytes,6,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
+	EndToken []byte `protobuf:"bytes,6,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
+	// When the module first ran on the node, or the age limit of rows if that is later.
+	// Gaps describe the time since. It is unset if the module has never run.
+	StartTime     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -996,6 +1008,13 @@ func (x *Table) GetEndToken() []byte {
 	return nil
 }
 
+func (x *Table) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
 // ScanRequest selects stored rows. It is limited to 256 KiB.
 type ScanRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1018,7 +1037,12 @@ type ScanRequest struct {
 	// Restricts the matching rows to those that sort first.
 	Top *Top `protobuf:"bytes,7,opt,name=top,proto3" json:"top,omitempty"`
 	// Replaces end_row for an observer. Pass Table.end_token.
-	EndToken      []byte `protobuf:"bytes,8,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
+	EndToken []byte `protobuf:"bytes,8,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
+	// Excludes the rows before this ID, which must be an earlier Table.end_row. It is
+	// ignored for an observer.
+	FirstRow uint64 `protobuf:"varint,9,opt,name=first_row,json=firstRow,proto3" json:"first_row,omitempty"`
+	// Replaces first_row for an observer. Pass an earlier Table.end_token.
+	FirstToken    []byte `protobuf:"bytes,10,opt,name=first_token,json=firstToken,proto3" json:"first_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1105,6 +1129,20 @@ func (x *ScanRequest) GetTop() *Top {
 func (x *ScanRequest) GetEndToken() []byte {
 	if x != nil {
 		return x.EndToken
+	}
+	return nil
+}
+
+func (x *ScanRequest) GetFirstRow() uint64 {
+	if x != nil {
+		return x.FirstRow
+	}
+	return 0
+}
+
+func (x *ScanRequest) GetFirstToken() []byte {
+	if x != nil {
+		return x.FirstToken
 	}
 	return nil
 }
@@ -1637,16 +1675,19 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x0eevents_dropped\x18\x03 \x01(\x04R\reventsDropped\x12#\n" +
 	"\revents_failed\x18\x04 \x01(\x04R\feventsFailed\x120\n" +
 	"\x05state\x18\x05 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\"\x11\n" +
-	"\x0fDescribeRequest\"@\n" +
+	"\x0fDescribeRequest\"p\n" +
 	"\x10DescribeResponse\x12,\n" +
-	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\"\xce\x01\n" +
+	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x89\x02\n" +
 	"\x05Table\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x17\n" +
 	"\aend_row\x18\x03 \x01(\x04R\x06endRow\x120\n" +
 	"\x05state\x18\x04 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1b\n" +
-	"\tend_token\x18\x06 \x01(\fR\bendToken\"\xa3\x02\n" +
+	"\tend_token\x18\x06 \x01(\fR\bendToken\x129\n" +
+	"\n" +
+	"start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\"\xe1\x02\n" +
 	"\vScanRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
@@ -1657,7 +1698,11 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\rallow_missing\x18\x05 \x01(\bR\fallowMissing\x12\x1c\n" +
 	"\aend_row\x18\x06 \x01(\x04H\x00R\x06endRow\x88\x01\x01\x12$\n" +
 	"\x03top\x18\a \x01(\v2\x12.trivet.row.v1.TopR\x03top\x12\x1b\n" +
-	"\tend_token\x18\b \x01(\fR\bendTokenB\n" +
+	"\tend_token\x18\b \x01(\fR\bendToken\x12\x1b\n" +
+	"\tfirst_row\x18\t \x01(\x04R\bfirstRow\x12\x1f\n" +
+	"\vfirst_token\x18\n" +
+	" \x01(\fR\n" +
+	"firstTokenB\n" +
 	"\n" +
 	"\b_end_row\"Q\n" +
 	"\x03Top\x12\x16\n" +
@@ -1743,20 +1788,22 @@ var file_trivet_row_v1_row_proto_depIdxs = []int32{
 	3,  // 6: trivet.row.v1.WatchResponse.block:type_name -> trivet.row.v1.Block
 	5,  // 7: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
 	11, // 8: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
-	0,  // 9: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
-	5,  // 10: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
-	4,  // 11: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
-	13, // 12: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
-	3,  // 13: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
-	15, // 14: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
-	21, // 15: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
-	21, // 16: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
-	5,  // 17: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	21, // 9: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
+	0,  // 10: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
+	5,  // 11: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
+	21, // 12: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
+	4,  // 13: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
+	13, // 14: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
+	3,  // 15: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
+	15, // 16: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
+	21, // 17: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
+	21, // 18: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
+	5,  // 19: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_trivet_row_v1_row_proto_init() }
