@@ -1,0 +1,12 @@
+// Package requeststats computes rates, errors and latencies from the rows of the built-in
+// module requests.
+//
+// [Read] returns one [Report]. A [View] returns a series of them, and reads each row once.
+//
+// A request belongs to the time at which it began, and counts as often as its row's weight.
+// Memory does not depend on the number of rows. Where there are too many routes, peers or
+// pods, those with the least traffic and the fewest failures are combined under [Other].
+//
+// Text in a report comes from the network. It is valid UTF-8 of bounded length, but can
+// hold control characters and markup.
+package requeststats

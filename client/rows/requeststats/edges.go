@@ -1,0 +1,100 @@
+package requeststats
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+type pair struct{ from, to Endpoint }
+
+// A link holds what both ends of a pair have recorded.
+type link struct {
+	sides
+	protocols []string
+}
+
+// buildEdges joins the flows of clients and servers.
+func buildEdges(flows *table, period time.Duration) []Edge {
+	links := make(map[pair]*link)
+	for k, c := range flows.cells {
+		p := pair{k.self, k.peer}
+		if k.served {
+			p = pair{k.peer, k.self}
+		}
+		l := ensure(links, p)
+		l.side(k.served).merge(c)
+		l.protocols = append(l.protocols, k.protocol)
+	}
+	pairs := slices.SortedFunc(maps.Keys(links), func(a, b pair) int { return cmp.Or(a.from.compare(b.from), a.to.compare(b.to)) })
+	joinLoopback(links, pairs)
+	dropBehindServices(links, pairs)
+	edges := []Edge{}
+	for _, p := range pairs {
+		if l := links[p]; l != nil {
+			slices.Sort(l.protocols)
+			edges = append(edges, Edge{From: p.from, To: p.to, Protocols: slices.Compact(l.protocols), Stats: l.best().stats(period)})
+		}
+	}
+	return edges
+}
+
+// best returns the side that describes the link. Only the client knows of requests that
+// never arrived. The server knows more if the client's node is silent or its TLS unreadable;
+// a small lead comes from requests in flight.
+func (l *link) best() *cell {
+	serverKnowsMore := float64(l.served.requests) > 1.1*float64(l.calls.requests)
+	if serverKnowsMore || l.calls.requests+l.calls.undecoded == 0 {
+		return &l.served
+	}
+	return &l.calls
+}
+
+// joinLoopback removes the servers' side of the requests that a pod sends to itself.
+func joinLoopback(links map[pair]*link, pairs []pair) {
+	callsItself := make(map[Endpoint]bool)
+	for _, p := range pairs {
+		if to, err := netip.ParseAddrPort(p.to.Address); err == nil && to.Addr().IsLoopback() {
+			callsItself[p.from] = true
+		}
+	}
+	for _, p := range pairs {
+		if from, err := netip.ParseAddr(p.from.Address); err == nil && from.IsLoopback() && callsItself[p.to] {
+			delete(links, p)
+		}
+	}
+}
+
+// dropBehindServices removes the client's side of requests to a Service whose workloads
+// have recorded them. It is unknown which workloads these are, so they are recognized as
+// the ones in its namespace that were called in the same protocol, but not by name.
+func dropBehindServices(links map[pair]*link, pairs []pair) {
+	type origin struct {
+		from                Endpoint
+		namespace, protocol string
+	}
+	originOf := func(p pair) origin {
+		// A failed connect has the protocol tcp, whatever was to follow.
+		protocols := filter(links[p].protocols, func(protocol string) bool { return protocol != "tcp" })
+		slices.Sort(protocols)
+		return origin{p.from, p.to.Namespace, strings.Join(slices.Compact(protocols), ",")}
+	}
+	unnamed := make(map[origin]uint64)
+	for _, p := range pairs {
+		if l := links[p]; l != nil && p.to.Workload != "" && l.calls.requests == 0 {
+			unnamed[originOf(p)] += l.served.requests
+		}
+	}
+	for _, p := range pairs {
+		if p.to.Service == "" {
+			continue
+		}
+		// If many requests did not arrive, the edge stays to show that.
+		if float64(unnamed[originOf(p)]) >= 0.9*float64(max(links[p].calls.requests, 1)) {
+			delete(links, p)
+		}
+	}
+}

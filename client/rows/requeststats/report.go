@@ -1,0 +1,173 @@
+package requeststats
+
+import (
+	"cmp"
+	"time"
+
+	"trivet/client/rows"
+)
+
+// Module is the name of the module and of its table.
+const Module = "requests"
+
+// Other replaces the names of routes, addresses, pods or statuses that were combined.
+const Other = "(other)"
+
+// A Report summarizes the requests that began in a period. Its lists are sorted by their
+// names, except for Problems. In JSON, durations are nanoseconds.
+type Report struct {
+	// Start and End bound the period on the nodes' clocks. It is shorter than the query's
+	// if the module has not run for that long.
+	Start time.Time `json:"start"`
+	End   time.Time `json:"end"`
+
+	Workloads []Workload `json:"workloads"`
+	Pods      []Pod      `json:"pods"`
+	Routes    []Route    `json:"routes"`
+	// Edges form the service map. See [Report.Dependencies] and [Report.Callers].
+	Edges []Edge `json:"edges"`
+	// Buckets divide the query's period, oldest first. They are aligned to the clock, so the
+	// last is incomplete and the period's first moments are in none.
+	Buckets []Bucket `json:"buckets,omitempty"`
+	// Problems lists the routes that fail or are slow, the most serious first.
+	Problems []Problem `json:"problems"`
+	// Warnings name each way in which the numbers are incomplete or estimated. Callers
+	// must show them.
+	Warnings []rows.Warning `json:"warnings"`
+}
+
+// Stats describes a set of requests.
+type Stats struct {
+	// Requests includes Errors and Unanswered, but not Undecoded.
+	Requests   uint64 `json:"requests"`
+	Errors     uint64 `json:"errors"`
+	Unanswered uint64 `json:"unanswered"`
+	// Undecoded counts the rows of traffic that could not be read as requests.
+	Undecoded uint64 `json:"undecoded"`
+	// Rate is Requests per second.
+	Rate float64 `json:"rate"`
+	// Statuses divides Errors, and Reasons divides Undecoded, the most frequent first.
+	Statuses []Count `json:"statuses,omitempty"`
+	Reasons  []Count `json:"reasons,omitempty"`
+	// The latencies are those of answered requests, or zero if there are none.
+	// Percentiles are within 2% of the exact value.
+	P50 time.Duration `json:"p50"`
+	P90 time.Duration `json:"p90"`
+	P99 time.Duration `json:"p99"`
+	Max time.Duration `json:"max"`
+}
+
+// A Count is the number of requests with one status.
+type Count struct {
+	Status string `json:"status"`
+	Count  uint64 `json:"count"`
+}
+
+// An Endpoint is one end of a request. Exactly one of Workload, Service, Address and
+// Command is set.
+type Endpoint struct {
+	// Namespace is empty for an Address, and for a Command outside all pods.
+	Namespace string `json:"namespace,omitempty"`
+	Workload  string `json:"workload,omitempty"`
+	// Service names a server whose workload is unknown.
+	Service string `json:"service,omitempty"`
+	// Address is that of a peer without a name that the reader may see. That of a server
+	// includes the port.
+	Address string `json:"address,omitempty"`
+	// Command names processes outside all workloads.
+	Command string `json:"command,omitempty"`
+}
+
+// Name returns the endpoint's name without its namespace.
+func (e Endpoint) Name() string { return cmp.Or(e.Workload, e.Service, e.Address, e.Command) }
+
+func (e Endpoint) compare(other Endpoint) int {
+	return cmp.Or(cmp.Compare(e.Namespace, other.Namespace), cmp.Compare(e.Name(), other.Name()),
+		cmp.Compare(e.Workload, other.Workload), cmp.Compare(e.Service, other.Service))
+}
+
+// Traffic holds both sides of a process's requests.
+type Traffic struct {
+	// Served describes the requests that it received, and Calls those that it sent.
+	Served Stats `json:"served"`
+	Calls  Stats `json:"calls"`
+}
+
+// A Workload has served or sent requests.
+type Workload struct {
+	Endpoint
+	Traffic
+}
+
+// A Pod is one pod of a workload.
+type Pod struct {
+	Workload Endpoint `json:"workload"`
+	Name     string   `json:"name"`
+	Traffic
+}
+
+// A Bucket holds the traffic of all the report's workloads in a part of the period.
+type Bucket struct {
+	Start time.Time `json:"start"`
+	// Duration is the part of the bucket that lies in the report's period, to which the
+	// rates refer. It is zero before the module ran.
+	Duration time.Duration `json:"duration"`
+	Traffic
+}
+
+// A Route is one kind of request that a workload serves, or sends to one dependency.
+type Route struct {
+	Workload Endpoint `json:"workload"`
+	// Dependency is zero if the workload serves the route.
+	Dependency Endpoint `json:"dependency,omitzero"`
+	Protocol   string   `json:"protocol"`
+	Operation  string   `json:"operation,omitempty"`
+	// Name is the path, gRPC method, DNS name or SQL statement, if there is one.
+	Name string `json:"name,omitempty"`
+	Stats
+}
+
+// Served reports whether the workload is the server of the route.
+func (r Route) Served() bool { return r.Dependency == Endpoint{} }
+
+// Title returns the operation and the name, as in "GET /orders/{id}" or "SELECT ?".
+func (r Route) Title() string {
+	switch {
+	case r.Name == "":
+		return cmp.Or(r.Operation, r.Protocol)
+	case r.Operation == "", r.Protocol == "grpc", r.Protocol == "postgres", r.Protocol == "mysql":
+		return r.Name // it includes the operation
+	}
+	return r.Operation + " " + r.Name
+}
+
+// An Edge holds the requests from one endpoint to another. Each counts once: the numbers
+// are the client's, unless the server has seen clearly more. Processes outside workloads
+// appear only by address.
+type Edge struct {
+	From Endpoint `json:"from"`
+	To   Endpoint `json:"to"`
+	// Protocols is sorted.
+	Protocols []string `json:"protocols"`
+	Stats
+}
+
+// Dependencies returns the edges from an endpoint.
+func (r *Report) Dependencies(of Endpoint) []Edge {
+	return filter(r.Edges, func(e Edge) bool { return e.From == of })
+}
+
+// Callers returns the edges to an endpoint.
+func (r *Report) Callers(of Endpoint) []Edge {
+	return filter(r.Edges, func(e Edge) bool { return e.To == of })
+}
+
+func filter[T any](all []T, keep func(T) bool) []T {
+	var kept []T
+	for _, v := range all {
+		if keep(v) {
+			kept = append(kept, v)
+		}
+	}
+	return kept
+}

@@ -1,0 +1,151 @@
+package requeststats
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// maxCells limits the size of a table.
+const maxCells = 8192
+
+// A key identifies a cell. Each table leaves the fields empty that it does not need.
+type key struct {
+	// self recorded the requests, as their server if served is set.
+	self, peer                     Endpoint
+	served                         bool
+	pod, protocol, operation, name string
+}
+
+// coarser returns the key into which k is combined with others. Repeated calls end at one
+// key for each side.
+func (k key) coarser() key {
+	other := Endpoint{Address: Other}
+	switch {
+	case k.pod != "" && k.pod != Other:
+		k.pod = Other
+	case k.name != Other && k.operation+k.name != "":
+		k.operation, k.name = "", Other
+	case k.peer != Endpoint{} && k.peer != other:
+		k.peer = other
+	default:
+		k.self, k.protocol = Endpoint{Command: Other}, ""
+	}
+	return k
+}
+
+func (k key) compare(other key) int {
+	return cmp.Or(k.self.compare(other.self), k.peer.compare(other.peer), compareBools(k.served, other.served),
+		cmp.Compare(k.pod, other.pod), cmp.Compare(k.name, other.name),
+		cmp.Compare(k.operation, other.operation), cmp.Compare(k.protocol, other.protocol))
+}
+
+// A table groups requests into at most maxCells cells. The zero value is empty.
+type table struct {
+	cells map[key]*cell
+	// combined is set once cells have lost their identity.
+	combined bool
+}
+
+// cell returns the cell of k, which is valid until the next call.
+func (t *table) cell(k key) *cell {
+	if c := t.cells[k]; c != nil {
+		return c
+	}
+	if t.cells == nil {
+		t.cells = make(map[key]*cell)
+	}
+	if len(t.cells) >= maxCells {
+		t.shrink()
+	}
+	return ensure(t.cells, k)
+}
+
+// shrink frees at least a quarter of the table by combining the least important cells.
+func (t *table) shrink() {
+	t.combined = true
+	type ranked struct {
+		key        key
+		importance float64
+	}
+	for len(t.cells) > maxCells*3/4 {
+		all := make([]ranked, 0, len(t.cells))
+		for k, c := range t.cells {
+			all = append(all, ranked{k, c.importance()})
+		}
+		slices.SortFunc(all, func(a, b ranked) int { return cmp.Compare(a.importance, b.importance) })
+		for _, r := range all[:len(all)-maxCells/2] {
+			c := t.cells[r.key]
+			delete(t.cells, r.key)
+			ensure(t.cells, r.key.coarser()).merge(c)
+		}
+	}
+}
+
+// importance lets a failure or a slow answer outweigh many ordinary requests.
+func (c *cell) importance() float64 {
+	slow, _ := c.slowerThan(minSlow)
+	return float64(c.requests+c.undecoded) + 100*float64(c.errors+c.unanswered+slow)
+}
+
+func (t *table) merge(other *table) {
+	t.combined = t.combined || other.combined
+	for k, c := range other.cells {
+		t.cell(k).merge(c)
+	}
+}
+
+func (t *table) sortedKeys() []key { return slices.SortedFunc(maps.Keys(t.cells), key.compare) }
+
+// ensure returns m[k], which it creates if necessary.
+func ensure[K comparable, V any](m map[K]*V, k K) *V {
+	v := m[k]
+	if v == nil {
+		v = new(V)
+		m[k] = v
+	}
+	return v
+}
+
+// A summary holds the requests of a period. Separate tables keep a flood of routes from
+// displacing pods or peers.
+type summary struct {
+	pods, flows, routes table
+	sampled             bool
+}
+
+// add records a request of one of the report's workloads.
+func (s *summary) add(r *request) {
+	s.addFlow(r)
+	s.pods.cell(key{self: r.self, served: r.served, pod: r.pod}).add(r)
+	route := key{self: r.self, served: r.served, protocol: r.protocol, operation: r.operation, name: r.name}
+	if !r.served {
+		route.peer = r.peer
+	}
+	s.routes.cell(route).add(r)
+}
+
+// addFlow records a request only for the edges.
+func (s *summary) addFlow(r *request) {
+	s.sampled = s.sampled || r.weight > 1
+	if r.self.Workload != "" {
+		s.flows.cell(key{self: r.self, peer: r.peer, served: r.served, protocol: r.protocol}).add(r)
+	}
+}
+
+func (s *summary) merge(other *summary) {
+	s.pods.merge(&other.pods)
+	s.flows.merge(&other.flows)
+	s.routes.merge(&other.routes)
+	s.sampled = s.sampled || other.sampled
+}
+
+// sides holds a cell for each side of some requests.
+type sides struct{ served, calls cell }
+
+func (s *sides) side(served bool) *cell {
+	if served {
+		return &s.served
+	}
+	return &s.calls
+}

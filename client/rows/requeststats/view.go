@@ -1,0 +1,238 @@
+package requeststats
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client/rows"
+	"trivet/internal/errs"
+	"trivet/internal/rows/rowfilter"
+)
+
+const (
+	// DefaultPeriod is long enough to include requests that waited in vain, and rare failures.
+	DefaultPeriod = 5 * time.Minute
+	// MaxBuckets limits [Query.Buckets].
+	MaxBuckets = 1000
+
+	// maxSkew is the difference between clocks that deserves a warning.
+	maxSkew = 20 * time.Second
+	// maxNamedNodes limits the nodes that a warning names.
+	maxNamedNodes = 3
+)
+
+// A Query selects the requests of a report.
+type Query struct {
+	// Namespace is empty for everything that the reader may see.
+	Namespace string
+	// Workload optionally selects one workload of Namespace.
+	Workload string
+	// Period is the time before now to report on, at least a second. Zero means [DefaultPeriod].
+	Period time.Duration
+	// Buckets is the number of [Report.Buckets].
+	Buckets int
+}
+
+// Read returns one report. See [View.Update] for its errors.
+func Read(ctx context.Context, r *rows.Reader, q Query) (*Report, error) {
+	v := NewView(r, q)
+	defer v.Close()
+	return v.Update(ctx)
+}
+
+// A View reports on a period that ends at the time of each update. The period grows by up
+// to a tenth before the oldest requests leave it. A View is not safe for concurrent use.
+type View struct {
+	reader   *rows.Reader
+	query    Query
+	snapshot *rows.Snapshot // nil before the first update and after an error
+	window   *window
+}
+
+// NewView returns a view, which the caller must close.
+func NewView(r *rows.Reader, q Query) *View {
+	if q.Period == 0 {
+		q.Period = DefaultPeriod
+	}
+	return &View{reader: r, query: q}
+}
+
+// Close releases the connections to the nodes.
+func (v *View) Close() {
+	if v.snapshot != nil {
+		v.snapshot.Close()
+	}
+	v.snapshot, v.window = nil, nil
+}
+
+// Update reads the rows that are new since the last update, and returns a report that
+// belongs to the caller. Nodes that fail become warnings, unless all do. If the module is
+// not deployed, the error is NotFound and its hint names the fix. An update after an error
+// starts afresh.
+func (v *View) Update(ctx context.Context) (*Report, error) {
+	report, err := v.update(ctx)
+	if err != nil {
+		v.Close()
+	}
+	return report, err
+}
+
+func (v *View) update(ctx context.Context) (*Report, error) {
+	if err := v.query.check(); err != nil {
+		return nil, err
+	}
+	if err := v.advanceSnapshot(ctx); err != nil {
+		return nil, err
+	}
+	if _, err := v.snapshot.Columns(Module); errs.Code(err) == codes.NotFound {
+		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND", "requests are not being recorded: the module %s is not deployed", Module).WithHint(deployHint)
+	} else if err != nil {
+		return nil, err
+	}
+	sources := v.snapshot.Sources(Module)
+	offset := clockOffset(sources)
+	now := time.Now().Add(offset).Round(0)
+	if v.window != nil && now.Before(v.window.end.Add(-maxSkew)) {
+		v.Close() // the clocks were set back, and the window lies in the future
+		return v.update(ctx)
+	}
+	if v.window == nil {
+		v.window = newWindow(v.query, now)
+	}
+	v.window.advance(now)
+	if err := v.readRows(ctx); err != nil {
+		return nil, err
+	}
+	report := v.window.report(moduleStart(sources))
+	report.warnOfSources(sources, offset, v.query.Period)
+	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
+	return report, nil
+}
+
+const deployHint = "an operator can run 'trivet module deploy requests', or upgrade the Helm release with --set requests.enabled=true"
+
+func (q Query) check() error {
+	switch {
+	case q.Period < time.Second:
+		return errs.Errorf(codes.InvalidArgument, "the period must be at least 1s, not %s", q.Period)
+	case q.Buckets < 0 || q.Buckets > MaxBuckets:
+		return errs.Errorf(codes.InvalidArgument, "the number of buckets must be between 0 and %d, not %d", MaxBuckets, q.Buckets)
+	case q.Workload != "" && q.Namespace == "":
+		return errs.Errorf(codes.InvalidArgument, "workload %s needs a namespace", q.Workload)
+	}
+	return nil
+}
+
+func (v *View) advanceSnapshot(ctx context.Context) (err error) {
+	if v.snapshot == nil {
+		v.snapshot, err = v.reader.Snapshot(ctx, rows.Scope{Partial: true})
+		return err
+	}
+	continued, err := v.snapshot.Advance(ctx)
+	if !continued {
+		v.window = nil
+	}
+	return err
+}
+
+func (v *View) readRows(ctx context.Context) error {
+	q := v.query
+	err := v.scan(ctx, v.window.add, equal("namespace", q.Namespace), equal("workload", q.Workload))
+	if err != nil || q.Workload == "" {
+		return err
+	}
+	// A workload that hangs records nothing. Only its callers know.
+	return v.scan(ctx, v.window.addCallers, equal("side", "client"), equal("peer_namespace", q.Namespace), equal("peer_workload", q.Workload))
+}
+
+func equal(column, value string) rows.Condition {
+	return rows.Condition{Column: column, Operator: rowfilter.Equal, Values: []string{value}}
+}
+
+// scan visits the new rows that satisfy the conditions, except those with an empty value.
+func (v *View) scan(ctx context.Context, visit func(rows.Block), conditions ...rows.Condition) error {
+	conditions = filter(conditions, func(c rows.Condition) bool { return c.Values[0] != "" })
+	stream, err := v.snapshot.Scan(ctx, rows.ScanRequest{
+		Module: Module, Columns: columns[:], Scope: rows.Scope{Since: v.window.start, Conditions: conditions},
+	})
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for {
+		batch, err := stream.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		visit(batch.Block)
+	}
+}
+
+// clockOffset returns how far most nodes' clocks are ahead of the local one, which may be
+// wrong by more than the whole period.
+func clockOffset(sources []rows.Source) time.Duration {
+	var offsets []time.Duration
+	for _, s := range sources {
+		if !s.Start.IsZero() {
+			offsets = append(offsets, s.ClockOffset)
+		}
+	}
+	if len(offsets) == 0 {
+		return 0
+	}
+	slices.Sort(offsets)
+	return offsets[len(offsets)/2]
+}
+
+// moduleStart returns the time before which no node has rows, or zero if it is unknown.
+func moduleStart(sources []rows.Source) (start time.Time) {
+	for _, s := range sources {
+		if !s.Start.IsZero() && (start.IsZero() || s.Start.Before(start)) {
+			start = s.Start
+		}
+	}
+	return start
+}
+
+// warnOfSources reports the times and the nodes for which the module has no rows.
+func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Duration) {
+	if covered := r.End.Sub(r.Start); covered < period {
+		r.warn(rows.WarningGap, fmt.Sprintf("requests have been recorded for only %s, so the numbers cover that time", covered.Round(time.Second)))
+	}
+	warn := func(format string, affects func(rows.Source) bool) {
+		if affected := filter(sources, affects); len(affected) > 0 {
+			r.warn(rows.WarningNode, fmt.Sprintf(format, nameNodes(affected)))
+		}
+	}
+	warn("requests are not being recorded on %s, where the module "+Module+" is not running; "+deployHint,
+		func(s rows.Source) bool { return !s.Running })
+	warn("recording began later on %s, so rates can be too low",
+		func(s rows.Source) bool { return s.Start.Sub(r.Start) > max(r.End.Sub(r.Start)/epochs, maxSkew) })
+	warn("the clock is wrong on %s, so requests from there may belong to another period",
+		func(s rows.Source) bool { return !s.Start.IsZero() && (s.ClockOffset-offset).Abs() > maxSkew })
+}
+
+func nameNodes(sources []rows.Source) string {
+	if len(sources) == 1 {
+		return "node " + sources[0].Node
+	}
+	var names []string
+	for _, s := range sources[:min(len(sources), maxNamedNodes)] {
+		names = append(names, s.Node)
+	}
+	text := "nodes " + strings.Join(names, ", ")
+	if more := len(sources) - len(names); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}

@@ -1,0 +1,282 @@
+package requeststats
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client/rows"
+	"trivet/internal/errs"
+	"trivet/test/kit/fakemanager"
+	"trivet/test/kit/rowtest"
+)
+
+type row = rowtest.Request
+
+type fleet struct {
+	t       *testing.T
+	manager *fakemanager.Manager
+	reader  *rows.Reader
+}
+
+func newFleet(t *testing.T) *fleet {
+	m := fakemanager.New(t, 1)
+	return &fleet{t, m, rowtest.NewReader(t, m)}
+}
+
+func (f *fleet) addNode(name string) *rowtest.Module {
+	return rowtest.AddNode(f.t, f.manager, name).StartRequests()
+}
+
+func (f *fleet) read(q Query) *Report {
+	f.t.Helper()
+	r, err := Read(f.t.Context(), f.reader, q)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return r
+}
+
+func (f *fleet) update(v *View) *Report {
+	f.t.Helper()
+	r, err := v.Update(f.t.Context())
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return r
+}
+
+func wantLines[T any](t *testing.T, values []T, format func(T) string, want ...string) {
+	t.Helper()
+	var got []string
+	for _, v := range values {
+		got = append(got, format(v))
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func wantWarning(t *testing.T, r *Report, part string) {
+	t.Helper()
+	if !strings.Contains(fmt.Sprint(r.Warnings), part) {
+		t.Errorf("warnings = %v, want %q", r.Warnings, part)
+	}
+}
+
+func formatEdge(e Edge) string {
+	return fmt.Sprintf("%s > %s %d, %d unanswered", e.From.Name(), e.To.Name(), e.Requests, e.Unanswered)
+}
+
+func TestStats(t *testing.T) {
+	f := newFleet(t)
+	a, b := f.addNode("a"), f.addNode("b")
+	for i := range 100 {
+		a.AddRequests(1, row{Workload: "shop/api", Pod: "api-1", Latency: time.Duration(i+1) * time.Millisecond, Weight: 2})
+	}
+	b.AddRequests(1, row{Workload: "shop/api", Pod: "api-2", Outcome: "unanswered", Latency: time.Minute, Weight: 10})
+	b.AddRequests(3, row{Workload: "shop/api", Pod: "api-2", Outcome: "undecoded", Status: "TLS"})
+	b.AddRequests(1, row{Workload: "shop/worker", Client: true, Outcome: "error", Status: "500"})
+	b.AddRequests(2, row{Workload: "shop/worker", Client: true, Outcome: "error", Status: "503"})
+	b.AddRequests(5, row{Workload: "shop/api", Time: time.Now().Add(-time.Hour)})
+	b.AddRequests(5, row{Workload: "bank/api"})
+
+	r := f.read(Query{Namespace: "shop", Period: 100 * time.Second, Buckets: 10})
+	milliseconds := func(n time.Duration) time.Duration { return n * time.Millisecond }
+	want := []Workload{
+		{Endpoint{Namespace: "shop", Workload: "api"}, Traffic{Served: Stats{
+			Requests: 210, Unanswered: 10, Undecoded: 3, Rate: 2.1, Reasons: []Count{{"TLS", 3}},
+			P50: milliseconds(50), P90: milliseconds(90), P99: milliseconds(99), Max: milliseconds(100),
+		}}},
+		{Endpoint{Namespace: "shop", Workload: "worker"}, Traffic{Calls: Stats{
+			Requests: 3, Errors: 3, Rate: 0.03, Statuses: []Count{{"503", 2}, {"500", 1}},
+			P50: milliseconds(1), P90: milliseconds(1), P99: milliseconds(1), Max: milliseconds(1),
+		}}},
+	}
+	near := cmp.Comparer(func(a, b time.Duration) bool { return math.Abs(float64(a-b)) <= accuracy*float64(max(a, b)) })
+	if diff := cmp.Diff(want, r.Workloads, near); diff != "" {
+		t.Errorf("workloads (-want +got):\n%s", diff)
+	}
+	wantLines(t, r.Pods, func(p Pod) string { return fmt.Sprint(p.Name, " ", p.Served.Requests) }, "api-1 200", "api-2 10")
+	var total uint64
+	for _, b := range r.Buckets {
+		total += b.Served.Requests
+	}
+	if len(r.Buckets) != 10 || total != 210 {
+		t.Errorf("%d buckets hold %d requests, want 10 and 210", len(r.Buckets), total)
+	}
+	wantWarning(t, r, "sample")
+}
+
+func TestEdgesCountEachRequestOnce(t *testing.T) {
+	f := newFleet(t)
+	m := f.addNode("a")
+	both := func(n int, from, to string) {
+		m.AddRequests(n, row{Workload: from, Client: true, PeerWorkload: to})
+		m.AddRequests(n, row{Workload: to, PeerWorkload: from})
+	}
+	both(100, "shop/web", "shop/api")
+	m.AddRequests(4, row{Workload: "shop/web", Client: true, PeerWorkload: "shop/api", Protocol: "tcp", Outcome: "unanswered"})
+	both(2, "shop/api", "shop/api")
+	// Only the server can read this client's TLS.
+	m.AddRequests(1, row{Workload: "shop/java", Client: true, PeerWorkload: "shop/api", Protocol: "tls", Outcome: "undecoded"})
+	m.AddRequests(20, row{Workload: "shop/api", PeerWorkload: "shop/java"})
+	// A Service has two workloads.
+	m.AddRequests(30, row{Workload: "shop/web", Client: true, PeerService: "shop/search"})
+	m.AddRequests(25, row{Workload: "shop/stable", PeerWorkload: "shop/web"})
+	m.AddRequests(5, row{Workload: "shop/canary", PeerWorkload: "shop/web"})
+	// A sidecar calls its application.
+	m.AddRequests(7, row{Workload: "shop/web", Client: true, PeerAddress: "127.0.0.1:8080"})
+	m.AddRequests(7, row{Workload: "shop/web", PeerAddress: "127.0.0.1:40000"})
+	// The kubelet's probes come from many ports.
+	m.AddRequests(2, row{Command: "kubelet", Client: true, PeerWorkload: "shop/web"})
+	m.AddRequests(1, row{Workload: "shop/web", PeerAddress: "10.0.0.9:40001"})
+	m.AddRequests(1, row{Workload: "shop/web", PeerAddress: "10.0.0.9:40002"})
+	m.AddRequests(9, row{Workload: "shop/api", Client: true, PeerAddress: "192.0.2.1:5432"})
+
+	wantLines(t, f.read(Query{}).Edges, formatEdge,
+		"10.0.0.9 > web 2, 0 unanswered",
+		"api > 192.0.2.1:5432 9, 0 unanswered",
+		"api > api 2, 0 unanswered",
+		"java > api 20, 0 unanswered",
+		"web > 127.0.0.1:8080 7, 0 unanswered",
+		"web > api 104, 4 unanswered",
+		"web > canary 5, 0 unanswered",
+		"web > stable 25, 0 unanswered")
+
+	r := f.read(Query{Namespace: "shop", Workload: "api"})
+	wantLines(t, r.Callers(Endpoint{Namespace: "shop", Workload: "api"}), formatEdge,
+		"api > api 2, 0 unanswered", "java > api 20, 0 unanswered", "web > api 104, 4 unanswered")
+	wantLines(t, r.Workloads, func(w Workload) string { return fmt.Sprint(w.Name(), " ", w.Served.Requests) }, "api 122")
+}
+
+func TestProblemsAreNotHiddenByOtherTraffic(t *testing.T) {
+	f := newFleet(t)
+	m := f.addNode("a")
+	add := func(good, bad int, r row, status, outcome string, latency time.Duration) {
+		r.Workload = "shop/api"
+		m.AddRequests(good, r)
+		r.Status, r.Outcome, r.Latency = status, outcome, latency
+		m.AddRequests(bad, r)
+	}
+	add(20000, 3, row{Operation: "GET", Route: "/healthz"}, "200", "ok", 80*time.Millisecond)
+	add(490, 10, row{Operation: "GET", Route: "/price"}, "200", "ok", 90*time.Millisecond)
+	add(490, 10, row{Client: true, Protocol: "postgres", Operation: "SELECT", Statement: "SELECT ?"}, "", "ok", time.Second)
+	add(480, 20, row{Client: true, Protocol: "postgres", Operation: "INSERT", Statement: "INSERT ?"}, "23505", "error", 0)
+	add(495, 5, row{Client: true, Protocol: "dns", Operation: "A", Route: "ship.example"}, "retried", "error", 5*time.Second)
+	add(490, 10, row{Client: true, Operation: "GET", Route: "/stock"}, "", "unanswered", 30*time.Second)
+	wantLines(t, f.read(Query{}).Problems, func(p Problem) string { return fmt.Sprint(p.Kind, " ", p.Count, " ", p.Route.Title()) },
+		"errors 20 INSERT ?", "unanswered 10 GET /stock", "errors 5 A ship.example", "slow 10 SELECT ?", "slow 10 GET /price")
+}
+
+func TestViewReadsEachRowOnce(t *testing.T) {
+	f := newFleet(t)
+	a := f.addNode("a")
+	v := NewView(f.reader, Query{Namespace: "shop"})
+	defer v.Close()
+	want := func(n uint64) *Report {
+		t.Helper()
+		r := f.update(v)
+		if got := r.Workloads[0].Served.Requests; got != n {
+			t.Errorf("%d requests, want %d", got, n)
+		}
+		return r
+	}
+	a.AddRequests(10, row{Workload: "shop/api"})
+	want(10)
+	first := v.window
+	want(10)
+	// A slow request is stored long after newer ones.
+	a.AddRequests(1, row{Workload: "shop/api", Time: time.Now().Add(-time.Minute)})
+	want(11)
+	b := rowtest.AddNode(t, f.manager, "b")
+	wantWarning(t, want(11), "not being recorded on node b")
+	b.StartRequests().AddRequests(4, row{Workload: "shop/api"})
+	if r := want(15); len(r.Warnings) > 0 {
+		t.Errorf("warnings = %v, want none", r.Warnings)
+	}
+	b.Stop()
+	f.manager.Change(func() { f.manager.Nodes[1].Connected = false })
+	a.AddRequests(1, row{Workload: "shop/api"})
+	wantWarning(t, want(16), "node b: rows are missing")
+	if v.window != first {
+		t.Error("the view started afresh")
+	}
+}
+
+func TestYoungModule(t *testing.T) {
+	f := newFleet(t)
+	n := rowtest.AddNode(t, f.manager, "a")
+	_, err := Read(t.Context(), f.reader, Query{})
+	if errs.Code(err) != codes.NotFound || !strings.Contains(errs.From(err).Hint, "trivet module deploy requests") {
+		t.Errorf("without the module: %v", err)
+	}
+	m := n.StartRequests()
+	n.Store.RecordStart(Module)
+	m.AddRequests(10, row{Workload: "shop/api"})
+	r := f.read(Query{Period: time.Hour})
+	if start := n.Store.Start(Module); !r.Start.Equal(start) || r.Workloads[0].Served.Rate != 10/r.End.Sub(start).Seconds() {
+		t.Errorf("the rate from %s to %s is %f, but the module started at %s", r.Start, r.End, r.Workloads[0].Served.Rate, start)
+	}
+	wantWarning(t, r, "recorded for only")
+}
+
+func TestWindowForgets(t *testing.T) {
+	start := time.Unix(1000, 0)
+	w := newWindow(Query{Period: 100 * time.Second, Buckets: 10}, start)
+	schema := rowtest.ParseColumns("time:time workload:text")
+	for i := range 1000 {
+		now := start.Add(time.Duration(i) * time.Second)
+		w.advance(now)
+		w.add(rowtest.NewBlock(schema, now, "api"))
+		w.add(rowtest.NewBlock(schema, now.Add(time.Hour), "ahead"))
+	}
+	r := w.report(time.Time{})
+	if got := r.Workloads[1].Calls.Requests; got != 110 || r.End.Sub(r.Start) != 109*time.Second {
+		t.Errorf("%d requests in %s, want 110 in 109s", got, r.End.Sub(r.Start))
+	}
+	if len(w.epochs) > epochs+1 || len(w.buckets) > 11 {
+		t.Errorf("the window keeps %d epochs and %d buckets", len(w.epochs), len(w.buckets))
+	}
+}
+
+func TestFloodKeepsTotalsAndFailures(t *testing.T) {
+	const flood = 5 * maxCells
+	now := time.Now()
+	w := newWindow(Query{Period: time.Minute}, now)
+	schema := rowtest.ParseColumns("time:time workload:text route:text peer_workload:text outcome:text status:text")
+	w.add(rowtest.NewBlock(schema, now, "api", "/order", "db", "error", "500"))
+	for i := range flood {
+		unique := fmt.Sprint(i)
+		w.add(rowtest.NewBlock(schema, now, "api", unique, unique, "ok", "404"))
+	}
+	r := w.report(time.Time{})
+	var routed uint64
+	for _, route := range r.Routes {
+		routed += route.Requests
+	}
+	if len(r.Routes) > maxCells || len(r.Edges) > maxCells || routed != flood+1 || r.Workloads[0].Calls.Requests != routed {
+		t.Errorf("%d routes hold %d requests, and there are %d edges", len(r.Routes), routed, len(r.Edges))
+	}
+	wantLines(t, r.Problems, func(p Problem) string { return p.Route.Title() }, "/order")
+	wantWarning(t, r, Other)
+}
+
+func TestLateStatusIsCounted(t *testing.T) {
+	var cs counts
+	for i := range 100 {
+		cs.add(fmt.Sprint(i), 1)
+	}
+	for range 50 {
+		cs.add("23505", 1)
+	}
+	got := cs.sorted()
+	if len(got) != maxStatuses+1 || got[0] != (Count{"23505", 50}) || got[maxStatuses] != (Count{Other, 93}) {
+		t.Errorf("counts = %v", got)
+	}
+}

@@ -1,0 +1,143 @@
+package requeststats
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"trivet/client/rows"
+)
+
+// epochs is the number of steps in which old requests leave a window.
+const epochs = 10
+
+// A window holds the requests of a moving period.
+type window struct {
+	query Query
+	// start is where the period begins. It moves by whole epochs.
+	start, end time.Time
+	epochs     []*summary // the first begins at start
+	// buckets is keyed by the start of a bucket in Unix nanoseconds.
+	buckets map[int64]*sides
+}
+
+func newWindow(q Query, now time.Time) *window {
+	return &window{query: q, start: now.Add(-q.Period), end: now, buckets: make(map[int64]*sides)}
+}
+
+func (w *window) epoch() time.Duration { return w.query.Period / epochs }
+
+func (w *window) bucket() time.Duration { return w.query.Period / time.Duration(w.query.Buckets) }
+
+// advance moves the end of the period to now, and forgets what is no longer needed to
+// cover the query's period.
+func (w *window) advance(now time.Time) {
+	if now.After(w.end) {
+		w.end = now
+	}
+	expired := max((w.end.Sub(w.start)-w.query.Period)/w.epoch(), 0)
+	w.start = w.start.Add(expired * w.epoch())
+	w.epochs = slices.Delete(w.epochs, 0, min(int(expired), len(w.epochs)))
+	maps.DeleteFunc(w.buckets, func(start int64, _ *sides) bool { return start < w.start.UnixNano() })
+}
+
+// add records the requests of the report's workloads.
+func (w *window) add(b rows.Block) {
+	for r := range requests(b) {
+		at := w.clamp(r.time)
+		w.epochAt(at).add(r)
+		if w.query.Buckets > 0 {
+			ensure(w.buckets, at.Truncate(w.bucket()).UnixNano()).side(r.served).add(r)
+		}
+	}
+}
+
+// addCallers records the requests that other workloads have sent to the query's workload.
+func (w *window) addCallers(b rows.Block) {
+	for r := range requests(b) {
+		if r.self != r.peer { // add has seen those
+			w.epochAt(w.clamp(r.time)).addFlow(r)
+		}
+	}
+}
+
+// clamp keeps the rows of a node whose clock is ahead from growing the window.
+func (w *window) clamp(t time.Time) time.Time {
+	return w.start.Add(min(max(t.Sub(w.start), 0), w.end.Sub(w.start)))
+}
+
+func (w *window) epochAt(t time.Time) *summary {
+	i := int(t.Sub(w.start) / w.epoch())
+	for len(w.epochs) <= i {
+		w.epochs = append(w.epochs, new(summary))
+	}
+	return w.epochs[i]
+}
+
+// report summarizes the window. No node has rows from before moduleStart.
+func (w *window) report(moduleStart time.Time) *Report {
+	var all summary
+	for _, s := range w.epochs {
+		all.merge(s)
+	}
+	r := &Report{Start: w.clamp(moduleStart), End: w.end, Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}, Problems: []Problem{}}
+	period := r.End.Sub(r.Start)
+	workloads := r.addPods(&all.pods, period)
+	for _, k := range all.routes.sortedKeys() {
+		c := all.routes.cells[k]
+		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, Stats: c.stats(period)}
+		r.Routes = append(r.Routes, route)
+		r.Problems = append(r.Problems, findProblems(route, c, ensure(workloads, k.self).side(k.served).percentile(0.5))...)
+	}
+	sortProblems(r.Problems)
+	r.Edges = buildEdges(&all.flows, period)
+	if w.query.Buckets > 0 {
+		w.addBuckets(r)
+	}
+	if all.sampled {
+		r.warn(rows.WarningInexact, "a busy node recorded only a sample of its requests, so the numbers are estimates and rare failures can be missing")
+	}
+	if all.pods.combined || all.flows.combined || all.routes.combined {
+		r.warn(rows.WarningInexact, "there are too many routes, peers or pods to list; some requests of the less busy ones are counted under "+Other)
+	}
+	return r
+}
+
+// addPods sets the pods and the workloads, and returns the cells of the latter.
+func (r *Report) addPods(t *table, period time.Duration) map[Endpoint]*sides {
+	workloads, pods := make(map[Endpoint]*sides), make(map[key]*sides)
+	for k, c := range t.cells {
+		ensure(workloads, k.self).side(k.served).merge(c)
+		if k.pod != "" {
+			ensure(pods, key{self: k.self, pod: k.pod}).side(k.served).merge(c)
+		}
+	}
+	for _, e := range slices.SortedFunc(maps.Keys(workloads), Endpoint.compare) {
+		r.Workloads = append(r.Workloads, Workload{e, workloads[e].traffic(period)})
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(pods), key.compare) {
+		r.Pods = append(r.Pods, Pod{k.self, k.pod, pods[k].traffic(period)})
+	}
+	return workloads
+}
+
+func (w *window) addBuckets(r *Report) {
+	width := w.bucket()
+	// The bucket that the period begins in is left out, because a part of it may have expired.
+	for start := w.end.Add(width - w.query.Period).Truncate(width); !start.After(w.end); start = start.Add(width) {
+		before, after := max(r.Start.Sub(start), 0), max(start.Add(width).Sub(r.End), 0)
+		b := Bucket{Start: start, Duration: max(width-before-after, 0)}
+		if s := w.buckets[start.UnixNano()]; s != nil {
+			b.Traffic = s.traffic(b.Duration)
+		}
+		r.Buckets = append(r.Buckets, b)
+	}
+}
+
+func (s *sides) traffic(period time.Duration) Traffic {
+	return Traffic{Served: s.served.stats(period), Calls: s.calls.stats(period)}
+}
+
+func (r *Report) warn(kind rows.WarningKind, message string) {
+	r.Warnings = append(r.Warnings, rows.Warning{Kind: kind, Message: message})
+}

@@ -1,0 +1,49 @@
+package rowtest
+
+import (
+	"bytes"
+	"cmp"
+	"net/netip"
+	"strings"
+	"time"
+
+	"trivet/proto/trivet/row/v1/rowset"
+)
+
+// requestsSchema lists the columns of the module requests that summaries use.
+const requestsSchema = "command:text namespace:text pod:text workload:text side:text protocol:text operation:text route:text " +
+	"statement:text status:text outcome:text latency:duration peer_address:ip peer_port:uint " +
+	"peer_namespace:text peer_workload:text peer_service:text weight:uint"
+
+// A Request is a row of the module requests. Workloads and Services have the form
+// "namespace/name". By default, it is a successful HTTP request that was served just now.
+type Request struct {
+	Time                                                   time.Time
+	Workload, Pod, Command                                 string
+	Client                                                 bool
+	Protocol, Operation, Route, Statement, Status, Outcome string
+	Latency                                                time.Duration
+	PeerWorkload, PeerService                              string
+	// PeerAddress includes the port.
+	PeerAddress string
+	Weight      int
+}
+
+// StartRequests starts a module with the name and the columns of the module requests.
+func (n *Node) StartRequests() *Module { return n.Start("requests", requestsSchema) }
+
+// AddRequests appends n copies of a row to a module from [Node.StartRequests].
+func (m *Module) AddRequests(n int, r Request) {
+	side := "server"
+	if r.Client {
+		side = "client"
+	}
+	namespace, workload, _ := strings.Cut(r.Workload, "/")
+	peerNamespace, peerWorkload, _ := strings.Cut(r.PeerWorkload, "/")
+	serviceNamespace, service, _ := strings.Cut(r.PeerService, "/")
+	peer := netip.MustParseAddrPort(cmp.Or(r.PeerAddress, "10.0.0.1:80"))
+	row := NewBlock(m.columns, cmp.Or(r.Time, time.Now()), r.Command, namespace, r.Pod, workload, side, cmp.Or(r.Protocol, "http"),
+		r.Operation, r.Route, r.Statement, r.Status, cmp.Or(r.Outcome, "ok"), int(cmp.Or(r.Latency, time.Millisecond)), peer.Addr(), int(peer.Port()),
+		cmp.Or(peerNamespace, serviceNamespace), peerWorkload, service, max(r.Weight, 1))
+	m.table.Append(rowset.Block{Columns: m.columns, Len: n, Data: bytes.Repeat(row.Data, n)})
+}
