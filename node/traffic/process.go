@@ -38,6 +38,10 @@ import (
 // renew them.
 const reloadInterval = time.Minute
 
+// ProcessName is the command name of the traffic process. The built-in module requests omits
+// its sockets, because the requests that it passes on are reported at their two ends.
+const ProcessName = "trivet-traffic"
+
 // ProcessConfig configures RunProcess.
 type ProcessConfig struct {
 	// Supervisor, Welcome and HeartbeatMap are the results of ipc.Connect.
@@ -79,6 +83,9 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	defer wg.Wait()
 	defer cfg.Supervisor.Close()
 
+	if err := os.WriteFile("/proc/self/comm", []byte(ProcessName), 0); err != nil {
+		logger.Warn("cannot name the process, so the module requests will also report the requests that it passes on", "err", err)
+	}
 	s := newSupervisorLink(cfg.Supervisor, welcome)
 	if cfg.HeartbeatMap != nil {
 		beat, err := sklookup.AdoptBeat(cfg.HeartbeatMap)

@@ -65,6 +65,10 @@ type Manifest struct {
 	// converts an event to text: the value of the only column, or else a JSON object
 	// with a member for each column.
 	WasmFunction string `json:"wasmFunction,omitempty"`
+	// Decoder names a part of the node that converts the events to rows, in place of a
+	// guest. It determines the layout of the events and the columns. The only one is
+	// [RequestsDecoder].
+	Decoder string `json:"decoder,omitempty"`
 	// Privileged allows attach types and helpers that can change system behavior.
 	Privileged bool `json:"privileged,omitempty"`
 	// Observable lets users with the verb observe read the rows of their workloads. By
@@ -80,6 +84,9 @@ type Manifest struct {
 	// default is derived from the columns.
 	Metrics []Metric `json:"metrics,omitempty"`
 }
+
+// RequestsDecoder is the [Manifest.Decoder] of the built-in module requests.
+const RequestsDecoder = "requests"
 
 // Budget limits a module's cost per ten-second window.
 type Budget struct {

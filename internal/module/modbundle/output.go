@@ -73,6 +73,11 @@ func (m *Manifest) validateOutput() error {
 	var p problems
 	p.require(m.Size >= 0 && m.Size <= MaxRecordSize, "size: must be between 0 and %d", MaxRecordSize)
 	p.require(m.Framing == "" || m.Framing == Variable || m.Framing == Mixed, "framing %q: want variable or mixed", m.Framing)
+	if m.Decoder != "" {
+		p.require(m.Decoder == RequestsDecoder, "decoder %q: want %s", m.Decoder, RequestsDecoder)
+		p.require(m.Poll == nil && m.WasmFunction == "" && m.Struct == "" && m.Framing == "" && !m.Sample,
+			"decoder: cannot be combined with poll, wasmFunction, struct, framing or sample")
+	}
 	if m.Poll == nil {
 		p.require(isIdentifier(m.Events), "events %q: want the name of a ring buffer, a perf event array or an iterator", m.Events)
 		return errors.Join(p...)

@@ -23,6 +23,13 @@ type outputs struct{ events, counters, others []string }
 func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.others) }
 
 func (r *resolver) resolveOutput() error {
+	if r.m.Decoder != "" {
+		// The decoder determines the output, so the programs need no analysis.
+		if r.hasGuest || r.Output != "" || r.Struct != "" || r.Interval != 0 {
+			return mismatch("a module with a decoder cannot have a guest, or another map, struct or interval")
+		}
+		return nil
+	}
 	declared := r.m.Events
 	if p := r.m.Poll; p != nil {
 		if declared != "" || (p.Map != "" && len(p.Variables) > 0) {

@@ -266,10 +266,24 @@ func (p *Probe) Sample(shift uint32) error {
 	return p.collection.Variables[bpfobject.ShiftVariable].Set(shift)
 }
 
-// RunTime returns the total run time of the programs.
-func (p *Probe) RunTime() (time.Duration, error) {
+// A Map passes settings to the programs. Keys and values have the layout of their C types.
+type Map interface {
+	Put(key, value any) error
+	Delete(key any) error
+}
+
+// Map returns the named map, which is valid until Close.
+func (p *Probe) Map(name string) (Map, error) {
+	if m := p.collection.Maps[name]; m != nil {
+		return m, nil
+	}
+	return nil, fmt.Errorf("the object has no map %s", name)
+}
+
+// RunTime returns the total run time of the programs, and how often they have run.
+func (p *Probe) RunTime() (total time.Duration, runs uint64, err error) {
 	s, err := p.sumStats()
-	return s.Runtime, err
+	return s.Runtime, s.RunCount, err
 }
 
 // Misses returns how often the kernel did not run a program because one was already
@@ -286,6 +300,7 @@ func (p *Probe) sumStats() (sum ebpf.ProgramStats, err error) {
 			return sum, fmt.Errorf("read BPF program statistics: %w", err)
 		}
 		sum.Runtime += s.Runtime
+		sum.RunCount += s.RunCount
 		sum.RecursionMisses += s.RecursionMisses
 	}
 	return sum, nil

@@ -11,7 +11,8 @@ import (
 // checkSkipped returns an error if part of the output is written only with the help of
 // a skipped program. The module would report no rows, or zeros, as if it had measured them.
 func (p *Probe) checkSkipped(attached, skipped []hook) error {
-	if len(skipped) == 0 {
+	// A decoder has a single output, which requireOutput has checked.
+	if len(skipped) == 0 || p.manifest.Decoder != "" {
 		return nil
 	}
 	written, ok := p.listWritten(attached)

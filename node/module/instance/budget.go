@@ -33,6 +33,18 @@ const checksPerWindow = 40
 // traced workloads. The scheduler already limits the impact of the worker process.
 var defaultCPUPercent = max(25, 2*runtime.NumCPU())
 
+// skipAllowance is the time that is not charged to a module with a decoder for a run of its
+// programs that emits nothing. Sampling cannot save that time, so a single process that makes
+// calls in a tight loop could otherwise end the module for all. That process pays for it.
+const skipAllowance = 500 * time.Nanosecond
+
+// budget returns the module's budget with defaults.
+func (i *Instance) budget() modbundle.Budget {
+	budget := i.cfg.Bundle.Manifest.Budget
+	budget.CPU = cmp.Or(budget.CPU, min(defaultCPUPercent, i.cfg.Loader.Limits.CPUPercent()))
+	return budget
+}
+
 // usage is a snapshot of an instance's cumulative costs.
 type usage struct {
 	time           time.Time
@@ -41,7 +53,7 @@ type usage struct {
 }
 
 func (i *Instance) readUsage() (usage, error) {
-	cpu, err := i.probe.RunTime()
+	cpu, runs, err := i.probe.RunTime()
 	if err != nil {
 		return usage{}, err
 	}
@@ -53,6 +65,9 @@ func (i *Instance) readUsage() (usage, error) {
 		cpu += time.Duration(self.Utime.Nano() + self.Stime.Nano())
 	}
 	c := i.Counters()
+	if i.cfg.Bundle.Manifest.Decoder != "" {
+		cpu -= time.Duration(runs-min(runs, c.Produced-c.Dropped)) * skipAllowance
+	}
 	return usage{time: time.Now(), cpu: cpu, produced: c.Produced, lost: c.Dropped + c.Failed}, nil
 }
 
@@ -61,8 +76,7 @@ func (i *Instance) readUsage() (usage, error) {
 // a runaway program attached.
 func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
 	defer func() { err = errors.Join(err, i.probe.Detach()) }()
-	budget := i.cfg.Bundle.Manifest.Budget
-	budget.CPU = cmp.Or(budget.CPU, min(defaultCPUPercent, i.cfg.Loader.Limits.CPUPercent()))
+	budget := i.budget()
 	ticker := time.NewTicker(budgetWindow / checksPerWindow)
 	defer ticker.Stop()
 	for {

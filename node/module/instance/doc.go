@@ -1,6 +1,6 @@
 // Package instance runs one module in the current process. It reads events from the
-// module's eBPF programs, converts them to rows, optionally through a WASM guest,
-// and passes the rows to a sink.
+// module's eBPF programs, converts them to rows, optionally through a WASM guest
+// or the decoder of requests, and passes the rows to a sink.
 //
 // # Event counters
 //

@@ -159,7 +159,7 @@ func (i *Instance) prepareDecoder(m *modbundle.Manifest) {
 	}
 }
 
-// startConverter confines the process and then starts the guest, if there is one.
+// startConverter confines the process and then starts the guest or decoder, if there is one.
 func (i *Instance) startConverter(ctx context.Context) error {
 	if i.cfg.Confine != nil {
 		if err := i.cfg.Confine(); err != nil {
@@ -167,6 +167,14 @@ func (i *Instance) startConverter(ctx context.Context) error {
 		}
 	}
 	m := i.cfg.Bundle.Manifest
+	if m.Decoder != "" {
+		decoder, err := i.startRequestConverter()
+		if err != nil {
+			return errs.Errorf(codes.FailedPrecondition, "start decoder %s: %w", m.Decoder, err)
+		}
+		i.converter = decoder
+		return nil
+	}
 	if i.program == nil {
 		i.converter = &passthrough{rows: &i.rows, variable: m.Framing == modbundle.Variable}
 		return nil

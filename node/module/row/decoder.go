@@ -89,7 +89,10 @@ func updateOrigin(origin *uint64, clock int32) {
 
 // SetTime sets the time of subsequent rows that record none, in nanoseconds of the
 // monotonic clock.
-func (d *Decoder) SetTime(monotonic uint64) { d.now = d.monotonic + monotonic }
+func (d *Decoder) SetTime(monotonic uint64) { d.now = d.UnixTime(monotonic) }
+
+// UnixTime converts a reading of the monotonic clock to Unix nanoseconds.
+func (d *Decoder) UnixTime(monotonic uint64) uint64 { return d.monotonic + monotonic }
 
 // AppendRow appends the row for record to data. Fields beyond the end of the record
 // are NULL.

@@ -1,0 +1,292 @@
+/* SPDX-License-Identifier: GPL-2.0 */
+/* The state of TCP connections, and the choice of those that are reported. */
+#ifndef REQUESTS_CONNECTION_H
+#define REQUESTS_CONNECTION_H
+
+#include "trivet/socket.h"
+
+#include "event.h"
+
+#define IPPROTO_MPTCP 262
+
+/* IGNORED_INTERVAL is the time between events of a connection that is not decoded. */
+#define IGNORED_INTERVAL 1000000000ULL
+
+/* MIDSTREAM is the first offset of a connection whose start was not seen. Its low 32 bits are 0. */
+#define MIDSTREAM (1ULL << 32)
+
+const volatile u32 pid = 0;
+
+struct inode {
+	unsigned long i_ino;
+} KERNEL;
+
+struct file {
+	struct inode *f_inode;
+	void *private_data;
+} KERNEL;
+
+struct socket {
+	struct file *file;
+	struct sock *sk;
+} KERNEL;
+
+struct fdtable {
+	unsigned int max_fds;
+	struct file **fd;
+} KERNEL;
+
+struct files_struct {
+	struct fdtable *fdt;
+} KERNEL;
+
+struct sock___stream {
+	struct socket *sk_socket;
+	u32 sk_max_ack_backlog;
+	u8 sk_shutdown;
+} KERNEL;
+
+struct tcp_sock {
+	u32 write_seq;  /* follows the last byte that the process has written */
+	u32 copied_seq; /* follows the last byte that it has read */
+	u32 snd_nxt;
+	u64 tcp_wstamp_ns; /* when the last segment left */
+} KERNEL;
+
+struct connection {
+	/* id is random, because the kernel reuses the addresses of sockets. */
+	u64 id;
+	/* The next offsets, by direction, on the socket and inside TLS. */
+	u64 offset[2], plaintext_offset[2];
+	/* origin holds the sequence numbers of the first offsets. */
+	u32 origin[2];
+	u64 last_event; /* its time, or 0 if the decoder does not know the connection */
+	trivet_ip peer_address;
+	u16 peer_port;
+	u8 flags;
+	u8 error;
+	bool sequenced; /* origin is set */
+	bool tls;       /* the plaintext is reported instead of the socket's data */
+};
+
+/* connections has the address of a struct sock as its key, because uprobes cannot use socket
+ * storage. An evicted connection returns as one that is older than the module. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 65536);
+	__type(key, u64);
+	__type(value, struct connection);
+} connections SEC(".maps");
+
+/* The decoder lists the IDs of the connections that it has given up on. The value is PLAINTEXT
+ * if that includes the data inside TLS. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 16384);
+	__type(key, u64);
+	__type(value, u8);
+} ignored SEC(".maps");
+
+/* Under overload, the decoder lists the busiest cgroups. One in 1 << value of their
+ * connections is reported. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 4096);
+	__type(key, u64);
+	__type(value, u8);
+} shifts SEC(".maps");
+
+static __always_inline struct file *find_file(u32 fd)
+{
+	struct fdtable *table = bpf_get_current_task_btf()->files->fdt;
+	struct file *file = NULL;
+
+	if (fd < table->max_fds)
+		bpf_probe_read_kernel(&file, sizeof(file), table->fd + fd);
+	return file;
+}
+
+/* find_socket returns the address of the struct sock of a descriptor, or 0. */
+static __always_inline u64 find_socket(u32 fd)
+{
+	struct file *file = find_file(fd);
+	struct socket *socket = BPF_CORE_READ(file, private_data);
+
+	if (!socket || BPF_CORE_READ(socket, file) != file)
+		return 0;
+	return (u64)BPF_CORE_READ(socket, sk);
+}
+
+static __always_inline bool is_internet(u16 family)
+{
+	return family == AF_INET || family == AF_INET6;
+}
+
+static __always_inline bool is_stream(u16 protocol)
+{
+	return protocol == IPPROTO_TCP || protocol == IPPROTO_MPTCP;
+}
+
+/* read_protocol returns the protocol of an Internet socket, and 0 for others. */
+static __always_inline u16 read_protocol(u64 address)
+{
+	struct sock *sk = (void *)address;
+
+	return is_internet(BPF_CORE_READ(sk, __sk_common.skc_family)) ? BPF_CORE_READ(sk, sk_protocol) : 0;
+}
+
+static __always_inline u32 read_sequence(u64 sk, bool received)
+{
+	struct tcp_sock *tp = (void *)sk;
+
+	return received ? BPF_CORE_READ(tp, copied_seq) : BPF_CORE_READ(tp, write_seq);
+}
+
+/* find_position returns the offset that the process has reached according to the kernel, which
+ * also counts the bytes that no program saw. expected is the result if there were none. */
+static __always_inline u64 find_position(struct connection *c, u64 sk, bool received, u64 expected)
+{
+	s32 ahead;
+
+	if (!c->sequenced)
+		return expected;
+	ahead = read_sequence(sk, received) - (received ? c->origin[RECEIVED] : c->origin[SENT]) - (u32)expected;
+	return ahead > 1 ? expected + ahead : expected; /* a FIN counts as one byte */
+}
+
+/* set_origin starts the offsets of c before the given numbers of bytes. */
+static __always_inline void set_origin(struct connection *c, u64 sk, u32 sent, u32 received)
+{
+	c->origin[SENT] = read_sequence(sk, false) - sent;
+	c->origin[RECEIVED] = read_sequence(sk, true) - received;
+	c->sequenced = read_protocol(sk) == IPPROTO_TCP;
+}
+
+static __always_inline void init_connection(struct connection *c, u64 sk, u8 flags)
+{
+	c->id = (u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32();
+	c->flags = flags;
+	read_remote_ip(c->peer_address, (void *)sk);
+	c->peer_port = remote_port((void *)sk);
+}
+
+/* adopt_connection adds a connection whose handshake was not seen, after a call that moved the
+ * given numbers of bytes. */
+__noinline int adopt_connection(u64 sk, u32 sent, u32 received)
+{
+	struct connection c = {.offset = {MIDSTREAM, MIDSTREAM}, .plaintext_offset = {MIDSTREAM, MIDSTREAM}};
+	/* An accepted socket inherits the backlog of its listener. */
+	bool accepted = BPF_CORE_READ((struct sock___stream *)sk, sk_max_ack_backlog);
+
+	init_connection(&c, sk, accepted ? SERVER : 0);
+	set_origin(&c, sk, sent, received);
+	bpf_map_update_elem(&connections, &sk, &c, BPF_NOEXIST);
+	return 0;
+}
+
+/* find_connection returns the connection of a stream socket, adopting it if necessary. */
+static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 received)
+{
+	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
+
+	if (c)
+		return c;
+	adopt_connection(sk, sent, received);
+	return bpf_map_lookup_elem(&connections, &sk);
+}
+
+/* describe_process attributes e to the current process, and reports whether that is traced. */
+static __always_inline bool describe_process(struct event *e)
+{
+	/* The node's proxy has this name; see node/traffic.ProcessName. The requests that it
+	 * passes on are reported at their two ends. */
+	const union {
+		char text[TASK_COMM_LEN];
+		u64 words[2];
+	} proxy = {"trivet-traffic"};
+	struct task_struct *task = bpf_get_current_task_btf();
+	u8 *shift;
+
+	e->pid = task->tgid;
+	if (pid && pid != e->pid)
+		return false;
+	bpf_core_read_str(e->command, sizeof(e->command), &task->group_leader->comm);
+	if (e->command_words[0] == proxy.words[0] && e->command_words[1] == proxy.words[1])
+		return false;
+	e->time = bpf_ktime_get_ns();
+	e->cgroup = bpf_get_current_cgroup_id();
+	shift = bpf_map_lookup_elem(&shifts, &e->cgroup);
+	e->shift = shift ? *shift : 0;
+	return true;
+}
+
+static __always_inline void describe_connection(struct event *e, struct connection *c)
+{
+	e->connection = c->id;
+	e->flags |= c->flags;
+	__builtin_memcpy(e->peer_address, c->peer_address, sizeof(e->peer_address));
+	e->peer_port = c->peer_port;
+}
+
+/* is_sampled_out decides by the low bits of a random number, so that a connection in a small
+ * sample is also in every larger one. It counts the event as dropped. */
+static __always_inline bool is_sampled_out(struct event *e, u32 random)
+{
+	if (!(random & ((1u << e->shift) - 1)))
+		return false;
+	trivet_lost();
+	return true;
+}
+
+/* admit completes e, which belongs to the current process, and reports whether to emit it. */
+static __always_inline bool admit(struct event *e, struct connection *c)
+{
+	u8 *given_up;
+
+	if (!describe_process(e))
+		return false;
+	describe_connection(e, c);
+	if (is_sampled_out(e, c->id)) {
+		if (c->last_event) {
+			e->kind = SAMPLED_OUT;
+			emit(e, 0, 0);
+			/* If it returns to the sample, the decoder must start anew. */
+			c->id += 1ULL << 32;
+			c->last_event = 0;
+		}
+		return false;
+	}
+	given_up = bpf_map_lookup_elem(&ignored, &e->connection);
+	if (given_up && *given_up >= (e->flags & PLAINTEXT)) {
+		if (e->time - c->last_event < IGNORED_INTERVAL)
+			return false;
+		e->flags |= IGNORED;
+	}
+	c->last_event = e->time;
+	return true;
+}
+
+/* report_plaintext reports size bytes of user memory that the current process has passed to or
+ * received from the TLS library of a socket. The socket's own data is omitted from then on. */
+__noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size)
+{
+	struct transfer t = {.event = {.kind = received ? RECEIVED : SENT, .flags = PLAINTEXT}};
+	struct connection *c = is_stream(read_protocol(sk)) ? find_connection(sk, 0, 0) : NULL;
+	u64 *offset;
+
+	if (!c || !size)
+		return 0;
+	c->tls = true;
+	offset = received ? &c->plaintext_offset[RECEIVED] : &c->plaintext_offset[SENT];
+	t.event.offset = *offset;
+	*offset += size;
+	if (!admit(&t.event, c))
+		return 0;
+	start_transfer(&t, size);
+	if (!(t.event.flags & IGNORED))
+		emit_buffer(&t, data, size);
+	end_transfer(&t);
+	return 0;
+}
+
+#endif

@@ -1,0 +1,151 @@
+/* SPDX-License-Identifier: GPL-2.0 */
+/* The events that the decoder reads. node/module/instance/requests_event.go has the same layout. */
+#ifndef REQUESTS_EVENT_H
+#define REQUESTS_EVENT_H
+
+#include "trivet/task.h"
+
+/* MAX_CAPTURE limits the bytes that are copied from one call. The rest is only counted. */
+#define MAX_CAPTURE (256 << 10)
+#define MAX_CHUNK (16 << 10)
+/* While the ring is half full, only the start of each call is copied. */
+#define SHORT_CAPTURE 4096
+#define RING_SIZE (16 << 20)
+
+enum kind {
+	SENT,
+	RECEIVED,
+	CONNECTING,
+	CONNECTED,
+	CONNECT_FAILED,
+	CLOSED,
+	SAMPLED_OUT, /* no more events of the connection follow */
+};
+
+enum flag {
+	SERVER = 1,
+	PLAINTEXT = 2,  /* from inside TLS, with offsets of its own */
+	DATAGRAM = 4,
+	IGNORED = 8,    /* earlier events were omitted at the decoder's request */
+};
+
+struct event {
+	u64 time;
+	u64 connection;
+	/* The position of the data in its direction's stream. For CLOSED, the bytes received. */
+	u64 offset;
+	/* For RECEIVED, where a send that has not returned yet will end, or 0. A response can
+	 * overtake the event of its request if another thread reads it. For CLOSED, the bytes
+	 * sent. */
+	u64 sent;
+	u64 cgroup;
+	union {
+		char command[TASK_COMM_LEN];
+		u64 command_words[2];
+	};
+	trivet_ip peer_address;
+	u32 pid;
+	u32 size;     /* the bytes that moved */
+	u16 captured; /* how many of them follow this struct */
+	u16 peer_port;
+	u8 kind;
+	u8 flags;
+	u8 shift; /* the connection stands for 1 << shift */
+	u8 error; /* an errno */
+};
+
+TRIVET_EVENTS(events, RING_SIZE);
+
+/* emit_within is emit for a constant capacity of at least length. */
+static __always_inline void emit_within(struct event *e, u64 data, u64 length, const u64 capacity)
+{
+	struct event *out = trivet_begin(&events, sizeof(*out) + capacity);
+
+	if (!out)
+		return;
+	*out = *e;
+	barrier_var(length);
+	if (length && length <= capacity && !bpf_probe_read_user(out + 1, length, (void *)data))
+		out->captured = length;
+	trivet_end(&events, out);
+}
+
+/*
+ * The functions without "static" are verified once instead of at every call and on every
+ * path. Their arguments are integers, or pointers that they must compare with NULL.
+ */
+
+/* emit emits e and up to MAX_CHUNK bytes of user memory. A reservation must have a constant
+ * size. It saves a copy, and per-CPU memory would be unsafe in programs that can be preempted. */
+__noinline int emit(struct event *e, u64 data, u64 length)
+{
+	if (!e)
+		return 0;
+	if (length <= 96)
+		emit_within(e, data, length, 96);
+	else if (length <= 288)
+		emit_within(e, data, length, 288);
+	else if (length <= 1024)
+		emit_within(e, data, length, 1024);
+	else if (length <= 4096)
+		emit_within(e, data, length, 4096);
+	else
+		emit_within(e, data, length, MAX_CHUNK);
+	return 0;
+}
+
+/* A transfer is the part of a call's data that has not been emitted yet. */
+struct transfer {
+	struct event event;
+	u64 left;
+	u64 allowance; /* how much may still be copied */
+};
+
+static __always_inline u64 min(u64 a, u64 b)
+{
+	return a < b ? a : b;
+}
+
+static __always_inline void start_transfer(struct transfer *t, u64 size)
+{
+	bool crowded = size > SHORT_CAPTURE && bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > RING_SIZE / 2;
+
+	t->left = size;
+	t->allowance = crowded ? SHORT_CAPTURE : MAX_CAPTURE;
+}
+
+/* emit_chunk emits the next bytes of t from the length bytes at data, and returns how many. */
+__noinline int emit_chunk(struct transfer *t, u64 data, u64 length)
+{
+	if (!t)
+		return 0;
+	length = min(min(length, MAX_CHUNK), min(t->left, t->allowance));
+	if (!length)
+		return 0;
+	t->event.size = length;
+	emit(&t->event, data, length);
+	t->event.offset += length;
+	t->left -= length;
+	t->allowance -= length;
+	return length;
+}
+
+/* emit_buffer emits the next bytes of t, which are in a buffer of the given length. */
+__noinline int emit_buffer(struct transfer *t, u64 data, u64 length)
+{
+	for (int i = 0; i < MAX_CAPTURE / MAX_CHUNK && emit_chunk(t, data, length) == MAX_CHUNK; i++) {
+		data += MAX_CHUNK;
+		length -= MAX_CHUNK;
+	}
+	return 0;
+}
+
+/* end_transfer reports the bytes of t that were not copied. */
+static __always_inline void end_transfer(struct transfer *t)
+{
+	t->event.size = t->left;
+	if (t->left)
+		emit(&t->event, 0, 0);
+}
+
+#endif

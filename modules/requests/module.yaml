@@ -1,0 +1,47 @@
+name: requests
+version: 1.0.0
+description: HTTP, gRPC, SQL, Redis and DNS requests of clients and servers
+decoder: requests
+programs:
+  # Linux 6.3 added these two tracepoints. Unlike sys_exit, they cost other calls nothing.
+  - {name: on_transfer, target: sock_send_length}
+  - {name: on_transfer, target: sock_recv_length}
+  - {name: on_return, fallbackFor: on_transfer}
+  - {name: on_splice}
+  - {name: on_state}
+  - {name: on_destroy}
+paramHelp:
+  pid: Only this process; 0 for all
+  dns_port: The port of DNS servers
+events: events
+columns:
+  - {name: time, type: time, description: When the request's first byte moved}
+  - {name: pid, type: u32, role: pid}
+  - {name: command, type: "text[16]"}
+  - {name: cgroup, type: u64, role: cgroup}
+  - {name: side, type: "text[8]", description: client or server}
+  - {name: protocol, type: "text[16]", description: "http, http2, grpc, postgres, mysql, redis or dns; tcp for a connect that failed; tls or unknown if undecoded"}
+  - {name: tls, type: bool, description: The request was read inside TLS}
+  - {name: operation, type: "text[256]", description: "Such as GET, SELECT, HGET, AAAA, connect or a gRPC method"}
+  - {name: route, type: "text[1024]", description: "The path with IDs collapsed and without the query, or the DNS name"}
+  - {name: statement, type: "text[4096]", description: SQL without literals and comments}
+  - {name: status, type: "text[64]", description: "Such as 200, UNAVAILABLE, 23505, NXDOMAIN or ECONNREFUSED; for undecoded traffic, the reason"}
+  - {name: outcome, type: "text[16]", description: "ok, error, unanswered or undecoded"}
+  - {name: latency, type: duration, description: "Until the response's last byte, or how long an unanswered request has waited"}
+  - {name: request_bytes, type: u64, unit: bytes}
+  - {name: response_bytes, type: u64, unit: bytes}
+  - {name: trace_id, type: "text[32]", description: From the traceparent or B3 headers}
+  - {name: peer_address, type: ip, description: The other end as the process sees it}
+  - {name: peer_port, type: u16}
+  - {name: weight, type: u32, role: count, description: "The number of requests that the row stands for: 1, or more while the node samples"}
+metrics:
+  - name: requests
+    type: counter
+    labels: [namespace, workload, side, protocol, outcome]
+    help: Requests by outcome. The outcome undecoded counts reports of traffic instead.
+  - name: latency_seconds
+    type: histogram
+    labels: [namespace, workload, side, protocol]
+    value: latency
+    buckets: [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
+    help: Time from the first byte of a request to the last byte of its response.

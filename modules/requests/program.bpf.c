@@ -1,0 +1,355 @@
+/* SPDX-License-Identifier: GPL-2.0 */
+/*
+ * Reports the data that processes move through TCP sockets, the life cycle of those sockets,
+ * and DNS over UDP. The decoder in node/module/requests turns these events into requests.
+ */
+#include "trivet/errno.h"
+
+#include "call.h"
+#include "connection.h"
+#include "datagram.h"
+
+#define SHUTDOWN_MASK 3 /* both directions */
+
+struct inet_sock {
+	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */
+} KERNEL;
+
+/* emit_part emits the part of t that is in buffer i, and reports whether to continue. */
+__noinline int emit_part(struct transfer *t, struct call *call, u64 i)
+{
+	struct iovec v;
+
+	if (!t || !call)
+		return false;
+	v = read_buffer(call, i);
+	if (!v.base && v.length)
+		return false;
+	emit_buffer(t, v.base, v.length);
+	return t->left && t->allowance && i + 1 < call->buffers;
+}
+
+/* find_departure returns when the data of a send left, if all of it has. The call returns
+ * later, and even after the response if a peer on the same CPU preempts it. */
+static __always_inline u64 find_departure(u64 sk, u64 now)
+{
+	struct tcp_sock *tp = (void *)sk;
+
+	if (BPF_CORE_READ(tp, snd_nxt) != BPF_CORE_READ(tp, write_seq))
+		return now;
+	return min(BPF_CORE_READ(tp, tcp_wstamp_ns), now) ?: now;
+}
+
+/* report_stream reports the data of a call on a stream socket. */
+__noinline int report_stream(struct call *call)
+{
+	struct transfer t = {};
+	struct connection *c;
+	u64 *offset, moved, end;
+	bool received;
+
+	if (!call)
+		return 0;
+	received = call->received;
+	moved = call->size + call->following;
+	c = find_connection(call->sk, received ? 0 : moved, received ? moved : 0);
+	if (!c)
+		return 0;
+	offset = received ? &c->offset[RECEIVED] : &c->offset[SENT];
+	end = find_position(c, call->sk, received, *offset + moved) - call->following;
+	t.event.kind = received ? RECEIVED : SENT;
+	t.event.offset = end - call->size;
+	if (!c->tls && admit(&t.event, c)) {
+		u64 sent = c->offset[SENT];
+
+		if (received && find_position(c, call->sk, false, sent) > sent)
+			t.event.sent = find_position(c, call->sk, false, sent);
+		else if (!received && c->sequenced)
+			t.event.time = find_departure(call->sk, t.event.time);
+		start_transfer(&t, call->size);
+		/* With MSG_TRUNC, TCP discards the data. */
+		if (call->data && !(t.event.flags & IGNORED) && !(received && call->flags & MSG_TRUNC))
+			for (u64 i = 0; i < UIO_MAXIOV && emit_part(&t, call, i); i++)
+				;
+		end_transfer(&t);
+	}
+	*offset = end; /* last, so that a concurrent receive knows whether the event is out */
+	return 0;
+}
+
+/* report_message reports a call, or one of its messages if header is a struct msghdr. */
+__noinline int report_message(struct call *call, u64 header, u64 protocol)
+{
+	if (!call || !call->size || (call->received && call->flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE)))
+		return 0;
+	if (header)
+		read_message(call, header);
+	return protocol == IPPROTO_UDP ? report_datagram(call) : report_stream(call);
+}
+
+/* report_unseen reports the size of the data that has moved in one direction since the last
+ * event, for the ways of using a socket whose data is not in the process's buffers. */
+__noinline int report_unseen(u64 sk, bool received)
+{
+	struct connection *c = find_connection(sk, 0, 0);
+	struct call call = {.sk = sk, .received = received};
+	u64 offset;
+
+	if (!c)
+		return 0;
+	offset = received ? c->offset[RECEIVED] : c->offset[SENT];
+	call.size = find_position(c, sk, received, offset) - offset;
+	return call.size ? report_stream(&call) : 0;
+}
+
+/* A batch is the progress of a thread in sendmmsg or recvmmsg. */
+struct batch {
+	u64 sk, headers;
+	u32 next;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 1024);
+	__type(key, u32);
+	__type(value, struct batch);
+} batches SEC(".maps");
+
+/* is_partial reports whether a send has left data in the buffers of call. */
+__noinline int is_partial(struct call *call)
+{
+	u64 total = 0;
+
+	for (u64 i = 0; call && i < UIO_MAXIOV && i < call->buffers; i++) {
+		struct iovec v;
+
+		bpf_probe_read_user(&v, sizeof(v), (void *)call->data + i * sizeof(v));
+		total += v.length;
+	}
+	return call && call->size < total;
+}
+
+/* report_next_message reports one message of a batch. The tracepoints do not say which, so it
+ * counts them and follows the kernel's rules for ending the call. */
+static __always_inline void report_next_message(struct call *call, int result, u16 protocol)
+{
+	u32 thread = bpf_get_current_pid_tgid();
+	struct batch *old = bpf_map_lookup_elem(&batches, &thread);
+	struct batch new = {call->sk, call->data};
+	bool last;
+
+	if (old && old->sk == new.sk && old->headers == new.headers && old->next < call->messages)
+		new.next = old->next;
+	report_message(call, new.headers + new.next * sizeof(struct mmsghdr), protocol);
+	last = ++new.next >= min(call->messages, UIO_MAXIOV) || result < 0;
+	if (last || (result > 0 && !call->received && is_partial(call)))
+		bpf_map_delete_elem(&batches, &thread);
+	else
+		bpf_map_update_elem(&batches, &thread, &new, BPF_ANY);
+}
+
+/* address_of turns a pointer into an integer that other functions accept. */
+static __always_inline u64 address_of(struct sock *sk)
+{
+	u64 address;
+
+	bpf_probe_read_kernel(&address, sizeof(address), &sk);
+	return address;
+}
+
+static __always_inline void *current_registers(void)
+{
+	return (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
+}
+
+/* on_transfer runs inside the call, after the socket has taken or delivered the data. */
+SEC("tp_btf/sock_send_length")
+int BPF_PROG(on_transfer, struct sock *sk, int result)
+{
+	struct call call = {.size = result > 0 ? result : 0};
+	u16 protocol = sk->sk_protocol;
+	struct file *file;
+	bool known;
+
+	if (!is_internet(sk->__sk_common.skc_family) || (!is_stream(protocol) && protocol != IPPROTO_UDP))
+		return 0;
+	known = read_call(&call, current_registers());
+	if (result <= 0 && call.form != MESSAGES)
+		return 0;
+	file = ((struct sock___stream *)sk)->sk_socket->file;
+	if (!file) /* the kernel's own socket, as for NFS */
+		return 0;
+	call.sk = address_of(sk);
+	if (!known || find_file(call.fd) != file) {
+		/* io_uring or a 32-bit program */
+		if (protocol == IPPROTO_TCP) {
+			report_unseen(call.sk, false);
+			report_unseen(call.sk, true);
+		}
+	} else if (call.form == MESSAGES) {
+		report_next_message(&call, result, protocol);
+	} else {
+		report_message(&call, call.form == MESSAGE ? call.data : 0, protocol);
+	}
+	return 0;
+}
+
+/* report_batched reports the struct mmsghdr at header, after the call has returned. */
+__noinline int report_batched(struct call *call, u64 header, u64 protocol)
+{
+	u32 size;
+
+	if (!call)
+		return 0;
+	bpf_probe_read_user(&size, sizeof(size), (void *)header + offsetof(struct mmsghdr, length));
+	call->size = size;
+	call->following -= size;
+	return report_message(call, header, protocol);
+}
+
+/* sum_batch returns the bytes in count messages. */
+__noinline int sum_batch(u64 headers, u64 count)
+{
+	u32 total = 0, size;
+
+	for (u64 i = 0; i < UIO_MAXIOV && i < count; i++) {
+		bpf_probe_read_user(&size, sizeof(size), (void *)headers + i * sizeof(struct mmsghdr) + offsetof(struct mmsghdr, length));
+		total += size;
+	}
+	return total;
+}
+
+/* on_return replaces on_transfer before Linux 6.3. It runs for every system call. */
+SEC("tp_btf/sys_exit")
+int BPF_PROG(on_return, void *regs, long result)
+{
+	struct call call = {.size = result};
+	u64 protocol, headers;
+
+	if (result <= 0 || !read_call(&call, regs))
+		return 0;
+	call.sk = find_socket(call.fd);
+	protocol = call.sk ? read_protocol(call.sk) : 0;
+	if (!is_stream(protocol) && protocol != IPPROTO_UDP)
+		return 0;
+	if (call.form != MESSAGES) {
+		report_message(&call, call.form == MESSAGE ? call.data : 0, protocol);
+		return 0;
+	}
+	headers = call.data;
+	call.following = sum_batch(headers, result);
+	for (u64 i = 0; i < UIO_MAXIOV && i < result; i++)
+		report_batched(&call, headers + i * sizeof(struct mmsghdr), protocol);
+	return 0;
+}
+
+/* on_splice sees the data that splice takes from a socket, which passes no other tracepoint. */
+SEC("tp_btf/tcp_rcv_space_adjust")
+int BPF_PROG(on_splice, struct sock *sk)
+{
+	void *regs = current_registers();
+	struct syscall_args a;
+	bool received;
+
+	if (identify_call(syscall_number(regs), &received) != SPLICE)
+		return 0;
+	read_syscall_args(&a, regs);
+	if (find_socket(a.arg[0]) == (u64)sk)
+		report_unseen(address_of(sk), true);
+	return 0;
+}
+
+/* report_state reports a change of a connection that the decoder knows. It may run in the
+ * context of any task. */
+static __always_inline void report_state(struct connection *c, enum kind kind)
+{
+	struct event e = {.time = bpf_ktime_get_ns(), .kind = kind, .error = c->error};
+
+	if (!c->last_event)
+		return;
+	describe_connection(&e, c);
+	if (c->tls) {
+		e.flags |= PLAINTEXT;
+		e.offset = c->plaintext_offset[RECEIVED];
+		e.sent = c->plaintext_offset[SENT];
+	} else {
+		e.offset = c->offset[RECEIVED];
+		e.sent = c->offset[SENT];
+	}
+	emit(&e, 0, 0);
+}
+
+/* open_connection also replaces the entry of an earlier socket whose end was missed. */
+__noinline int open_connection(u64 sk, bool accepted)
+{
+	struct event e = {.kind = CONNECTING};
+	struct connection c = {};
+
+	init_connection(&c, sk, accepted ? SERVER : 0);
+	if (accepted)
+		set_origin(&c, sk, 0, 0);
+	else if (admit(&e, &c))
+		emit(&e, 0, 0);
+	bpf_map_update_elem(&connections, &sk, &c, BPF_ANY);
+	return 0;
+}
+
+static __always_inline void end_connection(u64 sk, enum kind kind)
+{
+	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
+
+	if (!c)
+		return;
+	report_state(c, kind);
+	bpf_map_delete_elem(&connections, &sk);
+}
+
+/* is_closing reports whether the process has released a socket that is now sending its FIN.
+ * After a mere shutdown, it may still read. */
+static __always_inline bool is_closing(struct sock *sk, int state)
+{
+	return (state == FIN_WAIT1 || state == LAST_ACK) && ((struct sock___stream *)sk)->sk_shutdown == SHUTDOWN_MASK &&
+	       syscall_number(current_registers()) != SYSCALL(48, 210);
+}
+
+SEC("tp_btf/inet_sock_set_state")
+int BPF_PROG(on_state, struct sock *sk, int before, int after)
+{
+	u64 key = address_of(sk);
+	struct connection *c;
+
+	if (!is_stream(sk->sk_protocol))
+		return 0;
+	if (after == SYN_SENT || (before == SYN_RECV && after == ESTABLISHED)) {
+		open_connection(key, after == ESTABLISHED);
+		return 0;
+	}
+	if (is_closing(sk, after)) {
+		end_connection(key, CLOSED);
+		return 0;
+	}
+	c = before == SYN_SENT || after == CLOSE ? bpf_map_lookup_elem(&connections, &key) : NULL;
+	if (!c)
+		return 0;
+	c->error = sk->sk_err;
+	if (after == ESTABLISHED) {
+		set_origin(c, key, 0, 0);
+		report_state(c, CONNECTED);
+	} else if (before == SYN_SENT && after == CLOSE) {
+		if (!c->error) /* The process closed the socket, or no local port was free. */
+			c->error = BPF_CORE_READ((struct inet_sock *)sk, inet_sport) ? ECANCELED : EADDRNOTAVAIL;
+		end_connection(key, CONNECT_FAILED);
+	}
+	return 0;
+}
+
+/* on_destroy ends the connections that were reset or shut down, whose process could read
+ * buffered data until it closed them. */
+SEC("tp_btf/tcp_destroy_sock")
+int BPF_PROG(on_destroy, struct sock *sk)
+{
+	end_connection(address_of(sk), CLOSED);
+	return 0;
+}
+
+char LICENSE[] SEC("license") = "GPL";

@@ -1,0 +1,234 @@
+package instance
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/node/module/ebpf"
+	"trivet/node/module/requests"
+	"trivet/proto/trivet/row/v1/rowset"
+)
+
+// requestColumns lists the values that appendRow writes.
+var requestColumns = []struct {
+	name string
+	kind rowset.Type
+}{
+	{"time", rowset.Time},
+	{"pid", rowset.Uint},
+	{"command", rowset.Text},
+	{"cgroup", rowset.Uint},
+	{"side", rowset.Text},
+	{"protocol", rowset.Text},
+	{"tls", rowset.Bool},
+	{"operation", rowset.Text},
+	{"route", rowset.Text},
+	{"statement", rowset.Text},
+	{"status", rowset.Text},
+	{"outcome", rowset.Text},
+	{"latency", rowset.Duration},
+	{"request_bytes", rowset.Uint},
+	{"response_bytes", rowset.Uint},
+	{"trace_id", rowset.Text},
+	{"peer_address", rowset.IP},
+	{"peer_port", rowset.Uint},
+	{"weight", rowset.Uint},
+}
+
+// requestConverter is the converter for the decoder "requests". It passes the events of
+// modules/requests to a [requests.Tracker], and tells the programs which to omit.
+type requestConverter struct {
+	instance *Instance
+	tracker  *requests.Tracker
+	order    reorderBuffer
+	sampler  connectionSampler
+	// ignored and shifts are described in modules/requests/connection.h.
+	ignored, shifts ebpf.Map
+
+	event     requests.Event // scratch space
+	latest    time.Duration  // the time of the latest event
+	malformed int            // events of the current batch
+	// abandoning is set while a connection leaves the sample. Its open requests may yet be answered.
+	abandoning bool
+	// advised holds the advice that was given since the last tick, by connection.
+	advised map[uint64]uint8
+	usage   usage // at the last adjustment of the sample
+}
+
+func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
+	columns := i.rows.block.Columns
+	for n, want := range requestColumns {
+		if len(columns) != len(requestColumns) || columns[n].Name != want.name || columns[n].Type != want.kind {
+			return nil, errors.New("the columns differ from those of the built-in module requests")
+		}
+	}
+	c := &requestConverter{instance: i, advised: make(map[uint64]uint8)}
+	c.tracker = requests.NewTracker(c.appendRow)
+	c.order.deliver = c.deliver
+	if c.ignored, err = i.probe.Map("ignored"); err != nil {
+		return nil, err
+	}
+	if c.shifts, err = i.probe.Map("shifts"); err != nil {
+		return nil, err
+	}
+	c.usage, err = i.readUsage()
+	return c, err
+}
+
+func (c *requestConverter) put(raw []byte) bool {
+	if c.instance.rows.full() {
+		return false
+	}
+	e := socketEvent(raw)
+	if !e.isValid() {
+		c.malformed++
+		return true
+	}
+	c.latest = max(c.latest, e.time())
+	if e.hasProcess() {
+		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
+	}
+	c.order.add(e)
+	return true
+}
+
+func (c *requestConverter) deliver(e socketEvent) {
+	e.decode(&c.event)
+	switch e.kind() {
+	case eventSampledOut:
+		c.abandoning = true
+		defer func() { c.abandoning = false }()
+	case eventClosed:
+		c.revealTail(e)
+	}
+	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) && !e.has(flagDatagram) {
+		c.ignore(e)
+	}
+}
+
+// revealTail tells the tracker how long the streams of a closed connection were. No later
+// offset could show that their last events were lost or omitted.
+func (c *requestConverter) revealTail(e socketEvent) {
+	tail := c.event
+	tail.Kind = requests.Data
+	tail.Sent, tail.Offset = true, e.sent()
+	c.tracker.Add(&tail)
+	tail.Sent, tail.Offset = false, e.offset()
+	c.tracker.Add(&tail)
+}
+
+// ignore makes the programs report only the amount of the connection's traffic.
+func (c *requestConverter) ignore(e socketEvent) {
+	id, level := e.connection(), e.flags()&flagPlaintext
+	if old, ok := c.advised[id]; ok && old >= level {
+		return
+	}
+	c.advised[id] = level
+	_ = c.ignored.Put(id, level) // a failure only costs time
+}
+
+func (c *requestConverter) appendRow(r *requests.Request) {
+	if c.abandoning && r.Outcome == requests.Unanswered {
+		return
+	}
+	rows := &c.instance.rows
+	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
+	b = rowset.AppendNumber(b, uint64(r.PID))
+	b = appendText(b, r.Command)
+	b = rowset.AppendNumber(b, r.Cgroup)
+	b = appendText(b, r.Side.String())
+	b = appendText(b, r.Protocol)
+	var tls uint64
+	if r.TLS {
+		tls = 1
+	}
+	b = rowset.AppendNumber(b, tls)
+	b = appendText(b, r.Operation)
+	b = appendText(b, r.Route)
+	b = appendText(b, r.Statement)
+	b = appendText(b, r.Status)
+	b = appendText(b, string(r.Outcome))
+	if r.Outcome == requests.Undecoded {
+		b = rowset.AppendNull(b)
+	} else {
+		b = rowset.AppendNumber(b, uint64(max(r.Latency, 0)))
+	}
+	b = rowset.AppendNumber(b, r.RequestBytes)
+	b = rowset.AppendNumber(b, r.ResponseBytes)
+	b = appendText(b, r.TraceID)
+	if r.Peer.IsValid() {
+		b = rowset.AppendBytes(b, r.Peer.Addr().AsSlice())
+		b = rowset.AppendNumber(b, uint64(r.Peer.Port()))
+	} else {
+		b = rowset.AppendNull(rowset.AppendNull(b))
+	}
+	rows.block.Data = rowset.AppendNumber(b, uint64(r.Weight))
+	rows.block.Len++
+	// One event or tick can end thousands of requests.
+	if len(rows.block.Data) >= 2*batchBytes {
+		rows.send()
+	}
+}
+
+func appendText(data []byte, text string) []byte {
+	if text == "" {
+		return rowset.AppendNull(data)
+	}
+	return rowset.AppendBytes(data, text)
+}
+
+func (c *requestConverter) flush() (lost int, err error) {
+	lost, c.malformed = c.malformed, 0
+	if lost > 0 {
+		err = fmt.Errorf("%d events do not have the layout of the built-in module requests", lost)
+	}
+	if time.Since(c.usage.time) >= sampleInterval {
+		err = errors.Join(err, c.adjustSample())
+	}
+	return lost, err
+}
+
+// adjustSample keeps the module within its CPU budget and its ring buffer.
+func (c *requestConverter) adjustSample() error {
+	i := c.instance
+	now, err := i.readUsage()
+	if err != nil {
+		return err
+	}
+	elapsed := now.time.Sub(c.usage.time)
+	used, size := i.probe.Events.Backlog()
+	changed := c.sampler.adjust(load{
+		elapsed: elapsed,
+		budget:  100 * (now.cpu - c.usage.cpu).Seconds() / elapsed.Seconds() / float64(i.budget().CPU),
+		backlog: float64(used) / float64(size),
+	})
+	c.usage = now
+	for _, cgroup := range changed {
+		if shift := c.sampler.shift(cgroup); shift == 0 {
+			err = errors.Join(err, c.shifts.Delete(cgroup))
+		} else {
+			i.warn("under overload, the node has sampled the connections of its busiest containers; count requests with sum(weight)")
+			err = errors.Join(err, c.shifts.Put(cgroup, shift))
+		}
+	}
+	return err
+}
+
+func (c *requestConverter) tick() error {
+	clear(c.advised)
+	// A response may be waiting in the ring buffer.
+	now := c.latest
+	if used, _ := c.instance.probe.Events.Backlog(); used == 0 {
+		var t unix.Timespec
+		_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
+		now = time.Duration(t.Nano())
+	}
+	c.order.expire(now)
+	c.tracker.Expire(now)
+	return nil
+}
+
+func (*requestConverter) close() error { return nil }

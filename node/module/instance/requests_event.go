@@ -1,0 +1,86 @@
+package instance
+
+import (
+	"bytes"
+	"encoding/binary"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"trivet/node/module/requests"
+)
+
+// A socketEvent is a struct event of modules/requests/event.h, followed by its data. Deployed
+// bundles outlive the node's binary, so another layout needs another name for the decoder.
+type socketEvent []byte
+
+const socketEventSize = 88
+
+// Values of enum kind.
+const (
+	eventSent = iota
+	eventReceived
+	eventConnecting
+	eventConnected
+	eventConnectFailed
+	eventClosed
+	eventSampledOut
+)
+
+// Values of enum flag.
+const (
+	flagServer = 1 << iota
+	flagPlaintext
+	flagDatagram
+	flagIgnored
+)
+
+func (e socketEvent) time() time.Duration { return time.Duration(binary.LittleEndian.Uint64(e)) }
+func (e socketEvent) connection() uint64  { return binary.LittleEndian.Uint64(e[8:]) }
+func (e socketEvent) offset() uint64      { return binary.LittleEndian.Uint64(e[16:]) }
+func (e socketEvent) sent() uint64        { return binary.LittleEndian.Uint64(e[24:]) }
+func (e socketEvent) cgroup() uint64      { return binary.LittleEndian.Uint64(e[32:]) }
+func (e socketEvent) pid() uint32         { return binary.LittleEndian.Uint32(e[72:]) }
+func (e socketEvent) size() int           { return int(binary.LittleEndian.Uint32(e[76:])) }
+func (e socketEvent) captured() int       { return int(binary.LittleEndian.Uint16(e[80:])) }
+func (e socketEvent) kind() uint8         { return e[84] }
+func (e socketEvent) flags() uint8        { return e[85] }
+func (e socketEvent) shift() uint8        { return e[86] }
+func (e socketEvent) data() []byte        { return e[socketEventSize:][:e.captured()] }
+func (e socketEvent) has(flag uint8) bool { return e.flags()&flag != 0 }
+func (e socketEvent) hasProcess() bool    { return e.kind() <= eventConnecting }
+
+// isValid reports whether the other methods may be called.
+func (e socketEvent) isValid() bool {
+	return len(e) >= socketEventSize && e.kind() <= eventSampledOut && e.shift() <= maxShift &&
+		e.captured() <= min(len(e)-socketEventSize, e.size())
+}
+
+var eventKinds = [...]requests.Kind{
+	eventSent: requests.Data, eventReceived: requests.Data,
+	eventConnecting: requests.ConnectStarted, eventConnected: requests.ConnectSucceeded, eventConnectFailed: requests.ConnectFailed,
+	eventClosed: requests.Close, eventSampledOut: requests.Close,
+}
+
+// decode overwrites out, which then refers to the memory of e.
+func (e socketEvent) decode(out *requests.Event) {
+	command := []byte(e[40:56])
+	if end := bytes.IndexByte(command, 0); end >= 0 {
+		command = command[:end]
+	}
+	*out = requests.Event{
+		Kind: eventKinds[e.kind()], Conn: e.connection(), Time: e.time(),
+		Sent: e.kind() == eventSent, TLS: e.has(flagPlaintext), Side: requests.Client,
+		Offset: e.offset(), Size: e.size(), Data: e.data(), Errno: syscall.Errno(e[87]),
+		PID: e.pid(), Cgroup: e.cgroup(), Command: command, Weight: 1 << e.shift(),
+	}
+	if e.has(flagServer) {
+		out.Side = requests.Server
+	}
+	if e.has(flagDatagram) {
+		out.Kind = requests.Datagram
+	}
+	if port := binary.LittleEndian.Uint16(e[82:]); port != 0 {
+		out.Peer = netip.AddrPortFrom(netip.AddrFrom16([16]byte(e[56:72])).Unmap(), port)
+	}
+}

@@ -1,0 +1,96 @@
+package instance
+
+import "time"
+
+const (
+	// sampleInterval is the time between decisions of a connectionSampler.
+	sampleInterval = 200 * time.Millisecond
+	// calmPeriod is how long the load must stay low before the samples double.
+	calmPeriod = 2 * time.Second
+	// An event costs as much as bytesPerEvent bytes of its data.
+	bytesPerEvent = 2048
+	// A cgroup with fewer events a second than minSampledRate is not the cause of an overload.
+	minSampledRate = 2000
+	// maxSampled is the size of the map shifts.
+	maxSampled = 4096
+)
+
+// A load describes the interval since the previous decision.
+type load struct {
+	elapsed time.Duration
+	// budget is the used share of the CPU budget, and backlog that of the ring buffer.
+	budget, backlog float64
+}
+
+// A connectionSampler decides which share of each cgroup's connections is reported. Under
+// overload, it halves the samples that cost most, so a quiet cgroup keeps all its rows.
+type connectionSampler struct {
+	// costs has the cost of each cgroup in the current interval, in events, as if it were not sampled.
+	costs map[uint64]*float64
+	// shifts has the cgroups of which one in 1<<shift connections is reported.
+	shifts  map[uint64]uint8
+	calm    time.Duration
+	backlog float64 // at the previous decision
+}
+
+// charge records an event with the given bytes of data that was emitted at the given shift.
+func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
+	cost := s.costs[cgroup]
+	if cost == nil {
+		if s.costs == nil {
+			s.costs, s.shifts = make(map[uint64]*float64), make(map[uint64]uint8)
+		}
+		cost = new(float64)
+		s.costs[cgroup] = cost
+	}
+	*cost += (1 + float64(bytes)/bytesPerEvent) * float64(int(1)<<shift)
+}
+
+func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup] }
+
+// adjust ends an interval and returns the cgroups whose shift has changed.
+func (s *connectionSampler) adjust(l load) (changed []uint64) {
+	defer clear(s.costs)
+	// A backlog that shrinks shows that the previous decision has sufficed.
+	congested := l.backlog > 0.9 || (l.backlog > 0.25 && l.backlog >= s.backlog)
+	s.backlog = l.backlog
+	switch {
+	case congested || l.budget > 0.7:
+		s.calm = 0
+		return s.halveLargest(l.elapsed)
+	case l.backlog > 0.1 || l.budget > 0.3:
+		s.calm = 0 // twice the load would be too much
+		return nil
+	}
+	s.calm += l.elapsed
+	if s.calm < calmPeriod {
+		return nil
+	}
+	s.calm = 0
+	for cgroup := range s.shifts {
+		changed = append(changed, cgroup)
+		s.shifts[cgroup]--
+		if s.shifts[cgroup] == 0 {
+			delete(s.shifts, cgroup)
+		}
+	}
+	return changed
+}
+
+// halveLargest halves the samples that cost at least half as much as the largest.
+func (s *connectionSampler) halveLargest(elapsed time.Duration) (changed []uint64) {
+	threshold := minSampledRate * elapsed.Seconds()
+	for cgroup, cost := range s.costs {
+		*cost /= float64(int(1) << s.shifts[cgroup])
+		threshold = max(threshold, *cost/2)
+	}
+	for cgroup, cost := range s.costs {
+		shift := s.shifts[cgroup]
+		hasRoom := shift > 0 || len(s.shifts) < maxSampled
+		if *cost >= threshold && shift < maxShift && hasRoom {
+			s.shifts[cgroup]++
+			changed = append(changed, cgroup)
+		}
+	}
+	return changed
+}
