@@ -1,0 +1,209 @@
+package requests
+
+import (
+	"bytes"
+	"container/list"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// A decoder follows the protocol of one connection.
+type decoder interface {
+	// decode consumes in, except that it stops before a response to a request that it has not
+	// seen, on the client's side.
+	decode(dir direction, in *input)
+	// acceptsEarly reports whether such a response can belong to a request that is seen later.
+	acceptsEarly() bool
+	// lose declares that bytes are missing before the next input.
+	lose(dir direction)
+	expire(now time.Duration)
+	close(now time.Duration)
+	// abandon reports the open requests as undecoded.
+	abandon(why string)
+	// size estimates the memory in bytes, in constant time.
+	size() int
+}
+
+// protocols lists how to recognize a request at the start of an event, and its decoder.
+var protocols = []struct {
+	match func(data []byte) bool
+	open  func(c *conn) decoder
+}{
+	{startsHTTP2, newHTTP2},
+	{startsHTTP1, newHTTP1},
+	{startsPostgres, newPostgres},
+	{startsMySQL, newMySQL},
+	{startsRedis, newRedis},
+}
+
+// A client's thread can read a response before the write of the request returns in another.
+// These are the limits for holding such a response back.
+const (
+	earlyTime  = time.Second
+	earlyBytes = 256 << 10
+)
+
+// A conn is a TCP connection, or the plaintext inside one.
+type conn struct {
+	tracker *Tracker
+	id      uint64
+	group   *group
+	element *list.Element
+	charged int
+
+	origin
+	// now is the time of the latest event.
+	now            time.Duration
+	sent, received position
+	// joined is set if requests may have been sent before the first event.
+	joined bool
+	advice Advice
+
+	connect *exchange // a connect or TLS handshake in progress
+	decoder decoder   // nil while the protocol is unknown
+	opaque  opaque
+
+	early     []input
+	earlySize int
+}
+
+// A position is the offset that the next event of a direction should have.
+type position struct {
+	offset uint64
+	known  bool
+}
+
+func (c *conn) size() int {
+	size := 3*entrySize + c.earlySize
+	if c.decoder != nil {
+		size += c.decoder.size()
+	}
+	return size
+}
+
+func (c *conn) startConnect(e *Event) {
+	c.update(c.tracker, e)
+	c.now, c.side = e.Time, Client
+	c.connect = &exchange{Request: c.newRequest("tcp", e.Time)}
+	c.connect.Operation = "connect"
+}
+
+func (c *conn) failConnect(e *Event) {
+	if c.connect == nil {
+		c.startConnect(e)
+	}
+	c.connect.fail(unix.ErrnoName(e.Errno))
+	c.tracker.report(c.connect, e.Time)
+}
+
+func (c *conn) add(e *Event) {
+	if e.Size <= 0 {
+		return
+	}
+	c.update(c.tracker, e)
+	c.now = e.Time
+	if c.connect != nil && (!e.Sent || c.connect.Protocol == "tcp") {
+		c.connect = nil
+	}
+
+	at := &c.received
+	if e.Sent {
+		at = &c.sent
+	}
+	gap := at.known && at.offset != e.Offset
+	var missing uint64
+	if gap && e.Offset > at.offset {
+		missing = e.Offset - at.offset
+	}
+	c.joined = c.joined || (!at.known && e.Offset > 1) // TCP counts a SYN as a byte
+	*at = position{e.Offset + uint64(e.Size), true}
+
+	in := &c.tracker.input
+	*in = input{data: e.Data[:min(len(e.Data), e.Size)], time: e.Time}
+	in.unseen = e.Size - len(in.data)
+	if c.decoder == nil {
+		if !c.detect(e, in, missing) {
+			return
+		}
+		gap = false
+	}
+	if e.Sent == (c.side == Client) {
+		c.addRequest(in, gap)
+	} else {
+		c.addResponse(in, gap)
+	}
+}
+
+func (c *conn) addRequest(in *input, gap bool) {
+	if len(c.early) > 0 {
+		lead := in.time - c.early[0].time
+		plausible := lead <= 0 || (lead < earlyTime && c.decoder.acceptsEarly())
+		if gap || !plausible {
+			c.dropEarly()
+		}
+	}
+	if gap {
+		c.decoder.lose(toServer)
+	}
+	c.decoder.decode(toServer, in)
+
+	early := c.early
+	c.early, c.earlySize = nil, 0
+	for i := 0; i < len(early) && c.decoder != nil; i++ {
+		c.addResponse(&early[i], false)
+	}
+}
+
+func (c *conn) addResponse(in *input, gap bool) {
+	if gap || c.earlySize > earlyBytes {
+		c.dropEarly()
+	}
+	if len(c.early) == 0 {
+		c.decoder.decode(toClient, in)
+	}
+	if in.len() > 0 && c.decoder != nil {
+		c.early = append(c.early, input{bytes.Clone(in.data), in.unseen, in.time})
+		c.earlySize += len(in.data) + entrySize
+	}
+}
+
+func (c *conn) dropEarly() {
+	c.early, c.earlySize = nil, 0
+	c.decoder.lose(toClient)
+}
+
+// leaveProtocol ends decoding, as after an upgrade. What follows is detected anew.
+func (c *conn) leaveProtocol(in *input) {
+	in.drop()
+	c.decoder.abandon(StatusLost)
+	c.decoder, c.early, c.earlySize = nil, nil, 0
+}
+
+func (c *conn) expire(now time.Duration) {
+	if c.connect != nil && now-c.connect.Time >= Deadline {
+		c.tracker.reportUnanswered(c.connect, now)
+	}
+	if len(c.early) > 0 && now-c.early[0].time >= earlyTime {
+		c.dropEarly()
+	}
+	if c.decoder != nil {
+		c.decoder.expire(now)
+	} else if now-c.opaque.since >= unreadInterval {
+		c.flushOpaque(now)
+	}
+}
+
+func (c *conn) close(now time.Duration) {
+	if c.connect != nil {
+		c.tracker.reportUnanswered(c.connect, now)
+	}
+	if len(c.early) > 0 {
+		c.dropEarly()
+	}
+	if c.decoder != nil {
+		c.decoder.close(now)
+	} else {
+		c.flushOpaque(now)
+	}
+}

@@ -1,0 +1,102 @@
+package requests
+
+import (
+	"net/netip"
+	"time"
+	"unsafe"
+)
+
+// An origin holds the columns that a request takes from its first event.
+type origin struct {
+	pid, weight uint32
+	cgroup      uint64
+	command     string
+	peer        netip.AddrPort
+	side        Side
+	tls         bool
+}
+
+func (o *origin) update(t *Tracker, e *Event) {
+	o.pid, o.cgroup, o.weight = e.PID, e.Cgroup, max(e.Weight, 1)
+	if o.command != string(e.Command) {
+		o.command = t.intern(e.Command)
+	}
+	if e.Peer.IsValid() {
+		o.peer = e.Peer
+	}
+	if o.side == UnknownSide {
+		o.side = e.Side
+	}
+}
+
+func (o *origin) newRequest(protocol string, start time.Duration) Request {
+	return Request{
+		Time: start, PID: o.pid, Cgroup: o.cgroup, Command: o.command, Side: o.side,
+		Protocol: protocol, TLS: o.tls, Outcome: OK, Peer: o.peer, Weight: o.weight,
+	}
+}
+
+// An exchange is a request that awaits the end of its response.
+type exchange struct {
+	Request
+	// active is when the latest byte of the request moved.
+	active time.Duration
+	wait   waitState
+	// auxiliary marks a login or another step that gets a row only if it fails.
+	auxiliary bool
+	reported  bool
+	// statementSize is what the connection is charged for the statement, in bytes.
+	statementSize int
+
+	// step and count belong to the decoder.
+	step  uint8
+	count int
+}
+
+// exchangeSize leaves room for a route and a trace ID. Statements are counted separately.
+const exchangeSize = int(unsafe.Sizeof(exchange{})) + 640
+
+// A waitState says what silence and the end of the connection mean for an exchange.
+type waitState uint8
+
+const (
+	// due is unanswered after the Deadline.
+	due waitState = iota
+	// patient may take any time, but must end before the connection does.
+	patient
+	// streaming has been answered, and goes on until either side has had enough.
+	streaming
+)
+
+func (x *exchange) fail(status string) { x.Status, x.Outcome = status, Error }
+
+// report emits x, unless that has happened before.
+func (t *Tracker) report(x *exchange, end time.Duration) {
+	// An auxiliary step without a name is nothing that the application asked for.
+	dull := x.auxiliary && x.Outcome != Error && (x.Outcome != Unanswered || x.Operation == "")
+	if x.reported || dull {
+		return
+	}
+	x.reported = true
+	x.Latency = max(end-x.Time, 0)
+	t.emit(&x.Request)
+}
+
+func (t *Tracker) reportUnanswered(x *exchange, now time.Duration) {
+	x.Outcome = Unanswered
+	t.report(x, now)
+}
+
+func (t *Tracker) reportUndecoded(x *exchange, why string) {
+	x.Status, x.Outcome = why, Undecoded
+	t.report(x, x.Time)
+}
+
+// reportCutOff emits x, whose connection ended now. lastByte is the time of the latest response.
+func (t *Tracker) reportCutOff(x *exchange, lastByte, now time.Duration) {
+	if x.wait == streaming || x.Outcome == Error {
+		t.report(x, lastByte)
+	} else {
+		t.reportUnanswered(x, now)
+	}
+}

@@ -1,0 +1,512 @@
+package requests
+
+import (
+	"bytes"
+	"encoding/binary"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+
+	"trivet/internal/http/http1"
+)
+
+const (
+	frameHeaderSize = 9
+	// maxHeaderBlock limits the compressed headers that are decoded, in bytes.
+	maxHeaderBlock = 64 << 10
+	// maxPath limits the work for a path, which one byte can repeat from the table.
+	maxPath = 1 << 10
+	// The initial size of a header table, and the largest that is followed (RFC 7541, section 4).
+	defaultTable, maxTable = 4 << 10, 64 << 10
+)
+
+// A frameHeader is the start of a frame (RFC 9113, section 4.1).
+type frameHeader []byte
+
+func (h frameHeader) length() int             { return int(h[0])<<16 | int(h[1])<<8 | int(h[2]) }
+func (h frameHeader) kind() http2.FrameType   { return http2.FrameType(h[3]) }
+func (h frameHeader) has(f http2.Flags) bool  { return http2.Flags(h[4]).Has(f) }
+func (h frameHeader) stream() uint32          { return binary.BigEndian.Uint32(h[5:]) }
+func (h frameHeader) onlyHas(flags byte) bool { return h[4]&^flags == 0 }
+
+// isUsual reports whether the header is unlikely to be a part of something else.
+func (h frameHeader) isUsual() bool {
+	onStream := h.stream()%2 == 1 && h.stream() < 1<<31
+	switch h.kind() {
+	case http2.FrameData:
+		return onStream && h.onlyHas(0x09) && h.length() <= 1<<20
+	case http2.FrameHeaders, http2.FrameContinuation:
+		return onStream && h.onlyHas(0x2d) && h.length() > 0 && h.length() <= maxHeaderBlock
+	case http2.FramePriority:
+		return onStream && h.onlyHas(0) && h.length() == 5
+	case http2.FrameRSTStream:
+		return onStream && h.onlyHas(0) && h.length() == 4
+	case http2.FrameSettings:
+		return h.stream() == 0 && h.onlyHas(1) && h.length()%6 == 0 && h.length() < 256
+	case http2.FramePing:
+		return h.stream() == 0 && h.onlyHas(1) && h.length() == 8
+	case http2.FrameGoAway:
+		return h.stream() == 0 && h.onlyHas(0) && h.length() >= 8 && h.length() < 4096
+	case http2.FrameWindowUpdate:
+		return h.onlyHas(0) && h.length() == 4
+	}
+	return false
+}
+
+// scanFrames reports whether data is a series of frames, and whether one of them is a request.
+func scanFrames(data []byte) (ok, hasRequest bool) {
+	for len(data) >= frameHeaderSize {
+		h, body := frameHeader(data), data[frameHeaderSize:]
+		if !h.isUsual() {
+			return false, false
+		}
+		if h.kind() == http2.FrameHeaders {
+			block := headerBlock(&message{header: h, body: body[:min(len(body), h.length())], length: h.length()})
+			// The static table has GET and POST at 2 and 3, and the schemes at 6 and 7. They
+			// come among the first fields, and are in no response.
+			for _, c := range block[:min(len(block), 4)] {
+				hasRequest = hasRequest || c&^0x05 == 0x82
+			}
+		}
+		ok, data = true, body[min(len(body), h.length()):]
+	}
+	return ok, hasRequest
+}
+
+func startsFrame(data []byte) bool {
+	ok, _ := scanFrames(data)
+	return ok
+}
+
+func startsHTTP2(data []byte) bool {
+	_, hasRequest := scanFrames(data)
+	return hasRequest || bytes.HasPrefix(data, []byte(http2.ClientPreface))
+}
+
+var frameFormat = format{frameHeaderSize, func(header []byte) (length, keep int, ok bool) {
+	h := frameHeader(header)
+	switch h.kind() {
+	case http2.FrameHeaders, http2.FrameContinuation, http2.FramePushPromise:
+		keep = maxHeaderBlock
+	case http2.FrameRSTStream:
+		keep = 4
+	}
+	return h.length(), keep, h.stream() < 1<<31
+}}
+
+// headerBlock returns the captured part of the compressed headers in a frame.
+func headerBlock(m *message) []byte {
+	h, start, end := frameHeader(m.header), 0, m.length
+	if h.kind() != http2.FrameContinuation && h.has(http2.FlagHeadersPadded) && len(m.body) > 0 {
+		start, end = 1, end-int(m.body[0])
+	}
+	if h.kind() == http2.FramePushPromise {
+		start += 4
+	} else if h.kind() == http2.FrameHeaders && h.has(http2.FlagHeadersPriority) {
+		start += 5
+	}
+	end = max(min(end, len(m.body)), 0)
+	return m.body[min(start, end):end]
+}
+
+// headers holds what matters of a header block.
+type headers struct {
+	method, path, status, contentType, grpcStatus string
+	traceID                                       string
+	// incomplete is set if a field is unknown.
+	incomplete bool
+}
+
+func (h *headers) add(f hpack.HeaderField) {
+	switch f.Name {
+	case "":
+		h.incomplete = true
+	case ":method":
+		h.method = f.Value
+	case ":path":
+		h.path = f.Value
+	case ":status":
+		h.status = f.Value
+	case "content-type":
+		h.contentType = f.Value
+	case "grpc-status":
+		h.grpcStatus = f.Value
+	case "traceparent", "x-b3-traceid", "b3":
+		setTraceID(&h.traceID, http1.Field{Name: []byte(f.Name), Value: []byte(f.Value[:min(len(f.Value), 64)])})
+	}
+}
+
+// placeholders is a header block that fills a table with nameless entries.
+//
+// Indexes count from the newest entry. So a table that starts with these resolves an index to
+// the right field if that was added since, and to a placeholder otherwise. No real entry is
+// smaller, so none is evicted too early.
+var placeholders = bytes.Repeat([]byte{0x40, 0, 0}, defaultTable/32)
+
+// An http2Half is the state of one direction.
+type http2Half struct {
+	framer framer
+	framed bool
+	probe  probe
+
+	table *hpack.Decoder // nil until needed
+	// missed is set if the next table must start with placeholders.
+	missed    bool
+	tableSize int
+
+	// opening is the first frame of the header block that is being collected, or has no header.
+	opening       message
+	openingHeader [frameHeaderSize]byte
+	block         []byte
+	truncated     bool
+}
+
+// decodeBlock decodes the collected block into h.
+func (half *http2Half) decodeBlock(h *headers) error {
+	if half.table == nil {
+		half.table, half.tableSize = hpack.NewDecoder(defaultTable, func(hpack.HeaderField) {}), defaultTable
+		half.table.SetAllowedMaxDynamicTableSize(maxTable)
+		if half.missed {
+			if _, err := half.table.DecodeFull(placeholders); err != nil {
+				return err
+			}
+		}
+		half.table.SetEmitFunc(h.add)
+	}
+	// A size update comes first. 0x3f 0xe1 0x1f sets the default, and 0x20 sets none.
+	if b := bytes.TrimLeft(half.block, "\x20"); len(b) > 0 && b[0]&0xe0 == 0x20 && !bytes.HasPrefix(b, []byte{0x3f, 0xe1, 0x1f}) {
+		half.tableSize = maxTable
+	}
+	_, err := half.table.Write(half.block)
+	if half.truncated {
+		half.table, half.missed, h.incomplete = nil, true, true
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	return half.table.Close()
+}
+
+// Steps of a stream.
+const (
+	streamNamed uint8 = iota
+	// streamUnnamed has a method or path that refers to a missed table entry.
+	streamUnnamed
+	// streamMaybeGRPC is a POST with an unknown content type.
+	streamMaybeGRPC
+)
+
+// http2Decoder decodes HTTP/2 and gRPC.
+type http2Decoder struct {
+	conn    *conn
+	halves  [2]http2Half
+	headers headers
+	streams map[uint32]*exchange
+	// lastStream is the highest ID that has been counted.
+	lastStream uint32
+	// skips is set if requests may have been missed since then.
+	skips   bool
+	started bool
+}
+
+func newHTTP2(c *conn) decoder {
+	c.advice = CaptureAll
+	return &http2Decoder{conn: c, streams: make(map[uint32]*exchange)}
+}
+
+func (d *http2Decoder) acceptsEarly() bool { return true }
+
+func (d *http2Decoder) size() int {
+	size := 4*entrySize + len(d.streams)*exchangeSize
+	for i := range d.halves {
+		half := &d.halves[i]
+		size += cap(half.framer.body) + cap(half.block) + 4*half.tableSize
+	}
+	return size
+}
+
+func (d *http2Decoder) decode(dir direction, in *input) {
+	if !d.started {
+		var fresh bool
+		in.data, fresh = bytes.CutPrefix(in.data, []byte(http2.ClientPreface))
+		d.halves[toServer] = http2Half{framed: true, missed: !fresh}
+		// The server may have begun with its settings, or with the response to an upgrade.
+		d.halves[toClient].missed = !fresh || (d.conn.sent.known && d.conn.received.known)
+		d.started = true
+	}
+	half := &d.halves[dir]
+	if !half.framed {
+		half.framed = half.probe.find(in, startsFrame)
+	}
+	if !half.framed && half.probe.n == 0 {
+		d.forget(dir)
+	}
+	for half.framed && in.len() > 0 {
+		if dir == toClient && half.framer.isIdle() && d.isEarly(in.data) {
+			return
+		}
+		m, r := half.framer.next(in, &frameFormat)
+		if r == exhausted {
+			break
+		}
+		if r != complete || !d.frame(dir, &m, in.time) {
+			d.lose(dir)
+		}
+	}
+	in.drop()
+}
+
+// isEarly reports whether data begins with the response to a request that may yet be seen.
+func (d *http2Decoder) isEarly(data []byte) bool {
+	if d.conn.side != Client || d.skips || len(data) < frameHeaderSize {
+		return false
+	}
+	h := frameHeader(data)
+	return h.kind() == http2.FrameHeaders && h.stream()%2 == 1 && h.stream() > d.lastStream
+}
+
+func (d *http2Decoder) lose(dir direction) {
+	d.halves[dir] = http2Half{}
+	d.forget(dir)
+}
+
+// forget accounts for frames that were not seen.
+func (d *http2Decoder) forget(dir direction) {
+	d.halves[dir].missed, d.skips = true, true
+	if dir == toClient {
+		d.abandon(StatusLost) // any of the streams may have ended
+	}
+}
+
+// frame handles a frame that ended now, and reports whether it is valid.
+func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool {
+	half, h := &d.halves[dir], frameHeader(m.header)
+	if (h.kind() == http2.FrameContinuation) != (half.opening.header != nil) {
+		return false
+	}
+	x := d.streams[h.stream()]
+	switch h.kind() {
+	case http2.FrameHeaders, http2.FramePushPromise:
+		half.opening = message{header: append(half.openingHeader[:0], h...), length: -frameHeaderSize, start: m.start}
+		fallthrough
+	case http2.FrameContinuation:
+		half.opening.length += int(m.size())
+		if !half.truncated {
+			half.block = append(half.block, headerBlock(m)...)
+			half.truncated = m.truncated() || len(half.block) > maxHeaderBlock
+		}
+		if h.has(http2.FlagHeadersEndHeaders) {
+			return d.endBlock(dir, now)
+		}
+	case http2.FrameData:
+		if x != nil {
+			d.advance(x, dir, m, now)
+		}
+	case http2.FrameRSTStream:
+		if x != nil && len(m.body) == 4 {
+			d.reset(x, dir, http2.ErrCode(binary.BigEndian.Uint32(m.body)), now)
+			delete(d.streams, h.stream())
+		}
+	}
+	return true
+}
+
+func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
+	half := &d.halves[dir]
+	err := half.decodeBlock(&d.headers)
+	fields, m := d.headers, half.opening
+	d.headers, half.opening, half.block, half.truncated = headers{}, message{}, half.block[:0], false
+	if cap(half.block) > defaultTable {
+		half.block = nil
+	}
+	if err != nil {
+		return false
+	}
+	h := frameHeader(m.header)
+	id := h.stream()
+	if h.kind() == http2.FramePushPromise || id%2 == 0 {
+		return true
+	}
+	switch {
+	case id > d.lastStream && dir == toServer:
+		d.countSkipped(id - 2)
+		d.lastStream, d.skips = id, false
+		d.open(id, &fields, m.start)
+	case id > d.lastStream:
+		d.skips = true
+		d.countSkipped(id)
+	}
+	if x := d.streams[id]; x != nil {
+		if dir == toClient {
+			respond(x, &fields, h.has(http2.FlagHeadersEndStream))
+		}
+		d.advance(x, dir, &m, now)
+	}
+	return true
+}
+
+// countSkipped reports the streams up to id as lost. Clients use every odd ID in turn.
+func (d *http2Decoder) countSkipped(id uint32) {
+	if !d.skips || d.lastStream == 0 || id <= d.lastStream {
+		return
+	}
+	x := exchange{Request: d.conn.newRequest("http2", d.conn.now)}
+	x.Weight *= min((id-d.lastStream)/2, maxPending) // the ID is the peer's to choose
+	d.conn.tracker.reportUndecoded(&x, StatusLost)
+	d.lastStream = id
+}
+
+func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
+	t := d.conn.tracker
+	x := &exchange{Request: d.conn.newRequest("http2", start)}
+	x.TraceID = h.traceID
+	if h.method != "" {
+		x.Operation = t.method([]byte(h.method[:min(len(h.method), maxMethod)]))
+	}
+	grpc := h.contentType == "application/grpc" || strings.HasPrefix(h.contentType, "application/grpc+")
+	maybeGRPC := h.incomplete && h.contentType == "" && h.method == "POST"
+	if grpc {
+		x.Protocol = "grpc"
+		x.wait = patient // until the client has sent all of its messages
+	}
+	switch {
+	case h.incomplete && (h.method == "" || h.path == ""):
+		x.step = streamUnnamed
+	case grpc && isGRPCPath(h.path):
+		x.Route = h.path
+		x.Operation = h.path[strings.LastIndexByte(h.path, '/')+1:]
+	default:
+		x.Route = t.route([]byte(h.path[:min(len(h.path), maxPath)]), len(h.path) > maxPath)
+		if maybeGRPC {
+			x.step = streamMaybeGRPC
+		}
+	}
+	if len(d.streams) == maxPending {
+		t.reportUndecoded(x, StatusMemory)
+		return
+	}
+	d.streams[id] = x
+}
+
+// isGRPCPath matches /package.Service/Method.
+func isGRPCPath(path string) bool {
+	const nameBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_./"
+	return len(path) <= 256 && strings.Count(path, "/") == 2 && path[0] == '/' && strings.Trim(path, nameBytes) == ""
+}
+
+// grpcCodes are the names in https://grpc.io/docs/guides/status-codes.
+var grpcCodes = strings.Fields(`OK CANCELLED UNKNOWN INVALID_ARGUMENT DEADLINE_EXCEEDED NOT_FOUND ALREADY_EXISTS
+	PERMISSION_DENIED RESOURCE_EXHAUSTED FAILED_PRECONDITION ABORTED OUT_OF_RANGE UNIMPLEMENTED INTERNAL UNAVAILABLE
+	DATA_LOSS UNAUTHENTICATED`)
+
+// respond applies the headers or trailers of a response.
+func respond(x *exchange, h *headers, last bool) {
+	status, _ := strconv.Atoi(h.status)
+	if status >= 100 && status < 200 {
+		return
+	}
+	first := x.wait != streaming
+	x.wait = streaming
+	grpc := x.Protocol == "grpc"
+	switch {
+	case h.grpcStatus != "" && (grpc || x.step != streamNamed):
+		code, err := strconv.ParseUint(h.grpcStatus, 10, 8)
+		if err != nil || int(code) >= len(grpcCodes) {
+			code = 2 // as clients do
+		}
+		if x.step == streamMaybeGRPC {
+			x.step = streamUnnamed // its route has been collapsed like that of plain HTTP
+		}
+		x.Protocol, x.Status, x.Outcome = "grpc", grpcCodes[code], OK
+		if code != 0 {
+			x.Outcome = Error
+		}
+	case status > 200 && status < 1000 && grpc:
+		x.fail(httpStatuses[status]) // from a proxy
+	case h.incomplete && last && (grpc || x.step == streamMaybeGRPC):
+		x.step = streamUnnamed
+	case grpc && last && x.Outcome == OK:
+		x.fail(grpcCodes[2])
+	case grpc:
+	case status >= 200 && status < 1000:
+		x.setHTTPStatus(status)
+	case first:
+		x.step = streamUnnamed
+	}
+}
+
+// advance counts a DATA frame or a header block of x.
+func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.Duration) {
+	h := frameHeader(m.header)
+	last := h.has(http2.FlagDataEndStream)
+	if dir == toServer {
+		x.RequestBytes += m.size()
+		x.active = now
+		if last && x.wait == patient {
+			x.wait = due
+		}
+		return
+	}
+	x.ResponseBytes += m.size()
+	if last {
+		d.finish(x, now)
+		delete(d.streams, h.stream())
+	}
+}
+
+func (d *http2Decoder) finish(x *exchange, end time.Duration) {
+	if x.step == streamUnnamed {
+		d.conn.tracker.reportUndecoded(x, StatusHeaderTable)
+	} else {
+		d.conn.tracker.report(x, end)
+	}
+}
+
+func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now time.Duration) {
+	name := "RST_STREAM"
+	if code <= http2.ErrCodeHTTP11Required {
+		name = code.String()
+	}
+	benign := code == http2.ErrCodeNo || (dir == toServer && code == http2.ErrCodeCancel)
+	switch {
+	case benign && x.wait == streaming:
+		d.finish(x, now)
+	case dir == toServer && x.wait != streaming:
+		// The client has given up.
+		x.Status = name
+		d.conn.tracker.reportUnanswered(x, now)
+	default:
+		x.fail(name)
+		d.conn.tracker.report(x, now)
+	}
+}
+
+func (d *http2Decoder) expire(now time.Duration) {
+	for id, x := range d.streams {
+		if x.wait == due && now-x.active >= Deadline {
+			d.conn.tracker.reportUnanswered(x, now)
+			delete(d.streams, id)
+		}
+	}
+}
+
+func (d *http2Decoder) close(now time.Duration) {
+	for _, x := range d.streams {
+		if x.wait == streaming {
+			d.finish(x, now)
+		} else {
+			d.conn.tracker.reportUnanswered(x, now)
+		}
+	}
+}
+
+func (d *http2Decoder) abandon(why string) {
+	for _, x := range d.streams {
+		d.conn.tracker.reportUndecoded(x, why)
+	}
+	clear(d.streams)
+}

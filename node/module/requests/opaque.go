@@ -1,0 +1,152 @@
+package requests
+
+import (
+	"net/netip"
+	"time"
+)
+
+const (
+	// A stream is hopeless if no request has begun after this many changes of direction, or
+	// this many events. The latter allows for the rest of a large download.
+	hopelessTurns, hopelessEvents = 64, 1 << 16
+
+	// unreadInterval is how long the bytes of undecodable traffic add up to one row.
+	unreadInterval = 3 * time.Second
+	// maxUnread limits those rows for each cgroup. Further peers share a row without an address.
+	maxUnread = 256
+
+	// firstEphemeralPort is the start of Linux's default ip_local_port_range.
+	firstEphemeralPort = 32768
+)
+
+// opaque is the state of a stream that has no decoder.
+type opaque struct {
+	probe         probe
+	lastSent      bool
+	turns, events int
+	encrypted     bool
+
+	// sent and received are the bytes that have not been reported. The first moved at since.
+	sent, received uint64
+	since          time.Duration
+}
+
+// detect starts a decoder if in begins with a request, and otherwise counts its bytes and the
+// missing ones before it.
+func (c *conn) detect(e *Event, in *input, missing uint64) bool {
+	o := &c.opaque
+	if e.Sent != o.lastSent || missing > 0 {
+		o.probe.n = 0
+		o.lastSent = e.Sent
+		o.turns++
+	}
+	o.events++
+
+	side := Server // if this is a request
+	if e.Sent {
+		side = Client
+	}
+	var open func(*conn) decoder
+	match := func(data []byte) bool {
+		if startsTLS(data) {
+			return true
+		}
+		if c.side != UnknownSide && c.side != side {
+			return false
+		}
+		for _, p := range protocols {
+			if p.match(data) {
+				open = p.open
+				return true
+			}
+		}
+		return false
+	}
+	switch {
+	case c.advice == CaptureNothing || o.encrypted || !o.probe.find(in, match):
+	case open != nil:
+		c.side, *o = side, opaque{}
+		c.decoder = open(c)
+		return true
+	default:
+		o.encrypted = true
+		if e.Sent && isClientHello(in.data) {
+			c.side = Client
+			c.connect = &exchange{Request: c.newRequest("tls", e.Time)}
+			c.connect.Operation = "handshake"
+		}
+	}
+
+	if o.sent+o.received == 0 {
+		o.since = e.Time
+	}
+	if e.Sent {
+		o.sent += missing + uint64(e.Size)
+	} else {
+		o.received += missing + uint64(e.Size)
+	}
+	// The answer to a handshake is still worth seeing.
+	if (o.encrypted && c.connect == nil) || o.turns > hopelessTurns || o.events > hopelessEvents {
+		c.advice = CaptureNothing
+	}
+	return false
+}
+
+// startsTLS matches the header of a handshake or application record (RFC 8446, section 5.1).
+func startsTLS(b []byte) bool {
+	return len(b) >= 5 && (b[0] == 22 || b[0] == 23) && b[1] == 3 && b[2] <= 3 && b[3] <= 0x48
+}
+
+func isClientHello(record []byte) bool { return len(record) > 5 && record[0] == 22 && record[5] == 1 }
+
+// An unreadKey identifies the undecodable traffic that shares a row.
+type unreadKey struct {
+	side           Side
+	encrypted, tls bool
+	peer           netip.AddrPort
+}
+
+// flushOpaque moves the counted bytes to the cgroup, so that short connections share a row.
+func (c *conn) flushOpaque(now time.Duration) {
+	t, g, o := c.tracker, c.group, &c.opaque
+	requestBytes, responseBytes := o.sent, o.received
+	o.sent, o.received = 0, 0
+	hasPlaintext := !c.tls && t.secure[c.id] != nil
+	if requestBytes+responseBytes == 0 || hasPlaintext || c.connect != nil {
+		return
+	}
+
+	key := unreadKey{side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer}
+	if c.side == Server || (c.side == UnknownSide && c.peer.Port() >= firstEphemeralPort) {
+		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
+		requestBytes, responseBytes = responseBytes, requestBytes
+	}
+	if g.unread[key] == nil && (len(g.unread) >= maxUnread || t.size >= totalLimit) {
+		key.peer = netip.AddrPort{}
+	}
+	r := g.unread[key]
+	if r == nil {
+		r = new(c.newRequest("unknown", min(o.since, now)))
+		r.Side, r.Peer, r.Outcome, r.Status = key.side, key.peer, Undecoded, StatusUnknown
+		if o.encrypted {
+			r.Protocol, r.Status = "tls", StatusEncrypted
+		}
+		if g.unread == nil {
+			g.unread = make(map[unreadKey]*Request)
+		}
+		g.unread[key] = r
+		t.charge(g, entrySize)
+	}
+	r.RequestBytes += requestBytes
+	r.ResponseBytes += responseBytes
+}
+
+func (t *Tracker) expireUnread(g *group, now time.Duration) {
+	for key, r := range g.unread {
+		if now-r.Time >= unreadInterval {
+			t.emit(r)
+			delete(g.unread, key)
+			t.charge(g, -entrySize)
+		}
+	}
+}
