@@ -272,6 +272,10 @@ func (r *run) besiege(ctx context.Context) error {
 		if err := r.measureCommands(&r.attacked)(ctx); err != nil {
 			return err
 		}
+		last := len(r.attacked.logins) - 1
+		if login, intercept := r.attacked.logins[last], r.attacked.intercepts[last]; max(login, intercept) > time.Second {
+			r.logf("  slow: login %s, intercept %s", formatMeasured(login), formatMeasured(intercept))
+		}
 	}
 	wg.Wait()
 	for _, c := range append(r.strangers, r.mallory, r.flooder) {
