@@ -70,7 +70,12 @@ func (f *forwarder) serveInbound(ctx context.Context, st *carrier.Stream) {
 		return
 	}
 	conn, port, err := f.dialTarget(ctx, req.GetIntercept(), id)
-	if err != nil {
+	switch {
+	case err == nil:
+	case port == nil || port.it.currentStage().ended():
+		st.Decline() // the node has yet to learn that the intercept has ended
+		return
+	default:
 		st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))
 		return
 	}
@@ -140,7 +145,7 @@ func (f *forwarder) dialTarget(ctx context.Context, intercept string, id tunnel.
 	}
 	port := it.localPort(id.Protocol().String(), id.Destination().Port())
 	conn, err := port.dial(ctx)
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !it.currentStage().ended() {
 		f.reportRefusal(port, id.Source(), err)
 	}
 	return conn, port, err

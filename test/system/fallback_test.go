@@ -220,3 +220,30 @@ func suspend(t *testing.T, i *harness.Intercept) (resume func()) {
 	}
 	return resume
 }
+
+// TestHeldRequestOutlivesIntercept stops an intercept while it waits for its local process.
+func TestHeldRequestOutlivesIntercept(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	for name, filter := range map[string][]string{"port": nil, "filter": {"--http-path", "/*"}} {
+		t.Run(name, func(t *testing.T) {
+			local := harness.StartLocal(t)
+			i := c.Intercept(t, harness.InterceptOptions{Name: name, LocalPort: local.Port, Args: append(filter, "--hold", "1h")})
+			if err := local.Stop(); err != nil {
+				t.Fatal(err)
+			}
+			conn := openConn(t, c.V4)
+			answered := make(chan harness.Response, 1)
+			go func() {
+				backend, err := conn.Get(t.Context())
+				answered <- harness.Response{Backend: backend, Err: err}
+			}()
+			i.Await(t, waitTimeout, "holding", 0)
+			i.Interrupt(t)
+			if err := harness.CheckBackend([]harness.Response{<-answered}, harness.App); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}

@@ -26,11 +26,13 @@ var (
 	errClosed   = errs.Errorf(codes.Unavailable, "tunnel closed")
 	errReplaced = errs.Errorf(codes.Aborted, "carrier replaced by a newer one")
 	errCanceled = errs.Errorf(codes.Aborted, "stream canceled")
+	// errDeclined is the only error with this code and reason.
+	errDeclined = errs.New(codes.Aborted, tunnel.ReasonRejected, "the intercept has ended")
 	errReset    = errs.New(codes.Aborted, tunnel.ReasonDisconnected, "%w", sockerr.ConnReset)
 )
 
 // An UndeliveredError is returned by [Splice] on a node if the client went away
-// before acknowledging the stream. The local connection is still open, and nothing
+// before acknowledging the stream, or declined it. The local connection is still open, and nothing
 // has been written to it.
 //
 // The client will not act on the stream later. It may already have done so if the

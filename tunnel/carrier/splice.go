@@ -11,6 +11,9 @@ import (
 	"trivet/tunnel"
 )
 
+// maxDeclinable is how much a node can repeat to the application after [Stream.Decline], in bytes.
+const maxDeclinable = 64 << 10
+
 // Splice copies between st and conn until both directions have ended, and closes
 // both. It passes on half closes and resets, each after the data that preceded it.
 // If ctx is done, both sides are reset at once.
@@ -68,8 +71,8 @@ type splicer struct {
 	stream   *Stream
 	socket   *socket
 	observer Observer // may be nil
-	// early holds the data read before the peer acknowledged the stream. Flow control
-	// bounds it. upload owns it.
+	// early holds the data read while the connection can still go elsewhere. Flow control
+	// bounds it until the stream is delivered, and maxDeclinable after that. upload owns it.
 	early []byte
 
 	// The session's mutex guards the remaining fields.
@@ -138,13 +141,15 @@ func (sp *splicer) releaseBuffer(buf *[]byte) {
 	sp.stream.session.budget.Release(largeBuffers.size)
 }
 
-// retainEarly keeps a copy of p if the stream is undelivered, and reports whether it is.
+// retainEarly keeps a copy of p if the stream can still be withdrawn or declined, and reports
+// whether it can.
 func (sp *splicer) retainEarly(p []byte) bool {
 	st := sp.stream
 	st.session.mu.Lock()
 	defer st.session.mu.Unlock()
-	if st.flow.Delivered() && !st.withdrawn {
-		sp.early = nil
+	declinable := !st.flow.Accepted() && len(sp.early)+len(p) <= maxDeclinable
+	if st.flow.Delivered() && !declinable && !st.withdrawn {
+		sp.early, st.committed = nil, true
 		return false
 	}
 	sp.early = append(sp.early, p...)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/fairshare"
@@ -31,6 +32,8 @@ type Stream struct {
 	// err is why the stream failed. Buffered data stays readable unless aborted is set.
 	err                                     error
 	aborted, withdrawn, writeClosed, closed bool
+	// committed is set once Splice has dropped its copy of the first data.
+	committed bool
 }
 
 // direction holds the waiters and the deadline of reads or writes.
@@ -220,6 +223,10 @@ func (st *Stream) Reset(cause error) {
 	st.closeLocked()
 }
 
+// Decline resets a stream that a node has opened, before it is read or accepted. The node
+// then gives the connection to the application, unless it has sent too much to repeat.
+func (st *Stream) Decline() { st.Reset(errDeclined) }
+
 func (st *Stream) resetLocked(cause error) {
 	if st.fromPeer && st.err == nil && !st.flow.Accepted() {
 		st.session.endpoint.rejected.Add(1)
@@ -337,6 +344,11 @@ func (e *streamEvents) Reset(metadata []byte) {
 	if len(metadata) == 0 || proto.Unmarshal(metadata, &m) != nil {
 		st.failLocked(errReset, false)
 		return
+	}
+	declined := codes.Code(m.GetCode()) == errDeclined.Code && m.GetReason() == errDeclined.Reason
+	untouched := st.err == nil && !st.committed && !st.flow.Accepted() && !st.flow.FinReceived() && st.stats.In == 0
+	if declined && untouched && !st.fromPeer && !st.session.client {
+		st.withdrawn = true
 	}
 	st.failLocked(decodeError(&m), true)
 }
