@@ -273,7 +273,48 @@ func resolveMainPort(workload *commandv1.WorkloadRow, spec *commandv1.InterceptS
 		// The workload has no default port, so try the one with the number of the local port.
 		return resolveIdentifier(workload, spec, strconv.Itoa(int(spec.GetTargetPort())))
 	}
+	if err != nil && spec.GetPortIdentifier() == "" && spec.GetCatch() != nil {
+		if identifier := findHTTPPort(workload, spec.GetServiceName()); identifier != "" {
+			return resolveIdentifier(workload, spec, identifier)
+		}
+	}
 	return resolved, err
+}
+
+// findHTTPPort returns the identifier of the workload's only TCP port, or else of the only one
+// whose name says that it serves HTTP. It returns "" if there is neither. service, if set,
+// must expose the port.
+func findHTTPPort(workload *commandv1.WorkloadRow, service string) string {
+	// Several Services may lead to one port, so these are by the number of the container's port.
+	tcp, http := map[int32]bool{}, map[int32]bool{}
+	var firstTCP, firstHTTP string
+	for _, p := range ListPorts(workload) {
+		otherService := service != "" && p.Service.GetName() != service
+		if otherService || protocolOf(p.Port) != protocolTCP {
+			continue
+		}
+		number := p.Port.GetPort()
+		identifier := strconv.Itoa(int(cmp.Or(p.ServicePort.GetPort(), number))) + "/" + protocolTCP
+		tcp[number], firstTCP = true, cmp.Or(firstTCP, identifier)
+		if isHTTPName(cmp.Or(p.ServicePort.GetName(), p.Port.GetName())) {
+			http[number], firstHTTP = true, cmp.Or(firstHTTP, identifier)
+		}
+	}
+	switch {
+	case len(tcp) == 1:
+		return firstTCP
+	case len(http) == 1:
+		return firstHTTP
+	}
+	return ""
+}
+
+// isHTTPName reports whether a port's name has the form PROTOCOL[-SUFFIX] that service meshes
+// use, for plain HTTP or gRPC, and is not that of a port for operators.
+func isHTTPName(name string) bool {
+	protocol, suffix, _ := strings.Cut(name, "-")
+	return slices.Contains([]string{"http", "http2", "h2c", "grpc", "web"}, protocol) &&
+		!slices.Contains([]string{"metrics", "monitoring", "health", "admin", "debug"}, suffix)
 }
 
 // mayHavePort reports whether workload has a Service or container port with the number,

@@ -88,6 +88,67 @@ func (Service) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{0}
 }
 
+// Ending says how the response ended.
+type Caught_Ending int32
+
+const (
+	// Not a valid ending.
+	Caught_ENDING_UNSPECIFIED Caught_Ending = 0
+	// The application sent all of it.
+	Caught_ENDING_COMPLETE Caught_Ending = 1
+	// The application closed or reset the connection or the stream.
+	Caught_ENDING_DROPPED Caught_Ending = 2
+	// The caller stopped waiting.
+	Caught_ENDING_ABANDONED Caught_Ending = 3
+	// The exchange was still in progress when the node sent the copy.
+	Caught_ENDING_PENDING Caught_Ending = 4
+)
+
+// Enum value maps for Caught_Ending.
+var (
+	Caught_Ending_name = map[int32]string{
+		0: "ENDING_UNSPECIFIED",
+		1: "ENDING_COMPLETE",
+		2: "ENDING_DROPPED",
+		3: "ENDING_ABANDONED",
+		4: "ENDING_PENDING",
+	}
+	Caught_Ending_value = map[string]int32{
+		"ENDING_UNSPECIFIED": 0,
+		"ENDING_COMPLETE":    1,
+		"ENDING_DROPPED":     2,
+		"ENDING_ABANDONED":   3,
+		"ENDING_PENDING":     4,
+	}
+)
+
+func (x Caught_Ending) Enum() *Caught_Ending {
+	p := new(Caught_Ending)
+	*p = x
+	return p
+}
+
+func (x Caught_Ending) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Caught_Ending) Descriptor() protoreflect.EnumDescriptor {
+	return file_trivet_carrier_v1_carrier_proto_enumTypes[1].Descriptor()
+}
+
+func (Caught_Ending) Type() protoreflect.EnumType {
+	return &file_trivet_carrier_v1_carrier_proto_enumTypes[1]
+}
+
+func (x Caught_Ending) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Caught_Ending.Descriptor instead.
+func (Caught_Ending) EnumDescriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7, 0}
+}
+
 // GetRelayTicketsRequest selects a service. A node always gets tickets to accept
 // connections for itself, so it sets only service.
 type GetRelayTicketsRequest struct {
@@ -559,6 +620,7 @@ type Open struct {
 	//	*Open_Grpc
 	//	*Open_Warning
 	//	*Open_Pod
+	//	*Open_Caught
 	Target        isOpen_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -655,6 +717,15 @@ func (x *Open) GetPod() *PodStream {
 	return nil
 }
 
+func (x *Open) GetCaught() *Caught {
+	if x != nil {
+		if x, ok := x.Target.(*Open_Caught); ok {
+			return x.Caught
+		}
+	}
+	return nil
+}
+
 type isOpen_Target interface {
 	isOpen_Target()
 }
@@ -689,6 +760,12 @@ type Open_Pod struct {
 	Pod *PodStream `protobuf:"bytes,6,opt,name=pod,proto3,oneof"`
 }
 
+type Open_Caught struct {
+	// The copy of an exchange, which the client accepts once it has all of it. Only
+	// nodes send it.
+	Caught *Caught `protobuf:"bytes,7,opt,name=caught,proto3,oneof"`
+}
+
 func (*Open_Inbound) isOpen_Target() {}
 
 func (*Open_Missed) isOpen_Target() {}
@@ -700,6 +777,211 @@ func (*Open_Grpc) isOpen_Target() {}
 func (*Open_Warning) isOpen_Target() {}
 
 func (*Open_Pod) isOpen_Target() {}
+
+func (*Open_Caught) isOpen_Target() {}
+
+// Caught describes an HTTP exchange that has matched a catch. The stream holds the kept
+// bytes of the request's parts, and then those of the response's. Times are in nanoseconds.
+type Caught struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the intercept.
+	Intercept string `protobuf:"bytes,1,opt,name=intercept,proto3" json:"intercept,omitempty"`
+	// The name of the pod that received the request.
+	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
+	// The number of the container's port.
+	Port uint32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
+	// The caller's IP:PORT.
+	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	// Whether the heads have pseudo-header fields after an empty start line.
+	Http2 bool `protobuf:"varint,5,opt,name=http2,proto3" json:"http2,omitempty"`
+	// The time since the request began, which needs no agreement between clocks.
+	Age int64 `protobuf:"varint,6,opt,name=age,proto3" json:"age,omitempty"`
+	// The time to the end of the request's body, or 0.
+	Sent int64 `protobuf:"varint,7,opt,name=sent,proto3" json:"sent,omitempty"`
+	// The time to the start of the response, or 0.
+	FirstByte int64 `protobuf:"varint,8,opt,name=first_byte,json=firstByte,proto3" json:"first_byte,omitempty"`
+	// The time to the ending.
+	Total int64 `protobuf:"varint,9,opt,name=total,proto3" json:"total,omitempty"`
+	// How the response ended.
+	Ending Caught_Ending `protobuf:"varint,10,opt,name=ending,proto3,enum=trivet.carrier.v1.Caught_Ending" json:"ending,omitempty"`
+	// Whether the request reached its end.
+	RequestComplete bool `protobuf:"varint,11,opt,name=request_complete,json=requestComplete,proto3" json:"request_complete,omitempty"`
+	// The head, the body and the trailer of the request, and then those of the response.
+	// A head is a start line and "name: value" lines. A body has no chunk or frame headers.
+	Parts         []*CaughtPart `protobuf:"bytes,12,rep,name=parts,proto3" json:"parts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Caught) Reset() {
+	*x = Caught{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Caught) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Caught) ProtoMessage() {}
+
+func (x *Caught) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Caught.ProtoReflect.Descriptor instead.
+func (*Caught) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Caught) GetIntercept() string {
+	if x != nil {
+		return x.Intercept
+	}
+	return ""
+}
+
+func (x *Caught) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *Caught) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *Caught) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Caught) GetHttp2() bool {
+	if x != nil {
+		return x.Http2
+	}
+	return false
+}
+
+func (x *Caught) GetAge() int64 {
+	if x != nil {
+		return x.Age
+	}
+	return 0
+}
+
+func (x *Caught) GetSent() int64 {
+	if x != nil {
+		return x.Sent
+	}
+	return 0
+}
+
+func (x *Caught) GetFirstByte() int64 {
+	if x != nil {
+		return x.FirstByte
+	}
+	return 0
+}
+
+func (x *Caught) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *Caught) GetEnding() Caught_Ending {
+	if x != nil {
+		return x.Ending
+	}
+	return Caught_ENDING_UNSPECIFIED
+}
+
+func (x *Caught) GetRequestComplete() bool {
+	if x != nil {
+		return x.RequestComplete
+	}
+	return false
+}
+
+func (x *Caught) GetParts() []*CaughtPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+// CaughtPart gives the length of a head, a body or a trailer.
+type CaughtPart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of bytes that passed.
+	Size int64 `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
+	// The number of leading bytes that the stream holds: up to 1 MiB of a body, and 64 KiB
+	// of another part.
+	Kept          int64 `protobuf:"varint,2,opt,name=kept,proto3" json:"kept,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CaughtPart) Reset() {
+	*x = CaughtPart{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CaughtPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CaughtPart) ProtoMessage() {}
+
+func (x *CaughtPart) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CaughtPart.ProtoReflect.Descriptor instead.
+func (*CaughtPart) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *CaughtPart) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *CaughtPart) GetKept() int64 {
+	if x != nil {
+		return x.Kept
+	}
+	return 0
+}
 
 // Warning reports a limitation of an intercept.
 type Warning struct {
@@ -716,7 +998,7 @@ type Warning struct {
 
 func (x *Warning) Reset() {
 	*x = Warning{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +1010,7 @@ func (x *Warning) String() string {
 func (*Warning) ProtoMessage() {}
 
 func (x *Warning) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[7]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +1023,7 @@ func (x *Warning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Warning.ProtoReflect.Descriptor instead.
 func (*Warning) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{7}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Warning) GetIntercept() string {
@@ -782,7 +1064,7 @@ type Missed struct {
 
 func (x *Missed) Reset() {
 	*x = Missed{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -794,7 +1076,7 @@ func (x *Missed) String() string {
 func (*Missed) ProtoMessage() {}
 
 func (x *Missed) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[8]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -807,7 +1089,7 @@ func (x *Missed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missed.ProtoReflect.Descriptor instead.
 func (*Missed) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{8}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Missed) GetIntercept() string {
@@ -851,7 +1133,7 @@ type Inbound struct {
 
 func (x *Inbound) Reset() {
 	*x = Inbound{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +1145,7 @@ func (x *Inbound) String() string {
 func (*Inbound) ProtoMessage() {}
 
 func (x *Inbound) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[9]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +1158,7 @@ func (x *Inbound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inbound.ProtoReflect.Descriptor instead.
 func (*Inbound) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{9}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Inbound) GetConnId() []byte {
@@ -908,7 +1190,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1202,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[10]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1215,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{10}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Error) GetCode() uint32 {
@@ -966,7 +1248,7 @@ type Grpc struct {
 
 func (x *Grpc) Reset() {
 	*x = Grpc{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1260,7 @@ func (x *Grpc) String() string {
 func (*Grpc) ProtoMessage() {}
 
 func (x *Grpc) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[11]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1273,7 @@ func (x *Grpc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grpc.ProtoReflect.Descriptor instead.
 func (*Grpc) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{11}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
 }
 
 // PodPort asks the node to dial a TCP port from inside a pod.
@@ -1009,7 +1291,7 @@ type PodPort struct {
 
 func (x *PodPort) Reset() {
 	*x = PodPort{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1303,7 @@ func (x *PodPort) String() string {
 func (*PodPort) ProtoMessage() {}
 
 func (x *PodPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[12]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1316,7 @@ func (x *PodPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodPort.ProtoReflect.Descriptor instead.
 func (*PodPort) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{12}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PodPort) GetGrant() []byte {
@@ -1080,7 +1362,7 @@ type PodStream struct {
 
 func (x *PodStream) Reset() {
 	*x = PodStream{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1374,7 @@ func (x *PodStream) String() string {
 func (*PodStream) ProtoMessage() {}
 
 func (x *PodStream) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[13]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1387,7 @@ func (x *PodStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodStream.ProtoReflect.Descriptor instead.
 func (*PodStream) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{13}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PodStream) GetGrant() []byte {
@@ -1235,7 +1517,7 @@ type PodDial struct {
 
 func (x *PodDial) Reset() {
 	*x = PodDial{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1529,7 @@ func (x *PodDial) String() string {
 func (*PodDial) ProtoMessage() {}
 
 func (x *PodDial) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[14]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1542,7 @@ func (x *PodDial) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodDial.ProtoReflect.Descriptor instead.
 func (*PodDial) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{14}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PodDial) GetAddress() string {
@@ -1293,7 +1575,7 @@ type PodLookup struct {
 
 func (x *PodLookup) Reset() {
 	*x = PodLookup{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1587,7 @@ func (x *PodLookup) String() string {
 func (*PodLookup) ProtoMessage() {}
 
 func (x *PodLookup) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[15]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1600,7 @@ func (x *PodLookup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodLookup.ProtoReflect.Descriptor instead.
 func (*PodLookup) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{15}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PodLookup) GetName() string {
@@ -1354,7 +1636,7 @@ type PodContainer struct {
 
 func (x *PodContainer) Reset() {
 	*x = PodContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1648,7 @@ func (x *PodContainer) String() string {
 func (*PodContainer) ProtoMessage() {}
 
 func (x *PodContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[16]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1661,7 @@ func (x *PodContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodContainer.ProtoReflect.Descriptor instead.
 func (*PodContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{16}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PodContainer) GetName() string {
@@ -1403,7 +1685,7 @@ type PodSnapshot struct {
 
 func (x *PodSnapshot) Reset() {
 	*x = PodSnapshot{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1697,7 @@ func (x *PodSnapshot) String() string {
 func (*PodSnapshot) ProtoMessage() {}
 
 func (x *PodSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[17]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1710,7 @@ func (x *PodSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodSnapshot.ProtoReflect.Descriptor instead.
 func (*PodSnapshot) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{17}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PodSnapshot) GetContainer() *PodContainer {
@@ -1460,7 +1742,7 @@ type VolumeFile struct {
 
 func (x *VolumeFile) Reset() {
 	*x = VolumeFile{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1754,7 @@ func (x *VolumeFile) String() string {
 func (*VolumeFile) ProtoMessage() {}
 
 func (x *VolumeFile) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[18]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1767,7 @@ func (x *VolumeFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeFile.ProtoReflect.Descriptor instead.
 func (*VolumeFile) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{18}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VolumeFile) GetPath() []byte {
@@ -1528,7 +1810,7 @@ type ContainerInfo struct {
 
 func (x *ContainerInfo) Reset() {
 	*x = ContainerInfo{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1822,7 @@ func (x *ContainerInfo) String() string {
 func (*ContainerInfo) ProtoMessage() {}
 
 func (x *ContainerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[19]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1835,7 @@ func (x *ContainerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerInfo.ProtoReflect.Descriptor instead.
 func (*ContainerInfo) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{19}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ContainerInfo) GetName() string {
@@ -1604,7 +1886,7 @@ type Workload struct {
 
 func (x *Workload) Reset() {
 	*x = Workload{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1898,7 @@ func (x *Workload) String() string {
 func (*Workload) ProtoMessage() {}
 
 func (x *Workload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[20]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1911,7 @@ func (x *Workload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workload.ProtoReflect.Descriptor instead.
 func (*Workload) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{20}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Workload) GetNamespace() string {
@@ -1662,7 +1944,7 @@ type WatchPodGrantsRequest struct {
 
 func (x *WatchPodGrantsRequest) Reset() {
 	*x = WatchPodGrantsRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +1956,7 @@ func (x *WatchPodGrantsRequest) String() string {
 func (*WatchPodGrantsRequest) ProtoMessage() {}
 
 func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[21]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +1969,7 @@ func (x *WatchPodGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{21}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchPodGrantsRequest) GetWorkload() *Workload {
@@ -1745,7 +2027,7 @@ type WatchPodGrantsResponse struct {
 
 func (x *WatchPodGrantsResponse) Reset() {
 	*x = WatchPodGrantsResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +2039,7 @@ func (x *WatchPodGrantsResponse) String() string {
 func (*WatchPodGrantsResponse) ProtoMessage() {}
 
 func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[22]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +2052,7 @@ func (x *WatchPodGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodGrantsResponse.ProtoReflect.Descriptor instead.
 func (*WatchPodGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{22}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchPodGrantsResponse) GetPods() []*GrantedPod {
@@ -1865,7 +2147,7 @@ type DeclaredContainer struct {
 
 func (x *DeclaredContainer) Reset() {
 	*x = DeclaredContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2159,7 @@ func (x *DeclaredContainer) String() string {
 func (*DeclaredContainer) ProtoMessage() {}
 
 func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[23]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2172,7 @@ func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredContainer.ProtoReflect.Descriptor instead.
 func (*DeclaredContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{23}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeclaredContainer) GetName() string {
@@ -1930,7 +2212,7 @@ type DeclaredVolume struct {
 
 func (x *DeclaredVolume) Reset() {
 	*x = DeclaredVolume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2224,7 @@ func (x *DeclaredVolume) String() string {
 func (*DeclaredVolume) ProtoMessage() {}
 
 func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[24]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2237,7 @@ func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
 func (*DeclaredVolume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{24}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeclaredVolume) GetPath() string {
@@ -2003,7 +2285,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2297,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2310,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2144,7 +2426,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2438,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2451,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2223,7 +2505,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2517,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2530,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -2314,7 +2596,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2608,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2621,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -2388,7 +2670,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2682,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2695,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Access) GetClient() string {
@@ -2497,7 +2779,7 @@ type View struct {
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2509,7 +2791,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2522,7 +2804,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *View) GetRules() []*ViewRule {
@@ -2547,7 +2829,7 @@ type ViewRule struct {
 
 func (x *ViewRule) Reset() {
 	*x = ViewRule{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2841,7 @@ func (x *ViewRule) String() string {
 func (*ViewRule) ProtoMessage() {}
 
 func (x *ViewRule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2854,7 @@ func (x *ViewRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
 func (*ViewRule) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ViewRule) GetNamespaces() []string {
@@ -2609,7 +2891,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2903,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2916,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -2666,7 +2948,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2960,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2973,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -2730,7 +3012,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +3024,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +3037,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -2801,7 +3083,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +3095,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +3108,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -2913,15 +3195,41 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\aprocess\x18\x02 \x01(\tR\aprocess\x12\x1a\n" +
 	"\breceived\x18\x03 \x01(\x04R\breceived\x12\x1f\n" +
 	"\vmax_streams\x18\x04 \x01(\rR\n" +
-	"maxStreams\"\xcf\x02\n" +
+	"maxStreams\"\x84\x03\n" +
 	"\x04Open\x126\n" +
 	"\ainbound\x18\x01 \x01(\v2\x1a.trivet.carrier.v1.InboundH\x00R\ainbound\x123\n" +
 	"\x06missed\x18\x02 \x01(\v2\x19.trivet.carrier.v1.MissedH\x00R\x06missed\x127\n" +
 	"\bpod_port\x18\x03 \x01(\v2\x1a.trivet.carrier.v1.PodPortH\x00R\apodPort\x12-\n" +
 	"\x04grpc\x18\x04 \x01(\v2\x17.trivet.carrier.v1.GrpcH\x00R\x04grpc\x126\n" +
 	"\awarning\x18\x05 \x01(\v2\x1a.trivet.carrier.v1.WarningH\x00R\awarning\x120\n" +
-	"\x03pod\x18\x06 \x01(\v2\x1c.trivet.carrier.v1.PodStreamH\x00R\x03podB\b\n" +
-	"\x06target\"U\n" +
+	"\x03pod\x18\x06 \x01(\v2\x1c.trivet.carrier.v1.PodStreamH\x00R\x03pod\x123\n" +
+	"\x06caught\x18\a \x01(\v2\x19.trivet.carrier.v1.CaughtH\x00R\x06caughtB\b\n" +
+	"\x06target\"\xe4\x03\n" +
+	"\x06Caught\x12\x1c\n" +
+	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x10\n" +
+	"\x03pod\x18\x02 \x01(\tR\x03pod\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\rR\x04port\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\x12\x14\n" +
+	"\x05http2\x18\x05 \x01(\bR\x05http2\x12\x10\n" +
+	"\x03age\x18\x06 \x01(\x03R\x03age\x12\x12\n" +
+	"\x04sent\x18\a \x01(\x03R\x04sent\x12\x1d\n" +
+	"\n" +
+	"first_byte\x18\b \x01(\x03R\tfirstByte\x12\x14\n" +
+	"\x05total\x18\t \x01(\x03R\x05total\x128\n" +
+	"\x06ending\x18\n" +
+	" \x01(\x0e2 .trivet.carrier.v1.Caught.EndingR\x06ending\x12)\n" +
+	"\x10request_complete\x18\v \x01(\bR\x0frequestComplete\x123\n" +
+	"\x05parts\x18\f \x03(\v2\x1d.trivet.carrier.v1.CaughtPartR\x05parts\"s\n" +
+	"\x06Ending\x12\x16\n" +
+	"\x12ENDING_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fENDING_COMPLETE\x10\x01\x12\x12\n" +
+	"\x0eENDING_DROPPED\x10\x02\x12\x14\n" +
+	"\x10ENDING_ABANDONED\x10\x03\x12\x12\n" +
+	"\x0eENDING_PENDING\x10\x04\"4\n" +
+	"\n" +
+	"CaughtPart\x12\x12\n" +
+	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
+	"\x04kept\x18\x02 \x01(\x03R\x04kept\"U\n" +
 	"\aWarning\x12\x1c\n" +
 	"\tintercept\x18\x01 \x01(\tR\tintercept\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -3102,101 +3410,107 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 	return file_trivet_carrier_v1_carrier_proto_rawDescData
 }
 
-var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
-	(*GetRelayTicketsRequest)(nil),  // 1: trivet.carrier.v1.GetRelayTicketsRequest
-	(*GetRelayTicketsResponse)(nil), // 2: trivet.carrier.v1.GetRelayTicketsResponse
-	(*Relay)(nil),                   // 3: trivet.carrier.v1.Relay
-	(*Peer)(nil),                    // 4: trivet.carrier.v1.Peer
-	(*Hello)(nil),                   // 5: trivet.carrier.v1.Hello
-	(*Welcome)(nil),                 // 6: trivet.carrier.v1.Welcome
-	(*Open)(nil),                    // 7: trivet.carrier.v1.Open
-	(*Warning)(nil),                 // 8: trivet.carrier.v1.Warning
-	(*Missed)(nil),                  // 9: trivet.carrier.v1.Missed
-	(*Inbound)(nil),                 // 10: trivet.carrier.v1.Inbound
-	(*Error)(nil),                   // 11: trivet.carrier.v1.Error
-	(*Grpc)(nil),                    // 12: trivet.carrier.v1.Grpc
-	(*PodPort)(nil),                 // 13: trivet.carrier.v1.PodPort
-	(*PodStream)(nil),               // 14: trivet.carrier.v1.PodStream
-	(*PodDial)(nil),                 // 15: trivet.carrier.v1.PodDial
-	(*PodLookup)(nil),               // 16: trivet.carrier.v1.PodLookup
-	(*PodContainer)(nil),            // 17: trivet.carrier.v1.PodContainer
-	(*PodSnapshot)(nil),             // 18: trivet.carrier.v1.PodSnapshot
-	(*VolumeFile)(nil),              // 19: trivet.carrier.v1.VolumeFile
-	(*ContainerInfo)(nil),           // 20: trivet.carrier.v1.ContainerInfo
-	(*Workload)(nil),                // 21: trivet.carrier.v1.Workload
-	(*WatchPodGrantsRequest)(nil),   // 22: trivet.carrier.v1.WatchPodGrantsRequest
-	(*WatchPodGrantsResponse)(nil),  // 23: trivet.carrier.v1.WatchPodGrantsResponse
-	(*DeclaredContainer)(nil),       // 24: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVolume)(nil),          // 25: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 26: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 27: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 28: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 29: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 30: trivet.carrier.v1.Access
-	(*View)(nil),                    // 31: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 32: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 33: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 34: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 35: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 36: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 37: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 38: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 39: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 40: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 41: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 42: trivet.node.v1.PodSpec
+	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
+	(*GetRelayTicketsRequest)(nil),  // 2: trivet.carrier.v1.GetRelayTicketsRequest
+	(*GetRelayTicketsResponse)(nil), // 3: trivet.carrier.v1.GetRelayTicketsResponse
+	(*Relay)(nil),                   // 4: trivet.carrier.v1.Relay
+	(*Peer)(nil),                    // 5: trivet.carrier.v1.Peer
+	(*Hello)(nil),                   // 6: trivet.carrier.v1.Hello
+	(*Welcome)(nil),                 // 7: trivet.carrier.v1.Welcome
+	(*Open)(nil),                    // 8: trivet.carrier.v1.Open
+	(*Caught)(nil),                  // 9: trivet.carrier.v1.Caught
+	(*CaughtPart)(nil),              // 10: trivet.carrier.v1.CaughtPart
+	(*Warning)(nil),                 // 11: trivet.carrier.v1.Warning
+	(*Missed)(nil),                  // 12: trivet.carrier.v1.Missed
+	(*Inbound)(nil),                 // 13: trivet.carrier.v1.Inbound
+	(*Error)(nil),                   // 14: trivet.carrier.v1.Error
+	(*Grpc)(nil),                    // 15: trivet.carrier.v1.Grpc
+	(*PodPort)(nil),                 // 16: trivet.carrier.v1.PodPort
+	(*PodStream)(nil),               // 17: trivet.carrier.v1.PodStream
+	(*PodDial)(nil),                 // 18: trivet.carrier.v1.PodDial
+	(*PodLookup)(nil),               // 19: trivet.carrier.v1.PodLookup
+	(*PodContainer)(nil),            // 20: trivet.carrier.v1.PodContainer
+	(*PodSnapshot)(nil),             // 21: trivet.carrier.v1.PodSnapshot
+	(*VolumeFile)(nil),              // 22: trivet.carrier.v1.VolumeFile
+	(*ContainerInfo)(nil),           // 23: trivet.carrier.v1.ContainerInfo
+	(*Workload)(nil),                // 24: trivet.carrier.v1.Workload
+	(*WatchPodGrantsRequest)(nil),   // 25: trivet.carrier.v1.WatchPodGrantsRequest
+	(*WatchPodGrantsResponse)(nil),  // 26: trivet.carrier.v1.WatchPodGrantsResponse
+	(*DeclaredContainer)(nil),       // 27: trivet.carrier.v1.DeclaredContainer
+	(*DeclaredVolume)(nil),          // 28: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 29: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 30: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 31: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 32: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 33: trivet.carrier.v1.Access
+	(*View)(nil),                    // 34: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 35: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 36: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 37: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 38: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 39: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 40: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 41: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 42: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 43: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 44: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 45: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
-	21, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	3,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
-	4,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
-	11, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
-	10, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
-	9,  // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
-	13, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
-	12, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
-	8,  // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
-	14, // 10: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
-	15, // 11: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
-	16, // 12: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
-	17, // 13: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
-	17, // 14: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
-	17, // 15: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
-	18, // 16: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
-	17, // 17: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	41, // 18: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
-	19, // 19: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
-	21, // 20: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	28, // 21: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	27, // 22: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	37, // 23: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	24, // 24: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
-	2,  // 25: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	26, // 26: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	25, // 27: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	26, // 28: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	38, // 29: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	39, // 30: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	21, // 31: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	32, // 32: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	40, // 33: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	27, // 34: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	31, // 35: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	14, // 36: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	21, // 37: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	42, // 38: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	27, // 39: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	30, // 40: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	34, // 41: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	24, // 1: trivet.carrier.v1.GetRelayTicketsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	4,  // 2: trivet.carrier.v1.GetRelayTicketsResponse.relays:type_name -> trivet.carrier.v1.Relay
+	5,  // 3: trivet.carrier.v1.GetRelayTicketsResponse.nodes:type_name -> trivet.carrier.v1.Peer
+	14, // 4: trivet.carrier.v1.Welcome.error:type_name -> trivet.carrier.v1.Error
+	13, // 5: trivet.carrier.v1.Open.inbound:type_name -> trivet.carrier.v1.Inbound
+	12, // 6: trivet.carrier.v1.Open.missed:type_name -> trivet.carrier.v1.Missed
+	16, // 7: trivet.carrier.v1.Open.pod_port:type_name -> trivet.carrier.v1.PodPort
+	15, // 8: trivet.carrier.v1.Open.grpc:type_name -> trivet.carrier.v1.Grpc
+	11, // 9: trivet.carrier.v1.Open.warning:type_name -> trivet.carrier.v1.Warning
+	17, // 10: trivet.carrier.v1.Open.pod:type_name -> trivet.carrier.v1.PodStream
+	9,  // 11: trivet.carrier.v1.Open.caught:type_name -> trivet.carrier.v1.Caught
+	1,  // 12: trivet.carrier.v1.Caught.ending:type_name -> trivet.carrier.v1.Caught.Ending
+	10, // 13: trivet.carrier.v1.Caught.parts:type_name -> trivet.carrier.v1.CaughtPart
+	18, // 14: trivet.carrier.v1.PodStream.dial:type_name -> trivet.carrier.v1.PodDial
+	19, // 15: trivet.carrier.v1.PodStream.lookup:type_name -> trivet.carrier.v1.PodLookup
+	20, // 16: trivet.carrier.v1.PodStream.environment:type_name -> trivet.carrier.v1.PodContainer
+	20, // 17: trivet.carrier.v1.PodStream.volumes:type_name -> trivet.carrier.v1.PodContainer
+	20, // 18: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
+	21, // 19: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
+	20, // 20: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
+	44, // 21: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	22, // 22: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
+	24, // 23: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
+	31, // 24: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	30, // 25: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	40, // 26: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	27, // 27: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
+	3,  // 28: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
+	29, // 29: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	28, // 30: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	29, // 31: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	41, // 32: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	42, // 33: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	24, // 34: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	35, // 35: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	43, // 36: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	30, // 37: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	34, // 38: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	17, // 39: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	24, // 40: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	45, // 41: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	30, // 42: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	33, // 43: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	37, // 44: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -3211,8 +3525,9 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*Open_Grpc)(nil),
 		(*Open_Warning)(nil),
 		(*Open_Pod)(nil),
+		(*Open_Caught)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[13].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[15].OneofWrappers = []any{
 		(*PodStream_Dial)(nil),
 		(*PodStream_Lookup)(nil),
 		(*PodStream_Environment)(nil),
@@ -3220,7 +3535,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_Files)(nil),
 		(*PodStream_Snapshot)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[25].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[27].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -3231,8 +3546,8 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   40,
+			NumEnums:      2,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -382,7 +382,9 @@ type InterceptSpec struct {
 	// If set, only the workload's pod with this name is intercepted.
 	PodName string `protobuf:"bytes,34,opt,name=pod_name,json=podName,proto3" json:"pod_name,omitempty"`
 	// The Service's other workloads are intercepted too, by children of this intercept.
-	WholeService  bool `protobuf:"varint,35,opt,name=whole_service,json=wholeService,proto3" json:"whole_service,omitempty"`
+	WholeService bool `protobuf:"varint,35,opt,name=whole_service,json=wholeService,proto3" json:"whole_service,omitempty"`
+	// Restricts a wiretap to the exchanges with some outcome. It then has no target.
+	Catch         *v1.Catch `protobuf:"bytes,36,opt,name=catch,proto3" json:"catch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -625,6 +627,13 @@ func (x *InterceptSpec) GetWholeService() bool {
 		return x.WholeService
 	}
 	return false
+}
+
+func (x *InterceptSpec) GetCatch() *v1.Catch {
+	if x != nil {
+		return x.Catch
+	}
+	return nil
 }
 
 // TelepresenceOptions holds the fields of a Telepresence request that the state
@@ -1182,7 +1191,7 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1ai\n" +
 	"\x0fContainersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12@\n" +
-	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xb6\t\n" +
+	"\x05value\x18\x02 \x01(\v2*.trivet.command.v1.AgentInfo.ContainerInfoR\x05value:\x028\x01\"\xe3\t\n" +
 	"\rInterceptSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1a\n" +
@@ -1218,7 +1227,8 @@ const file_trivet_command_v1_sessions_proto_rawDesc = "" +
 	"\bcarriers\x18  \x01(\bR\bcarriers\x12J\n" +
 	"\ftelepresence\x18! \x01(\v2&.trivet.command.v1.TelepresenceOptionsR\ftelepresence\x12\x19\n" +
 	"\bpod_name\x18\" \x01(\tR\apodName\x12#\n" +
-	"\rwhole_service\x18# \x01(\bR\fwholeService\x1a@\n" +
+	"\rwhole_service\x18# \x01(\bR\fwholeService\x12+\n" +
+	"\x05catch\x18$ \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x97\x03\n" +
@@ -1325,6 +1335,7 @@ var file_trivet_command_v1_sessions_proto_goTypes = []any{
 	nil,                             // 17: trivet.command.v1.Review.EnvironmentEntry
 	nil,                             // 18: trivet.command.v1.Review.MountsEntry
 	(v1.ExistingConnections)(0),     // 19: trivet.node.v1.ExistingConnections
+	(*v1.Catch)(nil),                // 20: trivet.node.v1.Catch
 }
 var file_trivet_command_v1_sessions_proto_depIdxs = []int32{
 	7,  // 0: trivet.command.v1.AgentInfo.mechanisms:type_name -> trivet.command.v1.AgentInfo.Mechanism
@@ -1333,20 +1344,21 @@ var file_trivet_command_v1_sessions_proto_depIdxs = []int32{
 	13, // 3: trivet.command.v1.InterceptSpec.header_filters:type_name -> trivet.command.v1.InterceptSpec.HeaderFiltersEntry
 	19, // 4: trivet.command.v1.InterceptSpec.existing:type_name -> trivet.node.v1.ExistingConnections
 	4,  // 5: trivet.command.v1.InterceptSpec.telepresence:type_name -> trivet.command.v1.TelepresenceOptions
-	14, // 6: trivet.command.v1.TelepresenceOptions.metadata:type_name -> trivet.command.v1.TelepresenceOptions.MetadataEntry
-	0,  // 7: trivet.command.v1.Review.disposition:type_name -> trivet.command.v1.Disposition
-	15, // 8: trivet.command.v1.Review.headers:type_name -> trivet.command.v1.Review.HeadersEntry
-	16, // 9: trivet.command.v1.Review.metadata:type_name -> trivet.command.v1.Review.MetadataEntry
-	17, // 10: trivet.command.v1.Review.environment:type_name -> trivet.command.v1.Review.EnvironmentEntry
-	18, // 11: trivet.command.v1.Review.mounts:type_name -> trivet.command.v1.Review.MountsEntry
-	11, // 12: trivet.command.v1.AgentInfo.ContainerInfo.environment:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.EnvironmentEntry
-	12, // 13: trivet.command.v1.AgentInfo.ContainerInfo.mounts:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.MountsEntry
-	8,  // 14: trivet.command.v1.AgentInfo.ContainersEntry.value:type_name -> trivet.command.v1.AgentInfo.ContainerInfo
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	20, // 6: trivet.command.v1.InterceptSpec.catch:type_name -> trivet.node.v1.Catch
+	14, // 7: trivet.command.v1.TelepresenceOptions.metadata:type_name -> trivet.command.v1.TelepresenceOptions.MetadataEntry
+	0,  // 8: trivet.command.v1.Review.disposition:type_name -> trivet.command.v1.Disposition
+	15, // 9: trivet.command.v1.Review.headers:type_name -> trivet.command.v1.Review.HeadersEntry
+	16, // 10: trivet.command.v1.Review.metadata:type_name -> trivet.command.v1.Review.MetadataEntry
+	17, // 11: trivet.command.v1.Review.environment:type_name -> trivet.command.v1.Review.EnvironmentEntry
+	18, // 12: trivet.command.v1.Review.mounts:type_name -> trivet.command.v1.Review.MountsEntry
+	11, // 13: trivet.command.v1.AgentInfo.ContainerInfo.environment:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.EnvironmentEntry
+	12, // 14: trivet.command.v1.AgentInfo.ContainerInfo.mounts:type_name -> trivet.command.v1.AgentInfo.ContainerInfo.MountsEntry
+	8,  // 15: trivet.command.v1.AgentInfo.ContainersEntry.value:type_name -> trivet.command.v1.AgentInfo.ContainerInfo
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_sessions_proto_init() }

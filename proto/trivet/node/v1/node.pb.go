@@ -254,7 +254,7 @@ func (x Probe_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Probe_Kind.Descriptor instead.
 func (Probe_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{23, 0}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24, 0}
 }
 
 // Fence orders desired states by restore epoch, then term, then revision. A node
@@ -1024,7 +1024,9 @@ type Intercept struct {
 	// The container to use if none is named and none has the port.
 	DefaultContainer string `protobuf:"bytes,23,opt,name=default_container,json=defaultContainer,proto3" json:"default_container,omitempty"`
 	// What the manager has recorded of ReviewInterceptRequest.bypassing, by pod UID.
-	Bypassing     map[string]string `protobuf:"bytes,24,rep,name=bypassing,proto3" json:"bypassing,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Bypassing map[string]string `protobuf:"bytes,24,rep,name=bypassing,proto3" json:"bypassing,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If set, the client gets only the finished exchanges that match, and dials nothing.
+	Catch         *Catch `protobuf:"bytes,25,opt,name=catch,proto3" json:"catch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1227,6 +1229,70 @@ func (x *Intercept) GetBypassing() map[string]string {
 	return nil
 }
 
+func (x *Intercept) GetCatch() *Catch {
+	if x != nil {
+		return x.Catch
+	}
+	return nil
+}
+
+// Catch selects HTTP exchanges by their outcome. Both conditions must hold, and at least
+// one is set.
+type Catch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The accepted statuses, such as "503", "5xx", "UNAVAILABLE" or "failed". Empty
+	// accepts all.
+	Statuses []string `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
+	// The time that the exchange must exceed, in nanoseconds.
+	SlowerThan    int64 `protobuf:"varint,2,opt,name=slower_than,json=slowerThan,proto3" json:"slower_than,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Catch) Reset() {
+	*x = Catch{}
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Catch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Catch) ProtoMessage() {}
+
+func (x *Catch) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Catch.ProtoReflect.Descriptor instead.
+func (*Catch) Descriptor() ([]byte, []int) {
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Catch) GetStatuses() []string {
+	if x != nil {
+		return x.Statuses
+	}
+	return nil
+}
+
+func (x *Catch) GetSlowerThan() int64 {
+	if x != nil {
+		return x.SlowerThan
+	}
+	return 0
+}
+
 // GrpcTunnel holds the settings of the Telepresence tunnel.
 type GrpcTunnel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1240,7 +1306,7 @@ type GrpcTunnel struct {
 
 func (x *GrpcTunnel) Reset() {
 	*x = GrpcTunnel{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1252,7 +1318,7 @@ func (x *GrpcTunnel) String() string {
 func (*GrpcTunnel) ProtoMessage() {}
 
 func (x *GrpcTunnel) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1265,7 +1331,7 @@ func (x *GrpcTunnel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrpcTunnel.ProtoReflect.Descriptor instead.
 func (*GrpcTunnel) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GrpcTunnel) GetRoundtripLatency() int64 {
@@ -1297,7 +1363,7 @@ type AgentReport struct {
 
 func (x *AgentReport) Reset() {
 	*x = AgentReport{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1309,7 +1375,7 @@ func (x *AgentReport) String() string {
 func (*AgentReport) ProtoMessage() {}
 
 func (x *AgentReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1322,7 +1388,7 @@ func (x *AgentReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentReport.ProtoReflect.Descriptor instead.
 func (*AgentReport) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AgentReport) GetAgent() *Agent {
@@ -1373,7 +1439,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1451,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1464,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Agent) GetNamespace() string {
@@ -1479,7 +1545,7 @@ type ContainerExport struct {
 
 func (x *ContainerExport) Reset() {
 	*x = ContainerExport{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1557,7 @@ func (x *ContainerExport) String() string {
 func (*ContainerExport) ProtoMessage() {}
 
 func (x *ContainerExport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1570,7 @@ func (x *ContainerExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerExport.ProtoReflect.Descriptor instead.
 func (*ContainerExport) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ContainerExport) GetEnvironment() map[string]string {
@@ -1539,7 +1605,7 @@ type AgentSession struct {
 
 func (x *AgentSession) Reset() {
 	*x = AgentSession{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1617,7 @@ func (x *AgentSession) String() string {
 func (*AgentSession) ProtoMessage() {}
 
 func (x *AgentSession) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1630,7 @@ func (x *AgentSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentSession.ProtoReflect.Descriptor instead.
 func (*AgentSession) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AgentSession) GetId() string {
@@ -1585,7 +1651,7 @@ type EndAgentRequest struct {
 
 func (x *EndAgentRequest) Reset() {
 	*x = EndAgentRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1663,7 @@ func (x *EndAgentRequest) String() string {
 func (*EndAgentRequest) ProtoMessage() {}
 
 func (x *EndAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1676,7 @@ func (x *EndAgentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAgentRequest.ProtoReflect.Descriptor instead.
 func (*EndAgentRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EndAgentRequest) GetSessionId() string {
@@ -1629,7 +1695,7 @@ type EndAgentResponse struct {
 
 func (x *EndAgentResponse) Reset() {
 	*x = EndAgentResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1707,7 @@ func (x *EndAgentResponse) String() string {
 func (*EndAgentResponse) ProtoMessage() {}
 
 func (x *EndAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1720,7 @@ func (x *EndAgentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAgentResponse.ProtoReflect.Descriptor instead.
 func (*EndAgentResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 // ReviewInterceptRequest reports the state of an intercept in one pod.
@@ -1682,7 +1748,7 @@ type ReviewInterceptRequest struct {
 
 func (x *ReviewInterceptRequest) Reset() {
 	*x = ReviewInterceptRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1694,7 +1760,7 @@ func (x *ReviewInterceptRequest) String() string {
 func (*ReviewInterceptRequest) ProtoMessage() {}
 
 func (x *ReviewInterceptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1707,7 +1773,7 @@ func (x *ReviewInterceptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewInterceptRequest.ProtoReflect.Descriptor instead.
 func (*ReviewInterceptRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReviewInterceptRequest) GetSessionId() string {
@@ -1775,7 +1841,7 @@ type ReviewInterceptResponse struct {
 
 func (x *ReviewInterceptResponse) Reset() {
 	*x = ReviewInterceptResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1853,7 @@ func (x *ReviewInterceptResponse) String() string {
 func (*ReviewInterceptResponse) ProtoMessage() {}
 
 func (x *ReviewInterceptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1866,7 @@ func (x *ReviewInterceptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewInterceptResponse.ProtoReflect.Descriptor instead.
 func (*ReviewInterceptResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 // LogLevel is a log level override.
@@ -1816,7 +1882,7 @@ type LogLevel struct {
 
 func (x *LogLevel) Reset() {
 	*x = LogLevel{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1894,7 @@ func (x *LogLevel) String() string {
 func (*LogLevel) ProtoMessage() {}
 
 func (x *LogLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1907,7 @@ func (x *LogLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLevel.ProtoReflect.Descriptor instead.
 func (*LogLevel) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LogLevel) GetLevel() string {
@@ -1879,7 +1945,7 @@ type AgentAssignment struct {
 
 func (x *AgentAssignment) Reset() {
 	*x = AgentAssignment{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +1957,7 @@ func (x *AgentAssignment) String() string {
 func (*AgentAssignment) ProtoMessage() {}
 
 func (x *AgentAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +1970,7 @@ func (x *AgentAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAssignment.ProtoReflect.Descriptor instead.
 func (*AgentAssignment) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AgentAssignment) GetNamespace() string {
@@ -1966,7 +2032,7 @@ type PodSpec struct {
 
 func (x *PodSpec) Reset() {
 	*x = PodSpec{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2044,7 @@ func (x *PodSpec) String() string {
 func (*PodSpec) ProtoMessage() {}
 
 func (x *PodSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2057,7 @@ func (x *PodSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodSpec.ProtoReflect.Descriptor instead.
 func (*PodSpec) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PodSpec) GetKind() string {
@@ -2037,7 +2103,7 @@ type ContainerSpec struct {
 
 func (x *ContainerSpec) Reset() {
 	*x = ContainerSpec{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2115,7 @@ func (x *ContainerSpec) String() string {
 func (*ContainerSpec) ProtoMessage() {}
 
 func (x *ContainerSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2128,7 @@ func (x *ContainerSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerSpec.ProtoReflect.Descriptor instead.
 func (*ContainerSpec) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ContainerSpec) GetName() string {
@@ -2107,7 +2173,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2185,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2198,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Probe) GetKind() Probe_Kind {
@@ -2195,7 +2261,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2273,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2286,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VolumeMount) GetPath() string {
@@ -2272,7 +2338,7 @@ type AdmitClientRequest struct {
 
 func (x *AdmitClientRequest) Reset() {
 	*x = AdmitClientRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2350,7 @@ func (x *AdmitClientRequest) String() string {
 func (*AdmitClientRequest) ProtoMessage() {}
 
 func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2363,7 @@ func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientRequest.ProtoReflect.Descriptor instead.
 func (*AdmitClientRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AdmitClientRequest) GetSessionId() string {
@@ -2355,7 +2421,7 @@ type AdmitClientResponse struct {
 
 func (x *AdmitClientResponse) Reset() {
 	*x = AdmitClientResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2367,7 +2433,7 @@ func (x *AdmitClientResponse) String() string {
 func (*AdmitClientResponse) ProtoMessage() {}
 
 func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2380,7 +2446,7 @@ func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientResponse.ProtoReflect.Descriptor instead.
 func (*AdmitClientResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdmitClientResponse) GetCandidates() []string {
@@ -2406,7 +2472,7 @@ type ListPodOwnersRequest struct {
 
 func (x *ListPodOwnersRequest) Reset() {
 	*x = ListPodOwnersRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +2484,7 @@ func (x *ListPodOwnersRequest) String() string {
 func (*ListPodOwnersRequest) ProtoMessage() {}
 
 func (x *ListPodOwnersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +2497,7 @@ func (x *ListPodOwnersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodOwnersRequest.ProtoReflect.Descriptor instead.
 func (*ListPodOwnersRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 // ListPodOwnersResponse lists a node's Kubernetes pods.
@@ -2445,7 +2511,7 @@ type ListPodOwnersResponse struct {
 
 func (x *ListPodOwnersResponse) Reset() {
 	*x = ListPodOwnersResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2457,7 +2523,7 @@ func (x *ListPodOwnersResponse) String() string {
 func (*ListPodOwnersResponse) ProtoMessage() {}
 
 func (x *ListPodOwnersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2470,7 +2536,7 @@ func (x *ListPodOwnersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodOwnersResponse.ProtoReflect.Descriptor instead.
 func (*ListPodOwnersResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListPodOwnersResponse) GetPods() []*PodOwner {
@@ -2497,7 +2563,7 @@ type PodOwner struct {
 
 func (x *PodOwner) Reset() {
 	*x = PodOwner{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2509,7 +2575,7 @@ func (x *PodOwner) String() string {
 func (*PodOwner) ProtoMessage() {}
 
 func (x *PodOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2522,7 +2588,7 @@ func (x *PodOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodOwner.ProtoReflect.Descriptor instead.
 func (*PodOwner) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PodOwner) GetNamespace() string {
@@ -2564,7 +2630,7 @@ type ResolvePeersRequest struct {
 
 func (x *ResolvePeersRequest) Reset() {
 	*x = ResolvePeersRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2642,7 @@ func (x *ResolvePeersRequest) String() string {
 func (*ResolvePeersRequest) ProtoMessage() {}
 
 func (x *ResolvePeersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2655,7 @@ func (x *ResolvePeersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeersRequest.ProtoReflect.Descriptor instead.
 func (*ResolvePeersRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResolvePeersRequest) GetQueries() []*PeerQuery {
@@ -2612,7 +2678,7 @@ type PeerQuery struct {
 
 func (x *PeerQuery) Reset() {
 	*x = PeerQuery{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2690,7 @@ func (x *PeerQuery) String() string {
 func (*PeerQuery) ProtoMessage() {}
 
 func (x *PeerQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2703,7 @@ func (x *PeerQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerQuery.ProtoReflect.Descriptor instead.
 func (*PeerQuery) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PeerQuery) GetNamespace() string {
@@ -2665,7 +2731,7 @@ type ResolvePeersResponse struct {
 
 func (x *ResolvePeersResponse) Reset() {
 	*x = ResolvePeersResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2743,7 @@ func (x *ResolvePeersResponse) String() string {
 func (*ResolvePeersResponse) ProtoMessage() {}
 
 func (x *ResolvePeersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2756,7 @@ func (x *ResolvePeersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeersResponse.ProtoReflect.Descriptor instead.
 func (*ResolvePeersResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ResolvePeersResponse) GetAnswers() []*PeerAnswer {
@@ -2715,7 +2781,7 @@ type PeerAnswer struct {
 
 func (x *PeerAnswer) Reset() {
 	*x = PeerAnswer{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2793,7 @@ func (x *PeerAnswer) String() string {
 func (*PeerAnswer) ProtoMessage() {}
 
 func (x *PeerAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2806,7 @@ func (x *PeerAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerAnswer.ProtoReflect.Descriptor instead.
 func (*PeerAnswer) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PeerAnswer) GetOwners() []*PeerOwner {
@@ -2779,7 +2845,7 @@ type PeerOwner struct {
 
 func (x *PeerOwner) Reset() {
 	*x = PeerOwner{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2857,7 @@ func (x *PeerOwner) String() string {
 func (*PeerOwner) ProtoMessage() {}
 
 func (x *PeerOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +2870,7 @@ func (x *PeerOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerOwner.ProtoReflect.Descriptor instead.
 func (*PeerOwner) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PeerOwner) GetNamespace() string {
@@ -2862,7 +2928,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +2940,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +2953,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Drain) GetId() uint64 {
@@ -2917,7 +2983,7 @@ type DrainResult struct {
 
 func (x *DrainResult) Reset() {
 	*x = DrainResult{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +2995,7 @@ func (x *DrainResult) String() string {
 func (*DrainResult) ProtoMessage() {}
 
 func (x *DrainResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3008,7 @@ func (x *DrainResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResult.ProtoReflect.Descriptor instead.
 func (*DrainResult) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DrainResult) GetId() uint64 {
@@ -2978,7 +3044,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3056,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3069,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReportHealthRequest) GetProcess() string {
@@ -3054,7 +3120,7 @@ type TrafficSample struct {
 
 func (x *TrafficSample) Reset() {
 	*x = TrafficSample{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3132,7 @@ func (x *TrafficSample) String() string {
 func (*TrafficSample) ProtoMessage() {}
 
 func (x *TrafficSample) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3145,7 @@ func (x *TrafficSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficSample.ProtoReflect.Descriptor instead.
 func (*TrafficSample) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TrafficSample) GetDuration() int64 {
@@ -3115,7 +3181,7 @@ type InterceptCounts struct {
 
 func (x *InterceptCounts) Reset() {
 	*x = InterceptCounts{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3127,7 +3193,7 @@ func (x *InterceptCounts) String() string {
 func (*InterceptCounts) ProtoMessage() {}
 
 func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3140,7 +3206,7 @@ func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterceptCounts.ProtoReflect.Descriptor instead.
 func (*InterceptCounts) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *InterceptCounts) GetConnections() uint64 {
@@ -3187,7 +3253,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3199,7 +3265,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3212,7 +3278,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 // HealthProblem is a failing check of a node.
@@ -3230,7 +3296,7 @@ type HealthProblem struct {
 
 func (x *HealthProblem) Reset() {
 	*x = HealthProblem{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3242,7 +3308,7 @@ func (x *HealthProblem) String() string {
 func (*HealthProblem) ProtoMessage() {}
 
 func (x *HealthProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3255,7 +3321,7 @@ func (x *HealthProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProblem.ProtoReflect.Descriptor instead.
 func (*HealthProblem) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HealthProblem) GetCheck() string {
@@ -3347,8 +3413,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x05 \x03(\v2\x19.trivet.node.v1.InterceptR\n" +
 	"intercepts\x12\x19\n" +
-	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xda\n" +
-	"\n" +
+	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\x87\v\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -3379,7 +3444,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\bmetadata\x18\x15 \x03(\v2'.trivet.node.v1.Intercept.MetadataEntryR\bmetadata\x12\x19\n" +
 	"\bpod_name\x18\x16 \x01(\tR\apodName\x12+\n" +
 	"\x11default_container\x18\x17 \x01(\tR\x10defaultContainer\x12F\n" +
-	"\tbypassing\x18\x18 \x03(\v2(.trivet.node.v1.Intercept.BypassingEntryR\tbypassing\x1aQ\n" +
+	"\tbypassing\x18\x18 \x03(\v2(.trivet.node.v1.Intercept.BypassingEntryR\tbypassing\x12+\n" +
+	"\x05catch\x18\x19 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x1aQ\n" +
 	"\tPodsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
 	"\x05value\x18\x02 \x01(\x0e2\x18.trivet.node.v1.PodStateR\x05value:\x028\x01\x1a@\n" +
@@ -3397,7 +3463,11 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\rSTATE_WAITING\x10\x01\x12\x10\n" +
 	"\fSTATE_ACTIVE\x10\x02\x12\x14\n" +
 	"\x10STATE_OWNER_AWAY\x10\x03\x12\x12\n" +
-	"\x0eSTATE_INACTIVE\x10\x04\"\\\n" +
+	"\x0eSTATE_INACTIVE\x10\x04\"D\n" +
+	"\x05Catch\x12\x1a\n" +
+	"\bstatuses\x18\x01 \x03(\tR\bstatuses\x12\x1f\n" +
+	"\vslower_than\x18\x02 \x01(\x03R\n" +
+	"slowerThan\"\\\n" +
 	"\n" +
 	"GrpcTunnel\x12+\n" +
 	"\x11roundtrip_latency\x18\x01 \x01(\x03R\x10roundtripLatency\x12!\n" +
@@ -3590,7 +3660,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(ExistingConnections)(0),        // 0: trivet.node.v1.ExistingConnections
 	(PodState)(0),                   // 1: trivet.node.v1.PodState
@@ -3606,101 +3676,103 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*ContainerPort)(nil),           // 11: trivet.node.v1.ContainerPort
 	(*DesiredState)(nil),            // 12: trivet.node.v1.DesiredState
 	(*Intercept)(nil),               // 13: trivet.node.v1.Intercept
-	(*GrpcTunnel)(nil),              // 14: trivet.node.v1.GrpcTunnel
-	(*AgentReport)(nil),             // 15: trivet.node.v1.AgentReport
-	(*Agent)(nil),                   // 16: trivet.node.v1.Agent
-	(*ContainerExport)(nil),         // 17: trivet.node.v1.ContainerExport
-	(*AgentSession)(nil),            // 18: trivet.node.v1.AgentSession
-	(*EndAgentRequest)(nil),         // 19: trivet.node.v1.EndAgentRequest
-	(*EndAgentResponse)(nil),        // 20: trivet.node.v1.EndAgentResponse
-	(*ReviewInterceptRequest)(nil),  // 21: trivet.node.v1.ReviewInterceptRequest
-	(*ReviewInterceptResponse)(nil), // 22: trivet.node.v1.ReviewInterceptResponse
-	(*LogLevel)(nil),                // 23: trivet.node.v1.LogLevel
-	(*AgentAssignment)(nil),         // 24: trivet.node.v1.AgentAssignment
-	(*PodSpec)(nil),                 // 25: trivet.node.v1.PodSpec
-	(*ContainerSpec)(nil),           // 26: trivet.node.v1.ContainerSpec
-	(*Probe)(nil),                   // 27: trivet.node.v1.Probe
-	(*VolumeMount)(nil),             // 28: trivet.node.v1.VolumeMount
-	(*AdmitClientRequest)(nil),      // 29: trivet.node.v1.AdmitClientRequest
-	(*AdmitClientResponse)(nil),     // 30: trivet.node.v1.AdmitClientResponse
-	(*ListPodOwnersRequest)(nil),    // 31: trivet.node.v1.ListPodOwnersRequest
-	(*ListPodOwnersResponse)(nil),   // 32: trivet.node.v1.ListPodOwnersResponse
-	(*PodOwner)(nil),                // 33: trivet.node.v1.PodOwner
-	(*ResolvePeersRequest)(nil),     // 34: trivet.node.v1.ResolvePeersRequest
-	(*PeerQuery)(nil),               // 35: trivet.node.v1.PeerQuery
-	(*ResolvePeersResponse)(nil),    // 36: trivet.node.v1.ResolvePeersResponse
-	(*PeerAnswer)(nil),              // 37: trivet.node.v1.PeerAnswer
-	(*PeerOwner)(nil),               // 38: trivet.node.v1.PeerOwner
-	(*Drain)(nil),                   // 39: trivet.node.v1.Drain
-	(*DrainResult)(nil),             // 40: trivet.node.v1.DrainResult
-	(*ReportHealthRequest)(nil),     // 41: trivet.node.v1.ReportHealthRequest
-	(*TrafficSample)(nil),           // 42: trivet.node.v1.TrafficSample
-	(*InterceptCounts)(nil),         // 43: trivet.node.v1.InterceptCounts
-	(*ReportHealthResponse)(nil),    // 44: trivet.node.v1.ReportHealthResponse
-	(*HealthProblem)(nil),           // 45: trivet.node.v1.HealthProblem
-	nil,                             // 46: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 47: trivet.node.v1.Container.EnvironmentEntry
-	nil,                             // 48: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 49: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 50: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 51: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 52: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 53: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 54: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 55: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 56: trivet.node.v1.TrafficSample.InterceptsEntry
+	(*Catch)(nil),                   // 14: trivet.node.v1.Catch
+	(*GrpcTunnel)(nil),              // 15: trivet.node.v1.GrpcTunnel
+	(*AgentReport)(nil),             // 16: trivet.node.v1.AgentReport
+	(*Agent)(nil),                   // 17: trivet.node.v1.Agent
+	(*ContainerExport)(nil),         // 18: trivet.node.v1.ContainerExport
+	(*AgentSession)(nil),            // 19: trivet.node.v1.AgentSession
+	(*EndAgentRequest)(nil),         // 20: trivet.node.v1.EndAgentRequest
+	(*EndAgentResponse)(nil),        // 21: trivet.node.v1.EndAgentResponse
+	(*ReviewInterceptRequest)(nil),  // 22: trivet.node.v1.ReviewInterceptRequest
+	(*ReviewInterceptResponse)(nil), // 23: trivet.node.v1.ReviewInterceptResponse
+	(*LogLevel)(nil),                // 24: trivet.node.v1.LogLevel
+	(*AgentAssignment)(nil),         // 25: trivet.node.v1.AgentAssignment
+	(*PodSpec)(nil),                 // 26: trivet.node.v1.PodSpec
+	(*ContainerSpec)(nil),           // 27: trivet.node.v1.ContainerSpec
+	(*Probe)(nil),                   // 28: trivet.node.v1.Probe
+	(*VolumeMount)(nil),             // 29: trivet.node.v1.VolumeMount
+	(*AdmitClientRequest)(nil),      // 30: trivet.node.v1.AdmitClientRequest
+	(*AdmitClientResponse)(nil),     // 31: trivet.node.v1.AdmitClientResponse
+	(*ListPodOwnersRequest)(nil),    // 32: trivet.node.v1.ListPodOwnersRequest
+	(*ListPodOwnersResponse)(nil),   // 33: trivet.node.v1.ListPodOwnersResponse
+	(*PodOwner)(nil),                // 34: trivet.node.v1.PodOwner
+	(*ResolvePeersRequest)(nil),     // 35: trivet.node.v1.ResolvePeersRequest
+	(*PeerQuery)(nil),               // 36: trivet.node.v1.PeerQuery
+	(*ResolvePeersResponse)(nil),    // 37: trivet.node.v1.ResolvePeersResponse
+	(*PeerAnswer)(nil),              // 38: trivet.node.v1.PeerAnswer
+	(*PeerOwner)(nil),               // 39: trivet.node.v1.PeerOwner
+	(*Drain)(nil),                   // 40: trivet.node.v1.Drain
+	(*DrainResult)(nil),             // 41: trivet.node.v1.DrainResult
+	(*ReportHealthRequest)(nil),     // 42: trivet.node.v1.ReportHealthRequest
+	(*TrafficSample)(nil),           // 43: trivet.node.v1.TrafficSample
+	(*InterceptCounts)(nil),         // 44: trivet.node.v1.InterceptCounts
+	(*ReportHealthResponse)(nil),    // 45: trivet.node.v1.ReportHealthResponse
+	(*HealthProblem)(nil),           // 46: trivet.node.v1.HealthProblem
+	nil,                             // 47: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                             // 48: trivet.node.v1.Container.EnvironmentEntry
+	nil,                             // 49: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 50: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 51: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 52: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 53: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 54: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 55: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 56: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 57: trivet.node.v1.TrafficSample.InterceptsEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	6,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
 	7,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
-	40, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
+	41, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
 	4,  // 3: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	46, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	47, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
 	8,  // 5: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
 	9,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
 	10, // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
 	11, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	47, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	48, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
 	4,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	24, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	23, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	39, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	25, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	24, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	40, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
 	13, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
 	2,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	48, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	49, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	49, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	50, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
 	0,  // 18: trivet.node.v1.Intercept.existing:type_name -> trivet.node.v1.ExistingConnections
-	14, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	50, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	51, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
-	16, // 22: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	52, // 23: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	53, // 24: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
-	1,  // 25: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
-	17, // 26: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
-	25, // 27: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
-	23, // 28: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
-	26, // 29: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
-	27, // 30: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
-	28, // 31: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
-	3,  // 32: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	54, // 33: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
-	33, // 34: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	35, // 35: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
-	37, // 36: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
-	38, // 37: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	55, // 38: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	45, // 39: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
-	42, // 40: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	56, // 41: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	1,  // 42: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	17, // 43: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	43, // 44: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	15, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
+	51, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	52, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	14, // 22: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
+	17, // 23: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
+	53, // 24: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	54, // 25: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	1,  // 26: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
+	18, // 27: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
+	26, // 28: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	24, // 29: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
+	27, // 30: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	28, // 31: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	29, // 32: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	3,  // 33: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	55, // 34: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	34, // 35: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
+	36, // 36: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	38, // 37: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	39, // 38: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	56, // 39: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	46, // 40: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	43, // 41: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	57, // 42: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	1,  // 43: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	18, // 44: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	44, // 45: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3714,7 +3786,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   53,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

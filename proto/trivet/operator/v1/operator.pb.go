@@ -889,8 +889,11 @@ type Intercept struct {
 	OnlyPod string `protobuf:"bytes,29,opt,name=only_pod,json=onlyPod,proto3" json:"only_pod,omitempty"`
 	// The further workloads that an intercept of a Service covers.
 	OtherWorkloads []string `protobuf:"bytes,30,rep,name=other_workloads,json=otherWorkloads,proto3" json:"other_workloads,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set for a wiretap that gets only the exchanges with some outcome, such as
+	// "status 5xx". It has no target.
+	Catch         string `protobuf:"bytes,31,opt,name=catch,proto3" json:"catch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Intercept) Reset() {
@@ -1131,6 +1134,13 @@ func (x *Intercept) GetOtherWorkloads() []string {
 		return x.OtherWorkloads
 	}
 	return nil
+}
+
+func (x *Intercept) GetCatch() string {
+	if x != nil {
+		return x.Catch
+	}
+	return ""
 }
 
 // InterceptTraffic is the traffic between an intercept's nodes and its client, averaged
@@ -2552,7 +2562,7 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\x12\x1c\n" +
 	"\tworkloads\x18\x04 \x03(\tR\tworkloads\")\n" +
 	"\x13GetInterceptRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x9a\t\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb0\t\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -2591,7 +2601,8 @@ const file_trivet_operator_v1_operator_proto_rawDesc = "" +
 	"failedPods\x12\x1c\n" +
 	"\tbypassing\x18\x1c \x03(\tR\tbypassing\x12\x19\n" +
 	"\bonly_pod\x18\x1d \x01(\tR\aonlyPod\x12'\n" +
-	"\x0fother_workloads\x18\x1e \x03(\tR\x0eotherWorkloads\x1a@\n" +
+	"\x0fother_workloads\x18\x1e \x03(\tR\x0eotherWorkloads\x12\x14\n" +
+	"\x05catch\x18\x1f \x01(\tR\x05catch\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x02\n" +

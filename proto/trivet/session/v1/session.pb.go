@@ -468,7 +468,10 @@ type CreateInterceptRequest struct {
 	Metadata map[string]string `protobuf:"bytes,14,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The container to replace and to take the environment from. The default is the one
 	// that has the first port, or else the workload's default container.
-	Container     string `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
+	Container string `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
+	// Makes a wiretap deliver finished exchanges with this outcome, as
+	// trivet.carrier.v1.Caught. It needs exactly one port, without a local number.
+	Catch         *v11.Catch `protobuf:"bytes,16,opt,name=catch,proto3" json:"catch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -608,6 +611,13 @@ func (x *CreateInterceptRequest) GetContainer() string {
 	return ""
 }
 
+func (x *CreateInterceptRequest) GetCatch() *v11.Catch {
+	if x != nil {
+		return x.Catch
+	}
+	return nil
+}
+
 // PortMapping leads a port of the workload to a port of the local process.
 type PortMapping struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -615,7 +625,7 @@ type PortMapping struct {
 	// by "/UDP" for UDP. The first mapping may omit it if the workload has only one
 	// port, or one with the local number.
 	Remote string `protobuf:"bytes,1,opt,name=remote,proto3" json:"remote,omitempty"`
-	// The local port, from 1 to 65535. Required.
+	// The local port, from 1 to 65535. Required, except for a catch.
 	Local         uint32 `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1284,7 +1294,7 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x02 \x03(\v2\x1c.trivet.session.v1.InterceptR\n" +
 	"intercepts\x12D\n" +
-	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xad\x05\n" +
+	"\atickets\x18\x03 \x01(\v2*.trivet.carrier.v1.GetRelayTicketsResponseR\atickets\"\xda\x05\n" +
 	"\x16CreateInterceptRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -1302,7 +1312,8 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\x05force\x18\f \x01(\bR\x05force\x12/\n" +
 	"\x05lease\x18\r \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12S\n" +
 	"\bmetadata\x18\x0e \x03(\v27.trivet.session.v1.CreateInterceptRequest.MetadataEntryR\bmetadata\x12\x1c\n" +
-	"\tcontainer\x18\x0f \x01(\tR\tcontainer\x1a;\n" +
+	"\tcontainer\x18\x0f \x01(\tR\tcontainer\x12+\n" +
+	"\x05catch\x18\x10 \x01(\v2\x15.trivet.node.v1.CatchR\x05catch\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
@@ -1412,8 +1423,9 @@ var file_trivet_session_v1_session_proto_goTypes = []any{
 	(*v1.GetRelayTicketsResponse)(nil), // 20: trivet.carrier.v1.GetRelayTicketsResponse
 	(v11.ExistingConnections)(0),       // 21: trivet.node.v1.ExistingConnections
 	(*durationpb.Duration)(nil),        // 22: google.protobuf.Duration
-	(*v1.Problem)(nil),                 // 23: trivet.carrier.v1.Problem
-	(v11.PodState)(0),                  // 24: trivet.node.v1.PodState
+	(*v11.Catch)(nil),                  // 23: trivet.node.v1.Catch
+	(*v1.Problem)(nil),                 // 24: trivet.carrier.v1.Problem
+	(v11.PodState)(0),                  // 25: trivet.node.v1.PodState
 }
 var file_trivet_session_v1_session_proto_depIdxs = []int32{
 	12, // 0: trivet.session.v1.SessionState.intercepts:type_name -> trivet.session.v1.Intercept
@@ -1423,22 +1435,23 @@ var file_trivet_session_v1_session_proto_depIdxs = []int32{
 	21, // 4: trivet.session.v1.CreateInterceptRequest.existing:type_name -> trivet.node.v1.ExistingConnections
 	22, // 5: trivet.session.v1.CreateInterceptRequest.lease:type_name -> google.protobuf.Duration
 	16, // 6: trivet.session.v1.CreateInterceptRequest.metadata:type_name -> trivet.session.v1.CreateInterceptRequest.MetadataEntry
-	17, // 7: trivet.session.v1.HttpFilter.headers:type_name -> trivet.session.v1.HttpFilter.HeadersEntry
-	14, // 8: trivet.session.v1.Intercept.ports:type_name -> trivet.session.v1.Port
-	0,  // 9: trivet.session.v1.Intercept.state:type_name -> trivet.session.v1.Intercept.State
-	23, // 10: trivet.session.v1.Intercept.error:type_name -> trivet.carrier.v1.Problem
-	15, // 11: trivet.session.v1.Intercept.pods:type_name -> trivet.session.v1.Pod
-	23, // 12: trivet.session.v1.Intercept.warnings:type_name -> trivet.carrier.v1.Problem
-	18, // 13: trivet.session.v1.Intercept.environment:type_name -> trivet.session.v1.Intercept.EnvironmentEntry
-	13, // 14: trivet.session.v1.Intercept.rivals:type_name -> trivet.session.v1.Rival
-	19, // 15: trivet.session.v1.Rival.header_filters:type_name -> trivet.session.v1.Rival.HeaderFiltersEntry
-	24, // 16: trivet.session.v1.Pod.state:type_name -> trivet.node.v1.PodState
-	23, // 17: trivet.session.v1.Pod.problem:type_name -> trivet.carrier.v1.Problem
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	23, // 7: trivet.session.v1.CreateInterceptRequest.catch:type_name -> trivet.node.v1.Catch
+	17, // 8: trivet.session.v1.HttpFilter.headers:type_name -> trivet.session.v1.HttpFilter.HeadersEntry
+	14, // 9: trivet.session.v1.Intercept.ports:type_name -> trivet.session.v1.Port
+	0,  // 10: trivet.session.v1.Intercept.state:type_name -> trivet.session.v1.Intercept.State
+	24, // 11: trivet.session.v1.Intercept.error:type_name -> trivet.carrier.v1.Problem
+	15, // 12: trivet.session.v1.Intercept.pods:type_name -> trivet.session.v1.Pod
+	24, // 13: trivet.session.v1.Intercept.warnings:type_name -> trivet.carrier.v1.Problem
+	18, // 14: trivet.session.v1.Intercept.environment:type_name -> trivet.session.v1.Intercept.EnvironmentEntry
+	13, // 15: trivet.session.v1.Intercept.rivals:type_name -> trivet.session.v1.Rival
+	19, // 16: trivet.session.v1.Rival.header_filters:type_name -> trivet.session.v1.Rival.HeaderFiltersEntry
+	25, // 17: trivet.session.v1.Pod.state:type_name -> trivet.node.v1.PodState
+	24, // 18: trivet.session.v1.Pod.problem:type_name -> trivet.carrier.v1.Problem
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_trivet_session_v1_session_proto_init() }
