@@ -46,15 +46,26 @@ type perfBuffer struct {
 func newPerfReader(m *ebpf.Map, size int) (Reader, error) {
 	cpus := int(m.MaxEntries())
 	size = perfBufferSize(size, cpus)
+	attr := unix.PerfEventAttr{Config: unix.PERF_COUNT_SW_BPF_OUTPUT, Sample_type: unix.PERF_SAMPLE_TIME | unix.PERF_SAMPLE_RAW, Wakeup: uint32(size / 8)}
+	r, err := openPerfBuffers(attr, cpus, size, func(cpu, fd int) error { return m.Put(uint32(cpu), uint32(fd)) })
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// openPerfBuffers opens a software event with a buffer on each online CPU, and passes its
+// descriptor to opened.
+func openPerfBuffers(attr unix.PerfEventAttr, cpus, size int, opened func(cpu, fd int) error) (*perfReader, error) {
 	r := new(perfReader)
 	for cpu := range cpus {
-		b, err := openPerfBuffer(cpu, size)
+		b, err := openPerfBuffer(attr, cpu, size)
 		if errors.Is(err, unix.ENODEV) {
 			continue // CPU is offline
 		}
 		if err == nil {
 			r.buffers, r.fds = append(r.buffers, b), append(r.fds, unix.PollFd{Fd: int32(b.fd), Events: unix.POLLIN})
-			err = m.Put(uint32(cpu), uint32(b.fd))
+			err = opened(cpu, b.fd)
 		}
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("open perf buffer on CPU %d: %w", cpu, err), r.Close())
@@ -69,16 +80,14 @@ func perfBufferSize(requested, cpus int) int {
 	return 1 << (bits.Len(uint(size)) - 1)
 }
 
-func openPerfBuffer(cpu, size int) (*perfBuffer, error) {
-	attr := &unix.PerfEventAttr{
-		Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_BPF_OUTPUT, Size: unix.PERF_ATTR_SIZE_VER5,
-		Sample: 1, Sample_type: unix.PERF_SAMPLE_TIME | unix.PERF_SAMPLE_RAW, Read_format: unix.PERF_FORMAT_LOST,
-		Bits: unix.PerfBitWatermark | unix.PerfBitUseClockID, Wakeup: uint32(size / 8), Clockid: unix.CLOCK_MONOTONIC,
-	}
-	fd, err := unix.PerfEventOpen(attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
+func openPerfBuffer(attr unix.PerfEventAttr, cpu, size int) (*perfBuffer, error) {
+	attr.Type, attr.Size, attr.Sample = unix.PERF_TYPE_SOFTWARE, unix.PERF_ATTR_SIZE_VER5, 1
+	attr.Read_format, attr.Clockid = unix.PERF_FORMAT_LOST, unix.CLOCK_MONOTONIC
+	attr.Bits |= unix.PerfBitWatermark | unix.PerfBitUseClockID
+	fd, err := unix.PerfEventOpen(&attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
 	if errors.Is(err, unix.EINVAL) { // PERF_FORMAT_LOST requires Linux 6.0
 		attr.Read_format = 0
-		fd, err = unix.PerfEventOpen(attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
+		fd, err = unix.PerfEventOpen(&attr, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
 	}
 	if err != nil {
 		return nil, err
@@ -144,6 +153,8 @@ func (b *perfBuffer) advance() bool {
 			b.lost += order.Uint64(record[16:])
 		case kind == unix.PERF_RECORD_SAMPLE: // header, u64 time, u32 size, data
 			b.time, b.event = order.Uint64(record[8:]), record[20:size:size]
+		case kind == unix.PERF_RECORD_MMAP: // only a MappingWatcher asks for these
+			b.event = record[8:size:size]
 		}
 	}
 	return true

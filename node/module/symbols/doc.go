@@ -1,4 +1,5 @@
-// Package symbols turns stacks of code addresses into function names.
+// Package symbols turns stacks of code addresses into function names. A [Binary] does the
+// reverse for uprobes.
 //
 // A profiled process controls its files, their file system and its address space, so
 // the work is split in two. A privileged [Opener] finds files and parses none of them.

@@ -9,7 +9,7 @@ import (
 const (
 	go118Magic, go120Magic = 0xfffffff0, 0xfffffff1
 	// Positions of the words that follow the first 8 bytes of pcHeader.
-	headerCount, headerText, headerNames, headerFuncs = 0, 2, 3, 7
+	headerCount, headerText, headerNames, headerUnits, headerFuncs = 0, 2, 3, 4, 7
 	// Position of the word moduledata.text.
 	moduleText = 22
 )
@@ -24,6 +24,7 @@ type goTable struct {
 	text, end uint64
 	// names is an offset in the section, and funcs an offset in the file.
 	names, funcs uint64
+	namesSize    uint64
 }
 
 // openGoTable returns nil if f has no usable table.
@@ -39,6 +40,7 @@ func openGoTable(f *elfFile) *goTable {
 		f: f, section: section, count: f.wordAt(words, headerCount), text: f.wordAt(words, headerText),
 		names: f.wordAt(words, headerNames), funcs: section.offset + f.wordAt(words, headerFuncs),
 	}
+	t.namesSize = f.wordAt(words, headerUnits) - t.names
 	magic := order.Uint32(header)
 	supported := magic == go118Magic || magic == go120Magic
 	if !supported || t.count > maxSymbols {

@@ -30,7 +30,7 @@ func openMapped(dir string, start, end uint64) (*os.File, error) {
 		return nil, err
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG {
-		return nil, errNotELF
+		return nil, ErrNotELF
 	}
 	if err := checkFileSystem(dir, &stat); err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func openMapped(dir string, start, end uint64) (*os.File, error) {
 	if string(magic) != elf.ELFMAG {
 		f.Close()
 		if err == nil || errors.Is(err, io.EOF) {
-			err = errNotELF
+			err = ErrNotELF
 		}
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func findMount(match func(mount) bool, dirs ...string) (m mount, err error) {
 		}
 	}
 	if errors.Is(err, unix.EINVAL) { // a zombie has no mounts
-		err = errGone
+		err = ErrGone
 	}
 	return m, cmp.Or(err, errUserFileSystem)
 }

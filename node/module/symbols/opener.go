@@ -28,9 +28,9 @@ const (
 
 // A Table recognizes these errors by their text.
 var (
-	errGone      = errors.New("the process or mapping no longer exists")
+	// ErrGone is returned by [Opener.Open].
+	ErrGone      = errors.New("the process or mapping no longer exists")
 	errInvisible = errors.New("the process is outside this PID namespace")
-	errNotELF    = errors.New("not an ELF file")
 	errStuck     = errors.New("the process or its file system does not respond")
 )
 
@@ -99,7 +99,7 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 		err = fmt.Errorf("unknown kind of request %q", r.Kind)
 	}
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) {
-		return nil, errGone
+		return nil, ErrGone
 	}
 	return f, err
 }
@@ -211,7 +211,7 @@ func copyMaps(dir string) (*os.File, error) {
 	case err != nil:
 		return nil, err
 	case count == 0:
-		return nil, errGone
+		return nil, ErrGone
 	case count > maxMappings:
 		return nil, fmt.Errorf("more than %d executable mappings", maxMappings)
 	}

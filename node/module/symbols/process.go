@@ -140,7 +140,7 @@ func (t *Table) updateMaps(p *process) {
 		}
 		if isError(err, errInvisible) {
 			t.warnf("stacks of processes outside the node's PID namespace, such as %d, have no function names; run trivet in the host's PID namespace", p.pid)
-		} else if !isError(err, errGone) {
+		} else if !isError(err, ErrGone) {
 			t.warnf("some stacks have no function names: read the mappings of process %d: %v", p.pid, err)
 		}
 		return
@@ -165,7 +165,7 @@ func (t *Table) openComm(p *process) (err error) {
 		return err
 	}
 	if p.evicted {
-		return errors.Join(errGone, f.Close())
+		return errors.Join(ErrGone, f.Close())
 	}
 	p.comm, p.maps = f, nil
 	p.checkIdentity()

@@ -119,7 +119,7 @@ func (f *elfFile) scanSymbols(queries []*query, largeScans *rate.Limiter) error 
 	buf := make([]byte, min(count, batch)*size)
 	for i := uint64(0); i < count && f.err == nil; i += batch {
 		for b := f.fill(buf[:min(count-i, batch)*size], table.offset+i*size); len(b) > 0; b = b[size:] {
-			if s, ok := f.parseFunction(b); ok {
+			if s, defined := f.parseSymbol(b); defined && s.size > 0 && elf.ST_TYPE(s.info) == elf.STT_FUNC {
 				for _, q := range queries {
 					q.consider(s)
 				}
@@ -134,12 +134,12 @@ func (f *elfFile) scanSymbols(queries []*query, largeScans *rate.Limiter) error 
 	return f.err
 }
 
-// parseFunction parses a symbol and reports whether it is a function in this file.
-func (f *elfFile) parseFunction(b []byte) (symbol, bool) {
+// parseSymbol parses a symbol and reports whether this file defines it.
+func (f *elfFile) parseSymbol(b []byte) (symbol, bool) {
 	rest := b[4:] // st_info, st_other and st_shndx
 	if f.word == 4 {
 		rest = b[12:]
 	}
 	s := symbol{name: order.Uint32(b), start: f.wordAt(b, 1), size: f.wordAt(b, 2), info: rest[0]}
-	return s, elf.ST_TYPE(s.info) == elf.STT_FUNC && s.size > 0 && elf.SectionIndex(order.Uint16(rest[2:])) != elf.SHN_UNDEF
+	return s, elf.SectionIndex(order.Uint16(rest[2:])) != elf.SHN_UNDEF
 }

@@ -178,8 +178,8 @@ func TestHostileMappings(t *testing.T) {
 	check(t, os.WriteFile(secret, []byte("password"), 0o600))
 	address := p.ask("map", secret)
 	p.expect(`a,b\+0x0`, address)
-	if _, err := openMapped(fmt.Sprint("/proc/", p.cmd.Process.Pid), address, address+uint64(os.Getpagesize())); !errors.Is(err, errNotELF) {
-		t.Errorf("opening a data file: %v, want %v", err, errNotELF)
+	if _, err := openMapped(fmt.Sprint("/proc/", p.cmd.Process.Pid), address, address+uint64(os.Getpagesize())); !errors.Is(err, ErrNotELF) {
+		t.Errorf("opening a data file: %v, want %v", err, ErrNotELF)
 	}
 	p.expect("first", p.exported)
 }
@@ -212,7 +212,7 @@ func TestHungFileSystemSparesOtherProcesses(t *testing.T) {
 				return os.Open(dir + "/maps")
 			}
 			<-t.Context().Done()
-			return nil, errGone
+			return nil, ErrGone
 		}, nil)
 		defer p.Close()
 		began := time.Now()
@@ -234,7 +234,7 @@ func TestOpenerLimitsStuckCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var o Opener
 		release := make(chan struct{})
-		hang := func() (*os.File, error) { <-release; return nil, errGone }
+		hang := func() (*os.File, error) { <-release; return nil, ErrGone }
 		for i := range 100 {
 			if _, err := o.runBounded(strconv.Itoa(i/2), hang); !errors.Is(err, errStuck) {
 				t.Fatalf("runBounded() = %v, want %v", err, errStuck)

@@ -6,6 +6,15 @@
 // namespace's root. The kernel probes inodes, and containers of one image share
 // theirs, so files are reference-counted and attached once.
 //
+// For the name [Running], the kernel reports each process that maps new code, and the
+// goroutine of its namespace reads its mappings. A file that has none of the functions is
+// remembered, and costs one stat call from then on.
+//
+// A probe replaces the first byte of an instruction, so a wrong offset corrupts the traced
+// program. Go code is therefore decoded strictly, and a lease on each file holds back a
+// writer until the probes are gone.
+//
 // Containers control these files. Paths cannot leave the container's root, only
-// regular files are opened, and ELF tables are read with size limits.
+// regular files are opened, reads are limited in size and rate, and each cgroup has a
+// share of the files that a Set probes.
 package uprobe

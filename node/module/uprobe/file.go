@@ -4,19 +4,24 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
 	"os"
 	"sync"
-	"syscall"
 	"unsafe"
 
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+
+	"trivet/node/module/symbols"
 )
+
+var errWriting = errors.New("file is open for writing")
 
 // A version changes when a file is written.
 type version struct {
-	size     int64
-	modified syscall.Timespec
+	size     uint64
+	modified unix.StatxTimestamp
 }
 
 // A stamp identifies a file within one mount. Overlay mounts report different devices
@@ -24,16 +29,30 @@ type version struct {
 type stamp struct {
 	version
 	device, inode uint64
-	changed       syscall.Timespec
+	changed       unix.StatxTimestamp
 }
 
-func readStamp(f *os.File) (stamp, error) {
-	info, err := f.Stat()
+func readStamp(f *os.File) (st stamp, err error) {
+	controlErr := control(f, func(fd int) { st, err = statx(fd, "", unix.AT_EMPTY_PATH) })
+	return st, errors.Join(controlErr, err)
+}
+
+// statLink follows a link in /proc. It does not wait for the server of a file system.
+func statLink(link string) (stamp, error) { return statx(unix.AT_FDCWD, link, unix.AT_STATX_DONT_SYNC) }
+
+func statx(dir int, name string, flags int) (stamp, error) {
+	var st unix.Statx_t
+	err := unix.Statx(dir, name, flags, unix.STATX_BASIC_STATS, &st)
+	return stamp{version{st.Size, st.Mtime}, unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino, st.Ctime}, err
+}
+
+// control calls use with the descriptor of f, unless f is closed.
+func control(f *os.File, use func(fd int)) error {
+	conn, err := f.SyscallConn()
 	if err != nil {
-		return stamp{}, err
+		return err
 	}
-	st := info.Sys().(*syscall.Stat_t)
-	return stamp{version{st.Size, st.Mtim}, st.Dev, st.Ino, st.Ctim}, nil
+	return conn.Control(func(fd uintptr) { use(int(fd)) })
 }
 
 // A file is an inode with the probes of one binary name attached.
@@ -41,42 +60,75 @@ type file struct {
 	binary string
 	source *os.File
 	stamp  stamp
-	// results holds the outcome of attaching each probe.
+	// owner is the result of ownerOf for the first process that had the file.
+	owner string
+	// sites and results hold the places of each probe and the outcome of attaching it.
+	sites   map[*Probe][]site
 	results map[*Probe]error
+	leased  bool
 	links   []link.Link
 	once    sync.Once
 }
 
-// attach attaches the probes that refer to f.binary.
+// locate finds the functions of the probes, which must be those of f.binary. r reads f.source.
+func (f *file) locate(r io.ReaderAt, probes []*Probe) {
+	f.sites, f.results = locate(r, probes)
+	if matchesRunning(f.binary) {
+		// Most files are not meant.
+		maps.DeleteFunc(f.results, func(_ *Probe, err error) bool {
+			return errors.Is(err, errMissing) || errors.Is(err, symbols.ErrNotELF) || errors.Is(err, symbols.ErrNot64Bit)
+		})
+	}
+}
+
+// lease makes the kernel send SIGIO, and hold back the caller, when a process opens the file
+// for writing. The probes would otherwise stay at their offsets in the new content. Where
+// leases are unavailable, the next scan notices the change.
+func (f *file) lease() error {
+	var mount unix.Statfs_t
+	_ = unix.Fstatfs(int(f.source.Fd()), &mount) // an unknown type counts as local
+	remote := mount.Type == unix.NFS_SUPER_MAGIC || mount.Type == unix.SMB2_SUPER_MAGIC
+	_, err := unix.FcntlInt(f.source.Fd(), unix.F_SETLEASE, unix.F_RDLCK)
+	f.leased = err == nil
+	// Network file systems give the same error if the server has not delegated the file.
+	if errors.Is(err, unix.EAGAIN) && !remote {
+		return errWriting
+	}
+	if now, err := readStamp(f.source); err != nil || now.version != f.stamp.version {
+		return errWriting
+	}
+	return nil
+}
+
+// awaited reports whether a writer waits for the lease of f.
+func (f *file) awaited() bool {
+	lease := unix.F_RDLCK
+	if f.leased {
+		_ = control(f.source, func(fd int) { lease, _ = unix.FcntlInt(uintptr(fd), unix.F_GETLEASE, 0) }) // fails if f is closed
+	}
+	return lease == unix.F_UNLCK
+}
+
+// attach attaches the probes that were located, in order.
 func (f *file) attach(probes []*Probe) {
-	o, err := readObject(f.source)
-	f.results = make(map[*Probe]error)
 	for _, p := range probes {
-		if p.Binary != f.binary {
-			continue
-		}
-		f.results[p] = err
-		if err == nil {
-			f.results[p] = f.attachProbe(o, p)
+		if err, located := f.results[p]; located && err == nil && p.Program != nil {
+			f.results[p] = f.attachProbe(p)
 		}
 	}
 }
 
-func (f *file) attachProbe(o *object, p *Probe) error {
-	offsets, err := o.locate(p)
-	if err != nil || p.Program == nil {
-		return err
-	}
+func (f *file) attachProbe(p *Probe) error {
 	executable, err := link.OpenExecutable(descriptorPath(f.source))
 	if err != nil {
 		return err
 	}
-	attach := executable.Uprobe
-	if p.Return {
-		attach = executable.Uretprobe
-	}
-	for _, offset := range offsets {
-		l, err := attach(p.Symbol, p.Program, &link.UprobeOptions{Address: offset})
+	for _, s := range f.sites[p] {
+		attach := executable.Uprobe
+		if s.hijack {
+			attach = executable.Uretprobe
+		}
+		l, err := attach(p.Symbol, p.Program, &link.UprobeOptions{Address: s.offset})
 		if err != nil {
 			return err
 		}
@@ -93,14 +145,16 @@ func (f *file) close() {
 			wg.Go(func() { _ = l.Close() })
 		}
 		wg.Wait()
+		// A child between fork and exec shares the descriptor, and would keep the lease.
+		_, _ = unix.FcntlInt(f.source.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
 		f.source.Close()
 	})
 }
 
-// stale reports whether f was closed or overwritten, which invalidates its offsets.
+// stale reports whether f was closed, or is or will be overwritten, which invalidates its offsets.
 func (f *file) stale() bool {
 	now, err := readStamp(f.source)
-	return err != nil || now.version != f.stamp.version
+	return err != nil || now.version != f.stamp.version || f.awaited()
 }
 
 // sameInode reports whether the kernel would probe the same inode for both files.

@@ -6,12 +6,15 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/fsutil"
+	"trivet/node/module/symbols"
 )
 
 // Directories in which names without a slash are looked up.
@@ -23,28 +26,32 @@ var (
 	}
 )
 
-// maxDirEntries limits the entries read from a library directory.
-const maxDirEntries = 20_000
+// maxDirEntries limits the entries read from a library directory, and maxVersions those that
+// are opened.
+const maxDirEntries, maxVersions = 20_000, 8 * maxMatches
 
 // ownRoot is the ID under which this process is listed. After a chroot, its root differs
 // from that of its namespace.
 const ownRoot = "self"
 
-// listNamespaces returns the lowest PID in each mount namespace.
-func listNamespaces() (map[string]int, error) {
+// listNamespaces returns the PIDs in each mount namespace, in ascending order.
+func listNamespaces() (map[string][]int, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
 	}
-	pids := map[string]int{ownRoot: os.Getpid()}
+	members := map[string][]int{ownRoot: {os.Getpid()}}
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			if id := namespaceOf(e.Name()); id != "" && (pids[id] == 0 || pid < pids[id]) {
-				pids[id] = pid
+			if id := namespaceOf(e.Name()); id != "" {
+				members[id] = append(members[id], pid)
 			}
 		}
 	}
-	return pids, nil
+	for _, pids := range members {
+		slices.Sort(pids)
+	}
+	return members, nil
 }
 
 // namespaceOf returns the mount namespace of a process, or "" if it has exited.
@@ -53,28 +60,62 @@ func namespaceOf(pid string) string {
 	return id
 }
 
-// listCandidates returns the paths below root that binary may refer to.
-func listCandidates(root *os.File, binary string) (paths []string) {
+// splitNames returns the alternatives in a [Probe.Binary].
+func splitNames(binary string) []string {
 	if path.IsAbs(binary) {
 		return []string{binary}
 	}
-	for _, dir := range programDirs {
-		paths = append(paths, path.Join(dir, binary))
+	return strings.Split(binary, ",")
+}
+
+func matchesRunning(binary string) bool { return slices.Contains(splitNames(binary), Running) }
+
+// listings holds the versions of a library in directories that were read before.
+type listings map[key][]string
+
+// listCandidates returns the paths below root that binary may refer to. It reads only the
+// directories that are not in previous, and adds all to current.
+func listCandidates(root *os.File, binary string, previous, current listings) (paths []string) {
+	if path.IsAbs(binary) {
+		return []string{binary}
 	}
-	for _, dir := range libraryDirs {
-		f, err := openBelow(root, dir, unix.O_RDONLY|unix.O_DIRECTORY)
-		if err != nil {
-			continue // most of the directories do not exist
+	for _, name := range splitNames(binary) {
+		if name == Running {
+			continue
 		}
-		names, _ := f.Readdirnames(maxDirEntries) // a partial list is still useful
-		f.Close()
-		for _, name := range names {
-			if matchLibrary(name, binary) {
-				paths = append(paths, path.Join(dir, name))
+		for _, dir := range programDirs {
+			paths = append(paths, path.Join(dir, name))
+		}
+		for _, dir := range libraryDirs {
+			for _, file := range listLibrary(root, dir, name, previous, current) {
+				paths = append(paths, path.Join(dir, file))
 			}
 		}
 	}
 	return paths
+}
+
+func listLibrary(root *os.File, dir, library string, previous, current listings) []string {
+	f, err := openBelow(root, dir, unix.O_RDONLY|unix.O_DIRECTORY)
+	if err != nil {
+		return nil // most of the directories do not exist
+	}
+	defer f.Close()
+	st, err := readStamp(f)
+	files, known := previous[key{library, st}]
+	if !known {
+		names, _ := f.Readdirnames(maxDirEntries) // a partial list is still useful
+		for _, name := range names {
+			if matchLibrary(name, library) && len(files) < maxVersions {
+				files = append(files, name)
+			}
+		}
+	}
+	// Time stamps are coarse, so a recent one may not change again with the directory.
+	if err == nil && time.Since(time.Unix(st.changed.Sec, 0)) > 2*time.Second {
+		current[key{library, st}] = files
+	}
+	return files
 }
 
 // matchLibrary reports whether file is a version of a library, which is named like
@@ -125,7 +166,7 @@ func openRegular(root *os.File, name string) (*os.File, error) {
 	case mount.Type == unix.FUSE_SUPER_MAGIC:
 		return nil, errors.New("file is on a FUSE mount, which could block the kernel's tracing")
 	case st.Size == 0: // includes pseudo-files whose reads block
-		return nil, errNotELF
+		return nil, symbols.ErrNotELF
 	}
 	// Without O_NONBLOCK, the open would wait for the holder of a lease.
 	return os.OpenFile(descriptorPath(handle), os.O_RDONLY|unix.O_NONBLOCK, 0)

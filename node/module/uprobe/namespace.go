@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/node/module/symbols"
 )
 
 const (
@@ -38,32 +40,56 @@ type key struct {
 type namespace struct {
 	set  *Set
 	host bool
-	// scans receives the PID of a member after each scan. It is closed when the
+	// scans receives the PIDs of the members after each scan. It is closed when the
 	// namespace is gone.
-	scans chan int
+	scans chan []int
+	// wake signals an addition to started.
+	wake chan struct{}
 	// searched is closed after the first search.
 	searched chan struct{}
 
 	// These belong to the namespace's goroutine.
-	root os.FileInfo
-	held map[key]*file
+	root     os.FileInfo
+	listings listings
+	held     map[key]*file // found by name
+	running  map[key]*use
 
-	lastScan time.Time // guarded by Set.mu; when scans last had room
-	problems []problem // guarded by Set.mu
+	// These are guarded by Set.mu.
+	lastScan                  time.Time // when scans last had room
+	problems, runningProblems []problem
+	started                   map[int]bool // the processes that have mapped new code
+	missed                    bool         // started is incomplete
 }
 
 // run keeps the namespace's files attached until scans is closed.
 func (n *namespace) run(ctx context.Context) {
-	count := 0
-	for pid := range n.scans {
-		n.update(ctx, pid, count%searchEvery == 0)
-		count++
-		if count == 1 {
-			close(n.searched)
+	defer n.releaseAll()
+	for count := 0; ; {
+		select {
+		case <-n.wake:
+			n.readProcesses(ctx, n.takeStarted())
+		case members, ok := <-n.scans:
+			if !ok {
+				return
+			}
+			n.update(ctx, members[0], count%searchEvery == 0)
+			n.updateRunning(ctx, members, count)
+			count++
+			if count == 1 {
+				close(n.searched)
+			}
 		}
 	}
+}
+
+func (n *namespace) releaseAll() {
 	for _, f := range n.held {
 		n.set.release(f)
+	}
+	for _, u := range n.running {
+		if u.file != nil {
+			n.set.release(u.file)
+		}
 	}
 }
 
@@ -91,10 +117,12 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 	if sameRoot && !due {
 		return
 	}
-	found := make(map[key]*file)
+	found, previous := make(map[key]*file), n.listings
+	n.listings = make(listings)
 	var problems []problem
-	for _, binary := range n.set.binaries {
-		problems = append(problems, n.search(ctx, root, binary, found)...)
+	for binary := range n.set.binaries {
+		names := listCandidates(root, binary, previous, n.listings)
+		problems = append(problems, n.search(ctx, pid, root, binary, names, found)...)
 	}
 	// Running processes keep using a library after an upgrade has replaced it.
 	limit := len(found) + maxMatches
@@ -114,54 +142,59 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 	n.problems = problems
 }
 
-// search attaches the files that binary resolves to and adds them to found.
-func (n *namespace) search(ctx context.Context, root *os.File, binary string, found map[key]*file) (problems []problem) {
+// search attaches the named files below the root of a process, and adds them to found.
+func (n *namespace) search(ctx context.Context, pid int, root *os.File, binary string, names []string, found map[key]*file) (problems []problem) {
 	limit := len(found) + maxMatches
-	for _, name := range listCandidates(root, binary) {
-		f, openErr := n.hold(ctx, root, name, binary, found, limit)
-		if f == nil && (openErr == nil || errors.Is(openErr, fs.ErrNotExist)) {
-			continue
+	for _, name := range names {
+		f, err := n.hold(ctx, pid, root, name, binary, found, limit)
+		if !errors.Is(err, fs.ErrNotExist) && len(problems) < maxMatches*len(n.set.probes) {
+			problems = append(problems, n.set.explain(binary, name, f, err)...)
 		}
-		for _, p := range n.set.probes {
-			err := openErr
-			if f != nil {
-				err = f.results[p]
-			}
-			// A name such as libc also matches linker scripts.
-			script := errors.Is(err, errNotELF) && !path.IsAbs(binary)
-			if p.Binary == binary && err != nil && !script && len(problems) < maxMatches*len(n.set.probes) {
-				problems = append(problems, problem{p, fmt.Errorf("%q: %w", name, err)})
-			}
+	}
+	return problems
+}
+
+// explain returns the problems of a file that binary resolves to. If f is nil, openErr may
+// say why.
+func (s *Set) explain(binary, name string, f *file, openErr error) (problems []problem) {
+	for _, p := range s.binaries[binary] {
+		err := openErr
+		if f != nil {
+			err = f.results[p]
+		}
+		// A name such as libc also matches linker scripts.
+		script := errors.Is(err, symbols.ErrNotELF) && !path.IsAbs(binary)
+		if err != nil && !script {
+			problems = append(problems, problem{p, fmt.Errorf("%.200q: %w", name, err)})
 		}
 	}
 	return problems
 }
 
 // hold adds the named file to found, which may grow to limit entries. It returns nil
-// if the file was already found under another name.
-func (n *namespace) hold(ctx context.Context, root *os.File, name, binary string, found map[key]*file, limit int) (f *file, err error) {
+// if the file was already found under another name, or is not meant.
+func (n *namespace) hold(ctx context.Context, pid int, root *os.File, name, binary string, found map[key]*file, limit int) (*file, error) {
 	source, err := openRegular(root, name)
 	if err != nil {
 		return nil, err
 	}
-	defer func() {
-		if f == nil || f.source != source {
-			source.Close()
-		}
-	}()
 	st, err := readStamp(source)
 	k := key{binary, st}
-	if err != nil || found[k] != nil {
-		return nil, err
+	var f *file
+	switch {
+	case err != nil || found[k] != nil || n.set.ignored.has(k):
+		source.Close()
+	case len(found) >= limit:
+		source.Close()
+		err = fmt.Errorf("more than %d files match", maxMatches)
+	case n.held[k] != nil:
+		source.Close()
+		f = n.held[k]
+	default:
+		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: ownerOf(pid)})
 	}
-	if len(found) >= limit {
-		return nil, fmt.Errorf("more than %d files match", maxMatches)
+	if f != nil {
+		found[k] = f
 	}
-	if f = n.held[k]; f == nil {
-		if f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st}); err != nil {
-			return nil, err
-		}
-	}
-	found[k] = f
-	return f, nil
+	return f, err
 }

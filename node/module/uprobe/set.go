@@ -1,24 +1,33 @@
 package uprobe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"os/signal"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	kernel "trivet/node/module/ebpf"
+	"trivet/node/module/symbols"
 )
 
 const (
 	// maxFiles limits the files of a Set. Further files are reported as warnings.
 	maxFiles = 512
+	// One cgroup may add maxOwnedFiles of them, but only minOwnedFiles once half are taken.
+	maxOwnedFiles, minOwnedFiles = 32, 4
 	// stallTimeout is the longest wait for a container's file system.
 	stallTimeout = 10 * time.Second
 )
@@ -30,12 +39,14 @@ var scanInterval = time.Second
 type Probe struct {
 	// Name is the program's name in messages.
 	Name string
-	// Binary is an absolute path, or the name of a program or library, such as libssl.
+	// Binary is an absolute path, or names separated by commas: those of programs and
+	// libraries, such as libssl, and [Running]. With Running, a file need not have the function.
 	Binary string
 	Symbol string
 	// Offset is in bytes from the start of the function.
 	Offset uint64
-	// Return selects a uretprobe.
+	// Return runs the program when the function returns. In a file with Go code it runs at
+	// each RET instruction, where the return address is still in place.
 	Return bool
 	// Optional turns the errors of [Attach] into warnings.
 	Optional bool
@@ -46,18 +57,24 @@ type Probe struct {
 // A Set keeps probes attached to all matching files. It is safe for concurrent use.
 type Set struct {
 	probes   []*Probe
-	binaries []string
-	cancel   context.CancelFunc
-	watchers sync.WaitGroup
-	done     chan struct{}
+	binaries map[string][]*Probe
+	// wildcards lists the binaries that include Running.
+	wildcards []string
+	self      stamp // this program's file
+	ignored   ignoreList
+	opener    symbols.Opener
+	reads     *rate.Limiter
+	cancel    context.CancelFunc
+	watchers  sync.WaitGroup
+	done      chan struct{}
 	// changing serializes the comparison, attachment and release of files. Unlike mu,
 	// it is held during I/O.
 	changing sync.Mutex
 
-	mu         sync.Mutex
-	namespaces map[string]*namespace // guarded by mu
-	files      map[*file]int         // guarded by mu; reference counts
-	scanErr    error                 // guarded by mu
+	mu                sync.Mutex
+	namespaces        map[string]*namespace // guarded by mu
+	files             map[*file]int         // guarded by mu; reference counts
+	scanErr, watchErr error                 // guarded by mu
 }
 
 // Attach attaches the probes in all current and future containers and takes ownership
@@ -68,14 +85,30 @@ type Set struct {
 // suitable one. A missing file is a warning, because its container may start later.
 func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	s := &Set{probes: probes, cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int)}
+	s := &Set{
+		probes: probes, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
+		cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int),
+	}
 	for _, p := range probes {
-		if !slices.Contains(s.binaries, p.Binary) {
-			s.binaries = append(s.binaries, p.Binary)
+		s.binaries[p.Binary] = append(s.binaries[p.Binary], p)
+		// No running program can fail a module, so there is nothing to resolve in advance.
+		if p.Program != nil && matchesRunning(p.Binary) && !slices.Contains(s.wildcards, p.Binary) {
+			s.wildcards = append(s.wildcards, p.Binary)
 		}
 	}
+	s.self, _ = statLink("/proc/self/exe") // without /proc, the scan fails
+	if len(s.wildcards) > 0 {
+		// The watcher starts first, so that no process falls between it and the scan.
+		var w *kernel.MappingWatcher
+		w, s.watchErr = kernel.WatchMappings()
+		if w != nil {
+			s.watchers.Go(func() { s.watchProcesses(runCtx, w) })
+		}
+	}
+	writers := make(chan os.Signal, 1)
+	signal.Notify(writers, unix.SIGIO)
 	initial := s.scan(runCtx)
-	go s.run(runCtx)
+	go s.run(runCtx, writers)
 	ctx, stop := context.WithTimeout(ctx, stallTimeout)
 	defer stop()
 	for _, n := range initial {
@@ -106,19 +139,27 @@ func (s *Set) Close() {
 	}
 }
 
-func (s *Set) run(ctx context.Context) {
+// run scans until ctx ends. writers receives the signals of all leases of this process.
+func (s *Set) run(ctx context.Context, writers chan os.Signal) {
 	defer close(s.done)
+	defer signal.Stop(writers)
 	ticker := time.NewTicker(scanInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		select {
 		case <-ticker.C:
 			s.scan(ctx)
+		case <-writers:
+			for _, f := range s.listFiles() {
+				if f.awaited() {
+					s.watchers.Go(func() { s.discard(f) })
+				}
+			}
 		case <-ctx.Done():
 		}
 	}
 	s.mu.Lock()
-	s.removeNamespacesLocked(nil)
+	s.removeNamespacesLocked(func(string, *namespace) bool { return true })
 	s.mu.Unlock()
 	s.watchers.Wait()
 	for _, p := range s.probes {
@@ -126,36 +167,48 @@ func (s *Set) run(ctx context.Context) {
 	}
 }
 
-// scan starts, wakes and stops the goroutines of namespaces, and returns the new ones.
-func (s *Set) scan(ctx context.Context) (added []*namespace) {
-	pids, err := listNamespaces()
-	hosts := []string{namespaceOf("1"), ownRoot}
+// scan starts, wakes and stops the goroutines of namespaces, and returns those that it found.
+func (s *Set) scan(ctx context.Context) (found []*namespace) {
+	start := time.Now()
+	members, err := listNamespaces()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.scanErr = err
 	if err != nil {
 		return nil
 	}
-	s.removeNamespacesLocked(pids)
-	for id, pid := range pids {
-		n := s.namespaces[id]
-		if n == nil {
-			n = &namespace{set: s, host: slices.Contains(hosts, id), scans: make(chan int, 1), searched: make(chan struct{})}
-			s.namespaces[id], added = n, append(added, n)
-			s.watchers.Go(func() { n.run(ctx) })
-		}
+	// A namespace that was announced meanwhile may be missing from the list.
+	s.removeNamespacesLocked(func(id string, n *namespace) bool { return members[id] == nil && n.lastScan.Before(start) })
+	for id, pids := range members {
+		n := s.namespaceLocked(ctx, id)
+		found = append(found, n)
 		select {
-		case n.scans <- pid:
+		case n.scans <- pids:
 			n.lastScan = time.Now()
 		default:
 		}
 	}
-	return added
+	return found
 }
 
-func (s *Set) removeNamespacesLocked(keep map[string]int) {
+// namespaceLocked returns a namespace, and starts its goroutine if it is new.
+func (s *Set) namespaceLocked(ctx context.Context, id string) *namespace {
+	n := s.namespaces[id]
+	if n == nil {
+		n = &namespace{
+			set: s, host: id == ownRoot || id == namespaceOf("1"), lastScan: time.Now(),
+			scans: make(chan []int, 1), wake: make(chan struct{}, 1), searched: make(chan struct{}),
+			running: make(map[key]*use), started: make(map[int]bool),
+		}
+		s.namespaces[id] = n
+		s.watchers.Go(func() { n.run(ctx) })
+	}
+	return n
+}
+
+func (s *Set) removeNamespacesLocked(gone func(id string, n *namespace) bool) {
 	for id, n := range s.namespaces {
-		if keep[id] == 0 {
+		if gone(id, n) {
 			close(n.scans)
 			delete(s.namespaces, id)
 		}
@@ -169,15 +222,54 @@ func (s *Set) listFiles() []*file {
 }
 
 // acquire returns a reference to the file that has the inode of candidate. If there
-// is none, it attaches and returns candidate.
-func (s *Set) acquire(ctx context.Context, candidate *file) (*file, error) {
+// is none, it attaches and returns candidate, or nil if that is not meant. It takes
+// ownership of candidate.source.
+func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error) {
+	defer func() {
+		if f != candidate {
+			candidate.close()
+		}
+	}()
+	s.changing.Lock()
+	f, err = s.shareFile(candidate)
+	s.changing.Unlock()
+	if f != nil || err != nil {
+		return f, err
+	}
+
+	// A large file must not hold up other containers.
+	probes := s.binaries[candidate.binary]
+	candidate.locate(&meteredReader{ctx: ctx, file: candidate.source, shared: s.reads}, probes)
+	if len(candidate.results) == 0 {
+		s.ignored.add(key{candidate.binary, candidate.stamp})
+		return nil, nil
+	}
+
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if err := ctx.Err(); err != nil {
+	f, err = s.shareFile(candidate)
+	if f != nil || err != nil {
+		return f, err
+	}
+	if err := cmp.Or(ctx.Err(), s.checkRoom(candidate.owner)); err != nil {
 		return nil, err
 	}
-	files := s.listFiles()
-	for _, f := range files {
+	if err := candidate.lease(); err != nil {
+		return nil, err
+	}
+	candidate.attach(probes)
+	s.addReferences(candidate, 1)
+	if candidate.awaited() {
+		// The signal came before the file was listed.
+		s.watchers.Go(func() { s.discard(candidate) })
+	}
+	return candidate, nil
+}
+
+// shareFile returns a reference to the file that has the inode of candidate, or nil. The
+// caller must hold s.changing.
+func (s *Set) shareFile(candidate *file) (*file, error) {
+	for _, f := range s.listFiles() {
 		if f.binary != candidate.binary {
 			continue
 		}
@@ -190,12 +282,27 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (*file, error) {
 			return f, nil
 		}
 	}
-	if len(files) >= maxFiles {
-		return nil, fmt.Errorf("module has reached its limit of %d files", maxFiles)
+	return nil, nil
+}
+
+// checkRoom returns an error if owner may not add a file.
+func (s *Set) checkRoom(owner string) error {
+	files, owned, share := s.listFiles(), 0, maxOwnedFiles
+	for _, f := range files {
+		if f.owner == owner {
+			owned++
+		}
 	}
-	candidate.attach(s.probes)
-	s.addReferences(candidate, 1)
-	return candidate, nil
+	if len(files) >= maxFiles/2 {
+		share = minOwnedFiles
+	}
+	switch {
+	case len(files) >= maxFiles:
+		return fmt.Errorf("module has reached its limit of %d files", maxFiles)
+	case owned >= share:
+		return fmt.Errorf("its container or service has reached its share of %d files", share)
+	}
+	return nil
 }
 
 // addReferences adjusts the reference count of f and reports whether f is still in use.
@@ -248,7 +355,7 @@ func (s *Set) checkHost() error {
 	defer s.mu.Unlock()
 	for _, n := range s.namespaces {
 		for _, p := range n.problems {
-			if !n.host || p.probe.Optional || s.attachedLocked(p.probe) {
+			if !n.host || p.probe.Optional || matchesRunning(p.probe.Binary) || s.attachedLocked(p.probe) {
 				continue
 			}
 			reason, hint := kernel.ReasonTarget, "list the file's functions with nm or nm -D; if only containers have the function, set optional: true"
@@ -267,24 +374,35 @@ func (s *Set) Warnings() (warnings []string) {
 	defer s.mu.Unlock()
 	skipped, stalled := make(map[*Probe][]string), 0
 	for _, n := range s.namespaces {
-		for _, p := range n.problems {
+		for _, p := range slices.Concat(n.problems, n.runningProblems) {
 			skipped[p.probe] = append(skipped[p.probe], p.err.Error())
 		}
 		if time.Since(n.lastScan) > stallTimeout {
 			stalled++
 		}
 	}
+	programs := make(map[string][]string) // by the reason that they share
 	for _, p := range s.probes {
-		if !s.attachedLocked(p) {
+		if !matchesRunning(p.Binary) && !s.attachedLocked(p) {
 			warnings = append(warnings, fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
 		}
 		reasons := slices.Compact(slices.Sorted(slices.Values(skipped[p])))
 		if len(reasons) > 1 {
 			reasons[0] += fmt.Sprintf(" (and %d more)", len(reasons)-1)
 		}
-		if len(reasons) > 0 {
-			warnings = append(warnings, fmt.Sprintf("program %s skips %s", p.Name, reasons[0]))
+		if len(reasons) > 0 && !slices.Contains(programs[reasons[0]], p.Name) {
+			programs[reasons[0]] = append(programs[reasons[0]], p.Name)
 		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(programs)) {
+		format := "program %s skips %s"
+		if len(programs[reason]) > 1 {
+			format = "programs %s skip %s"
+		}
+		warnings = append(warnings, fmt.Sprintf(format, strings.Join(programs[reason], ", "), reason))
+	}
+	if s.watchErr != nil {
+		warnings = append(warnings, fmt.Sprintf("uprobes miss the programs that start later: %v", s.watchErr))
 	}
 	if s.scanErr != nil {
 		warnings = append(warnings, fmt.Sprintf("uprobes may miss new containers: %v", s.scanErr))

@@ -118,7 +118,7 @@ func TestContainers(t *testing.T) {
 		os.Symlink(layer+name, hostileDir+"/libtraced.so.3"), os.Symlink("../../../.."+layer+name, hostileDir+"/libtraced.so.4"),
 		os.Symlink("/greeter", hostileDir+"/libtraced.so.1")) // a stripped Go program
 	hostile := start("hostile", hostileDir)
-	waitForState(0, 1, "Go runtime inspects and moves its stacks (and 1 more)")
+	waitForState(0, 1, "not in the symbol tables (and 1 more)")
 	hostile.Remove(t)
 
 	viewB := mountOverlay(t, layer)
@@ -153,7 +153,10 @@ func TestHostFiles(t *testing.T) {
 		{Probe{Binary: "libc", Symbol: "malloc", Offset: 1 << 20}, kernel.ReasonTarget, "outside"},
 		{Probe{Binary: "true", Symbol: "main.Nothing"}, kernel.ReasonTarget, "Nothing"},
 		{Probe{Binary: "/dev/zero", Symbol: "main"}, kernel.ReasonTarget, "not a regular file"},
-		{Probe{Binary: self, Symbol: "main.main", Return: true}, "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
+		{Probe{Binary: self, Symbol: "main.main", Return: true}, "", ""},
+		{Probe{Binary: self, Symbol: "runtime.morestack_noctxt", Return: true}, "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
+		{Probe{Binary: "missing,libc", Symbol: "malloc"}, "", ""},
+		{Probe{Binary: "true," + Running, Symbol: "main.Nothing"}, "", ""},
 	} {
 		s, err := Attach(t.Context(), []*Probe{&c.probe})
 		if !errtest.Is(err, c.reason) || !strings.Contains(fmt.Sprint(err), c.text) {
@@ -174,16 +177,13 @@ func TestDamagedSectionTable(t *testing.T) {
 	compile(t, path)
 	data, err := os.ReadFile(path)
 	var h elf.Header64
-	check(t, err, readAt(bytes.NewReader(data), 0, &h))
+	check(t, err, binary.Read(bytes.NewReader(data), binary.LittleEndian, &h))
 	oversized := false
 	for word := data[h.Shoff:]; len(word) >= 8; word = word[8:] {
 		original := binary.LittleEndian.Uint64(word)
 		binary.LittleEndian.PutUint64(word, ^uint64(0))
-		o, err := readObject(bytes.NewReader(data))
-		if err == nil {
-			_, err = o.locate(&Probe{Symbol: "traced"})
-		}
-		oversized = oversized || strings.Contains(fmt.Sprint(err), "exceeds")
+		_, results := locate(bytes.NewReader(data), []*Probe{{Symbol: "traced"}})
+		oversized = oversized || strings.Contains(fmt.Sprint(results), "exceeds")
 		binary.LittleEndian.PutUint64(word, original)
 	}
 	if !oversized {

@@ -65,7 +65,7 @@ func TestPolicy(t *testing.T) {
 		{module("subprogram", "privileged: true"), "", ""},
 		{module("record_pid", "maps: {seen: {entries: 60000000}}"), "RESOURCE_EXHAUSTED", "map seen"},
 		{module("record_pid", "budget: {cpu: 1000000}"), "RESOURCE_EXHAUSTED", "maxCPUPercent"},
-		{module("record_pid, attach: uretprobe, target: main.main, binary: "+self, "privileged: true"), "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
+		{module("record_pid, attach: uretprobe, target: runtime.morestack_noctxt, binary: "+self, "privileged: true"), "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
 		{module("unchecked", ""), ebpf.ReasonRejected, "policy.bpf.c:33 (`return *value + 1;`)"},
 		{module("weak_kfunc", "privileged: true"), ebpf.ReasonSupport, "kfunc no_such_kfunc at policy.bpf.c:26"},
 	} {

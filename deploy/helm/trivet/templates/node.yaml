@@ -87,6 +87,7 @@ spec:
                 - KILL # stop them
                 - BPF # let them read their maps before Linux 5.19
                 - NET_RAW # run socket programs
+                - LEASE # remove uprobes before another user's program is overwritten
                 - SYSLOG # resolve kernel addresses in stack traces
                 {{- end }}
           volumeMounts:
