@@ -32,6 +32,7 @@ var sharedFlags = map[string]string{
 	"port":        "a port of this machine",
 	"quiet":       "print less about work that succeeds",
 	"reason":      "an explanation for other users",
+	"since":       "the start of the period to read",
 	"token":       "an enrollment token",
 	"ttl":         "the lifetime of the issued credential",
 	"workload":    "the workload to act on",

@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// agreement is the ratio from which two ends are taken to have seen the same requests. Those
+// in flight make their counts differ.
+const agreement = 0.9
+
 type pair struct{ from, to Endpoint }
 
 // A link holds what both ends of a pair have recorded.
@@ -43,10 +47,9 @@ func buildEdges(flows *table, period time.Duration) []Edge {
 }
 
 // best returns the side that describes the link. Only the client knows of requests that
-// never arrived. The server knows more if the client's node is silent or its TLS unreadable;
-// a small lead comes from requests in flight.
+// never arrived. The server knows more if the client's node is silent or its TLS unreadable.
 func (l *link) best() *cell {
-	serverKnowsMore := float64(l.served.requests) > 1.1*float64(l.calls.requests)
+	serverKnowsMore := float64(l.calls.requests) < agreement*float64(l.served.requests)
 	if serverKnowsMore || l.calls.requests+l.calls.undecoded == 0 {
 		return &l.served
 	}
@@ -93,7 +96,7 @@ func dropBehindServices(links map[pair]*link, pairs []pair) {
 			continue
 		}
 		// If many requests did not arrive, the edge stays to show that.
-		if float64(unnamed[originOf(p)]) >= 0.9*float64(max(links[p].calls.requests, 1)) {
+		if float64(unnamed[originOf(p)]) >= agreement*float64(max(links[p].calls.requests, 1)) {
 			delete(links, p)
 		}
 	}

@@ -8,12 +8,15 @@ import (
 
 const (
 	// A request is slow if it takes slowFactor times the median of its workload's side,
-	// within these bounds.
-	slowFactor       = 10
-	minSlow, maxSlow = 50 * time.Millisecond, 500 * time.Millisecond
+	// within these bounds. Queries and lookups are held to a stricter one than HTTP.
+	slowFactor                         = 10
+	minSlow, maxSlowQuery, maxSlowHTTP = 50 * time.Millisecond, 100 * time.Millisecond, 500 * time.Millisecond
 	// minSlowShare is the part of a route's requests below which slow ones are noise.
 	minSlowShare = 0.005
 )
+
+// blockingCommands are those of Redis that wait for work on purpose.
+var blockingCommands = []string{"BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZMPOP", "BZPOPMAX", "BZPOPMIN", "XREAD", "XREADGROUP"}
 
 // A Kind says what is wrong with a route.
 type Kind string
@@ -45,10 +48,18 @@ func findProblems(route Route, c *cell, median time.Duration) []Problem {
 	if c.errors > 0 {
 		problems = append(problems, Problem{Kind: KindErrors, Route: route, Count: c.errors, cost: float64(c.errors)})
 	}
+	if route.Protocol == "redis" && slices.Contains(blockingCommands, route.Operation) {
+		return problems
+	}
 	if c.unanswered > 0 {
 		problems = append(problems, Problem{Kind: KindUnanswered, Route: route, Count: c.unanswered, cost: float64(c.unanswered)})
 	}
-	limit := roundDown(min(max(slowFactor*median, minSlow), maxSlow))
+	maxSlow := maxSlowQuery
+	if route.HTTP() {
+		maxSlow = maxSlowHTTP
+	}
+	// A round limit is easy to read, and steady in a live view.
+	limit := min(max(slowFactor*median, minSlow), maxSlow).Truncate(minSlow)
 	slow, seconds := c.slowerThan(limit)
 	// A lookup that was retried is slow for that reason.
 	explained := route.Protocol == "dns" && slow <= c.errors
@@ -58,8 +69,29 @@ func findProblems(route Route, c *cell, median time.Duration) []Problem {
 	return problems
 }
 
-// roundDown returns a limit that is easy to read and steady in a live view.
-func roundDown(limit time.Duration) time.Duration { return limit.Truncate(minSlow) }
+// dropRepeats keeps one side of each problem that both ends have recorded. A route is its
+// server's responsibility, but a query or lookup is its client's.
+func dropRepeats(problems []Problem) []Problem {
+	type subject struct {
+		server     Endpoint
+		kind       Kind
+		title      string
+		fromServer bool
+	}
+	subjectOf := func(p Problem) subject {
+		return subject{cmp.Or(p.Route.Dependency, p.Route.Workload), p.Kind, p.Route.Title(), p.Route.Served()}
+	}
+	counts := make(map[subject]uint64)
+	for _, p := range problems {
+		counts[subjectOf(p)] += p.Count
+	}
+	return slices.DeleteFunc(problems, func(p Problem) bool {
+		responsible := p.Route.Served() == p.Route.HTTP()
+		other := subjectOf(p)
+		other.fromServer = !other.fromServer
+		return !responsible && float64(counts[other]) >= agreement*float64(p.Count)
+	})
+}
 
 // sortProblems puts failures before slow answers, and then the costliest first.
 func sortProblems(problems []Problem) {

@@ -130,6 +130,11 @@ type Route struct {
 // Served reports whether the workload is the server of the route.
 func (r Route) Served() bool { return r.Dependency == Endpoint{} }
 
+// HTTP reports whether the protocol is a version of HTTP, or gRPC.
+func (r Route) HTTP() bool {
+	return r.Protocol == "http" || r.Protocol == "http2" || r.Protocol == "grpc"
+}
+
 // Title returns the operation and the name, as in "GET /orders/{id}" or "SELECT ?".
 func (r Route) Title() string {
 	switch {

@@ -92,7 +92,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	if _, err := v.snapshot.Columns(Module); errs.Code(err) == codes.NotFound {
-		return nil, errs.New(codes.NotFound, "MODULE_NOT_FOUND", "requests are not being recorded: the module %s is not deployed", Module).WithHint(deployHint)
+		return nil, notDeployed()
 	} else if err != nil {
 		return nil, err
 	}
@@ -111,12 +111,20 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	report := v.window.report(moduleStart(sources))
+	running := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running })
+	if !running && len(report.Workloads) == 0 && len(v.snapshot.Warnings()) == 0 {
+		return nil, notDeployed() // only its old rows are left
+	}
 	report.warnOfSources(sources, offset, v.query.Period)
 	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
 	return report, nil
 }
 
 const deployHint = "an operator can run 'trivet module deploy requests', or upgrade the Helm release with --set requests.enabled=true"
+
+func notDeployed() error {
+	return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "requests are not being recorded: the module %s is not deployed", Module).WithHint(deployHint)
+}
 
 func (q Query) check() error {
 	switch {
@@ -211,7 +219,7 @@ func (r *Report) warnOfSources(sources []rows.Source, offset, period time.Durati
 	}
 	warn := func(format string, affects func(rows.Source) bool) {
 		if affected := filter(sources, affects); len(affected) > 0 {
-			r.warn(rows.WarningNode, fmt.Sprintf(format, nameNodes(affected)))
+			r.warn(rows.WarningDegraded, fmt.Sprintf(format, nameNodes(affected)))
 		}
 	}
 	warn("requests are not being recorded on %s, where the module "+Module+" is not running; "+deployHint,

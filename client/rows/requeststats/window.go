@@ -89,6 +89,7 @@ func (w *window) report(moduleStart time.Time) *Report {
 		r.Routes = append(r.Routes, route)
 		r.Problems = append(r.Problems, findProblems(route, c, ensure(workloads, k.self).side(k.served).percentile(0.5))...)
 	}
+	r.Problems = dropRepeats(r.Problems)
 	sortProblems(r.Problems)
 	r.Edges = buildEdges(&all.flows, period)
 	if w.query.Buckets > 0 {

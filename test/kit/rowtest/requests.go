@@ -34,6 +34,9 @@ func (n *Node) StartRequests() *Module { return n.Start("requests", requestsSche
 
 // AddRequests appends n copies of a row to a module from [Node.StartRequests].
 func (m *Module) AddRequests(n int, r Request) {
+	if n == 0 {
+		return
+	}
 	side := "server"
 	if r.Client {
 		side = "client"

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -68,6 +69,19 @@ func (a *App) LoadOptions() client.LoadOptions {
 		Context: a.Flags.Context, Kubeconfig: a.Flags.kubeconfig, KubeContext: a.Flags.kubeContext,
 		ManagerNamespace: a.Flags.managerNamespace, Roles: a.roles, NonInteractive: a.completing, Getenv: a.Getenv,
 	}
+}
+
+// ClusterArgs returns the flags with which a suggested command reaches the same cluster.
+func (a *App) ClusterArgs() (args []string) {
+	f := a.Flags
+	for _, flag := range [][2]string{
+		{"context", f.Context}, {"kubeconfig", f.kubeconfig}, {"kube-context", f.kubeContext}, {"manager-namespace", f.managerNamespace},
+	} {
+		if name, value := flag[0], flag[1]; value != "" && (slices.Contains(a.Args, "--"+name) || slices.Contains(a.Args, "--"+name+"="+value)) {
+			args = append(args, "--"+name, value)
+		}
+	}
+	return args
 }
 
 // Context returns the selected context with --namespace and --server applied. It does

@@ -16,7 +16,7 @@ func (s section) contains(name string) bool { return slices.Contains(strings.Fie
 // commandSections groups the top-level commands. The others are "Additional Commands".
 var commandSections = []section{
 	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
-	{"Observability and Debugging Commands:", "debug doctor module status"},
+	{"Observability and Debugging Commands:", "debug doctor module status top"},
 	{"Setup Commands:", "context demo dev login"},
 	{"Access Control Commands:", "audit ca identity policy token"},
 	{"Cluster Management Commands:", "config node operator server"},

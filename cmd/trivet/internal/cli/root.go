@@ -28,6 +28,7 @@ func NewRoot(a *App, commands []Factory) *cobra.Command {
 		Long: `trivet redirects a workload's traffic to your machine, runs eBPF observability
 modules on nodes, and streams node logs and kernel traces:
 
+  trivet top -n shop
   trivet workload list
   trivet intercept create checkout --port 8080 -- go run .
   trivet run -w checkout -- psql -h postgres

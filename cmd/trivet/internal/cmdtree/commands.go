@@ -23,6 +23,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/run"
 	"trivet/cmd/trivet/internal/cli/status"
 	"trivet/cmd/trivet/internal/cli/token"
+	"trivet/cmd/trivet/internal/cli/top"
 	"trivet/cmd/trivet/internal/cli/ui"
 	"trivet/cmd/trivet/internal/cli/version"
 	"trivet/cmd/trivet/internal/cli/workload"
@@ -54,6 +55,7 @@ var Commands = append([]cli.Factory{
 	run.NewStopCommand,
 	status.NewCommand,
 	token.NewCommand,
+	top.NewCommand,
 	ui.NewCommand,
 	version.NewCommand,
 	workload.NewCommand,

@@ -1,0 +1,258 @@
+package top
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"trivet/client/rows/requeststats"
+	"trivet/console/modview"
+	"trivet/internal/render"
+)
+
+const (
+	// statsWidth is about the width of the columns that follow a name.
+	statsWidth = 46
+	// minName and maxName bound the width to which a route is shortened.
+	minName, maxName = 16, 100
+)
+
+// A page is the text form of a report. All text from rows passes through render, which
+// removes control characters.
+type page struct {
+	*requeststats.Report
+	query requeststats.Query
+	// flags returns the flags that select a workload in a suggested command.
+	flags func(requeststats.Endpoint) string
+	// whyEmpty is set if the report has no requests.
+	whyEmpty string
+	// stale is the error that has kept the report from being updated.
+	stale error
+}
+
+// write prints the tables, each with at most limit rows.
+func (p *page) write(out *render.Printer, limit int) error {
+	if p.whyEmpty != "" {
+		return nil
+	}
+	w := &writer{out: out, limit: limit}
+	w.printf("Requests %s in the %s before %s", p.scope(), p.period(), p.End.Local().Format(time.TimeOnly))
+	if p.query.Workload == "" {
+		p.writeWorkloads(w)
+	} else {
+		p.writeWorkload(w)
+	}
+	p.writeProblems(w)
+	return w.err
+}
+
+// writeNotes prints what the tables leave out to standard error.
+func (p *page) writeNotes(out *render.Printer) {
+	if p.whyEmpty != "" {
+		out.Notef("No requests %s in the last %s. %s", p.scope(), p.period(), p.whyEmpty)
+	}
+	modview.ReportWarnings(out.Notef, p.Warnings)
+	if text := describeUndecoded(p.Workloads); text != "" {
+		out.Notef("Warning: %s", text)
+	}
+	if p.stale != nil {
+		out.Notef("Warning: these numbers are not being updated: %s", render.Cause(p.stale))
+	}
+}
+
+func (p *page) period() string { return formatPeriod(max(p.End.Sub(p.Start), time.Second)) }
+
+func (p *page) scope() string {
+	switch q := p.query; {
+	case q.Workload != "":
+		return "of " + q.Namespace + "/" + q.Workload
+	case q.Namespace != "":
+		return "in namespace " + q.Namespace
+	}
+	return "in all namespaces"
+}
+
+// name omits the selected namespace, and puts what is no workload in brackets, as ps does.
+func (p *page) name(e requeststats.Endpoint) string {
+	name := e.Name()
+	if e.Command != "" {
+		name = "[" + name + "]"
+	}
+	if e.Namespace != "" && e.Namespace != p.query.Namespace {
+		return e.Namespace + "/" + name
+	}
+	return name
+}
+
+func (p *page) writeWorkloads(w *writer) {
+	troubled := make(map[requeststats.Endpoint]bool)
+	for _, problem := range p.Problems {
+		troubled[problem.Route.Workload] = true
+	}
+	var lines []line
+	for _, workload := range p.Workloads {
+		lines = append(lines, line{p.name(workload.Endpoint), workload.Served, workload.Calls, troubled[workload.Endpoint]})
+	}
+	w.table(sortLines(lines), append(statsColumns("WORKLOAD", 0), callColumns...))
+}
+
+func (p *page) writeWorkload(w *writer) {
+	width := maxName
+	if w.out.Width > 0 {
+		width = max(w.out.Width-statsWidth, minName)
+	}
+	self := requeststats.Endpoint{Namespace: p.query.Namespace, Workload: p.query.Workload}
+	routes := p.groupRoutes()
+	w.table(routes[requeststats.Endpoint{}], statsColumns("ROUTE", width))
+	w.table(p.listDependencies(self, routes, w.limit), statsColumns("DEPENDENCY", width))
+
+	wide := w.out.Format == render.Wide
+	var callers, pods []line
+	for _, e := range p.Callers(self) {
+		callers = append(callers, line{name: p.name(e.From), Stats: e.Stats, troubled: e.Errors+e.Unanswered > 0})
+	}
+	// A workload that hangs records nothing, so the callers' view is all there is.
+	if wide || slices.ContainsFunc(callers, func(l line) bool { return l.Unanswered > 0 }) || len(p.Routes) == 0 {
+		w.table(sortLines(callers), statsColumns("CALLER", width))
+	}
+	for _, pod := range p.Pods {
+		pods = append(pods, line{name: pod.Name, Stats: pod.Served, calls: pod.Calls})
+	}
+	if wide {
+		w.table(pods, append(statsColumns("POD", 0), callColumns...))
+	}
+}
+
+// groupRoutes returns sorted lines by dependency. The routes that are served have none.
+func (p *page) groupRoutes() map[requeststats.Endpoint][]line {
+	type id struct {
+		dependency requeststats.Endpoint
+		title      string
+	}
+	troubled := make(map[id]bool)
+	for _, problem := range p.Problems {
+		troubled[id{problem.Route.Dependency, problem.Route.Title()}] = true
+	}
+	groups := make(map[requeststats.Endpoint][]line)
+	for _, r := range p.Routes {
+		groups[r.Dependency] = append(groups[r.Dependency], line{name: r.Title(), Stats: r.Stats, troubled: troubled[id{r.Dependency, r.Title()}]})
+	}
+	for _, lines := range groups {
+		sortLines(lines)
+	}
+	return groups
+}
+
+// listDependencies returns a line for each dependency, followed by its routes. If these
+// exceed the limit, the last routes of the longest lists move to the end, to be cut off.
+func (p *page) listDependencies(self requeststats.Endpoint, routes map[requeststats.Endpoint][]line, limit int) []line {
+	var groups [][]line
+	for _, e := range p.Dependencies(self) {
+		group := []line{{name: fmt.Sprintf("%s (%s)", p.name(e.To), strings.Join(e.Protocols, ", ")), Stats: e.Stats}}
+		for _, l := range routes[e.To] {
+			l.name = "  " + l.name
+			group[0].troubled = group[0].troubled || l.troubled
+			group = append(group, l)
+		}
+		groups = append(groups, group)
+	}
+	slices.SortStableFunc(groups, func(a, b []line) int { return compareLines(a[0], b[0]) })
+	var shown, cut []line
+	for i, n := range share(groups, limit) {
+		shown, cut = append(shown, groups[i][:n]...), append(cut, groups[i][n:]...)
+	}
+	return append(shown, cut...)
+}
+
+// share returns how many elements of each group to take, in turns, for at most limit in all.
+func share[T any](groups [][]T, limit int) []int {
+	taken := make([]int, len(groups))
+	for more := true; more; {
+		more = false
+		for i, group := range groups {
+			if limit > 0 && taken[i] < len(group) {
+				taken[i]++
+				limit--
+				more = true
+			}
+		}
+	}
+	return taken
+}
+
+// A line is a row of a table of statistics.
+type line struct {
+	name string
+	requeststats.Stats
+	// calls is set for workloads and pods.
+	calls    requeststats.Stats
+	troubled bool
+}
+
+// compareLines puts the lines with problems first, and then the busiest.
+func compareLines(a, b line) int {
+	switch {
+	case a.troubled == b.troubled:
+		return cmp.Compare(b.Requests+b.calls.Requests, a.Requests+a.calls.Requests)
+	case a.troubled:
+		return -1
+	}
+	return 1
+}
+
+func sortLines(lines []line) []line {
+	slices.SortStableFunc(lines, compareLines)
+	return lines
+}
+
+func statsColumns(heading string, width int) []render.Column[line] {
+	return []render.Column[line]{
+		{Name: heading, MaxWidth: width, Value: func(l line) string { return l.name }},
+		{Name: "REQ/S", Value: func(l line) string { return formatRate(l.Rate) }},
+		{Name: "REQUESTS", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Requests) }},
+		{Name: "ERRORS", Value: func(l line) string { return formatShare(l.Errors, l.Requests) }},
+		{Name: "UNANSWERED", Value: func(l line) string { return formatShare(l.Unanswered, l.Requests) }},
+		{Name: "UNDECODED", Wide: true, Value: func(l line) string { return render.OptionalNumber(l.Undecoded + l.calls.Undecoded) }},
+		{Name: "P50", Value: func(l line) string { return formatLatency(l.P50) }},
+		{Name: "P90", Wide: true, Value: func(l line) string { return formatLatency(l.P90) }},
+		{Name: "P99", Value: func(l line) string { return formatLatency(l.P99) }},
+		{Name: "MAX", Wide: true, Value: func(l line) string { return formatLatency(l.Max) }},
+	}
+}
+
+var callColumns = []render.Column[line]{
+	{Name: "CALLS/S", Value: func(l line) string { return formatRate(l.calls.Rate) }},
+	{Name: "FAILED CALLS", Value: func(l line) string { return formatShare(l.calls.Errors+l.calls.Unanswered, l.calls.Requests) }},
+}
+
+// A writer prints the parts of a page and keeps the first error.
+type writer struct {
+	out   *render.Printer
+	limit int
+	err   error
+}
+
+// printf prints one line.
+func (w *writer) printf(format string, args ...any) {
+	_, err := fmt.Fprintln(w.out.Out, render.Clean(fmt.Sprintf(format, args...)))
+	w.err = cmp.Or(w.err, err)
+}
+
+func (w *writer) table(lines []line, columns []render.Column[line]) {
+	shown := lines[:min(len(lines), w.limit)]
+	writeTable(w, shown, len(lines)-len(shown), columns)
+}
+
+// writeTable prints a table unless it is empty, and the number of rows that it lacks.
+func writeTable[T any](w *writer, items []T, omitted int, columns []render.Column[T]) {
+	if len(items) == 0 {
+		return
+	}
+	w.printf("")
+	w.err = cmp.Or(w.err, render.List(w.out, items, 0, "", columns))
+	if omitted > 0 {
+		w.printf("(%d more; to see all, add -o wide and pipe the output)", omitted)
+	}
+}

@@ -1,0 +1,212 @@
+package top
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"trivet/client/rows/requeststats"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+)
+
+const (
+	// maxProblems is as many as a reader takes in. The wide format has no such limit.
+	maxProblems = 30
+	// countWidth is the width of a terminal that has room for the counts of problems.
+	countWidth = 110
+)
+
+func (p *page) writeProblems(w *writer) {
+	if len(p.Problems) == 0 {
+		if len(p.Routes) > 0 {
+			w.printf("")
+			w.printf("No decoded request failed, and no route stands out as slow.")
+		}
+		return
+	}
+	// Problems matter more than the tables above, and get twice as many rows.
+	limit := 2 * min(w.limit, len(p.Problems))
+	if w.out.Format != render.Wide {
+		limit = min(limit, maxProblems)
+	}
+	focus := p.findFocus()
+	shown := selectProblems(slices.Concat(p.Problems[focus:focus+1], p.Problems[:focus], p.Problems[focus+1:]), limit)
+	writeTable(w, shown, len(p.Problems)-len(shown), p.problemColumns(shown, w.out.Width))
+	for i, command := range p.suggest(p.Problems[focus]) {
+		if i == 0 {
+			w.printf("")
+			w.printf("Next:")
+		}
+		w.printf("  %s", command)
+	}
+}
+
+// problemColumns fits a terminal by leaving out the count, and then by shortening the request.
+func (p *page) problemColumns(problems []requeststats.Problem, width int) []render.Column[requeststats.Problem] {
+	where := func(problem requeststats.Problem) string {
+		r := problem.Route
+		if r.Served() {
+			return p.name(r.Workload)
+		}
+		return p.name(r.Workload) + " -> " + p.name(r.Dependency)
+	}
+	count := func(problem requeststats.Problem) string {
+		return fmt.Sprintf("%d of %d", problem.Count, problem.Route.Requests)
+	}
+	need := func(cell func(requeststats.Problem) string) int {
+		const gap = 2
+		return gap + slices.Max(render.Map(problems, func(problem requeststats.Problem) int { return len(cell(problem)) }))
+	}
+	room, narrow := maxName, width > 0 && width < countWidth
+	if width > 0 {
+		room = width - need(where) - need(describeProblem)
+		if !narrow {
+			room -= need(count)
+		}
+	}
+	return []render.Column[requeststats.Problem]{
+		{Name: "WHERE", Value: where},
+		{Name: "REQUEST", MaxWidth: max(room, minName), Value: func(problem requeststats.Problem) string { return problem.Route.Title() }},
+		{Name: "PROBLEM", Value: describeProblem},
+		{Name: "COUNT", Wide: narrow, Value: count},
+	}
+}
+
+// selectProblems returns at most limit problems, in order. Each kind of problem in each
+// protocol gets its turn, so that a flood of one cannot hide another.
+func selectProblems(all []requeststats.Problem, limit int) []requeststats.Problem {
+	type class struct {
+		kind     requeststats.Kind
+		protocol string
+		served   bool
+	}
+	index := make(map[class]int)
+	var groups [][]int
+	for i, p := range all {
+		c := class{p.Kind, p.Route.Protocol, p.Route.Served()}
+		if _, known := index[c]; !known {
+			index[c], groups = len(groups), append(groups, nil)
+		}
+		groups[index[c]] = append(groups[index[c]], i)
+	}
+	var selected []int
+	for i, n := range share(groups, limit) {
+		selected = append(selected, groups[i][:n]...)
+	}
+	slices.Sort(selected)
+	return render.Map(selected, func(i int) requeststats.Problem { return all[i] })
+}
+
+func describeProblem(p requeststats.Problem) string {
+	r := p.Route
+	part := formatShare(p.Count, r.Requests)
+	switch p.Kind {
+	case requeststats.KindUnanswered:
+		return part + " unanswered"
+	case requeststats.KindSlow:
+		return fmt.Sprintf("%s over %s, up to %s", part, formatLatency(p.SlowerThan), formatLatency(r.Max))
+	}
+	statuses := render.Map(r.Statuses[:min(len(r.Statuses), 2)], func(c requeststats.Count) string { return describeStatus(r.Protocol, c.Status) })
+	return part + " errors: " + strings.Join(statuses, ", ")
+}
+
+// describeStatus says in which system a bare number is to be looked up.
+func describeStatus(protocol, status string) string {
+	switch {
+	case status == requeststats.Other:
+		return status
+	case protocol == "postgres":
+		return "SQLSTATE " + status
+	case protocol == "mysql":
+		return "MySQL " + status
+	case protocol == "http", protocol == "http2":
+		return "HTTP " + status
+	case protocol == "dns" && status == "retried":
+		return "DNS timeout"
+	}
+	return status
+}
+
+// suggest returns the commands that lead further into a problem.
+func (p *page) suggest(problem requeststats.Problem) (commands []string) {
+	workload := problem.Route.Workload
+	if workload.Workload == "" {
+		return nil // -w cannot select it
+	}
+	if p.query.Workload == "" {
+		command := "trivet top " + p.flags(workload)
+		if p.query.Period != requeststats.DefaultPeriod {
+			command += " --since " + formatPeriod(p.query.Period)
+		}
+		commands = append(commands, command)
+	}
+	if catchable(problem) {
+		commands = append(commands, "trivet requests catch "+p.flags(workload)+" "+catchCondition(problem))
+	}
+	return commands
+}
+
+func catchable(p requeststats.Problem) bool {
+	return p.Route.Served() && p.Route.HTTP() && p.Route.Workload.Workload != ""
+}
+
+// findFocus returns the index of the problem to begin with: the most serious one, unless
+// one as serious can be caught. A gateway yields to the workload whose problem it passes on.
+func (p *page) findFocus() int {
+	isSlow := func(problem requeststats.Problem) bool { return problem.Kind == requeststats.KindSlow }
+	focus := slices.IndexFunc(p.Problems, catchable)
+	if focus < 0 || isSlow(p.Problems[focus]) != isSlow(p.Problems[0]) {
+		return 0
+	}
+	visited := make(map[requeststats.Endpoint]bool)
+	for {
+		front := p.Problems[focus]
+		visited[front.Route.Workload] = true
+		behind := make(map[requeststats.Endpoint]bool)
+		for _, e := range p.Dependencies(front.Route.Workload) {
+			behind[e.To] = !visited[e.To]
+		}
+		next := slices.IndexFunc(p.Problems, func(c requeststats.Problem) bool {
+			return catchable(c) && behind[c.Route.Workload] && c.Kind == front.Kind && 2*c.Count >= front.Count
+		})
+		if next < 0 {
+			return focus
+		}
+		focus = next
+	}
+}
+
+// catchCondition returns the flag of "requests catch" that selects a problem's requests.
+func catchCondition(p requeststats.Problem) string {
+	switch {
+	case p.Kind == requeststats.KindSlow:
+		return "--slower-than " + p.SlowerThan.String()
+	case p.Kind == requeststats.KindUnanswered:
+		return "--slower-than 1s"
+	case p.Route.Protocol == "grpc":
+		return "--status " + errs.ShellQuote(p.Route.Statuses[0].Status)
+	}
+	return "--status 5xx"
+}
+
+// describeUndecoded names the workloads with traffic that the tables cannot show.
+func describeUndecoded(workloads []requeststats.Workload) string {
+	const maxNamed = 3
+	var parts []string
+	for _, w := range workloads {
+		reasons := slices.Concat(w.Served.Reasons, w.Calls.Reasons)
+		if len(reasons) > 0 {
+			most := slices.MaxFunc(reasons, func(a, b requeststats.Count) int { return cmp.Compare(a.Count, b.Count) })
+			parts = append(parts, fmt.Sprintf("%s (%d, mostly %q)", w.Name(), w.Served.Undecoded+w.Calls.Undecoded, most.Status))
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	if more := len(parts) - maxNamed; more > 0 {
+		parts = append(parts[:maxNamed], fmt.Sprintf("and %d more", more))
+	}
+	return "some traffic could not be decoded and is not counted: " + strings.Join(parts, ", ")
+}

@@ -1,0 +1,182 @@
+// Package top implements "trivet top", which summarizes the requests of workloads.
+package top
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/client/rows"
+	"trivet/client/rows/requeststats"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/console/modview"
+	"trivet/internal/config"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+// NewCommand returns the "trivet top" command.
+func NewCommand(a *cli.App) *cobra.Command {
+	c := &command{app: a, query: requeststats.Query{Period: requeststats.DefaultPeriod}}
+	cmd := &cobra.Command{
+		Use:   "top",
+		Short: "Show which requests are failing or slow",
+		Long: `Show the rate, errors and latency of each workload's requests, and list the routes,
+queries and DNS names that fail or are slow. With --workload, show each route and
+dependency. -o wide adds pods and callers, and shortens nothing.
+
+In a terminal, the numbers are updated until you press Ctrl-C. Otherwise they are
+printed once, and the exit code is 1 if a node did not answer.
+
+Requires the built-in module requests, and the verb observe or the operator role.`,
+		Example: `  trivet top -n shop
+  trivet top -n shop -w checkout --since 30s
+  trivet top -A -o json`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
+	}
+	f := cmd.Flags()
+	f.StringVarP(&c.query.Workload, "workload", "w", "", "Show the routes and dependencies of the workload with this `name`")
+	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may observe")
+	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests from this time on: an age such as 1h, or RFC 3339")
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	return cmd
+}
+
+// A periodFlag is an age, which can also be given as a time.
+type periodFlag time.Duration
+
+func (*periodFlag) Type() string     { return "time" }
+func (f *periodFlag) String() string { return formatPeriod(time.Duration(*f)) }
+
+func (f *periodFlag) Set(text string) error {
+	at, err := modview.ParseTime(text)
+	*f = periodFlag(time.Since(at).Round(time.Second))
+	return err
+}
+
+type command struct {
+	app   *cli.App
+	query requeststats.Query
+	all   bool
+
+	pool *client.Pool
+	view *requeststats.View
+}
+
+func (c *command) run(ctx context.Context) error {
+	if err := c.connect(ctx); err != nil {
+		return err
+	}
+	defer c.pool.Close()
+	c.view = requeststats.NewView(modview.NewReader(c.pool, nil, "trivet "+strings.Join(c.app.Args, " ")), c.query)
+	defer c.view.Close()
+	page, err := c.update(ctx)
+	if err != nil {
+		return err
+	}
+	if t := openTerminal(c.app); t != nil {
+		return c.follow(ctx, t, page)
+	}
+	if err := c.print(page, math.MaxInt); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(page.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
+		return render.PartialFailuref("the result is incomplete, because a node did not answer")
+	}
+	return nil
+}
+
+// connect completes the query and dials the servers.
+func (c *command) connect(ctx context.Context) error {
+	q := &c.query
+	if kind, name, ok := strings.Cut(q.Workload, "/"); ok {
+		return render.Usagef("requests do not record the workload kind %q", kind).WithHint("use -w %s", errs.ShellQuote(name))
+	}
+	switch {
+	case c.all && q.Workload != "":
+		return render.Usagef("--workload cannot be used with --all-namespaces").WithHint("name the workload's namespace with -n")
+	case q.Period < time.Second:
+		return render.Usagef("--since must be at least 1s ago")
+	}
+	selected, err := c.app.Context()
+	if err != nil {
+		return err
+	}
+	if !c.all {
+		q.Namespace = cmp.Or(selected.Namespace, "default")
+	}
+	ctx, cancel := c.app.Timeout(ctx)
+	defer cancel()
+	c.pool, err = c.app.Dial(ctx)
+	return err
+}
+
+func (c *command) update(ctx context.Context) (*page, error) {
+	ctx, cancel := c.app.TimeoutOr(ctx, modview.ScanTimeout)
+	defer cancel()
+	report, err := c.view.Update(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p := &page{Report: report, query: c.query, flags: c.flagsFor}
+	if len(report.Workloads)+len(report.Edges) == 0 {
+		p.whyEmpty, err = c.explainEmpty(ctx)
+	}
+	return p, err
+}
+
+// print writes a page with at most limit rows in each table.
+func (c *command) print(p *page, limit int) error {
+	out := c.app.Printer()
+	err := render.Object(out, p.Report, func(io.Writer) error { return p.write(out, limit) })
+	p.writeNotes(out)
+	return err
+}
+
+// explainEmpty returns advice for a report without requests, or an error if the command
+// line selects nothing.
+func (c *command) explainEmpty(ctx context.Context) (string, error) {
+	q := c.query
+	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		resp, err := operatorsvc.NewOperatorClient(c.pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: q.Namespace, Page: p})
+		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
+	})
+	names := render.Map(workloads, (*operatorv1.Workload).GetName)
+	switch {
+	case err != nil:
+		// The debug role may read rows but not list workloads.
+		return "Its workloads could not be listed either: " + render.Cause(err), nil
+	case len(names) == 0 && q.Namespace != "":
+		return "", errs.Errorf(codes.NotFound, "namespace %q has no workloads and no recent requests", q.Namespace).
+			WithHint("select a namespace with -n, or all with -A")
+	case q.Workload != "" && !slices.Contains(names, q.Workload):
+		notFound := errs.Errorf(codes.NotFound, "workload %q not found in namespace %q", q.Workload, q.Namespace)
+		if closest := config.Closest(q.Workload, names); closest != "" {
+			return "", notFound.WithHint("did you mean -w %s?", errs.ShellQuote(closest))
+		}
+		return "", notFound.WithHint("run 'trivet workload list' to see the workloads")
+	}
+	return fmt.Sprintf("Send a request, or look further back with --since %s.", formatPeriod(max(time.Hour, 4*q.Period))), nil
+}
+
+// flagsFor returns the flags with which another command selects a workload of this cluster.
+func (c *command) flagsFor(w requeststats.Endpoint) string {
+	args := c.app.ClusterArgs()
+	if c.all || c.app.Flags.Namespace != "" {
+		args = append(args, "-n", w.Namespace)
+	}
+	return strings.Join(render.Map(append(args, "-w", w.Workload), errs.ShellQuote), " ")
+}
