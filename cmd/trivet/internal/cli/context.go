@@ -39,6 +39,7 @@ var (
 		"connect":          developerRoles,
 		"run":              developerRoles,
 		"port-forward":     developerRoles,
+		"top":              {client.RoleDebug, client.RoleOperator, client.RoleClient},
 	}
 )
 
