@@ -279,13 +279,14 @@ __noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size)
 	c->tls = true;
 	offset = received ? &c->plaintext_offset[RECEIVED] : &c->plaintext_offset[SENT];
 	t.event.offset = *offset;
+	t.event.reverse = received ? c->plaintext_offset[SENT] : c->plaintext_offset[RECEIVED];
+	if (admit(&t.event, c)) {
+		start_transfer(&t, size);
+		if (!(t.event.flags & IGNORED))
+			emit_buffer(&t, data, size);
+		end_transfer(&t);
+	}
 	*offset += size;
-	if (!admit(&t.event, c))
-		return 0;
-	start_transfer(&t, size);
-	if (!(t.event.flags & IGNORED))
-		emit_buffer(&t, data, size);
-	end_transfer(&t);
 	return 0;
 }
 

@@ -87,10 +87,9 @@ __noinline int report_datagram(struct call *call)
 	if (is_sampled_out(e, (e->connection + transaction) * 0x9e3779b97f4a7c15 >> 40))
 		return 0;
 	/* The verifier does not know that the sum of the lengths is bounded. */
-	out = trivet_begin(&events, sizeof(*out) + 2 * MAX_DATAGRAM);
+	out = begin_event(e, 2 * MAX_DATAGRAM);
 	if (!out)
 		return 0;
-	*out = *e;
 	out->size = call->size;
 	for (u64 i = 0; i < MAX_DATAGRAM_BUFFERS && (!i || i < call->buffers); i++) {
 		struct iovec v = read_buffer(call, i);

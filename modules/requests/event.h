@@ -10,7 +10,6 @@
 #define MAX_CHUNK (16 << 10)
 /* While the ring is half full, only the start of each call is copied. */
 #define SHORT_CAPTURE 4096
-#define RING_SIZE (16 << 20)
 
 enum kind {
 	SENT,
@@ -32,12 +31,11 @@ enum flag {
 struct event {
 	u64 time;
 	u64 connection;
-	/* The position of the data in its direction's stream. For CLOSED, the bytes received. */
+	/* The position of the data in its direction's stream. For CLOSED, the end of the received one. */
 	u64 offset;
-	/* For RECEIVED, where a send that has not returned yet will end, or 0. A response can
-	 * overtake the event of its request if another thread reads it. For CLOSED, the bytes
-	 * sent. */
-	u64 sent;
+	/* How far the events of the other direction had come, which reveals the loss of its last ones.
+	 * For CLOSED, this is the direction SENT. */
+	u64 reverse;
 	u64 cgroup;
 	union {
 		char command[TASK_COMM_LEN];
@@ -54,16 +52,37 @@ struct event {
 	u8 error; /* an errno */
 };
 
-TRIVET_EVENTS(events, RING_SIZE);
+TRIVET_EVENTS(events, 16 << 20);
+
+/* overflow holds the time of the last event that did not fit. If no other event of its connection
+ * follows, no offset reveals the loss. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, u32);
+	__type(value, u64);
+} overflow SEC(".maps");
+
+/* begin_event reserves a copy of e that has room for capacity bytes, which is a constant. */
+static __always_inline struct event *begin_event(struct event *e, const u64 capacity)
+{
+	struct event *out = trivet_begin(&events, sizeof(*out) + capacity);
+	u32 zero = 0;
+
+	if (out)
+		*out = *e;
+	else
+		bpf_map_update_elem(&overflow, &zero, &e->time, BPF_ANY);
+	return out;
+}
 
 /* emit_within is emit for a constant capacity of at least length. */
 static __always_inline void emit_within(struct event *e, u64 data, u64 length, const u64 capacity)
 {
-	struct event *out = trivet_begin(&events, sizeof(*out) + capacity);
+	struct event *out = begin_event(e, capacity);
 
 	if (!out)
 		return;
-	*out = *e;
 	barrier_var(length);
 	if (length && length <= capacity && !bpf_probe_read_user(out + 1, length, (void *)data))
 		out->captured = length;
@@ -108,7 +127,8 @@ static __always_inline u64 min(u64 a, u64 b)
 
 static __always_inline void start_transfer(struct transfer *t, u64 size)
 {
-	bool crowded = size > SHORT_CAPTURE && bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > RING_SIZE / 2;
+	bool crowded = size > SHORT_CAPTURE &&
+		       bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > bpf_ringbuf_query(&events, BPF_RB_RING_SIZE) / 2;
 
 	t->left = size;
 	t->allowance = crowded ? SHORT_CAPTURE : MAX_CAPTURE;

@@ -59,12 +59,9 @@ __noinline int report_stream(struct call *call)
 	end = find_position(c, call->sk, received, *offset + moved) - call->following;
 	t.event.kind = received ? RECEIVED : SENT;
 	t.event.offset = end - call->size;
+	t.event.reverse = received ? c->offset[SENT] : c->offset[RECEIVED];
 	if (!c->tls && admit(&t.event, c)) {
-		u64 sent = c->offset[SENT];
-
-		if (received && find_position(c, call->sk, false, sent) > sent)
-			t.event.sent = find_position(c, call->sk, false, sent);
-		else if (!received && c->sequenced)
+		if (!received && c->sequenced)
 			t.event.time = find_departure(call->sk, t.event.time);
 		start_transfer(&t, call->size);
 		/* With MSG_TRUNC, TCP discards the data. */
@@ -73,7 +70,7 @@ __noinline int report_stream(struct call *call)
 				;
 		end_transfer(&t);
 	}
-	*offset = end; /* last, so that a concurrent receive knows whether the event is out */
+	*offset = end; /* last, so that no event of the other direction reports it early */
 	return 0;
 }
 
@@ -271,10 +268,10 @@ static __always_inline void report_state(struct connection *c, enum kind kind)
 	if (c->tls) {
 		e.flags |= PLAINTEXT;
 		e.offset = c->plaintext_offset[RECEIVED];
-		e.sent = c->plaintext_offset[SENT];
+		e.reverse = c->plaintext_offset[SENT];
 	} else {
 		e.offset = c->offset[RECEIVED];
-		e.sent = c->offset[SENT];
+		e.reverse = c->offset[SENT];
 	}
 	emit(&e, 0, 0);
 }
@@ -332,10 +329,10 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 	if (!c)
 		return 0;
 	c->error = sk->sk_err;
-	if (after == ESTABLISHED) {
+	if (after != CLOSE) { /* A simultaneous open passes through SYN_RECV. */
 		set_origin(c, key, 0, 0);
 		report_state(c, CONNECTED);
-	} else if (before == SYN_SENT && after == CLOSE) {
+	} else if (before == SYN_SENT) {
 		if (!c->error) /* The process closed the socket, or no local port was free. */
 			c->error = BPF_CORE_READ((struct inet_sock *)sk, inet_sport) ? ECANCELED : EADDRNOTAVAIL;
 		end_connection(key, CONNECT_FAILED);

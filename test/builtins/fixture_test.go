@@ -148,19 +148,28 @@ func loadModule(t *testing.T, name string, params ...string) *modbundle.Bundle {
 // A recording is a running module and its selected rows.
 type recording struct {
 	*instance.Instance
-	stop func() []row
+	// Both return the rows so far.
+	rows, stop func() []row
 }
 
 // startModule starts b and records the rows in which column has the given value.
 func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64) recording {
 	t.Helper()
+	var mu sync.Mutex
 	var rows []row
+	snapshot := func() []row {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Clip(rows)
+	}
 	log := func(line string) { t.Logf("%s: %s", b.Manifest.Name, line) }
 	table := symbols.NewTable(new(symbols.Opener).Open, log)
 	t.Cleanup(func() { table.Close() })
 	i, err := instance.Start(t.Context(), instance.Config{
 		Bundle: b, Loader: loader, Log: log, Warn: log, Symbols: table,
 		Sink: func(block rowset.Block) {
+			mu.Lock()
+			defer mu.Unlock()
 			index := block.Columns.Index(column)
 			for values := range block.Rows() {
 				if values[index].Number == value {
@@ -184,7 +193,7 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 		return rows
 	})
 	t.Cleanup(func() { stop() })
-	return recording{i, stop}
+	return recording{i, snapshot, stop}
 }
 
 // project formats the space-separated columns of each row, with "-" for NULL.

@@ -266,8 +266,9 @@ func (p *Probe) Sample(shift uint32) error {
 	return p.collection.Variables[bpfobject.ShiftVariable].Set(shift)
 }
 
-// A Map passes settings to the programs. Keys and values have the layout of their C types.
+// A Map is shared with the programs. Keys and values have the layout of their C types.
 type Map interface {
+	Lookup(key, valueOut any) error
 	Put(key, value any) error
 	Delete(key any) error
 }

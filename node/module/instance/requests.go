@@ -43,16 +43,19 @@ var requestColumns = []struct {
 type requestConverter struct {
 	instance *Instance
 	tracker  *requests.Tracker
-	order    reorderBuffer
 	sampler  connectionSampler
-	// ignored and shifts are described in modules/requests/connection.h.
-	ignored, shifts ebpf.Map
+	// These maps are described in modules/requests.
+	ignored, shifts, overflow ebpf.Map
 
 	event     requests.Event // scratch space
 	latest    time.Duration  // the time of the latest event
 	malformed int            // events of the current batch
 	// abandoning is set while a connection leaves the sample. Its open requests may yet be answered.
 	abandoning bool
+	// doubtful is set while requests expire. The response to an earlier one may have been lost.
+	doubtful time.Duration
+	// resampled is when a sample last changed, which may have cost a DNS query its answer.
+	resampled time.Duration
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
@@ -67,12 +70,10 @@ func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
 	}
 	c := &requestConverter{instance: i, advised: make(map[uint64]uint8)}
 	c.tracker = requests.NewTracker(c.appendRow)
-	c.order.deliver = c.deliver
-	if c.ignored, err = i.probe.Map("ignored"); err != nil {
-		return nil, err
-	}
-	if c.shifts, err = i.probe.Map("shifts"); err != nil {
-		return nil, err
+	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
+		if *m, err = i.probe.Map(name); err != nil {
+			return nil, err
+		}
 	}
 	c.usage, err = i.readUsage()
 	return c, err
@@ -91,33 +92,13 @@ func (c *requestConverter) put(raw []byte) bool {
 	if e.hasProcess() {
 		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
 	}
-	c.order.add(e)
-	return true
-}
-
-func (c *requestConverter) deliver(e socketEvent) {
 	e.decode(&c.event)
-	switch e.kind() {
-	case eventSampledOut:
-		c.abandoning = true
-		defer func() { c.abandoning = false }()
-	case eventClosed:
-		c.revealTail(e)
-	}
-	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) && !e.has(flagDatagram) {
+	c.abandoning = e.kind() == eventSampledOut
+	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) {
 		c.ignore(e)
 	}
-}
-
-// revealTail tells the tracker how long the streams of a closed connection were. No later
-// offset could show that their last events were lost or omitted.
-func (c *requestConverter) revealTail(e socketEvent) {
-	tail := c.event
-	tail.Kind = requests.Data
-	tail.Sent, tail.Offset = true, e.sent()
-	c.tracker.Add(&tail)
-	tail.Sent, tail.Offset = false, e.offset()
-	c.tracker.Add(&tail)
+	c.abandoning = false
+	return true
 }
 
 // ignore makes the programs report only the amount of the connection's traffic.
@@ -131,8 +112,13 @@ func (c *requestConverter) ignore(e socketEvent) {
 }
 
 func (c *requestConverter) appendRow(r *requests.Request) {
-	if c.abandoning && r.Outcome == requests.Unanswered {
-		return
+	if r.Outcome == requests.Unanswered {
+		if c.abandoning {
+			return
+		}
+		if r.Time <= c.doubtful || (r.Protocol == "dns" && r.Time <= c.resampled) {
+			r.Outcome, r.Status = requests.Undecoded, requests.StatusLost
+		}
 	}
 	rows := &c.instance.rows
 	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
@@ -206,6 +192,9 @@ func (c *requestConverter) adjustSample() error {
 		backlog: float64(used) / float64(size),
 	})
 	c.usage = now
+	if len(changed) > 0 {
+		c.resampled = readMonotonic()
+	}
 	for _, cgroup := range changed {
 		if shift := c.sampler.shift(cgroup); shift == 0 {
 			err = errors.Join(err, c.shifts.Delete(cgroup))
@@ -222,13 +211,21 @@ func (c *requestConverter) tick() error {
 	// A response may be waiting in the ring buffer.
 	now := c.latest
 	if used, _ := c.instance.probe.Events.Backlog(); used == 0 {
-		var t unix.Timespec
-		_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
-		now = time.Duration(t.Nano())
+		now = readMonotonic()
 	}
-	c.order.expire(now)
+	if err := c.overflow.Lookup(uint32(0), &c.doubtful); err != nil {
+		return fmt.Errorf("read the time of the last loss: %w", err)
+	}
 	c.tracker.Expire(now)
+	c.doubtful = 0
 	return nil
+}
+
+// readMonotonic reads the clock of the events.
+func readMonotonic() time.Duration {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
+	return time.Duration(t.Nano())
 }
 
 func (*requestConverter) close() error { return nil }

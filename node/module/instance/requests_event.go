@@ -38,7 +38,7 @@ const (
 func (e socketEvent) time() time.Duration { return time.Duration(binary.LittleEndian.Uint64(e)) }
 func (e socketEvent) connection() uint64  { return binary.LittleEndian.Uint64(e[8:]) }
 func (e socketEvent) offset() uint64      { return binary.LittleEndian.Uint64(e[16:]) }
-func (e socketEvent) sent() uint64        { return binary.LittleEndian.Uint64(e[24:]) }
+func (e socketEvent) reverse() uint64     { return binary.LittleEndian.Uint64(e[24:]) }
 func (e socketEvent) cgroup() uint64      { return binary.LittleEndian.Uint64(e[32:]) }
 func (e socketEvent) pid() uint32         { return binary.LittleEndian.Uint32(e[72:]) }
 func (e socketEvent) size() int           { return int(binary.LittleEndian.Uint32(e[76:])) }
@@ -71,7 +71,8 @@ func (e socketEvent) decode(out *requests.Event) {
 	*out = requests.Event{
 		Kind: eventKinds[e.kind()], Conn: e.connection(), Time: e.time(),
 		Sent: e.kind() == eventSent, TLS: e.has(flagPlaintext), Side: requests.Client,
-		Offset: e.offset(), Size: e.size(), Data: e.data(), Errno: syscall.Errno(e[87]),
+		Offset: e.offset(), Reverse: e.reverse(), HasReverse: e.kind() != eventSampledOut,
+		Size: e.size(), Data: e.data(), Errno: syscall.Errno(e[87]),
 		PID: e.pid(), Cgroup: e.cgroup(), Command: command, Weight: 1 << e.shift(),
 	}
 	if e.has(flagServer) {

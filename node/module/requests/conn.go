@@ -107,6 +107,9 @@ func (c *conn) add(e *Event) {
 		c.connect = nil
 	}
 
+	if e.HasReverse {
+		c.skipTo(!e.Sent, e.Reverse)
+	}
 	at := &c.received
 	if e.Sent {
 		at = &c.sent
@@ -133,6 +136,30 @@ func (c *conn) add(e *Event) {
 	} else {
 		c.addResponse(in, gap)
 	}
+}
+
+// skipTo declares that a direction has reached an offset, and accounts for the missing bytes.
+func (c *conn) skipTo(sent bool, offset uint64) {
+	at, unread := &c.received, &c.opaque.received
+	if sent {
+		at, unread = &c.sent, &c.opaque.sent
+	}
+	switch {
+	case !at.known:
+		c.joined = c.joined || offset > 1
+	case offset <= at.offset:
+		return
+	case c.decoder == nil:
+		if c.opaque.sent+c.opaque.received == 0 {
+			c.opaque.since = c.now
+		}
+		*unread += offset - at.offset
+	case sent == (c.side == Client):
+		c.decoder.lose(toServer)
+	default:
+		c.dropEarly()
+	}
+	*at = position{offset, true}
 }
 
 func (c *conn) addRequest(in *input, gap bool) {

@@ -72,10 +72,15 @@ func (t *Tracker) addDatagram(e *Event) {
 	if e.Sent == header.Response {
 		side, key.pid, key.client, a.port = Server, 0, e.Peer.Addr(), e.Peer.Port()
 	}
-	if header.Response {
-		t.answerLookup(e, key, a, header.RCode)
-	} else {
+	if !header.Response {
 		t.addQuery(e, key, a, side)
+		return
+	}
+	t.answerLookup(e, key, a, header.RCode)
+	if side == Server {
+		// The event of the query may have had no peer.
+		key.client, a.port = netip.Addr{}, 0
+		t.answerLookup(e, key, a, header.RCode)
 	}
 }
 
@@ -105,7 +110,8 @@ func findRetried(lookups []*lookup, a attempt, now time.Duration) *lookup {
 	}
 	// Go and others take a new socket and a new ID for each attempt.
 	for _, l := range lookups {
-		if now-l.active >= retryDelay && len(l.attempts) < maxAttempts && !l.reported {
+		sameClient := l.Side == Client || l.Peer.IsValid()
+		if sameClient && now-l.active >= retryDelay && len(l.attempts) < maxAttempts && !l.reported {
 			return l
 		}
 	}
@@ -149,6 +155,9 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a attempt, code dnsmessa
 	t.removeLookups(g, key, func(l *lookup) bool {
 		if !slices.Contains(l.attempts, a) {
 			return false
+		}
+		if !l.Peer.IsValid() {
+			l.Peer = e.Peer
 		}
 		l.ResponseBytes, l.Status = uint64(e.Size), "RCODE"+strconv.Itoa(int(code))
 		if int(code) < len(dnsCodes) {

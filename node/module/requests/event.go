@@ -56,6 +56,11 @@ type Event struct {
 	// Offset is the position of the first byte in its direction of the stream. It may start
 	// anywhere. A jump means that events were lost.
 	Offset uint64
+	// Reverse is the offset that the other direction has reached, if HasReverse is set. It
+	// reveals the loss of that direction's first or latest events. A Close then has the final
+	// offsets of both directions of the stream that TLS selects.
+	Reverse    uint64
+	HasReverse bool
 	// Size is the number of bytes that moved.
 	Size int
 	// Data is a prefix of those bytes, and empty for sendfile. The Tracker does not keep it.
@@ -68,7 +73,8 @@ type Event struct {
 	Cgroup uint64
 	// Command is the name of the process, without trailing zeros. The Tracker does not keep it.
 	Command []byte
-	Peer    netip.AddrPort
+	// Peer may be unknown for a Datagram that was received.
+	Peer netip.AddrPort
 	// Weight is the number of connections that this one stands for while the caller samples.
 	// Zero means 1.
 	Weight uint32

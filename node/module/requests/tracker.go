@@ -150,6 +150,10 @@ func (t *Tracker) open(e *Event) *conn {
 }
 
 func (t *Tracker) close(e *Event) {
+	if c := t.streams(e.TLS)[e.Conn]; c != nil && e.Kind == Close && e.HasReverse {
+		c.skipTo(e.Sent, e.Offset)
+		c.skipTo(!e.Sent, e.Reverse)
+	}
 	// The ciphertext goes first, because it is reported only if there is no plaintext.
 	for _, c := range [...]*conn{t.plain[e.Conn], t.secure[e.Conn]} {
 		if c != nil {

@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -173,6 +174,54 @@ static void do_resolve(char *name)
 		errx(1, "cannot resolve %s", name);
 }
 
+#define SEND(fd, text) MUST(write(fd, text, strlen(text)))
+
+/* do_http makes two requests, of which a child process has one end each. */
+static void do_http(char *command)
+{
+	int listener = bound("::1", "8080", 0), client, server;
+	char buffer[256];
+
+	MUST(prctl(PR_SET_NAME, command));
+	MUST(listen(listener, 16));
+	client = dial(bound("::1", "0", 0), "::1", "8080");
+	server = MUST(accept(listener, NULL, NULL));
+	SEND(client, "GET /forked HTTP/1.1\r\n\r\n");
+	if (!MUST(fork())) {
+		MUST(read(server, buffer, sizeof(buffer)));
+		SEND(server, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+		_exit(0); /* which leaves the connection open */
+	}
+	wait(NULL);
+	MUST(read(client, buffer, sizeof(buffer)));
+	if (!MUST(fork())) {
+		SEND(client, "GET /exit HTTP/1.1\r\n\r\n");
+		_exit(0);
+	}
+	wait(NULL);
+	MUST(read(server, buffer, sizeof(buffer)));
+}
+
+/* do_flood makes requests on many connections for a minute. */
+static void do_flood(char *unused)
+{
+	int listener = bound("::1", "8080", 0), client[100], server[100];
+	char buffer[256];
+
+	MUST(listen(listener, 16));
+	for (int i = 0; i < 100; i++) {
+		client[i] = dial(bound("::1", "0", 0), "::1", "8080");
+		server[i] = MUST(accept(listener, NULL, NULL));
+	}
+	alarm(60);
+	for (int i = 0;; i = (i + 1) % 100) {
+		SEND(client[i], "GET / HTTP/1.1\r\n\r\n");
+		MUST(read(server[i], buffer, sizeof(buffer)));
+		SEND(server[i], "HTTP/1.1 204 No Content\r\n\r\n");
+		MUST(read(client[i], buffer, sizeof(buffer)));
+	}
+}
+
 /* do_victim joins a memory cgroup, volunteers for the OOM killer and waits. */
 static void do_victim(char *procs)
 {
@@ -246,6 +295,8 @@ int main(int argc, char **argv)
 	SCENARIO(connect);
 	SCENARIO(retransmit);
 	SCENARIO(resolve);
+	SCENARIO(http);
+	SCENARIO(flood);
 	SCENARIO(victim);
 	SCENARIO(allocate);
 	SCENARIO(signal);

@@ -1,0 +1,554 @@
+package builtins
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/miekg/dns"
+	"golang.org/x/net/ipv4"
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/module/modbundle"
+	"trivet/node/module/instance"
+	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
+)
+
+const (
+	okResponse     = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+	requestColumns = "side route status outcome"
+)
+
+func get(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: shop\r\n\r\n" }
+
+// loadRequests returns the module without its uprobes, which need a worker process.
+func loadRequests(t *testing.T, params ...string) *modbundle.Bundle {
+	t.Helper()
+	b := loadModule(t, "requests", params...)
+	b.Manifest.Programs = slices.DeleteFunc(b.Manifest.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
+	return b
+}
+
+// forEachHook runs test with the programs that the kernel prefers, and with those for old kernels.
+func forEachHook(t *testing.T, test func(*testing.T, *modbundle.Bundle)) {
+	t.Run("default", func(t *testing.T) { test(t, loadRequests(t)) })
+	if os.Getenv("TRIVET_VM") != "" {
+		return // its kernel is an old one
+	}
+	t.Run("sys_exit", func(t *testing.T) {
+		b := loadRequests(t)
+		b.Manifest.Programs = slices.DeleteFunc(b.Manifest.Programs, func(p modbundle.Program) bool { return p.Name == "on_transfer" })
+		for i := range b.Manifest.Programs {
+			b.Manifest.Programs[i].FallbackFor = ""
+		}
+		test(t, b)
+	})
+}
+
+// traceSelf starts b for this process. Its tests must not run in parallel with others.
+func traceSelf(t *testing.T, b *modbundle.Bundle) recording {
+	t.Helper()
+	b.Manifest.Params["pid"] = modbundle.Literal(fmt.Sprint(os.Getpid()))
+	return startModule(t, b, "pid", uint64(os.Getpid()))
+}
+
+// A socket is a blocking TCP socket.
+type socket struct {
+	t  *testing.T
+	fd int
+}
+
+func (s *sandbox) newSocket(ip string, port int) (*socket, unix.Sockaddr) {
+	s.t.Helper()
+	addr := netip.MustParseAddr(ip)
+	family, address := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Addr: addr.As16(), Port: port})
+	if addr.Is4() {
+		family, address = unix.AF_INET, &unix.SockaddrInet4{Addr: addr.As4(), Port: port}
+	}
+	out := &socket{t: s.t}
+	must(s.t, s.net.NS.Do(func() (err error) {
+		out.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+		return err
+	}))
+	s.t.Cleanup(out.close)
+	must(s.t, unix.SetsockoptInt(out.fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
+	must(s.t, unix.SetsockoptInt(out.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 4<<20))
+	must(s.t, unix.SetsockoptInt(out.fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4<<20))
+	must(s.t, unix.SetsockoptInt(out.fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1))
+	return out, address
+}
+
+// connect returns both ends of a connection from port+1 to port.
+func (s *sandbox) connect(ip string, port, backlog int) (client, server *socket) {
+	s.t.Helper()
+	listener, address := s.newSocket(ip, port)
+	defer listener.close()
+	must(s.t, unix.Bind(listener.fd, address))
+	must(s.t, unix.Listen(listener.fd, backlog))
+	client, local := s.newSocket(ip, port+1)
+	must(s.t, unix.Bind(client.fd, local))
+	must(s.t, unix.Connect(client.fd, address))
+	fd, _, err := unix.Accept4(listener.fd, unix.SOCK_CLOEXEC)
+	must(s.t, err)
+	server = &socket{s.t, fd}
+	s.t.Cleanup(server.close)
+	return client, server
+}
+
+func (s *socket) close() {
+	if s.fd >= 0 {
+		must(s.t, unix.Close(s.fd))
+		s.fd = -1
+	}
+}
+
+func (s *socket) reset() {
+	must(s.t, unix.SetsockoptLinger(s.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}))
+	s.close()
+}
+
+// A mover makes a system call for the start of b, and returns the bytes that it moved.
+type mover func(fd int, b []byte) (int, error)
+
+func (s *socket) move(call mover, b []byte) {
+	s.t.Helper()
+	for len(b) > 0 {
+		n, err := call(s.fd, b)
+		if n <= 0 {
+			s.t.Fatalf("moved %d bytes: %v", n, err)
+		}
+		b = b[n:]
+	}
+}
+
+// pass writes text to s and reads it from peer.
+func (s *socket) pass(peer *socket, text string) {
+	s.t.Helper()
+	s.move(unix.Write, []byte(text))
+	peer.move(unix.Read, make([]byte, len(text)))
+}
+
+func exchange(client, server *socket, path string) {
+	client.pass(server, get(path))
+	server.pass(client, okResponse)
+}
+
+// onBothSides returns the rows of successful requests.
+func onBothSides(routes ...string) (rows []string) {
+	for _, route := range routes {
+		rows = append(rows, "client "+route+" 200 ok", "server "+route+" 200 ok")
+	}
+	return rows
+}
+
+// scatter splits b into buffers of one byte, with an empty one among them.
+func scatter(b []byte) [][]byte {
+	return slices.Insert(slices.Collect(slices.Chunk(b, 1)), 1, []byte{})
+}
+
+// moveBatch returns a mover for sendmmsg or recvmmsg with messages of ten bytes.
+func moveBatch(number uintptr) mover {
+	type message struct {
+		header unix.Msghdr
+		length uint32
+	}
+	return func(fd int, b []byte) (total int, err error) {
+		var batch []message
+		for part := range slices.Chunk(b, 10) {
+			batch = append(batch, message{header: unix.Msghdr{Iov: &unix.Iovec{Base: &part[0], Len: uint64(len(part))}, Iovlen: 1}})
+		}
+		n, _, errno := unix.Syscall6(number, uintptr(fd), uintptr(unsafe.Pointer(&batch[0])), uintptr(len(batch)), 0, 0, 0)
+		if errno != 0 {
+			return 0, errno
+		}
+		for _, m := range batch[:n] {
+			total += int(m.length)
+		}
+		return total, nil
+	}
+}
+
+func receiveWith(flags int) mover {
+	return func(fd int, b []byte) (int, error) {
+		n, _, err := unix.Recvfrom(fd, b, flags)
+		return n, err
+	}
+}
+
+// writeAsync writes with io_submit, whose buffers the module does not know.
+func writeAsync(fd int, b []byte) (int, error) {
+	var context uintptr
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&context)), 0); errno != 0 {
+		return 0, errno
+	}
+	defer unix.Syscall(unix.SYS_IO_DESTROY, context, 0, 0) //nolint:errcheck // the write is synchronous
+	var pinner runtime.Pinner
+	defer pinner.Unpin()
+	pinner.Pin(&b[0])
+	const opcodeWrite = 1
+	block := &[8]uint64{2: opcodeWrite | uint64(fd)<<32, 3: uint64(uintptr(unsafe.Pointer(&b[0]))), 4: uint64(len(b))} // struct iocb
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, context, 1, uintptr(unsafe.Pointer(&block))); errno != 0 {
+		return 0, errno
+	}
+	return len(b), nil
+}
+
+func TestRequestsCalls(t *testing.T) {
+	calls := map[string]struct{ send, receive mover }{
+		"write": {unix.Write, unix.Read},
+		"split": {
+			func(fd int, b []byte) (int, error) { return unix.Write(fd, b[:min(len(b), 20)]) },
+			func(fd int, b []byte) (int, error) { return unix.Read(fd, b[:1]) },
+		},
+		"sendto": {func(fd int, b []byte) (int, error) { return len(b), unix.Send(fd, b, 0) }, receiveWith(0)},
+		"peek": {unix.Write, func(fd int, b []byte) (int, error) {
+			_, _ = receiveWith(unix.MSG_PEEK)(fd, b)
+			return unix.Read(fd, b)
+		}},
+		"writev": {
+			func(fd int, b []byte) (int, error) { return unix.Writev(fd, scatter(b)) },
+			func(fd int, b []byte) (int, error) { return unix.Readv(fd, append(scatter(b), []byte(okResponse))) },
+		},
+		"pwritev": {
+			func(fd int, b []byte) (int, error) { return unix.Pwritev2(fd, scatter(b), -1, 0) },
+			func(fd int, b []byte) (int, error) { return unix.Preadv2(fd, scatter(b), -1, 0) },
+		},
+		"sendmsg": {
+			func(fd int, b []byte) (int, error) { return unix.SendmsgBuffers(fd, scatter(b), nil, nil, 0) },
+			func(fd int, b []byte) (int, error) {
+				n, _, _, _, err := unix.RecvmsgBuffers(fd, scatter(b), nil, 0)
+				return n, err
+			},
+		},
+		"sendmmsg": {moveBatch(unix.SYS_SENDMMSG), moveBatch(unix.SYS_RECVMMSG)},
+	}
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		s := newSandbox(t)
+		rows, start := traceSelf(t, b).stop, time.Now()
+		var want []string
+		for _, ip := range []string{"127.0.0.2", "::1"} {
+			// Without a backlog, only the handshake tells which side is the server.
+			client, server := s.connect(ip, 80, 0)
+			for name, c := range calls {
+				request := get("/" + name)
+				client.move(c.send, []byte(request))
+				server.move(c.receive, make([]byte, len(request)))
+				server.move(c.send, []byte(okResponse))
+				client.move(c.receive, make([]byte, len(okResponse)))
+				common := fmt.Sprint("/", name, " 200 ok ", len(request), len(okResponse), " ", ip)
+				want = append(want, "client "+common+" 80", "server "+common+" 81")
+			}
+		}
+		wantRows(t, rows(), requestColumns+" request_bytes response_bytes peer_address peer_port", want...)
+		wantDistinct(t, rows(), "protocol operation tls weight", "http GET false 1")
+		wantLatencies(t, rows(), start)
+	})
+}
+
+func TestRequestsLargeTransfers(t *testing.T) {
+	const size = 1 << 20
+	header, body := fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size), make([]byte, size)
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		s := newSandbox(t)
+		name := filepath.Join(s.dir, "body")
+		must(t, os.WriteFile(name, body, 0o600))
+		file, err := os.Open(name)
+		must(t, err)
+		defer file.Close()
+		var pipe [2]int
+		must(t, unix.Pipe2(pipe[:], unix.O_CLOEXEC))
+		defer unix.Close(pipe[0])
+		defer unix.Close(pipe[1])
+		// splice moves data from one descriptor to another through the pipe.
+		splice := func(from int, offset *int64, to, limit int) (int, error) {
+			n, err := unix.Splice(from, offset, pipe[1], nil, min(limit, 32<<10), 0)
+			if err == nil {
+				_, err = unix.Splice(pipe[0], nil, to, nil, int(n), 0)
+			}
+			return int(n), err
+		}
+		null, err := os.OpenFile(filepath.Join(s.dir, "sink"), os.O_WRONLY|os.O_CREATE, 0o600)
+		must(t, err)
+		defer null.Close()
+
+		rows := traceSelf(t, b).stop
+		var want []string
+		port := 80
+		for name, c := range map[string]struct{ send, receive mover }{
+			"write":    {unix.Write, unix.Read},
+			"discard":  {unix.Write, receiveWith(unix.MSG_TRUNC)},
+			"sendfile": {func(fd int, b []byte) (int, error) { return unix.Sendfile(fd, int(file.Fd()), new(int64), len(b)) }, unix.Read},
+			"splice": {
+				func(fd int, b []byte) (int, error) { return splice(int(file.Fd()), new(int64), fd, len(b)) },
+				func(fd int, b []byte) (int, error) { return splice(fd, nil, int(null.Fd()), len(b)) },
+			},
+		} {
+			// No later event on the connection helps to find the end of the body.
+			client, server := s.connect("127.0.0.1", port, 1)
+			port += 2
+			client.pass(server, get("/"+name))
+			server.pass(client, header)
+			server.move(c.send, body)
+			client.move(c.receive, body)
+			for _, row := range onBothSides("/" + name) {
+				want = append(want, fmt.Sprint(row, " ", len(header)+size))
+			}
+		}
+		const pipelined = 1000
+		client, server := s.connect("127.0.0.1", port, 1)
+		client.pass(server, strings.Repeat(get("/many"), pipelined))
+		server.pass(client, strings.Repeat(okResponse, pipelined))
+		for _, row := range slices.Repeat(onBothSides("/many"), pipelined) {
+			want = append(want, fmt.Sprint(row, " ", len(okResponse)))
+		}
+		wantRows(t, rows(), requestColumns+" response_bytes", want...)
+	})
+}
+
+func TestRequestsLifeCycle(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		s := newSandbox(t)
+		oldClient, oldServer := s.connect("::1", 70, 1)
+		exchange(oldClient, oldServer, "/before")
+		rows := traceSelf(t, b).stop
+		exchange(oldClient, oldServer, "/old")
+		want := onBothSides("/old")
+
+		// The same ports, and soon the same kernel memory, serve one connection after another.
+		for name, end := range map[string]func(client, server *socket){
+			"/client-resets": func(client, server *socket) { client.reset(); server.close() },
+			"/server-resets": func(client, server *socket) { server.reset(); client.close() },
+			"/client-closes": func(client, server *socket) { client.close(); server.reset() },
+			"/server-closes": func(client, server *socket) { server.close(); client.reset() },
+		} {
+			client, server := s.connect("127.0.0.1", 80, 1)
+			exchange(client, server, "/first")
+			client.pass(server, get(name))
+			end(client, server)
+			want = append(append(want, onBothSides("/first")...), "client "+name+" - unanswered", "server "+name+" - unanswered")
+		}
+
+		// The connection is over before the client reads a response that has no length.
+		client, server := s.connect("127.0.0.1", 90, 1)
+		client.pass(server, get("/half-closed"))
+		must(t, unix.Shutdown(client.fd, unix.SHUT_WR))
+		const response = "HTTP/1.0 200 OK\r\n\r\nok"
+		server.move(unix.Write, []byte(response))
+		server.close()
+		client.move(unix.Read, make([]byte, len(response)))
+		client.close()
+		wantRows(t, rows(), requestColumns, append(want, onBothSides("/half-closed")...)...)
+	})
+}
+
+func TestRequestsProcesses(t *testing.T) {
+	t.Parallel()
+	s := newSandbox(t)
+	s.serveDNS()
+	rows := startModule(t, loadRequests(t), "cgroup", s.cgroupID).stop
+	parent, resolver := s.run(activity, "http", "activity"), s.run(activity, "resolve", "shop.test.")
+	connects := s.run(activity, "connect")
+	s.run(activity, "http", "trivet-traffic")
+
+	wantRows(t, where(rows(), "pid", parent), requestColumns, "client /forked 200 ok", "server /exit - unanswered")
+	wantRows(t, where(rows(), "protocol", "http"), "command "+requestColumns,
+		"activity client /forked 200 ok", "activity server /forked 200 ok", "activity client /exit - unanswered", "activity server /exit - unanswered")
+	wantRows(t, where(rows(), "pid", resolver), "protocol operation peer_address peer_port "+requestColumns,
+		"dns A 127.0.0.1 53 client shop.test NOERROR ok", "dns AAAA 127.0.0.1 53 client shop.test NOERROR ok")
+	wantRows(t, where(rows(), "pid", connects), "protocol operation peer_address peer_port status",
+		"tcp connect 127.0.0.3 81 ECONNREFUSED", "tcp connect ::1 80 ECANCELED", "tcp connect ::1 80 ETIMEDOUT", "tcp connect 127.0.0.1 80 EADDRNOTAVAIL")
+}
+
+func TestRequestsUnconnectedDNS(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		s := newSandbox(t)
+		s.serveDNS()
+		module := traceSelf(t, b)
+		var conn *net.UDPConn
+		must(t, s.net.NS.Do(func() (err error) {
+			conn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: 1000})
+			return err
+		}))
+		defer conn.Close()
+		var batch []ipv4.Message
+		for _, name := range []string{"shop.test.", "missing.test."} {
+			query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
+			must(t, err)
+			for _, port := range []int{53, 54} {
+				batch = append(batch, ipv4.Message{Buffers: [][]byte{query[:14], query[14:]}, Addr: &net.UDPAddr{IP: net.IP{127, 0, 0, 1}, Port: port}})
+			}
+		}
+		_, err := ipv4.NewPacketConn(conn).WriteBatch(batch, 0)
+		must(t, err)
+		for _, flags := range []int{unix.MSG_PEEK, 0, 0} {
+			_, err = ipv4.NewPacketConn(conn).ReadBatch([]ipv4.Message{{Buffers: [][]byte{make([]byte, 512)}}}, flags)
+			must(t, err)
+		}
+		// The server's send may still be under way.
+		wait.Until(t, "both sides have their rows", func() bool { return len(module.rows()) >= 4 })
+		wantRows(t, module.stop(), "side route status peer_address peer_port",
+			"client shop.test NOERROR 127.0.0.1 53", "client missing.test NXDOMAIN 127.0.0.1 53",
+			"server shop.test NOERROR 127.0.0.1 1000", "server missing.test NXDOMAIN 127.0.0.1 1000")
+	})
+}
+
+// A response that the module misses must not be taken for that of another request, or for none.
+func TestRequestsLoss(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		s := newSandbox(t)
+		b.Manifest.Maps = map[string]modbundle.MapSize{"events": {Entries: 16 << 10}}
+		module := traceSelf(t, b)
+		tooLarge := "HTTP/1.1 500 Oops\r\nContent-Length: 5000\r\n\r\n" + strings.Repeat("x", 5000)
+		client, server := s.connect("127.0.0.1", 80, 1)
+		client.pass(server, get("/lost"))
+		server.pass(client, tooLarge)
+		exchange(client, server, "/unsure") // the decoder needs a turn to find its place
+		exchange(client, server, "/next")
+
+		client.pass(server, get("/async"))
+		server.move(writeAsync, []byte(okResponse))
+		client.move(unix.Read, make([]byte, len(okResponse)))
+		exchange(client, server, "/unsure") // with sys_exit, only its response reveals the gap
+		exchange(client, server, "/unsure")
+		exchange(client, server, "/unsure")
+		exchange(client, server, "/next")
+
+		client.pass(server, get("/last"))
+		server.pass(client, tooLarge)
+		client.close()
+		server.close()
+		rows := slices.DeleteFunc(module.stop(), func(r row) bool { return r["route"] == "/unsure" })
+		wantRows(t, rows, requestColumns, append(onBothSides("/next", "/next"),
+			"client /lost lost undecoded", "server /lost lost undecoded", "client /last lost undecoded", "server /last lost undecoded",
+			"client /async 200 ok", "server /async lost undecoded")...)
+		if got := module.Counters().Dropped; got != 4 {
+			t.Errorf("%d events are counted as dropped, want 4", got)
+		}
+	})
+}
+
+func TestRequestsUndecoded(t *testing.T) {
+	s := newSandbox(t)
+	module := traceSelf(t, loadRequests(t))
+	client, server := s.connect("127.0.0.1", 80, 1)
+	noise, total := strings.Repeat("\xfe", 1000), uint64(0)
+	wait.Until(t, "the programs omit the connection's events", func() bool {
+		const calls = 100
+		before := module.Counters().Produced
+		for range calls {
+			client.pass(server, noise)
+			server.pass(client, "\xfe")
+			total += uint64(len(noise))
+		}
+		return module.Counters().Produced-before < calls
+	})
+	client.close()
+	server.close()
+	wait.For(t, time.Minute, "the rows count every byte", func() error {
+		var counted uint64
+		for _, r := range module.rows() {
+			counted += r["request_bytes"].(uint64)
+		}
+		if counted != 2*total {
+			return fmt.Errorf("got %d, want %d", counted, 2*total)
+		}
+		return nil
+	})
+	wantDistinct(t, module.stop(), "side protocol outcome latency", "client unknown undecoded -", "server unknown undecoded -")
+}
+
+// A flood beyond the CPU budget is sampled, and a quiet cgroup is not.
+func TestRequestsOverload(t *testing.T) {
+	if os.Getenv("TRIVET_VM") != "" {
+		t.Skip("SKIP reason: an emulated CPU exceeds any budget")
+	}
+	busy, quiet := newSandbox(t), newSandbox(t)
+	loader.Limits.MaxCPUPercent = 4
+	defer func() { loader.Limits.MaxCPUPercent = 0 }()
+	var mu sync.Mutex
+	var heaviest uint64
+	var quietWeights []uint64
+	var warnings []string
+	module, err := instance.Start(t.Context(), instance.Config{
+		Bundle: loadRequests(t), Loader: loader, Log: func(line string) { t.Error(line) },
+		Warn: func(text string) { warnings = append(warnings, text) },
+		Sink: func(b rowset.Block) {
+			mu.Lock()
+			defer mu.Unlock()
+			cgroup, weight := b.Columns.Index("cgroup"), b.Columns.Index("weight")
+			for values := range b.Rows() {
+				switch values[cgroup].Number {
+				case busy.cgroupID:
+					heaviest = max(heaviest, values[weight].Number)
+				case quiet.cgroupID:
+					quietWeights = append(quietWeights, values[weight].Number)
+				}
+			}
+		},
+	})
+	must(t, err)
+	t.Cleanup(func() { _ = module.Stop() })
+	flood := busy.start(activity, "flood")
+	t.Cleanup(func() { _ = flood.Wait() }) // the test's context kills it
+	wait.For(t, time.Minute, "the flood is sampled", func() error {
+		mu.Lock()
+		defer mu.Unlock()
+		if heaviest < 2 {
+			return fmt.Errorf("the largest weight is %d", heaviest)
+		}
+		return nil
+	})
+	// On a slow machine, the ring may still be full.
+	wait.Until(t, "the quiet cgroup has rows", func() bool {
+		quiet.run(activity, "http", "activity")
+		mu.Lock()
+		defer mu.Unlock()
+		return len(quietWeights) > 0
+	})
+	must(t, module.Stop())
+	if got := slices.Max(quietWeights); got != 1 {
+		t.Errorf("the quiet cgroup has the weight %d, want 1", got)
+	}
+	if c := module.Counters(); c.Dropped == 0 || !strings.Contains(fmt.Sprint(warnings), "sum(weight)") {
+		t.Errorf("got counters %+v and warnings %q, want both to tell of the sampling", c, warnings)
+	}
+}
+
+// Only the request whose response cannot have been lost is called unanswered.
+func TestRequestsDeadline(t *testing.T) {
+	needs.Long(t)
+	s := newSandbox(t)
+	b := loadRequests(t)
+	b.Manifest.Maps = map[string]modbundle.MapSize{"events": {Entries: 16 << 10}}
+	module := traceSelf(t, b)
+	client, server := s.connect("127.0.0.1", 80, 1)
+	client.pass(server, get("/lost"))
+	server.pass(client, "HTTP/1.1 200 OK\r\nContent-Length: 5000\r\n\r\n"+strings.Repeat("x", 5000))
+	client, server = s.connect("127.0.0.1", 90, 1)
+	client.pass(server, get("/silent"))
+
+	hanging, address := s.newSocket("127.0.0.1", 99)
+	dropAll := unix.SockFilter{Code: unix.BPF_RET}
+	must(t, unix.SetsockoptSockFprog(hanging.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &dropAll}))
+	must(t, unix.SetNonblock(hanging.fd, true))
+	_ = unix.Connect(hanging.fd, address) // in progress
+	wait.For(t, time.Minute, "the deadline passes", func() error {
+		if n := module.Counters().Rows; n < 5 {
+			return fmt.Errorf("got %d rows", n)
+		}
+		return nil
+	})
+	wantRows(t, module.stop(), "side operation route outcome", "client GET /lost undecoded", "server GET /lost undecoded",
+		"client GET /silent unanswered", "server GET /silent unanswered", "client connect - unanswered")
+}
