@@ -3,6 +3,7 @@ package requests
 import (
 	"bytes"
 	"container/list"
+	"math"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -114,12 +115,14 @@ func (c *conn) add(e *Event) {
 	if e.Sent {
 		at = &c.sent
 	}
-	gap := at.known && at.offset != e.Offset
 	var missing uint64
-	if gap && e.Offset > at.offset {
+	if !at.known {
+		at.offset = e.Offset &^ math.MaxUint32
+		c.joined = c.joined || e.Offset != 0
+	} else if e.Offset > at.offset {
 		missing = e.Offset - at.offset
 	}
-	c.joined = c.joined || (!at.known && e.Offset > 1) // TCP counts a SYN as a byte
+	gap := at.offset != e.Offset
 	*at = position{e.Offset + uint64(e.Size), true}
 
 	in := &c.tracker.input

@@ -53,8 +53,8 @@ type Event struct {
 	// Side is Client if the process connected and Server if it accepted, if that is known.
 	Side Side
 
-	// Offset is the position of the first byte in its direction of the stream. It may start
-	// anywhere. A jump means that events were lost.
+	// Offset is the position of the first byte in its direction of the stream. It starts at
+	// 0, or at 1<<32 if the connection is older than the events. A jump means that events were lost.
 	Offset uint64
 	// Reverse is the offset that the other direction has reached, if HasReverse is set. It
 	// reveals the loss of that direction's first or latest events. A Close then has the final

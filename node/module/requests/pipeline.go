@@ -22,6 +22,8 @@ type codec interface {
 const (
 	// maxPending limits the requests that await responses on one connection.
 	maxPending = 1024
+	// provingTurns is how often a queue must have emptied in turn to show that it lacks nothing.
+	provingTurns = 8
 	// blindTime is the silence that ends a response whose last byte cannot be recognized.
 	blindTime = 2 * time.Second
 )
@@ -65,6 +67,7 @@ type pipeline struct {
 	// turn and settled describe the latest request that followed a response, or silence.
 	turn, settled bool
 	// turnsLeft is the number of turns until a client that does not overlap is paired again.
+	// It goes on to count below zero.
 	turnsLeft int
 }
 
@@ -171,7 +174,7 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 			p.paired = true
 			p.codec.reset(toClient)
 		}
-		p.proven = p.proven || settled
+		p.proven = p.paired && (p.proven || settled || p.turnsLeft <= -provingTurns)
 	}
 	if p.pending() == maxPending {
 		p.unpair(1)
@@ -276,7 +279,7 @@ func (p *pipeline) loseRequests() {
 // are probably the rest of the latest request, and nothing else.
 func (p *pipeline) badRequest(r result, continues bool) {
 	if r == hidden && continues && !p.overlaps {
-		p.framed, p.proven = false, false
+		p.framed, p.proven, p.turnsLeft = false, false, max(p.turnsLeft, 0)
 		p.codec.reset(toServer)
 		return
 	}

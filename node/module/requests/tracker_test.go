@@ -1,0 +1,213 @@
+package requests
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/net/dns/dnsmessage"
+	"golang.org/x/net/http2"
+)
+
+const clientHello, serverHello = "\x16\x03\x01\x00\x04\x01\x00\x00\x00", "\x16\x03\x03\x00\x04\x02\x00\x00\x00"
+
+func TestConnect(t *testing.T) {
+	tr := newTrace(t, Client)
+	tr.add(ConnectStarted)
+	tr.event.Errno = syscall.ECONNREFUSED
+	tr.add(ConnectFailed)
+	tr.add(Close)
+	tr.want("tcp connect -> error ECONNREFUSED")
+
+	tr.add(ConnectStarted)
+	tr.wait(time.Minute)
+	tr.add(ConnectFailed)
+	tr.want("tcp connect -> unanswered")
+
+	tr.add(ConnectStarted)
+	tr.add(Close)
+	tr.want("tcp connect -> unanswered")
+
+	tr.add(ConnectStarted)
+	tr.add(ConnectSucceeded)
+	tr.wait(time.Minute)
+	tr.want()
+	tr.request(clientHello)
+	tr.wait(time.Minute)
+	tr.end()
+	tr.want("tls handshake -> unanswered")
+}
+
+func TestUndecodable(t *testing.T) {
+	bothSides(t, func(t *testing.T, tr *trace) {
+		for range 3 {
+			tr.request(clientHello)
+			tr.response(serverHello)
+			if tr.advice != CaptureNothing {
+				t.Errorf("the advice is %d, want CaptureNothing", tr.advice)
+			}
+			tr.offsets[toClient] += 1000
+			tr.move(toClient, "", 100)
+			tr.add(Close)
+		}
+		tr.wait(Deadline)
+		if r := tr.want("tls -> undecoded encrypted")[0]; r.RequestBytes != 27 || r.ResponseBytes != 3327 {
+			t.Errorf("got %d and %d bytes, want 27 and 3327", r.RequestBytes, r.ResponseBytes)
+		}
+
+		for range hopelessTurns {
+			tr.request("EHLO there\r\n")
+			tr.response("250 OK\r\n")
+		}
+		if tr.advice != CaptureNothing {
+			t.Errorf("the advice is %d, want CaptureNothing", tr.advice)
+		}
+		tr.end()
+		tr.want("unknown -> undecoded unknown protocol")
+	})
+}
+
+func TestCiphertextOfDecodedConnection(t *testing.T) {
+	bothSides(t, func(t *testing.T, tr *trace) {
+		tr.request(clientHello)
+		tr.response(serverHello)
+		tr.event.TLS, tr.offsets = true, [2]uint64{}
+		tr.request(get("/a"))
+		tr.response(reply("200"))
+		tr.event.TLS = false
+		tr.end()
+		tr.want("http GET /a -> ok 200")
+	})
+}
+
+// dns adds a query on a socket, or a response if a code is given.
+func (tr *trace) dns(socket uint64, id uint16, name string, code ...dnsmessage.RCode) {
+	m := dnsmessage.Message{
+		Header:    dnsmessage.Header{ID: id, Response: len(code) > 0},
+		Questions: []dnsmessage.Question{{Name: dnsmessage.MustNewName(name + "."), Type: dnsmessage.TypeAAAA, Class: dnsmessage.ClassINET}},
+	}
+	if m.Response {
+		m.RCode = code[0]
+	}
+	data, err := m.Pack()
+	if err != nil {
+		tr.t.Fatal(err)
+	}
+	e := &tr.event
+	e.Conn, e.Sent, e.Data, e.Size = socket, m.Response == (e.Side == Server), data, len(data)
+	tr.add(Datagram)
+}
+
+func TestDNS(t *testing.T) {
+	bothSides(t, func(t *testing.T, tr *trace) {
+		tr.dns(1, 1, "Db.Shop")
+		tr.dns(2, 2, "db.shop")
+		tr.dns(3, 3, "other")
+		tr.dns(2, 2, "db.shop", dnsmessage.RCodeNameError)
+		tr.dns(1, 1, "db.shop", dnsmessage.RCodeSuccess)
+		tr.dns(1, 1, "db.shop", dnsmessage.RCodeSuccess)
+		tr.dns(3, 3, "other", dnsmessage.RCodeServerFailure)
+		tr.want("dns AAAA db.shop -> ok NXDOMAIN", "dns AAAA db.shop -> ok NOERROR", "dns AAAA other -> error SERVFAIL")
+
+		// musl asks all servers at once.
+		tr.dns(1, 4, "musl")
+		tr.dns(1, 4, "musl")
+		tr.dns(1, 4, "musl", dnsmessage.RCodeSuccess)
+		tr.want("dns AAAA musl -> ok NOERROR")
+
+		// glibc repeats its query, and Go makes a new one.
+		for _, next := range []uint16{5, 6} {
+			tr.dns(5, 5, "lost")
+			tr.wait(5 * time.Second)
+			tr.dns(uint64(next), next, "lost")
+			tr.dns(uint64(next), next, "lost", dnsmessage.RCodeSuccess)
+			if r := tr.want("dns AAAA lost -> error retried")[0]; r.Latency != 5002*time.Millisecond {
+				t.Errorf("the latency is %v, want the time since the first attempt", r.Latency)
+			}
+		}
+
+		for range maxAttempts {
+			tr.dns(7, 7, "never")
+			tr.wait(5 * time.Second)
+		}
+		tr.dns(7, 7, "never", dnsmessage.RCodeSuccess)
+		tr.end()
+		tr.want("dns AAAA never -> unanswered")
+	})
+}
+
+func heapSize() int {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// Each attack runs until it has filled its cgroup's limit.
+func TestHostileCgroup(t *testing.T) {
+	long := strings.Repeat("a", 900)
+	for name, attack := range map[string]func(tr *trace){
+		"connections": func(tr *trace) { tr.request("?") },
+		"pipeline":    func(tr *trace) { tr.request(strings.Repeat(get("/a"), 2*maxPending)) },
+		"line":        func(tr *trace) { tr.request("GET /" + strings.Repeat(long, 70)) },
+		"early": func(tr *trace) {
+			tr.request(get("/a"))
+			tr.response(strings.Repeat(reply("200"), 5000))
+		},
+		"prepared": func(tr *trace) {
+			for i := range 500 {
+				tr.request(pg(t, &pgproto3.Parse{Name: fmt.Sprint(i), Query: fmt.Sprint("SELECT ", long, i, "_", tr.event.Conn)}))
+			}
+		},
+		"header table": func(tr *trace) {
+			client := newHTTP2Peer()
+			client.table.SetMaxDynamicTableSizeLimit(maxTable)
+			client.table.SetMaxDynamicTableSize(maxTable)
+			var fields []string
+			for i := range 1800 {
+				fields = append(fields, fmt.Sprint(i, "="))
+			}
+			tr.request(http2.ClientPreface + client.headers(1, true, fields...))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tr := newTrace(t, Client)
+			tr.request(get("/innocent"))
+			innocent, offsets := tr.event, tr.offsets
+			before := heapSize()
+			tr.event.Cgroup++
+			for opened := 1; len(tr.tracker.plain) > opened*2/3-10; opened++ {
+				tr.event.Conn++
+				tr.offsets, tr.rows = [2]uint64{}, nil
+				attack(tr)
+			}
+			if used := heapSize() - before; used > groupLimit*5/4 {
+				t.Errorf("the cgroup holds %d MiB, want about %d", used>>20, groupLimit>>20)
+			}
+			tr.event, tr.offsets, tr.rows = innocent, offsets, nil
+			tr.response(reply("200"))
+			tr.want("http GET /innocent -> ok 200")
+		})
+	}
+}
+
+func TestTotalLimit(t *testing.T) {
+	tr := newTrace(t, Server)
+	tr.request(get("/innocent"))
+	innocent := tr.event
+	line := "GET /" + strings.Repeat("a", 60000)
+	for i := range uint64(2 * totalLimit / len(line)) {
+		tr.event.Conn, tr.event.Cgroup = 100+i, 100+i%8
+		tr.request(line)
+	}
+	if tr.tracker.size > totalLimit {
+		t.Errorf("the Tracker holds %d bytes, want at most %d", tr.tracker.size, totalLimit)
+	}
+	tr.event = innocent
+	tr.response(reply("200"))
+	tr.want("http GET /innocent -> ok 200")
+}
