@@ -64,6 +64,11 @@ static __always_inline enum form identify_call(int number, bool *received)
 	return number == SYSCALL(275, 76) ? SPLICE : OTHER;
 }
 
+static __always_inline void *current_registers(void)
+{
+	return (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
+}
+
 /* read_call fills in c from the saved registers, and reports whether it knows the call. */
 static __always_inline bool read_call(struct call *c, void *regs)
 {

@@ -5,6 +5,7 @@
 
 #include "trivet/socket.h"
 
+#include "call.h"
 #include "event.h"
 
 #define IPPROTO_MPTCP 262
@@ -67,6 +68,8 @@ struct connection {
 	u8 error;
 	bool sequenced; /* origin is set */
 	bool tls;       /* the plaintext is reported instead of the socket's data */
+	bool hello;     /* its ClientHello was seen */
+	u32 session_pid; /* the process whose TLS session is known to use the socket, or 0 */
 };
 
 /* connections has the address of a struct sock as its key, because uprobes cannot use socket
@@ -195,6 +198,14 @@ static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 
 	return bpf_map_lookup_elem(&connections, &sk);
 }
 
+/* find_stream returns the connection of a call that has moved its data. */
+static __always_inline struct connection *find_stream(struct call *call)
+{
+	u64 moved = call->size + call->following;
+
+	return find_connection(call->sk, call->received ? 0 : moved, call->received ? moved : 0);
+}
+
 /* describe_process attributes e to the current process, and reports whether that is traced. */
 static __always_inline bool describe_process(struct event *e)
 {
@@ -267,11 +278,12 @@ static __always_inline bool admit(struct event *e, struct connection *c)
 }
 
 /* report_plaintext reports size bytes of user memory that the current process has passed to or
- * received from the TLS library of a socket. The socket's own data is omitted from then on. */
-__noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size)
+ * received from the TLS library of a socket. The socket's own data is omitted from then on.
+ * start is when the call began, or 0 for now. */
+__noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size, u64 start)
 {
 	struct transfer t = {.event = {.kind = received ? RECEIVED : SENT, .flags = PLAINTEXT}};
-	struct connection *c = is_stream(read_protocol(sk)) ? find_connection(sk, 0, 0) : NULL;
+	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
 	u64 *offset;
 
 	if (!c || !size)
@@ -281,8 +293,9 @@ __noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size)
 	t.event.offset = *offset;
 	t.event.reverse = received ? c->plaintext_offset[SENT] : c->plaintext_offset[RECEIVED];
 	if (admit(&t.event, c)) {
+		t.event.time = start ?: t.event.time;
 		start_transfer(&t, size);
-		if (!(t.event.flags & IGNORED))
+		if (data && !(t.event.flags & IGNORED))
 			emit_buffer(&t, data, size);
 		end_transfer(&t);
 	}

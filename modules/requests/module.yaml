@@ -10,6 +10,21 @@ programs:
   - {name: on_splice}
   - {name: on_state}
   - {name: on_destroy}
+  # A file gets its probes in this order. Those that see a session start come last, because
+  # they promise that nothing of it is missed.
+  - {name: on_ssl_read, binary: "libssl,*", target: SSL_read}
+  - {name: on_ssl_read_ex, binary: "libssl,*", target: SSL_read_ex}
+  - {name: on_ssl_write, binary: "libssl,*", target: SSL_write}
+  - {name: on_ssl_write_ex, binary: "libssl,*", target: SSL_write_ex}
+  - {name: on_ssl_call, binary: "libssl,*", target: SSL_read}
+  - {name: on_ssl_call, binary: "libssl,*", target: SSL_read_ex}
+  - {name: on_ssl_call, binary: "libssl,*", target: SSL_write}
+  - {name: on_ssl_call, binary: "libssl,*", target: SSL_write_ex}
+  - {name: on_ssl_new, binary: "libssl,*", target: SSL_new}
+  - {name: on_go_read, binary: "*", target: crypto/tls.(*Conn).Read}
+  - {name: on_go_write, binary: "*", target: crypto/tls.(*Conn).Write}
+  - {name: on_go_handshake, binary: "*", target: crypto/tls.(*Conn).clientHandshake}
+  - {name: on_go_handshake, binary: "*", target: crypto/tls.(*Conn).serverHandshake}
 paramHelp:
   pid: Only this process; 0 for all
   dns_port: The port of DNS servers

@@ -8,6 +8,7 @@
 #include "call.h"
 #include "connection.h"
 #include "datagram.h"
+#include "tls.h"
 
 #define SHUTDOWN_MASK 3 /* both directions */
 
@@ -52,7 +53,7 @@ __noinline int report_stream(struct call *call)
 		return 0;
 	received = call->received;
 	moved = call->size + call->following;
-	c = find_connection(call->sk, received ? 0 : moved, received ? moved : 0);
+	c = find_stream(call);
 	if (!c)
 		return 0;
 	offset = received ? &c->offset[RECEIVED] : &c->offset[SENT];
@@ -81,7 +82,10 @@ __noinline int report_message(struct call *call, u64 header, u64 protocol)
 		return 0;
 	if (header)
 		read_message(call, header);
-	return protocol == IPPROTO_UDP ? report_datagram(call) : report_stream(call);
+	if (protocol == IPPROTO_UDP)
+		return report_datagram(call);
+	note_record(call);
+	return report_stream(call);
 }
 
 /* report_unseen reports the size of the data that has moved in one direction since the last
@@ -152,11 +156,6 @@ static __always_inline u64 address_of(struct sock *sk)
 
 	bpf_probe_read_kernel(&address, sizeof(address), &sk);
 	return address;
-}
-
-static __always_inline void *current_registers(void)
-{
-	return (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
 }
 
 /* on_transfer runs inside the call, after the socket has taken or delivered the data. */

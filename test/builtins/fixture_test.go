@@ -33,6 +33,10 @@ var activity = "/bin/activity"
 var loader = ebpf.NewLoader()
 
 func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == goPeer {
+		runGoPeer(os.Args[1], os.Args[2])
+		return
+	}
 	flag.Parse()
 	if os.Getenv("TRIVET_VM") == "" && !testing.Short() {
 		dir, err := os.MkdirTemp("", "builtins-")
@@ -148,6 +152,7 @@ func loadModule(t *testing.T, name string, params ...string) *modbundle.Bundle {
 // A recording is a running module and its selected rows.
 type recording struct {
 	*instance.Instance
+	*uprobeHost
 	// Both return the rows so far.
 	rows, stop func() []row
 }
@@ -165,8 +170,11 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 	log := func(line string) { t.Logf("%s: %s", b.Manifest.Name, line) }
 	table := symbols.NewTable(new(symbols.Opener).Open, log)
 	t.Cleanup(func() { table.Close() })
+	host, hosted := &uprobeHost{t: t}, *loader
+	hosted.Host = host
+	t.Cleanup(host.close)
 	i, err := instance.Start(t.Context(), instance.Config{
-		Bundle: b, Loader: loader, Log: log, Warn: log, Symbols: table,
+		Bundle: b, Loader: &hosted, Log: log, Warn: log, Symbols: table,
 		Sink: func(block rowset.Block) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -193,7 +201,7 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 		return rows
 	})
 	t.Cleanup(func() { stop() })
-	return recording{i, snapshot, stop}
+	return recording{i, host, snapshot, stop}
 }
 
 // project formats the space-separated columns of each row, with "-" for NULL.

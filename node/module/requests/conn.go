@@ -99,11 +99,11 @@ func (c *conn) failConnect(e *Event) {
 }
 
 func (c *conn) add(e *Event) {
+	c.now = e.Time
 	if e.Size <= 0 {
 		return
 	}
 	c.update(c.tracker, e)
-	c.now = e.Time
 	if c.connect != nil && (!e.Sent || c.connect.Protocol == "tcp") {
 		c.connect = nil
 	}

@@ -48,7 +48,8 @@ type Event struct {
 	// Sent is true if the process sent the bytes, and false if it received them.
 	Sent bool
 	// TLS marks plaintext from a TLS library. It has the Conn of its socket, so that the
-	// ciphertext is not reported as undecoded, and offsets of its own.
+	// ciphertext is not reported as undecoded, and offsets of its own. They start at 0
+	// unless plaintext may have been missed. The first event may be empty.
 	TLS bool
 	// Side is Client if the process connected and Server if it accepted, if that is known.
 	Side Side

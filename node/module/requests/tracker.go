@@ -143,6 +143,10 @@ func (t *Tracker) open(e *Event) *conn {
 	c = &conn{tracker: t, id: e.Conn, group: t.group(e.Cgroup), origin: origin{tls: e.TLS}}
 	if socket := t.plain[e.Conn]; socket != nil {
 		c.side, c.peer = socket.side, socket.peer
+		// The probes have come too late for this connection.
+		if e.Offset > 0 && !socket.joined {
+			socket.flushOpaque(e.Time)
+		}
 	}
 	c.element = c.group.conns.PushFront(c)
 	t.streams(e.TLS)[e.Conn] = c

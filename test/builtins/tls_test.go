@@ -1,0 +1,284 @@
+package builtins
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"trivet/test/kit/needs"
+	"trivet/test/kit/pgtest"
+	"trivet/test/kit/wait"
+)
+
+// A client reads the names of phases from its input, and prints a line after each. In a phase,
+// it requests route(phase, i) on each connection i, which leads from 127.0.1.i to 127.0.2.i.
+// It connects anew unless the phase is "old". A server answers with the file "body".
+const connections, requestsPerPhase = 8, 10
+
+func route(phase string, connection int) string {
+	return fmt.Sprintf("/%s/%c", phase, 'a'+connection-1)
+}
+
+const nginxConfig = `daemon off; master_process off; pid nginx.pid; error_log stderr crit; events {}
+http {
+	access_log off; keepalive_timeout 1h;
+	client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+	server { listen %d ssl; ssl_certificate server.pem; ssl_certificate_key server.pem; ssl_protocols %s; root .; try_files /body =404; }
+}`
+
+// newCertificate returns a certificate and its key in PEM.
+func newCertificate(t *testing.T) []byte {
+	server := httptest.NewTLSServer(nil)
+	defer server.Close()
+	key, err := x509.MarshalPKCS8PrivateKey(server.TLS.Certificates[0].PrivateKey)
+	must(t, err)
+	return append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+}
+
+// newTLSSandbox returns a sandbox with the files of the peers.
+func newTLSSandbox(t *testing.T) *sandbox {
+	s := newSandbox(t)
+	must(t, os.WriteFile(s.dir+"/server.pem", newCertificate(t), 0o600))
+	must(t, os.WriteFile(s.dir+"/body", bytes.Repeat([]byte("x"), 40_000), 0o644)) // three records
+	self, err := os.Executable()
+	must(t, err)
+	if os.Getenv("TRIVET_VM") != "" {
+		must(t, os.WriteFile(s.dir+"/"+goPeer, []byte(readFile(t, self)), 0o755))
+	} else {
+		must(t, exec.Command("strip", "-o", s.dir+"/"+goPeer, self).Run())
+	}
+	return s
+}
+
+// A peer is a server or client in a mount namespace of its own.
+type peer struct {
+	t   *testing.T
+	cmd *exec.Cmd
+	in  io.Writer
+	out io.Reader
+}
+
+// startPeer starts a program such as "node client". It must survive the test.
+func (s *sandbox) startPeer(name string, port int) *peer {
+	t := s.t
+	t.Helper()
+	program, role, _ := strings.Cut(name, " ")
+	scripts, err := filepath.Abs("testdata")
+	must(t, err)
+	args := map[string][]string{
+		"go":     {s.dir + "/" + goPeer, role, fmt.Sprint(port)},
+		"node":   {"node", scripts + "/peer.js", role, fmt.Sprint(port)},
+		"python": {"/usr/bin/python3", scripts + "/peer.py", role, fmt.Sprint(port)},
+		"nginx":  {"nginx", "-e", "stderr", "-p", s.dir, "-c", fmt.Sprint("nginx", port)},
+	}[program]
+	if program == "nginx" {
+		must(t, os.WriteFile(fmt.Sprint(s.dir, "/nginx", port), fmt.Appendf(nil, nginxConfig, port, role), 0o600))
+	}
+	p := &peer{t: t, cmd: exec.Command(args[0], args[1:]...)}
+	p.cmd.Dir, p.cmd.Stderr = s.dir, os.Stderr
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(s.cgroup.Fd()), Unshareflags: syscall.CLONE_NEWNS}
+	p.in, err = p.cmd.StdinPipe()
+	must(t, err)
+	p.out, err = p.cmd.StdoutPipe()
+	must(t, err)
+	must(t, s.net.NS.Do(p.cmd.Start))
+	t.Cleanup(func() {
+		_ = p.cmd.Process.Kill() // Wait reports an earlier end
+		if err := p.cmd.Wait(); fmt.Sprint(err) != "signal: killed" {
+			t.Errorf("%s has ended by itself: %v", name, err)
+		}
+	})
+	return p
+}
+
+func (s *sandbox) startServer(name string, port int) *peer {
+	s.t.Helper()
+	p := s.startPeer(name, port)
+	wait.For(s.t, wait.Timeout, name+" listens", func() error {
+		return s.net.NS.Do(func() error {
+			conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", port))
+			if err == nil {
+				conn.Close()
+			}
+			return err
+		})
+	})
+	return p
+}
+
+func (p *peer) run(phase string) {
+	p.t.Helper()
+	_, err := fmt.Fprintln(p.in, phase)
+	must(p.t, err)
+	_, err = p.out.Read(make([]byte, 1))
+	must(p.t, err)
+}
+
+const tlsColumns = "side protocol tls route status outcome peer_address"
+
+// phaseRows returns the rows of a phase on one side.
+func phaseRows(side, protocol, phase string) (rows []string) {
+	network := map[string]int{"client": 2, "server": 1}[side]
+	for i := 1; i <= connections; i++ {
+		row := fmt.Sprintf("%s %s true %s 200 ok 127.0.%d.%d", side, protocol, route(phase, i), network, i)
+		rows = append(rows, slices.Repeat([]string{row}, requestsPerPhase)...)
+	}
+	return rows
+}
+
+// awaitRows waits for n rows. A server may still be in its last write when the client has finished.
+func awaitRows(t *testing.T, rows func() []row, n int) {
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
+	defer cancel()
+	_ = wait.Poll(ctx, func() error { // the caller shows which are missing
+		if len(rows()) < n {
+			return io.EOF
+		}
+		return nil
+	})
+}
+
+func TestTLS(t *testing.T) {
+	pairs := [][2]string{{"go client", "go server"}, {"go http2-client", "go server"}}
+	if os.Getenv("TRIVET_VM") == "" {
+		needs.Programs(t, "nginx", "node", "/usr/bin/python3")
+		pairs = append(pairs, [][2]string{
+			{"node client", "nginx TLSv1.3"},
+			{"node client", "node server"},
+			{"python client", "nginx TLSv1.2"},
+			{"python asyncio_client", "python server"},
+			{"go client", "python asyncio_server"},
+		}...)
+	}
+	s := newTLSSandbox(t)
+	var clients, servers []*peer
+	for i, pair := range pairs {
+		servers, clients = append(servers, s.startServer(pair[1], 8000+i)), append(clients, s.startPeer(pair[0], 8000+i))
+		clients[i].run("before")
+	}
+	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module.attachUprobes()
+
+	want, total := make(map[*peer][]string), 0
+	for i, pair := range pairs {
+		protocol, phases := "http", []string{"old", "new", "again"}
+		if strings.Contains(pair[0], "http2") {
+			protocol, phases = "http2", phases[1:] // an old connection's header table was missed
+		}
+		for _, phase := range phases {
+			clients[i].run(phase)
+			want[clients[i]] = append(want[clients[i]], phaseRows("client", protocol, phase)...)
+			want[servers[i]] = append(want[servers[i]], phaseRows("server", protocol, phase)...)
+			total += 2 * connections * requestsPerPhase
+		}
+	}
+	awaitRows(t, module.rows, total)
+	rows := module.stop()
+	for i, pair := range pairs {
+		t.Run(pair[0]+" to "+pair[1], func(t *testing.T) {
+			for _, p := range []*peer{clients[i], servers[i]} {
+				wantRows(t, where(rows, "pid", p.cmd.Process.Pid), tlsColumns, want[p]...)
+			}
+		})
+	}
+}
+
+// What the probes miss counts as undecoded: the start of a connection, or a whole program.
+func TestTLSUndecoded(t *testing.T) {
+	s := newTLSSandbox(t)
+	server, client := s.startServer("go server", 443), s.startPeer("go client", 443)
+	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	client.run("early")
+	module.attachUprobes()
+	client.run("old")
+	for side, p := range map[string]*peer{"client": client, "server": server} {
+		wait.For(t, wait.Timeout, "the "+side+" has rows for both phases", func() error {
+			rows := where(module.rows(), "pid", p.cmd.Process.Pid)
+			decoded, missed := where(rows, "outcome", "ok"), project(where(rows, "status", "encrypted"), "peer_address")
+			if len(decoded) != connections*requestsPerPhase || len(slices.Compact(sorted(missed))) != connections {
+				return fmt.Errorf("got %d requests, and undecoded traffic of %v", len(decoded), missed)
+			}
+			return nil
+		})
+	}
+
+	// Uprobes spare the program that attaches them, which here stands in for Java.
+	own := startModule(t, loadModule(t, "requests"), "pid", uint64(os.Getpid()))
+	own.attachUprobes()
+	must(t, s.net.NS.Do(func() error {
+		conn, err := tls.Dial("tcp", "127.0.0.1:443", &tls.Config{InsecureSkipVerify: true})
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, _ = io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n")
+		_, err = io.ReadAll(conn)
+		return err
+	}))
+	wait.Until(t, "the traffic is counted", func() bool { return len(where(own.rows(), "peer_port", 443)) > 0 })
+	wantDistinct(t, where(own.stop(), "peer_port", 443), tlsColumns, "client tls false - encrypted undecoded 127.0.0.1")
+}
+
+func TestTLSLaterPrograms(t *testing.T) {
+	s := newTLSSandbox(t)
+	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module.attachUprobes()
+	s.startServer("go server", 443)
+	client := s.startPeer("go client", 443)
+	wait.Until(t, "the program is probed", func() bool {
+		client.run("first")
+		return len(where(module.rows(), "outcome", "ok")) > 0
+	})
+	client.run("later")
+	want := append(phaseRows("client", "http", "later"), phaseRows("server", "http", "later")...)
+	if os.Getenv("TRIVET_VM") == "" {
+		needs.Programs(t, "curl")
+		s.run("curl", "-sSko", "/dev/null", "--http2", "--interface", "127.0.1.1", "https://127.0.2.1/later/curl")
+		want = append(want, "client http2 true /later/curl 200 ok 127.0.2.1", "server http2 true /later/curl 200 ok 127.0.1.1")
+	}
+	later := func() []row {
+		return slices.DeleteFunc(slices.Clone(module.rows()), func(r row) bool { return !strings.HasPrefix(fmt.Sprint(r["route"]), "/later") })
+	}
+	awaitRows(t, later, len(want))
+	wantRows(t, later(), tlsColumns, want...)
+}
+
+// PostgreSQL forks for each connection, starts TLS in midstream and gives OpenSSL functions
+// instead of a socket, as libpq does.
+func TestTLSPostgres(t *testing.T) {
+	needs.Root(t)
+	db := pgtest.Run(t)
+	path, err := db.WriteFile("server.pem", newCertificate(t))
+	must(t, err)
+	_, err = db.WriteFile("data/postgresql.auto.conf", fmt.Appendf(nil, "ssl = on\nssl_cert_file = '%s'\nssl_key_file = '%[1]s'\n", path))
+	must(t, err)
+	db.Stop()
+	must(t, db.Start(t.Context()))
+	module := startModule(t, loadModule(t, "requests"), "tls", 1)
+	module.attachUprobes()
+
+	const clients = 3
+	query := fmt.Sprintf("SELECT missing_%d", db.PID())
+	for range clients {
+		out, _ := exec.Command("psql", strings.Replace(db.URL, "disable", "require", 1), "-c", query).CombinedOutput()
+		if !bytes.Contains(out, []byte("does not exist")) {
+			t.Fatalf("psql: %s", out)
+		}
+	}
+	queries := func() []row { return where(module.rows(), "statement", query) }
+	awaitRows(t, queries, 2*clients)
+	wantRows(t, queries(), "side protocol status", slices.Repeat([]string{"client postgres 42703", "server postgres 42703"}, clients)...)
+}
