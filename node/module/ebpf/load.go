@@ -11,6 +11,7 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/btf"
+	"github.com/cilium/ebpf/features"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
@@ -136,6 +137,11 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 		if err := setProgramType(prog, decl); err != nil {
 			return err
 		}
+		// The kernel removes such links together, and other uprobes one after another, at about
+		// 100 ms each. A tail call needs the same attach type at both ends.
+		if decl.IsUprobe() && !makesTailCalls(prog) && features.HaveBPFLinkUprobeMulti() == nil {
+			prog.AttachType = ebpf.AttachTraceUprobeMulti
+		}
 		h := hook{Program: decl, key: decl.Name, writes: usesMap(prog, output), counts: usesMap(prog, bpfobject.CountsMap)}
 		if selected[h.key] != nil {
 			h.key = fmt.Sprintf("%s__%d", decl.Name, i)
@@ -144,6 +150,12 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 	}
 	spec.Programs = selected
 	return nil
+}
+
+func makesTailCalls(prog *ebpf.ProgramSpec) bool {
+	return slices.ContainsFunc(prog.Instructions, func(ins asm.Instruction) bool {
+		return ins.IsBuiltinCall() && asm.BuiltinFunc(ins.Constant) == asm.FnTailCall
+	})
 }
 
 func usesMap(prog *ebpf.ProgramSpec, name string) bool {

@@ -1,12 +1,14 @@
 package uprobe
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
+	"slices"
 	"sync"
 	"unsafe"
 
@@ -63,7 +65,7 @@ type file struct {
 	// owner is the result of ownerOf for the first process that had the file.
 	owner string
 	// sites and results hold the places of each probe and the outcome of attaching it.
-	sites   map[*Probe][]site
+	sites   map[*Probe]sites
 	results map[*Probe]error
 	leased  bool
 	links   []link.Link
@@ -111,9 +113,27 @@ func (f *file) awaited() bool {
 
 // attach attaches the probes that were located, in order.
 func (f *file) attach(probes []*Probe) {
+	probes = slices.DeleteFunc(slices.Clone(probes), func(p *Probe) bool {
+		_, located := f.results[p]
+		return !located
+	})
+	// Nobody has chosen such a file, and half of a module's view of it would mislead.
+	allOrNone := matchesRunning(f.binary)
+	var failure error
 	for _, p := range probes {
-		if err, located := f.results[p]; located && err == nil && p.Program != nil {
+		failure = cmp.Or(failure, f.results[p])
+	}
+	for _, p := range probes {
+		if f.results[p] == nil && p.Program != nil && (!allOrNone || failure == nil) {
 			f.results[p] = f.attachProbe(p)
+			failure = cmp.Or(failure, f.results[p])
+		}
+	}
+	if allOrNone && failure != nil {
+		f.detach()
+		f.links = nil
+		for _, p := range probes {
+			f.results[p] = failure
 		}
 	}
 }
@@ -123,12 +143,22 @@ func (f *file) attachProbe(p *Probe) error {
 	if err != nil {
 		return err
 	}
-	for _, s := range f.sites[p] {
-		attach := executable.Uprobe
-		if s.hijack {
-			attach = executable.Uretprobe
-		}
-		l, err := attach(p.Symbol, p.Program, &link.UprobeOptions{Address: s.offset})
+	sites := f.sites[p]
+	attachAll, attachOne := executable.UprobeMulti, executable.Uprobe
+	if sites.hijack {
+		attachAll, attachOne = executable.UretprobeMulti, executable.Uretprobe
+	}
+	// This needs Linux 6.6, and a program that was loaded for it.
+	l, err := attachAll(nil, p.Program, &link.UprobeMultiOptions{Addresses: sites.offsets})
+	if err == nil {
+		f.links = append(f.links, l)
+		return nil
+	}
+	if !errors.Is(err, unix.EINVAL) && !errors.Is(err, link.ErrNotSupported) {
+		return err
+	}
+	for _, offset := range sites.offsets {
+		l, err := attachOne(p.Symbol, p.Program, &link.UprobeOptions{Address: offset})
 		if err != nil {
 			return err
 		}
@@ -137,14 +167,18 @@ func (f *file) attachProbe(p *Probe) error {
 	return nil
 }
 
+func (f *file) detach() {
+	var wg sync.WaitGroup // each link waits for a grace period
+	for _, l := range f.links {
+		wg.Go(func() { _ = l.Close() })
+	}
+	wg.Wait()
+}
+
 // close detaches the probes. All callers wait until that is complete.
 func (f *file) close() {
 	f.once.Do(func() {
-		var wg sync.WaitGroup // each link waits for a grace period
-		for _, l := range f.links {
-			wg.Go(func() { _ = l.Close() })
-		}
-		wg.Wait()
+		f.detach()
 		// A child between fork and exec shares the descriptor, and would keep the lease.
 		_, _ = unix.FcntlInt(f.source.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
 		f.source.Close()

@@ -32,9 +32,9 @@ var (
 // irregularFunctions have no return address or save it for later use.
 var irregularFunctions = []string{"_start", "setjmp", "_setjmp", "sigsetjmp", "__sigsetjmp", "getcontext", "swapcontext"}
 
-// A site is a place in a file at which a program runs.
-type site struct {
-	offset uint64
+// sites are the places in a file at which a program runs.
+type sites struct {
+	offsets []uint64
 	// hijack makes the kernel replace the return address there, and run the program when
 	// the function returns.
 	hijack bool
@@ -61,7 +61,7 @@ func (r *meteredReader) ReadAt(p []byte, offset int64) (int, error) {
 }
 
 // locate returns the sites of each probe in a file, or the reason why it has none.
-func locate(r io.ReaderAt, probes []*Probe) (map[*Probe][]site, map[*Probe]error) {
+func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
 	var names []string
 	for _, p := range probes {
 		if !slices.Contains(names, p.Symbol) {
@@ -73,17 +73,19 @@ func locate(r io.ReaderAt, probes []*Probe) (map[*Probe][]site, map[*Probe]error
 	if err == nil {
 		functions, err = b.Find(names...)
 	}
-	sites, results := make(map[*Probe][]site), make(map[*Probe]error)
+	found, results := make(map[*Probe]sites), make(map[*Probe]error)
 	for _, p := range probes {
 		results[p] = err
 		if err == nil {
-			sites[p], results[p] = locateProbe(r, b, p, functions[p.Symbol])
+			var offsets []uint64
+			offsets, results[p] = locateProbe(r, b, p, functions[p.Symbol])
+			found[p] = sites{offsets, p.Return && !b.HasGo}
 		}
 	}
-	return sites, results
+	return found, results
 }
 
-func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (sites []site, err error) {
+func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (all []uint64, err error) {
 	if len(functions) == 0 {
 		return nil, fmt.Errorf("function %s is %w", p.Symbol, errMissing)
 	}
@@ -97,7 +99,7 @@ func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols
 		case p.Offset >= max(fn.Size, 1): // a symbol of unknown size can be probed only at its start
 			return nil, fmt.Errorf("%s+%d is outside the function's code", p.Symbol, p.Offset)
 		case !b.HasGo || p.Offset != 0:
-			sites = append(sites, site{offset: fn.Offset + p.Offset, hijack: p.Return})
+			all = append(all, fn.Offset+p.Offset)
 			continue
 		}
 		offsets, err := locateInGo(r, b, p, fn)
@@ -105,13 +107,13 @@ func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols
 			return nil, err
 		}
 		for _, offset := range offsets {
-			sites = append(sites, site{offset: fn.Offset + uint64(offset)})
+			all = append(all, fn.Offset+uint64(offset))
 		}
 	}
-	if len(sites) > maxSites {
+	if len(all) > maxSites {
 		return nil, fmt.Errorf("%s needs more than %d probes", p.Symbol, maxSites)
 	}
-	return sites, nil
+	return all, nil
 }
 
 // locateInGo returns offsets within a function of a file that contains Go code. The Go

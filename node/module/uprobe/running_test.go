@@ -113,6 +113,25 @@ func TestRunning(t *testing.T) {
 	}
 }
 
+func TestRunningFileGetsAllProbesOrNone(t *testing.T) {
+	usable, takeCount := newCounter(t)
+	unusable, _ := newCounter(t)
+	path := filepath.Join(t.TempDir(), "program")
+	compileEcho(t, path)
+	call := startEcho(t, exec.Command(path))
+	s, err := Attach(t.Context(), []*Probe{
+		{Name: "a", Binary: Running, Symbol: uniqueName(t), Program: usable},
+		{Name: "b", Binary: Running, Symbol: uniqueName(t), Offset: 1 << 20, Program: unusable},
+	})
+	check(t, err)
+	defer s.Close()
+	wait.Until(t, "the file is reported", func() bool { return strings.Contains(fmt.Sprint(s.Warnings()), "programs a, b skip") })
+	call()
+	if got := takeCount(); got != 0 {
+		t.Errorf("the other program ran %d times", got)
+	}
+}
+
 // Probes that stayed in an overwritten file would corrupt its new content.
 func TestWriterWaitsForDetachment(t *testing.T) {
 	prog, _ := newCounter(t)

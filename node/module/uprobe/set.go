@@ -124,17 +124,22 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	return s, nil
 }
 
-// Close detaches all probes. A goroutine that is blocked on a container's file system
-// outlives Close until its system call returns.
+// Close detaches all probes. It waits for a limited time: a container's file system can block
+// a goroutine, and kernels before 6.6 remove only about ten probes a second.
 func (s *Set) Close() {
 	s.cancel()
-	var wg sync.WaitGroup
-	for _, f := range s.listFiles() {
-		wg.Go(f.close)
-	}
-	wg.Wait()
+	detached := make(chan struct{})
+	go func() {
+		defer close(detached)
+		var wg sync.WaitGroup
+		for _, f := range s.listFiles() {
+			wg.Go(f.close)
+		}
+		wg.Wait()
+		<-s.done
+	}()
 	select {
-	case <-s.done:
+	case <-detached:
 	case <-time.After(stallTimeout):
 	}
 }
