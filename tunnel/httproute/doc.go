@@ -17,5 +17,6 @@
 // server's limits. Where the server cannot see a caller, [Options.StallTimeout] applies. Buffers,
 // streams and CPU time are charged to [Options.Account].
 //
-// A [Tap] receives copies of requests or connections, and drops them rather than wait.
+// A [Tap] receives copies of requests or connections, and drops them rather than wait. With a
+// [Catch], it receives whole exchanges, and only those with some outcome.
 package httproute

@@ -22,11 +22,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const testTimeout = 30 * time.Second
 
 // A fixture routes requests with an X-Dev header to dev and all others to app. Requests
-// with an X-Tap header are copied to dev.
+// with an X-Tap header are copied to dev, and those with an X-Catch header are offered to catch.
 type fixture struct {
 	t               testing.TB
 	front, app, dev *net.TCPListener
 	tap             *Tap
+	catch           atomic.Pointer[Tap]
+	caught          chan *Caught
 	dropped         atomic.Int64
 	events          sync.Map
 	pool            *fairshare.Pool
@@ -43,6 +45,7 @@ func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *
 	f.pool = fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1 << 20}, 1)
 	pod := f.pool.Open("tenant")
 	f.tap = &Tap{To: f.dev, Account: pod, OnDrop: func() { f.dropped.Add(1) }}
+	f.caught = make(chan *Caught)
 	ctx, stop := context.WithCancel(context.Background())
 	idle, closeIdle := context.WithCancel(context.Background())
 	f.stop, f.closeIdle = stop, closeIdle
@@ -78,6 +81,8 @@ func (f *fixture) Route(req *http1.Request) Decision {
 	switch {
 	case req.Get("x-dev") != nil:
 		return Decision{To: f.dev, Diverted: true}
+	case req.Get("x-catch") != nil:
+		return Decision{To: f.app, Taps: []*Tap{f.catch.Load()}}
 	case req.Get("x-tap") != nil:
 		return Decision{To: f.app, Taps: []*Tap{f.tap}}
 	}
@@ -93,6 +98,15 @@ func (f *fixture) Dial(ctx context.Context, to Destination) (net.Conn, error) {
 		return nil, err // closed, and another test may have its port
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+}
+
+func (f *fixture) SendCaught(ctx context.Context, _ Destination, c *Caught) error {
+	select {
+	case f.caught <- c:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func (f *fixture) wantEvent(e Event) {

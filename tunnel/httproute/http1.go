@@ -31,11 +31,13 @@ const (
 // An exchange is a request that awaits its response.
 type exchange struct {
 	head, connect, upgrade, close bool
+	recordings                    recordings
 }
 
-func newExchange(req *http1.Request, diverted bool) exchange {
+func newExchange(req *http1.Request, diverted bool, recorded recordings) exchange {
 	return exchange{
-		head: string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
+		recordings: recorded,
+		head:       string(req.Method) == http.MethodHead, connect: string(req.Method) == http.MethodConnect,
 		upgrade: req.Upgrade != nil && (!diverted || !mentionsH2C(req.Upgrade)), close: req.Close,
 	}
 }
@@ -137,8 +139,10 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		if c.opts.Account.Spend(requestWork + d.Work + time.Duration(len(c.req.Raw))*headByteWork) {
 			c.throttled.Store(true)
 		}
-		u := c.admit(ctx, d, early)
+		recorded := c.startRecordings(ctx, d, false, false)
+		u := c.admit(ctx, d, recorded, early)
 		if u == nil {
+			recorded.discard()
 			return nil
 		}
 		if isLong {
@@ -146,7 +150,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 				return err
 			}
 		}
-		if err := c.copyRequest(ctx, u, d); err != nil {
+		if err := c.copyRequest(ctx, u, d, recorded); err != nil {
 			return err
 		}
 		c.mu.Lock()
@@ -218,7 +222,7 @@ func (c *http1Conn) endIfStalled() {
 
 // admit waits until the request may be sent, adds it to the pending ones and returns
 // its upstream. It returns nil if the connection is ending.
-func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *upstream {
+func (c *http1Conn) admit(ctx context.Context, d Decision, recorded recordings, early *earlyConn) *upstream {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.admitting = true
@@ -234,7 +238,7 @@ func (c *http1Conn) admit(ctx context.Context, d Decision, early *earlyConn) *up
 		c.switchUpstreamLocked(ctx, d, early)
 	}
 	req := &c.req
-	c.pending = append(c.pending, newExchange(req, d.Diverted))
+	c.pending = append(c.pending, newExchange(req, d.Diverted, recorded))
 	c.current.diverted = d.Diverted
 	c.admitting, c.uploading = false, true
 	c.backlog = req.BodyLength >= 0 && int64(len(c.in.Buffered())-len(req.Raw)) > req.BodyLength
@@ -309,16 +313,19 @@ func (c *http1Conn) copyLongHead(u *upstream) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := len(c.pending); n > 0 { // the server may have refused it already
-		c.pending[n-1] = newExchange(&c.req, false)
+		c.pending[n-1] = newExchange(&c.req, false, nil)
 	}
 	return nil
 }
 
-func (c *http1Conn) copyRequest(ctx context.Context, u *upstream, d Decision) error {
+func (c *http1Conn) copyRequest(ctx context.Context, u *upstream, d Decision, recorded recordings) error {
 	var w io.Writer = u
 	var taps copies
 	if len(d.Taps) > 0 {
 		taps = startCopies(ctx, &c.workers, d, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
+		if len(recorded) > 0 {
+			taps = append(taps, &http1Recorder{recordings: recorded, head: requestHead})
+		}
 		w = io.MultiWriter(taps, u)
 	}
 	if d.Diverted && mentionsH2C(c.req.Upgrade) {
@@ -340,6 +347,7 @@ func (c *http1Conn) awaitEnd(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	malformed, isMalformed := errors.AsType[*http1.Error](err)
+	c.noteCallerLeftLocked()
 	switch {
 	case c.ending != endNotYet:
 		// The ending has interrupted the read, so err means nothing.
@@ -354,6 +362,12 @@ func (c *http1Conn) awaitEnd(err error) {
 		c.endLocked(endClose)
 	default:
 		c.endLocked(endReset)
+	}
+}
+
+func (c *http1Conn) noteCallerLeftLocked() {
+	for _, ex := range c.pending {
+		ex.recordings.noteCallerLeft()
 	}
 }
 
@@ -408,6 +422,9 @@ func (c *http1Conn) endLocked(e ending) {
 		return
 	}
 	c.ending = e
+	for _, ex := range c.pending {
+		ex.recordings.endResponse(false)
+	}
 	c.changed.Broadcast()
 	deadline := time.Now()
 	switch {
@@ -443,6 +460,9 @@ func (c *http1Conn) abort() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closeIfIdleLocked()
+	for _, ex := range c.pending {
+		ex.recordings.discard() // the outcome would be the router's doing
+	}
 	tunnel.ResetOnClose(c.caller, c.ending != endClose)
 	_ = c.caller.Close()
 	c.endLocked(endReset)

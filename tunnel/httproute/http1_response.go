@@ -118,15 +118,22 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 	}
 	c.closing = end != endNotYet
 	var err error
+	recorded := ex.recordings
+	if resp.IsInterim() {
+		recorded = nil
+	}
 	c.respondLocked(func() {
+		out := recorded.teeResponse(c.out, resp, announce)
 		if announce {
 			u.in.SkipHead()
 			if _, err = c.caller.Write(resp.Replace("connection", "Connection: close\r\n")); err != nil {
+				recorded.noteCallerLeft()
 				return
 			}
 		}
-		err = u.in.CopyMessage(c.out, length)
+		err = u.in.CopyMessage(out, length)
 	})
+	recorded.endResponse(err == nil)
 	switch {
 	case err != nil:
 		// Part of the response may have been sent, and the caller must not take it for the whole.
@@ -184,6 +191,7 @@ func (c *http1Conn) dropLocked(u *upstream) {
 	_ = u.conn.Close()
 	for u == c.current && len(c.pending) > 0 && c.ending == endNotYet {
 		ex := c.pending[0]
+		ex.recordings.endResponse(false)
 		c.router.Observe(BadGateway)
 		c.respondLocked(func() { c.writeError(http.StatusBadGateway, noResponse, ex) })
 		c.completeLocked()

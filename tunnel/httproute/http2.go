@@ -2,6 +2,7 @@ package httproute
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log"
 	"net"
@@ -193,13 +194,30 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer c.releasePool(p, d)
 
 	var taps copies
-	if len(d.Taps) > 0 {
+	s.recordings = c.startRecordings(c.ctx, d, true, isGRPC(r.Header))
+	if len(s.recordings) > 0 {
+		taps = append(taps, s.recordings.recordHTTP2Request(r))
+		defer func() {
+			// If the response has not ended, a write to the caller has aborted the handler.
+			s.recordings.noteCallerLeft()
+			s.recordings.endResponse(false)
+		}()
+	}
+	if len(d.Taps) > len(s.recordings) {
 		d.copyExtra = socketWindow + 2*s.head.memory()
-		taps = startCopies(c.ctx, &c.workers, d, c.router.Dial, sendHTTP2(r))
+		taps = append(taps, startCopies(c.ctx, &c.workers, d, c.router.Dial, sendHTTP2(r))...)
 	}
 	body := c.startUpload(r, taps)
 	defer body.stop()
-	if err := p.forward(w, r, s, body); err != nil {
+	err := p.forward(w, r, s, body)
+	switch {
+	case errors.Is(err, errNoMemory), c.ctx.Err() != nil:
+		s.recordings.discard() // the outcome is the router's doing
+	case r.Context().Err() != nil:
+		s.recordings.noteCallerLeft()
+	}
+	s.recordings.endResponse(err == nil)
+	if err != nil {
 		c.passFailure(w, r, err)
 	}
 }

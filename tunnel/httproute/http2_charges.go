@@ -72,6 +72,8 @@ type stream struct {
 	// abandoned, if set, is the connection on which the request may still have to be reset.
 	// It belongs to the handler.
 	abandoned *batchConn
+	// recordings belongs to the handler.
+	recordings recordings
 }
 
 // payForRequestHead is called with the heads and trailers from the caller.

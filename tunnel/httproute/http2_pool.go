@@ -98,6 +98,7 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, bod
 	}
 	body.commit()
 	p.answered.Store(true)
+	s.recordings.recordHTTP2Response(resp)
 	return copyResponse(responseWriter{w, p.conn, fairshare.Bytes(m.window)}, resp)
 }
 

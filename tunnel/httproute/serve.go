@@ -43,6 +43,9 @@ type Router interface {
 	// Dial connects to a destination. The connection must support deadlines. If it has
 	// a method Stale() bool, it gets no further requests once that returns true.
 	Dial(ctx context.Context, to Destination) (net.Conn, error)
+	// SendCaught delivers an exchange to the destination of a [Tap] that has a [Catch]. It
+	// may modify c, and must not retain it.
+	SendCaught(ctx context.Context, to Destination, c *Caught) error
 	// Observe reports an event. It must not block.
 	Observe(Event)
 }

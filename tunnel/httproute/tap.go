@@ -39,6 +39,9 @@ type Tap struct {
 	OnDrop func()
 	// Account pays for the copies. They never take the room that other traffic needs.
 	Account *fairshare.Account
+	// Catch, if set, replaces the connections with [Router.SendCaught]. OnDrop is then called
+	// only for exchanges that match.
+	Catch *Catch
 
 	copies, bytes atomic.Int64
 }
@@ -143,13 +146,19 @@ func refuseLargeHead(h head) error {
 	return nil
 }
 
-// copies are the queues for the taps of one request or connection.
-type copies []*queue
+// copies are the receivers of one request or connection. Their methods never block.
+type copies []interface {
+	push(p []byte)
+	finish(err error)
+}
 
 func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial DialFunc, send sendFunc) copies {
 	var c copies
 	cost := fairshare.Bytes(copyMemory + d.copyExtra)
 	for _, tap := range d.Taps {
+		if tap.Catch != nil {
+			continue
+		}
 		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(cost, fairshare.Optional) {
 			tap.copies.Add(-1)
 			tap.OnDrop()

@@ -303,7 +303,7 @@ func (d *driver) setRoutes(kept []forward.Port) {
 	var shared []forward.Rule
 	for _, r := range d.portRoutes() {
 		if r.SharesPort() {
-			shared = append(shared, forward.Rule{Target: r.target(), Port: r.Port, Filter: r.Filter, Wiretap: r.Wiretap})
+			shared = append(shared, forward.Rule{Target: r.target(), Port: r.Port, Filter: r.Filter, Wiretap: r.Wiretap, Catch: r.Catch})
 		} else {
 			targets[r.Port] = r.target()
 		}

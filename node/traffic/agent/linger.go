@@ -20,7 +20,7 @@ func (d *driver) keptPorts(p plan) (kept []forward.Port) {
 	now, filtered, used := time.Now(), map[forward.Port]bool{}, map[forward.Port]bool{}
 	for _, r := range d.portRoutes() {
 		used[r.Port] = true
-		filtered[r.Port] = filtered[r.Port] || r.Filter != nil
+		filtered[r.Port] = filtered[r.Port] || r.ReadsRequests()
 	}
 	for port, wasFiltered := range d.filtered {
 		if wasFiltered && !filtered[port] && d.ports[port].isArmed() {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/traffic/forward"
@@ -51,7 +52,11 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 		// replies.
 		return r, refusef("cannot intercept UDP in host-network pod %s", pod.Name)
 	}
-	r.Target, r.Wiretap = newTarget(in), in.GetWiretap()
+	r.Target, r.Wiretap = newTarget(in), in.GetWiretap() || in.GetCatch() != nil
+	r.Catch, err = httpcatch.Parse(in.GetCatch())
+	if err != nil {
+		return r, err
+	}
 	r.Filter, err = httpfilter.Parse(in.GetHeaderFilters(), in.GetPathFilters())
 	if err != nil {
 		return r, err
@@ -68,7 +73,9 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 	if err != nil {
 		return r, err
 	}
-	r.Addr, err = targetAddr(in)
+	if r.Catch == nil {
+		r.Addr, err = targetAddr(in)
+	}
 	switch {
 	case err != nil:
 		return r, err

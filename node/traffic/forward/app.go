@@ -60,7 +60,7 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn
 // example under a wiretap, although one of the rules of a port would want them.
 func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 	takesPort := slices.ContainsFunc(rules, func(r Rule) bool { return !r.SharesPort() })
-	hasFilter := slices.ContainsFunc(rules, func(r Rule) bool { return r.Filter != nil })
+	hasFilter := slices.ContainsFunc(rules, Rule.ReadsRequests)
 	var conns []steal.ExistingConn
 	for key, notHTTP := range p.spliced.Range {
 		c, wanted := key.(*connection), takesPort || (hasFilter && !notHTTP.(bool))

@@ -31,6 +31,9 @@
 // the application. All other connections are never parsed. When a port needs no more routing or
 // the agent stops or yields, callers are asked to reconnect between requests.
 //
+// A catch is a wiretap for which package httproute keeps the requests that go to the application,
+// with their responses. Each one that matches goes to the client on a stream of its own.
+//
 // # UDP
 //
 // The datagrams from one source to one port form a flow (see package udp), which is

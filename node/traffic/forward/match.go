@@ -37,15 +37,22 @@ func (r *requestRouter) matchFilters(filters []*ruleRoute, req *http1.Request) (
 	return taker, time.Duration(budget.Steps) * httpfilter.StepTime
 }
 
-// matchTaps adds the wiretaps that may want req to d. It leaves all but the cheapest
-// decisions to d.Confirm.
+// matchTaps adds the wiretaps that may want req to d, whose destination is decided. It leaves
+// all but the cheapest decisions to d.Confirm.
 func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *httproute.Decision) {
 	var undecided map[*httproute.Tap]*http1.Request
 	for _, rr := range taps {
+		// The response of a colleague's process is neither the workload's nor theirs to show.
+		if rr.Catch != nil && d.To != (application{}) {
+			if d.To == r.pod.Routes.rulesOf(r.port()).plain {
+				r.warnPortTaken(rr)
+			}
+			continue
+		}
 		budget := httpfilter.NewBudget(inlineTapSteps, 1)
 		matched, decided := budget.Match(rr.Filter, req)
 		if matched {
-			r.forwarder.cfg.Meter.countRequest(rr.Intercept)
+			r.countCopy(rr)
 			d.Taps = append(d.Taps, rr.tap)
 		}
 		if decided {
@@ -94,9 +101,16 @@ func (r *requestRouter) confirmTaps(undecided map[*httproute.Tap]*http1.Request)
 		}
 		matched := rr.Filter.Match(parts)
 		if matched {
-			r.forwarder.cfg.Meter.countRequest(rr.Intercept)
+			r.countCopy(rr)
 		}
 		return matched
+	}
+}
+
+// countCopy counts a request that the filter of a wiretap selects. A catch counts only what it sends.
+func (r *requestRouter) countCopy(rr *ruleRoute) {
+	if rr.Catch == nil {
+		r.forwarder.cfg.Meter.countRequest(rr.Intercept)
 	}
 }
 

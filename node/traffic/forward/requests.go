@@ -97,13 +97,15 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		r.pod.missed.add(rules.plain.Target, reasonOpenLimit, true, 1)
 		return httproute.Decision{To: nowhere{}}
 	}
-	r.matchTaps(rules.requestTaps, req, &d)
 	var taker *ruleRoute
 	taker, d.Work = r.matchFilters(rules.filters, req)
 	if taker != nil {
+		d.To, d.Diverted = taker.route, true
+	}
+	r.matchTaps(rules.requestTaps, req, &d)
+	if taker != nil {
 		r.forwarder.cfg.Meter.countRequest(taker.Intercept)
 		metrics.matchedRequests.Inc()
-		d.To, d.Diverted = taker.route, true
 		return d
 	}
 	if rules.plain != nil && d.To != rules.plain {
@@ -198,6 +200,10 @@ func (r *requestRouter) observeUnread(traffic string) {
 }
 
 func (r *requestRouter) warnUnseen(rr *ruleRoute, traffic string) {
+	if rr.Catch != nil {
+		r.pod.Warn(rr.Target, Warning{Message: fmt.Sprintf("port %v receives %s, which cannot be caught", r.port(), traffic)})
+		return
+	}
 	r.pod.Warn(rr.Target, Warning{
 		Message: fmt.Sprintf("port %v receives %s, which the filter cannot see; they pass through", r.port(), traffic),
 		Hint:    "remove the filter to get whole connections",

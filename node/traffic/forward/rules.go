@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	"trivet/tunnel/httproute"
 )
@@ -19,17 +20,23 @@ const idleGrace = 3 * time.Second
 type Rule struct {
 	Target
 	Port Port
-	// Filter is nil for whole connections.
+	// Filter is nil for all traffic.
 	Filter  *httpfilter.Filter
 	Wiretap bool
+	// Catch, if set, restricts a wiretap to the exchanges with the application that have some
+	// outcome. The Target then has no Addr.
+	Catch *httpcatch.Condition
 }
+
+// ReadsRequests reports whether r selects HTTP requests instead of whole connections.
+func (r Rule) ReadsRequests() bool { return r.Filter != nil || r.Catch != nil }
 
 // SharesPort reports whether r has a filter or is a wiretap.
 func (r Rule) SharesPort() bool { return r.Filter != nil || r.Wiretap }
 
 // Equal reports whether r and o select the same traffic for the same target.
 func (r Rule) Equal(o Rule) bool {
-	return r.Target == o.Target && r.Port == o.Port && r.Wiretap == o.Wiretap && r.Filter.Equal(o.Filter)
+	return r.Target == o.Target && r.Port == o.Port && r.Wiretap == o.Wiretap && r.Filter.Equal(o.Filter) && r.Catch.Equal(o.Catch)
 }
 
 // A ruleRoute is a Rule in effect.
@@ -85,6 +92,9 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 		if rule.Wiretap {
 			rr.tap = &httproute.Tap{To: rr, Account: p.account, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
 			rr.steps = rate.NewLimiter(portTapRate, maxTapSteps)
+		}
+		if rule.Catch != nil {
+			rr.tap.Catch = &httproute.Catch{Condition: rule.Catch}
 		}
 		next[rule.Intercept] = rr
 	}
@@ -175,7 +185,7 @@ func (p *portRules) add(rr *ruleRoute) {
 	switch {
 	case !rr.Wiretap:
 		p.filters = append(p.filters, rr)
-	case rr.Filter != nil:
+	case rr.ReadsRequests():
 		p.requestTaps = append(p.requestTaps, rr)
 	default:
 		p.connTaps = append(p.connTaps, rr.tap)

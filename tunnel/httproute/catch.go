@@ -1,0 +1,287 @@
+package httproute
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"trivet/internal/http/httpcatch"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+)
+
+const (
+	// CatchGrace is how long an exchange that already matches a catch may take to end. It is
+	// then sent as far as it has come.
+	CatchGrace = 10 * time.Second
+	// maxUndecided is how long after the catch's own duration the bytes of an undecided exchange
+	// are kept. Streams would otherwise hold their memory for days.
+	maxUndecided = 5 * time.Minute
+	// recordingMemory is what a recording costs besides its parts.
+	recordingMemory = 1 << 10
+	// Parts beyond largePart leave the last quarter of MaxTapBytes to smaller ones.
+	largePart, maxLargeBytes = 64 << 10, MaxTapBytes / 4 * 3
+)
+
+// A Catch makes a [Tap] keep each request with its response until the outcome is known, and
+// pass on only those that match.
+type Catch struct {
+	Condition *httpcatch.Condition
+	// grace replaces CatchGrace in tests.
+	grace time.Duration
+}
+
+// A Caught is the copy of an exchange that has matched a [Catch].
+type Caught struct {
+	// Header lacks the fields that say where the exchange took place.
+	Header *carrierv1.Caught
+	// Parts holds the bytes of Header.Parts.
+	Parts [][]byte
+}
+
+// The parts of an exchange, in the order of [carrierv1.Caught.Parts].
+const (
+	requestHead = iota
+	requestBody
+	requestTrailer
+	responseHead
+	responseBody
+	responseTrailer
+	numParts
+)
+
+// A recording is the copy of one exchange for one catch. Its methods never block.
+type recording struct {
+	tap     *Tap
+	start   time.Time
+	http2   bool
+	session *session
+	// deliver sends a copy that has matched.
+	deliver func(*Caught)
+
+	mu sync.Mutex
+	// mu guards the remaining fields.
+	outcome         httpcatch.Outcome // Ending is pending until the response has ended
+	sent, firstByte time.Duration
+	requestErr      error
+	// uploading is set until the request has ended, which may be after the response.
+	uploading bool
+	// callerLeft is set if the caller has closed first, so that the application is not to blame
+	// for a missing response.
+	callerLeft bool
+	parts      [numParts][]byte
+	sizes      [numParts]int64
+	// held is the number of bytes reserved from the tap. It is 0 once the parts are lost.
+	held int
+	// skipsBody is set if only a broken connection can still make the response match.
+	skipsBody bool
+	timer     *time.Timer // nil once the exchange is decided
+}
+
+// recordings are the copies of one exchange. The request must be finished and the response
+// ended, or else they must be discarded.
+type recordings []*recording
+
+func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc bool) (all recordings) {
+	for _, tap := range d.Taps {
+		if tap.Catch == nil {
+			continue
+		}
+		r := &recording{
+			tap: tap, start: time.Now(), http2: http2, session: s, uploading: true,
+			outcome: httpcatch.Outcome{GRPC: grpc, Ending: carrierv1.Caught_ENDING_PENDING},
+		}
+		confirm := d.Confirm
+		r.deliver = func(c *Caught) {
+			ctx, cancel := context.WithTimeout(ctx, tapLinger)
+			defer cancel()
+			wanted := confirm == nil || confirm(ctx, tap)
+			if wanted && (c == nil || s.router.SendCaught(ctx, tap.To, c) != nil) {
+				tap.OnDrop()
+			}
+		}
+		// Without memory it goes on, because only a loss that matches is worth a report.
+		if tap.reserve(recordingMemory) {
+			r.held = recordingMemory
+		}
+		s.workers.Add(1)
+		r.mu.Lock()
+		r.timer = time.AfterFunc(tap.Catch.Condition.SlowerThan()+tap.Catch.gracePeriod(), r.checkUnfinished)
+		r.mu.Unlock()
+		all = append(all, r)
+	}
+	return all
+}
+
+func (c *Catch) gracePeriod() time.Duration {
+	if c.grace != 0 {
+		return c.grace
+	}
+	return CatchGrace
+}
+
+// update calls f for each undecided recording, and decides those that it completes.
+func (all recordings) update(f func(*recording)) {
+	for _, r := range all {
+		r.mu.Lock()
+		if r.timer != nil {
+			f(r)
+		}
+		if r.timer != nil && !r.uploading && !r.isPending() {
+			r.decideLocked(r.tap.Catch.Condition.Match(r.outcome))
+		}
+		r.mu.Unlock()
+	}
+}
+
+func (r *recording) isPending() bool { return r.outcome.Ending == carrierv1.Caught_ENDING_PENDING }
+
+// write appends to a part.
+func (all recordings) write(part int, p []byte) {
+	all.update(func(r *recording) {
+		limit := httpcatch.MaxHead
+		switch {
+		case part >= responseHead && !r.isPending():
+			return
+		case part == responseBody && r.skipsBody:
+			limit = 0
+		case part == requestBody, part == responseBody:
+			limit = httpcatch.MaxBody
+		}
+		r.sizes[part] += int64(len(p))
+		r.appendLocked(part, p[:min(len(p), limit-len(r.parts[part]))], limit)
+	})
+}
+
+func (r *recording) appendLocked(part int, p []byte, limit int) {
+	if r.held == 0 {
+		return
+	}
+	data := r.parts[part]
+	if need := len(data) + len(p); need > cap(data) {
+		size := min(max(need, 2*cap(data)), limit)
+		crowds := size > largePart && r.tap.bytes.Load() > maxLargeBytes
+		if crowds || !r.tap.reserve(size-cap(data)) {
+			r.loseLocked()
+			return
+		}
+		r.held += size - cap(data)
+		data = append(make([]byte, 0, size), data...)
+	}
+	r.parts[part] = append(data, p...)
+}
+
+// loseLocked gives up the parts. If the exchange matches, it is reported as dropped.
+func (r *recording) loseLocked() {
+	r.tap.release(r.held)
+	r.held, r.parts = 0, [numParts][]byte{}
+}
+
+// finishRequest ends the request, which is incomplete if err is not nil.
+func (all recordings) finishRequest(err error) {
+	all.update(func(r *recording) {
+		r.uploading, r.requestErr = false, err
+		if err == nil && r.sizes[requestBody] > 0 {
+			r.sent = time.Since(r.start)
+		}
+	})
+}
+
+// beginResponse notes the status of the final response.
+func (all recordings) beginResponse(status int) {
+	all.update(func(r *recording) {
+		if !r.isPending() {
+			return
+		}
+		catch := r.tap.Catch
+		r.outcome.Status, r.firstByte = status, time.Since(r.start)
+		r.skipsBody = !r.outcome.GRPC && !catch.Condition.MatchStatus(r.outcome)
+		r.timer.Reset(max(catch.Condition.SlowerThan()-r.firstByte, 0) + catch.gracePeriod())
+	})
+}
+
+// noteCallerLeft says that the caller has stopped waiting, or at least stopped sending.
+func (all recordings) noteCallerLeft() { all.update(func(r *recording) { r.callerLeft = true }) }
+
+// endResponse ends the response, which need not have begun. Only the first call counts.
+func (all recordings) endResponse(complete bool) {
+	all.update(func(r *recording) {
+		switch {
+		case !r.isPending():
+			return
+		case complete:
+			r.outcome.Ending = carrierv1.Caught_ENDING_COMPLETE
+		case r.callerLeft:
+			r.outcome.Ending = carrierv1.Caught_ENDING_ABANDONED
+		default:
+			r.outcome.Ending = carrierv1.Caught_ENDING_DROPPED
+		}
+		r.outcome.Duration = time.Since(r.start)
+	})
+}
+
+// discard ends the recordings of a request that never reached its destination.
+func (all recordings) discard() { all.update(func(r *recording) { r.decideLocked(false) }) }
+
+// checkUnfinished sends an exchange that matches although it has not ended.
+func (r *recording) checkUnfinished() {
+	recordings{r}.update(func(r *recording) {
+		catch, outcome := r.tap.Catch, r.outcome
+		if r.isPending() {
+			outcome.Duration = time.Since(r.start)
+			if r.callerLeft {
+				outcome.Ending = carrierv1.Caught_ENDING_ABANDONED
+			}
+		}
+		// A pipelined request may still be waiting for its turn.
+		if r.sizes[requestHead] > 0 && catch.Condition.Match(outcome) {
+			r.outcome = outcome
+			r.decideLocked(true)
+			return
+		}
+		if time.Since(r.start) > catch.Condition.SlowerThan()+maxUndecided {
+			r.loseLocked()
+		}
+		r.timer.Reset(catch.gracePeriod())
+	})
+}
+
+// decideLocked ends the recording, and delivers it in the background if it has matched.
+func (r *recording) decideLocked(matched bool) {
+	r.timer.Stop()
+	r.timer = nil
+	tap, workers := r.tap, &r.session.workers
+	defer workers.Done()
+	if !matched {
+		r.loseLocked()
+		return
+	}
+	if tap.copies.Add(1) > MaxTapCopies {
+		tap.copies.Add(-1)
+		r.loseLocked()
+		tap.OnDrop()
+		return
+	}
+	caught, held := r.describeLocked(), r.held
+	r.held, r.parts = 0, [numParts][]byte{}
+	workers.Go(func() {
+		defer tap.copies.Add(-1)
+		defer tap.release(held)
+		r.deliver(caught)
+	})
+}
+
+// describeLocked returns nil if the parts are lost.
+func (r *recording) describeLocked() *Caught {
+	if r.held == 0 {
+		return nil
+	}
+	header := &carrierv1.Caught{
+		Http2: r.http2, Ending: r.outcome.Ending, RequestComplete: !r.uploading && r.requestErr == nil,
+		Age: int64(time.Since(r.start)), Sent: int64(r.sent), FirstByte: int64(r.firstByte), Total: int64(r.outcome.Duration),
+	}
+	parts := r.parts
+	for i, data := range parts {
+		header.Parts = append(header.Parts, &carrierv1.CaughtPart{Size: r.sizes[i], Kept: int64(len(data))})
+	}
+	return &Caught{header, parts[:]}
+}
