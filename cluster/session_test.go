@@ -290,6 +290,8 @@ func TestInvalidInterceptRequests(t *testing.T) {
 		"INVALID_ARGUMENT: not printable":              func(r *request) { r.Name = "a\x1b" },
 		"INVALID_ARGUMENT: unknown policy":             func(r *request) { r.Existing = 7 },
 		"INVALID_ARGUMENT: cannot replace":             func(r *request) { r.Replace, r.Wiretap = true, true },
+		"INVALID_ARGUMENT: must be a wiretap":          func(r *request) { r.Catch, r.Ports[0].Local = &nodev1.Catch{SlowerThan: 1}, 0 },
+		"INVALID_ARGUMENT: needs a status":             func(r *request) { r.Catch, r.Ports[0].Local, r.Wiretap = new(nodev1.Catch), 0, true },
 		"INVALID_ARGUMENT: must not be negative":       func(r *request) { r.Lease = durationpb.New(-time.Second) },
 		"INVALID_ARGUMENT: IP address":                 func(r *request) { r.LocalAddress = "laptop" },
 		"INVALID_ARGUMENT: x-dev":                      func(r *request) { r.Filter = &sessionv1.HttpFilter{Headers: map[string]string{"x-dev": "("}} },

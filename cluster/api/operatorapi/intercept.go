@@ -13,6 +13,7 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -77,7 +78,7 @@ func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref
 				Name: parent.GetSpec().GetName(), Client: fsm.OwnerName(parent), Disposition: i.GetDisposition(), OwnerState: i.GetOwnerState(),
 				ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(), Protocol: i.GetProtocol(),
 				HeaderFilters: i.GetHeaderFilters(), PathFilters: i.GetPathFilters(), Wiretap: i.GetWiretap(), Traffic: i.GetTraffic(),
-				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(),
+				Bypassing: i.GetBypassing(), Workload: i.GetWorkload(), OnlyPod: i.GetOnlyPod(), Catch: i.GetCatch(),
 			})
 		}
 	}
@@ -189,14 +190,20 @@ func toIntercept(row *commandv1.InterceptRow) *operatorv1.Intercept {
 			bypassing = append(bypassing, pod.GetBypassing())
 		}
 	}
+	catch, _ := httpcatch.Parse(spec.GetCatch()) // it was validated when the intercept was created
+	host := spec.GetTargetHost()
+	if catch != nil {
+		host = ""
+	}
 	return &operatorv1.Intercept{
 		Id: row.GetId(), Name: spec.GetName(), Workload: spec.GetWorkload(), Namespace: spec.GetNamespace(), Client: fsm.OwnerName(row),
 		ClientSessionId: row.GetSessionId(), Identity: row.GetIdentity(), Disposition: fsm.DispositionName(row.GetDisposition()),
 		OwnerState: strings.TrimPrefix(row.GetOwnerState().String(), "OWNER_STATE_"), Message: message, FailedPods: uint32(len(failed)),
 		PodName: row.GetPodName(), PodIp: row.GetPodIp(), ContainerPort: spec.GetContainerPort(),
-		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), ServicePortName: spec.GetServicePortName(),
+		TargetHost: host, TargetPort: spec.GetTargetPort(), ServicePortName: spec.GetServicePortName(),
 		CreatedAt: toTimestamp(row.GetCreatedAt()), ModifiedAt: toTimestamp(row.GetModifiedAt()), LeaseUntil: toTimestamp(row.GetLeaseUntil()),
 		ModifyRevision: row.GetModifyRevision(), Parent: row.GetParent(), Bypassing: bypassing, OnlyPod: spec.GetPodName(),
 		Protocol: spec.GetProtocol(), HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(),
+		Catch: catch.String(),
 	}
 }

@@ -218,7 +218,11 @@ func toWorkload(root *fsm.Root, w *commandv1.WorkloadRow) *operatorv1.Workload {
 	for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 		// The further workloads of a Service have only children.
 		parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId()))
-		if owner := fsm.OwnerName(parent); row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE && !slices.Contains(x.InterceptedBy, owner) {
+		owner := fsm.OwnerName(parent)
+		if row.GetSpec().GetCatch() != nil {
+			owner += " (catch)"
+		}
+		if row.GetDisposition() == commandv1.Disposition_DISPOSITION_ACTIVE && !slices.Contains(x.InterceptedBy, owner) {
 			x.InterceptedBy = append(x.InterceptedBy, owner)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -172,6 +173,9 @@ func validate(req *sessionv1.CreateInterceptRequest) error {
 	case req.GetReplace() && (req.GetWiretap() || proto.Size(req.GetFilter()) > 0):
 		return invalid("filters and wiretaps need the application, so they cannot replace its container")
 	}
+	if req.GetCatch() != nil {
+		return validateCatch(req)
+	}
 	for i, p := range req.GetPorts() {
 		switch {
 		case p.GetLocal() < 1 || p.GetLocal() > math.MaxUint16:
@@ -183,6 +187,16 @@ func validate(req *sessionv1.CreateInterceptRequest) error {
 	return nil
 }
 
+func validateCatch(req *sessionv1.CreateInterceptRequest) error {
+	if ports := req.GetPorts(); !req.GetWiretap() || len(ports) != 1 || ports[0].GetLocal() != 0 {
+		return invalid("a catch must be a wiretap of one port, without a local port")
+	}
+	if _, err := httpcatch.Parse(req.GetCatch()); err != nil {
+		return errs.Errorf(codes.InvalidArgument, "%w", err).WithHint(httpcatch.SyntaxHint)
+	}
+	return nil
+}
+
 // toSpec converts a valid request.
 func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest) *commandv1.InterceptSpec {
 	filter := req.GetFilter()
@@ -190,10 +204,10 @@ func toSpec(client *commandv1.ClientInfo, req *sessionv1.CreateInterceptRequest)
 		Name: req.GetName(), Client: client.GetName(), Workload: req.GetWorkload(),
 		Namespace:     cmp.Or(req.GetNamespace(), client.GetNamespace(), "default"),
 		TargetHost:    cmp.Or(req.GetLocalAddress(), "127.0.0.1"),
-		ContainerName: req.GetContainer(), NoDefaultPort: len(req.GetPorts()) == 0, TryTargetPort: true,
+		ContainerName: req.GetContainer(), NoDefaultPort: len(req.GetPorts()) == 0, TryTargetPort: req.GetCatch() == nil,
 		Mechanism: "tcp", HeaderFilters: httpfilter.Headers(filter.GetHeaders(), filter.GetMethods(), filter.GetKey()), PathFilters: filter.GetPaths(),
 		Wiretap: req.GetWiretap(), Replace: req.GetReplace(), Existing: req.GetExisting(), ProbeUserAgent: req.GetProbeUserAgent(),
-		Carriers: true,
+		Carriers: true, Catch: req.GetCatch(),
 	}
 	if len(req.GetMetadata()) > 0 {
 		spec.Telepresence = &commandv1.TelepresenceOptions{Metadata: req.GetMetadata()}

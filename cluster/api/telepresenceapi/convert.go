@@ -168,6 +168,9 @@ func describeTraffic(spec *commandv1.InterceptSpec) string {
 	} else if strings.EqualFold(spec.GetProtocol(), "UDP") {
 		text = "all UDP datagrams"
 	}
+	if spec.GetCatch() != nil {
+		return "copies of the HTTP requests that a catch selects"
+	}
 	if spec.GetWiretap() {
 		return "copies of " + text
 	}
