@@ -59,9 +59,9 @@ type portFilter struct {
 	filter *httpfilter.Filter
 }
 
-// newMessageShare returns nil if the workload does not use the API.
+// newMessageShare returns nil if the workload does not use the API, or for a catch.
 func newMessageShare(spec InterceptSpec, info *sessionv1.Intercept) *messageShare {
-	if info.GetApiPort() == 0 {
+	if info.GetApiPort() == 0 || spec.Catch != nil {
 		return nil
 	}
 	share := &messageShare{metadata: spec.Metadata}

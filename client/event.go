@@ -42,6 +42,8 @@ const (
 	// EventRequest means that an HTTP request has ended. It sets Request and Duration, which
 	// runs from the delivery of the request line to the last byte of the response.
 	EventRequest EventKind = "request"
+	// EventCaught means that a catch has put the exchange ID into [SessionOptions.Capture].
+	EventCaught EventKind = "caught"
 	// EventOmitted stands for Count requests beyond [SessionOptions.RequestRate].
 	EventOmitted EventKind = "omitted"
 	// EventHolding means that connections wait for up to Duration for the local process.
@@ -60,7 +62,7 @@ const (
 // perConnection reports whether k concerns a single connection rather than a state
 // change.
 func (k EventKind) perConnection() bool {
-	return k == EventConnection || k == EventClosed || k == EventRefused || k == EventRequest || k == EventOmitted
+	return k == EventConnection || k == EventClosed || k == EventRefused || k == EventRequest || k == EventOmitted || k == EventCaught
 }
 
 // An Event is a change in a session, an intercept or a connection. Fields that do

@@ -28,7 +28,7 @@ type forwarder struct {
 	// conns holds the open connections by [Connection.ID].
 	conns map[uint64]trackedConn // guarded by mu
 
-	open                                                      atomic.Int64
+	open, caught                                              atomic.Int64
 	opened, refused, unmatched, malformed, fallbacks, in, out atomic.Uint64
 }
 
@@ -52,6 +52,9 @@ func (f *forwarder) serveStream(ctx context.Context, st *carrier.Stream) {
 		f.reportMissed(st.Peer().ID.Name, req.GetMissed())
 	case req.GetWarning() != nil:
 		f.s.reportWarning(req.GetWarning())
+	case req.GetCaught() != nil:
+		f.receiveCaught(ctx, st)
+		return
 	default:
 		f.serveInbound(ctx, st)
 		return

@@ -62,6 +62,9 @@ func (s *Session) Intercept(ctx context.Context, spec InterceptSpec) (*Intercept
 	if err := spec.Validate(); err != nil {
 		return nil, err
 	}
+	if spec.Catch != nil && s.opts.Capture == nil {
+		return nil, errs.Errorf(codes.InvalidArgument, "intercept %q: a catch needs SessionOptions.Capture", spec.Name)
+	}
 	if spec.Namespace == "" {
 		spec.Namespace = s.opts.Namespace
 	}

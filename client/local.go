@@ -169,7 +169,7 @@ func (s *Session) Origins() (origins []capture.Origin) {
 	for _, it := range intercepts {
 		status := it.Status()
 		for _, port := range status.Ports {
-			if status.State != StateEnded && port.Protocol != "UDP" {
+			if status.State != StateEnded && port.Protocol != "UDP" && it.spec.Catch == nil {
 				origins = append(origins, it.localPort("tcp", uint16(port.Local)).describeOrigin(netip.AddrPort{}))
 			}
 		}

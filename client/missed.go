@@ -34,7 +34,8 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	f.fallbacks.Add(m.GetCount())
 	unit := "connection"
 	filtered := it.spec.Filter.isSet() && (m.GetReason() == "owner_away" || m.GetReason() == "copy_dropped")
-	if filtered || slices.Contains([]string{"not_moved", "filter_limit", "head_limit"}, m.GetReason()) {
+	matched := it.spec.Catch != nil && m.GetReason() == "copy_dropped"
+	if filtered || matched || slices.Contains([]string{"not_moved", "filter_limit", "head_limit"}, m.GetReason()) {
 		unit = "request" // for the other reasons, the node has not seen any requests
 	}
 	subject := fmt.Sprintf("%d %ss", m.GetCount(), unit)
@@ -48,12 +49,18 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 		subject += fmt.Sprintf(" on port %d/%s", extra.GetNumber(), extra.GetProtocol())
 	}
 	action := "sent " + subject + " to the application"
-	if it.spec.Wiretap {
+	cause := cmp.Or(missedCauses[m.GetReason()], m.GetReason())
+	switch {
+	case matched:
+		action, cause = "dropped the copy of "+subject+" that matched", "it had no memory to spare, or this client was unreachable or too slow"
+	case it.spec.Catch != nil:
+		action = "did not check " + subject
+	case it.spec.Wiretap:
 		action = "dropped the copy of " + subject
-	} else if m.GetDropped() {
+	case m.GetDropped():
 		action = "dropped " + subject
 	}
-	err := errs.New(codes.Unavailable, ReasonFallback, "node %s %s while %s", node, action, cmp.Or(missedCauses[m.GetReason()], m.GetReason()))
+	err := errs.New(codes.Unavailable, ReasonFallback, "node %s %s while %s", node, action, cause)
 	f.s.emit(Event{Kind: EventFallback, Intercept: it.spec.Name, Count: m.GetCount(), Message: err.Message, Err: err})
 }
 

@@ -48,6 +48,10 @@ type InterceptSpec struct {
 	// Wiretap sends copies to the local process and discards its responses. Copies that it
 	// does not take in time are dropped and reported as EventFallback.
 	Wiretap bool
+	// Catch, if set, makes the intercept a wiretap without a local process. The exchanges that
+	// match go to [SessionOptions.Capture], and are announced by [EventCaught]. Port may be
+	// empty if the workload has one HTTP port.
+	Catch *Catch
 	// Existing determines what happens to connections that are already established.
 	// The default is ExistingMove.
 	Existing ExistingMode
@@ -138,7 +142,7 @@ func (s InterceptSpec) Validate() error {
 	case s.Workload == "":
 		return bad("intercept %q: no workload specified", s.Name).
 			WithHint("specify one with --workload; run trivet workload list to see the choices")
-	case s.hasPorts() && (s.LocalPort < 1 || s.LocalPort > 65535):
+	case s.Catch == nil && s.hasPorts() && (s.LocalPort < 1 || s.LocalPort > 65535):
 		return bad("intercept %q: invalid port %d", s.Name, s.LocalPort).WithHint("use a port from 1 to 65535")
 	case !userAgentPattern.MatchString(s.ProbeUserAgent):
 		return bad("intercept %q: invalid probe User-Agent %q", s.Name, s.ProbeUserAgent).
@@ -150,7 +154,7 @@ func (s InterceptSpec) Validate() error {
 	case s.Lease < 0:
 		return bad("intercept %q: negative lease %s", s.Name, s.Lease)
 	}
-	if err := s.Existing.validate(s.Name); err != nil {
+	if err := cmp.Or(s.Existing.validate(s.Name), s.validateCatch()); err != nil {
 		return err
 	}
 	for _, p := range s.ExtraPorts {
@@ -173,7 +177,7 @@ func (s InterceptSpec) Validate() error {
 
 // hasPorts is false for a replacement or a filter that intercepts no port.
 func (s InterceptSpec) hasPorts() bool {
-	portOptional := s.Replace || s.Filter.isSet()
+	portOptional := s.Replace || (s.Filter.isSet() && s.Catch == nil)
 	return !portOptional || s.LocalPort != 0 || s.Port != "" || len(s.ExtraPorts) > 0
 }
 
@@ -203,8 +207,8 @@ func (s InterceptSpec) resolveTarget(ctx context.Context) (netip.AddrPort, error
 func (s InterceptSpec) request(session string, local netip.Addr) *sessionv1.CreateInterceptRequest {
 	req := &sessionv1.CreateInterceptRequest{
 		SessionId: session, Name: s.Name, Namespace: s.Namespace, Workload: s.Workload, LocalAddress: local.String(),
-		Wiretap: s.Wiretap, Replace: s.Replace, Existing: existingModes[s.Existing], ProbeUserAgent: s.ProbeUserAgent, Force: s.Force,
-		Metadata: s.Metadata, Container: s.Container,
+		Wiretap: s.Wiretap || s.Catch != nil, Replace: s.Replace, Existing: existingModes[s.Existing], ProbeUserAgent: s.ProbeUserAgent, Force: s.Force,
+		Metadata: s.Metadata, Container: s.Container, Catch: s.Catch.toProto(),
 	}
 	if s.hasPorts() {
 		req.Ports = []*sessionv1.PortMapping{{Remote: s.Port, Local: uint32(s.LocalPort)}}
@@ -220,7 +224,7 @@ func (s InterceptSpec) request(session string, local netip.Addr) *sessionv1.Crea
 
 // localPorts returns the only ports that nodes may have the client dial.
 func (s InterceptSpec) localPorts(mainProtocol string) []portKey {
-	if !s.hasPorts() {
+	if !s.hasPorts() || s.Catch != nil {
 		return nil
 	}
 	keys := []portKey{{strings.ToLower(mainProtocol), uint16(s.LocalPort)}}

@@ -15,6 +15,7 @@ type envelope struct {
 	Origin      Origin
 	Timing      Timing
 	HTTP2, Done bool
+	Ending      Ending
 	// Messages describes the request and the response.
 	Messages [2]messageEnvelope
 }
@@ -47,7 +48,7 @@ func (s *Store) Encode(id uint64) []byte {
 	if !ok {
 		return nil
 	}
-	data, _ := json.Marshal(envelope{c.id, *c.origin, c.timing, c.http2, c.done, [2]messageEnvelope{ // cannot fail for these types
+	data, _ := json.Marshal(envelope{c.id, *c.origin, c.timing, c.http2, c.done, c.ending, [2]messageEnvelope{ // cannot fail for these types
 		{c.request.kept, c.request.seen, c.request.complete}, {c.response.kept, c.response.seen, c.response.complete},
 	}})
 	data = append(data, '\n')
@@ -76,7 +77,7 @@ func Decode(r io.Reader, withBody bool) (*Exchange, error) {
 	if err := json.Unmarshal(line, &v); err != nil {
 		return nil, err
 	}
-	c := snapshot{slot: slot{id: v.ID, origin: &v.Origin, timing: v.Timing, http2: v.HTTP2, done: v.Done}}
+	c := snapshot{slot: slot{id: v.ID, origin: &v.Origin, timing: v.Timing, http2: v.HTTP2, done: v.Done, ending: v.Ending}}
 	c.request = rawMessage{seen: v.Messages[0].Seen, complete: v.Messages[0].Complete}
 	c.response = rawMessage{seen: v.Messages[1].Seen, complete: v.Messages[1].Complete}
 	for _, p := range encodedOrder {

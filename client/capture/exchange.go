@@ -29,6 +29,9 @@ type Origin struct {
 	Wiretap bool
 	// From is the caller's address. It is zero for a replay.
 	From netip.AddrPort
+	// Pod is set if the exchange was caught there, with the application's response. It then has
+	// no local process.
+	Pod string
 	// Network is "tcp" or "unix", and Address is that of the local process.
 	Network, Address string
 	// Dial opens another connection to the local process. It is not encoded.
@@ -37,7 +40,7 @@ type Origin struct {
 	ReplayOf string
 }
 
-// Timing holds the times of an exchange at the local process.
+// Timing holds the times of an exchange at the local process, or at the pod that caught it.
 type Timing struct {
 	Start time.Time
 	// Sent is the time from Start to the end of the request body, and FirstByte to the
@@ -57,7 +60,9 @@ type Exchange struct {
 	// Status is 0 if there is no response.
 	Status int
 	// Done is set unless more of the response may follow.
-	Done              bool
+	Done bool
+	// Ending is set if the exchange was caught without a complete response.
+	Ending            Ending
 	Request, Response Message
 }
 
@@ -68,7 +73,8 @@ const HTTP2 = "HTTP/2"
 type Message struct {
 	// Header has no pseudo-header fields. :authority appears as host.
 	Header, Trailer Fields
-	// Body is the first [MaxBody] of Size bytes. It retains its Content-Encoding.
+	// Body is the first [MaxBody] of Size bytes, or none of a response that was caught only because
+	// it broke off. It retains its Content-Encoding.
 	Body []byte
 	Size int64
 	// FieldsTruncated is set if part of the head or the trailer is missing.
@@ -105,7 +111,7 @@ func (fs Fields) Without(names ...string) Fields {
 }
 
 func (c *snapshot) parse() *Exchange {
-	e := &Exchange{ID: c.id, Origin: *c.origin, Timing: c.timing, Done: c.done}
+	e := &Exchange{ID: c.id, Origin: *c.origin, Timing: c.timing, Done: c.done, Ending: c.ending}
 	requestLine := e.Request.parse(&c.request, c.requestParts)
 	statusLine := e.Response.parse(&c.response, c.responseParts)
 	if c.http2 {

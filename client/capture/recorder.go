@@ -23,12 +23,7 @@ func (r *Recorder) BeginRequest(start time.Time, line []byte) uint64 {
 	s := r.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.total-s.removed == MaxExchanges {
-		s.evictOldest()
-	}
-	s.total++
-	e := s.find(s.total)
-	e.id, e.origin, e.http2, e.timing.Start = s.total, &r.origin, line == nil, start
+	e := s.begin(&r.origin, line == nil, start)
 	s.write(e, &e.request, head, line)
 	s.write(e, &e.request, head, newline)
 	return s.total

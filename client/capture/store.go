@@ -4,6 +4,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"trivet/internal/http/httpcatch"
 )
 
 // Limits of a [Store]. Exchanges in progress count toward them.
@@ -12,8 +14,8 @@ const (
 	MaxExchanges = 1000
 	MaxBytes     = 64 << 20
 	// MaxBody is the number of bytes kept of each body, and MaxHead of each head or trailer.
-	MaxBody = 1 << 20
-	MaxHead = 64 << 10
+	MaxBody = httpcatch.MaxBody
+	MaxHead = httpcatch.MaxHead
 )
 
 // blockSize is the size in bytes of a block, which is a size class of the Go allocator.
@@ -53,6 +55,7 @@ type slot struct {
 	http2, done       bool
 	changed           bool // since the last Encode
 	timing            Timing
+	ending            Ending
 	request, response rawMessage
 }
 
@@ -195,6 +198,17 @@ func (s *Store) find(id uint64) *slot {
 		return nil
 	}
 	return &s.slots[id%MaxExchanges]
+}
+
+// begin returns the slot of a new exchange.
+func (s *Store) begin(o *Origin, http2 bool, start time.Time) *slot {
+	if s.total-s.removed == MaxExchanges {
+		s.evictOldest()
+	}
+	s.total++
+	e := s.find(s.total)
+	e.id, e.origin, e.http2, e.timing.Start = s.total, o, http2, start
+	return e
 }
 
 func (s *Store) evictOldest() {

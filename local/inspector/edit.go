@@ -38,6 +38,8 @@ func checkReplayable(e *capture.Exchange) error {
 		return notReplayablef("the request body was truncated at %d MiB", capture.MaxBody>>20)
 	case e.Request.FieldsTruncated:
 		return notReplayablef("the request headers were truncated")
+	case !e.Request.Complete && e.Pod != "":
+		return notReplayablef("the caller had not sent all of the request")
 	case !e.Request.Complete:
 		return notReplayablef("the request has not arrived in full")
 	}

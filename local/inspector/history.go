@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -122,6 +123,8 @@ func (h *History) Curl(id string, reveal bool) (string, error) {
 	}
 	if _, o := h.findReceiver(id, e); o != nil { // the local port may have changed
 		e.Network, e.Address = o.Network, o.Address
+	} else if e.Pod != "" {
+		e.Address = fmt.Sprint("localhost:", e.Port)
 	}
 	return formatCurl(e, reveal)
 }

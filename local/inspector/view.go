@@ -30,7 +30,10 @@ type Summary struct {
 	GRPCStatus string
 	// Pending is set while the exchange is in progress, and Aborted if it ended early.
 	Pending, Aborted bool
-	Start            time.Time
+	// Pod is set if the exchange was caught there. Ending then says why it is Aborted.
+	Pod    string
+	Ending capture.Ending
+	Start  time.Time
 	// Duration is the time so far if Pending is set.
 	Duration time.Duration
 }
@@ -45,7 +48,7 @@ func summarize(id string, e *capture.Exchange) Summary {
 	s := Summary{
 		ID: id, ReplayOf: e.ReplayOf, Destination: e.Destination, Intercept: e.Intercept, Status: e.Status, Start: e.Start, Duration: e.Total,
 		Method: fmt.Sprintf("%.20s", e.Method), Target: fmt.Sprintf("%.200s", new(masker).maskText(e.Target[:min(len(e.Target), maxListedTarget)])),
-		Pending: !e.Done, Aborted: e.Done && !e.Response.Complete,
+		Pending: !e.Done, Aborted: e.Done && !e.Response.Complete, Pod: e.Pod, Ending: e.Ending,
 	}
 	if code, err := strconv.ParseUint(cmp.Or(e.Response.Trailer.Get("grpc-status"), e.Response.Header.Get("grpc-status")), 10, 32); err == nil {
 		s.GRPCStatus = codes.Code(code).String()
@@ -76,6 +79,8 @@ func matchTerm(r *maskedRequest, s Summary, term string) bool {
 		return s.Pending
 	case term == "is:replay":
 		return s.ReplayOf != ""
+	case term == "is:caught":
+		return s.Pod != ""
 	case qualified && name == "intercept":
 		return strings.EqualFold(s.Intercept, value)
 	case qualified && name == "workload":
@@ -106,7 +111,7 @@ type Detail struct {
 	Summary
 	Phases
 	FullTarget, Proto string
-	// From is empty for a replay. To is the address of the local process.
+	// From is empty for a replay. To is the address of the local process, or names the pod.
 	From, To          string
 	Wiretap           bool
 	Query             capture.Fields
@@ -148,6 +153,9 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 	if e.From.IsValid() {
 		d.From = e.From.String()
 	}
+	if e.Pod != "" {
+		d.To = "pod " + e.Pod
+	}
 	if err := checkReplayable(e); err != nil {
 		d.Unreplayable = errs.From(err).Message
 	}
@@ -161,10 +169,18 @@ func (m *masker) describeMessage(e *capture.Exchange, raw *capture.Message, mask
 	}
 }
 
+var endingNotes = map[capture.Ending]string{
+	capture.Dropped:    "The application closed or reset the connection without a complete response.",
+	capture.Abandoned:  "The caller gave up before the response was complete.",
+	capture.Unfinished: "The application had not completed its response when the request was caught.",
+}
+
 // listOmissions describes the ways in which masked falls short of a message of e.
 func listOmissions(e *capture.Exchange, raw *capture.Message, masked maskedMessage) (notes []string) {
 	connected := e.Method == http.MethodConnect && e.Status/100 == 2
 	switch isResponse := raw == &e.Response; {
+	case isResponse && e.Ending != "":
+		notes = append(notes, endingNotes[e.Ending])
 	case isResponse && e.Status == 0 && e.Done:
 		notes = append(notes, "The exchange ended without a response.")
 	case isResponse && e.Status == 0:
@@ -179,8 +195,8 @@ func listOmissions(e *capture.Exchange, raw *capture.Message, masked maskedMessa
 	if raw.FieldsTruncated {
 		notes = append(notes, "The headers were too large to capture in full.")
 	}
-	if raw.Size > capture.MaxBody {
-		notes = append(notes, fmt.Sprintf("The body is truncated at %s and lacks its last %s.", render.Bytes(capture.MaxBody), render.Bytes(uint64(raw.Size-capture.MaxBody))))
+	if kept := uint64(len(raw.Body)); uint64(raw.Size) > kept {
+		notes = append(notes, fmt.Sprintf("The body is truncated at %s and lacks its last %s.", render.Bytes(kept), render.Bytes(uint64(raw.Size)-kept)))
 	}
 	if masked.undecoded != nil {
 		notes = append(notes, fmt.Sprintf("Some or all of the body is omitted: %v.", masked.undecoded))

@@ -244,7 +244,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	records.EndAbandoned(ctx, rt.Pool)
 	var store *capture.Store
 	if !rt.options.noCapture {
-		store = &capture.Store{Cluster: describeCluster(c)}
+		store = &capture.Store{Cluster: c.DescribeCluster()}
 	}
 	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
 		Name: client.UserName(a.Getenv), InstallID: a.InstallID(), Version: build.Version, Namespace: c.Namespace,
@@ -262,15 +262,6 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	// The session closes first, so that its last requests are saved.
 	rt.Defer(func() { records.Release(rt.report.closeSession(s)) })
 	return nil
-}
-
-// describeCluster returns a name that keeps requests from being replayed to a command that
-// uses another cluster.
-func describeCluster(c client.Context) string {
-	if c.Kubernetes != nil {
-		return "Kubernetes context " + cmp.Or(c.Kubernetes.Context, c.Kubernetes.Server)
-	}
-	return "context " + c.Name
 }
 
 // serveLocalAPI offers the session's connections and requests to the user's other commands.

@@ -1,0 +1,93 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"path"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client/capture"
+	"trivet/internal/errs"
+	"trivet/internal/http/httpcatch"
+	nodev1 "trivet/proto/trivet/node/v1"
+	"trivet/tunnel"
+	"trivet/tunnel/carrier"
+)
+
+// A Catch selects the exchanges with the application that satisfy both of its conditions.
+// The nodes decide, so no other exchange leaves them. The zero value selects failed requests.
+type Catch struct {
+	// Statuses lists the accepted statuses: codes such as "503", classes such as "5xx", gRPC
+	// codes such as "UNAVAILABLE", and "failed". 5xx includes the gRPC codes that blame the
+	// server, and responses that the application drops. "failed" adds the other gRPC errors, and
+	// requests whose caller gives up before any response.
+	Statuses []string
+	// SlowerThan, if positive, is the time to the response's last byte that must be exceeded.
+	// An exchange that goes on for another 10 seconds is delivered unfinished.
+	SlowerThan time.Duration
+	// Limit, if positive, is the number of exchanges after which the session ignores those of
+	// all its catches.
+	Limit int
+}
+
+// String describes the conditions, as in "status 5xx". It is empty if they are invalid.
+func (c *Catch) String() string {
+	condition, _ := httpcatch.Parse(c.toProto())
+	return condition.String()
+}
+
+// toProto returns nil if c is nil.
+func (c *Catch) toProto() *nodev1.Catch {
+	switch {
+	case c == nil:
+		return nil
+	case len(c.Statuses) == 0 && c.SlowerThan == 0:
+		return &nodev1.Catch{Statuses: []string{httpcatch.Failed}}
+	}
+	return &nodev1.Catch{Statuses: c.Statuses, SlowerThan: int64(c.SlowerThan)}
+}
+
+func (s InterceptSpec) validateCatch() error {
+	if s.Catch != nil && (s.Replace || s.LocalPort != 0 || len(s.ExtraPorts) > 0) {
+		return errs.Errorf(codes.InvalidArgument, "intercept %q: a catch has one port of the workload, and no local process", s.Name)
+	}
+	if _, err := httpcatch.Parse(s.Catch.toProto()); err != nil {
+		return errs.Errorf(codes.InvalidArgument, "%w", err).WithHint(httpcatch.SyntaxHint)
+	}
+	return nil
+}
+
+// receiveCaught stores the exchange on st and emits EventCaught. The node counts a copy that
+// is not accepted as dropped.
+func (f *forwarder) receiveCaught(ctx context.Context, st *carrier.Stream) {
+	defer st.Close()
+	defer context.AfterFunc(ctx, func() { st.Reset(nil) })()
+	header := st.Request().GetCaught()
+	it, _ := f.s.interceptByID(header.GetIntercept())
+	if it == nil || it.spec.Catch == nil {
+		st.Reset(errs.New(codes.NotFound, tunnel.ReasonRejected, "the session has no such catch"))
+		return
+	}
+	caught, err := capture.ReadCaught(header, st)
+	if err != nil {
+		st.Reset(errs.New(codes.InvalidArgument, tunnel.ReasonRejected, "%v", err))
+		return
+	}
+	st.Accept()
+	if limit := it.spec.Catch.Limit; limit > 0 && f.caught.Add(1) > int64(limit) {
+		return
+	}
+	from, _ := netip.ParseAddrPort(header.GetSource()) // it is only displayed
+	// The destination is named as an intercept of the same workload would, so that one can get the
+	// replay. A copy may overtake the manager's description.
+	status := it.Status()
+	to := capture.Destination{Namespace: it.spec.Namespace, Workload: cmp.Or(status.Workload, path.Base(it.spec.Workload)), Port: int(header.GetPort())}
+	if len(status.Ports) > 0 {
+		to.Port = status.Ports[0].Number
+	}
+	id := f.s.opts.Capture.Add(capture.Origin{Destination: to, Intercept: it.spec.Name, From: from, Pod: header.GetPod()}, caught)
+	it.emit(Event{Kind: EventCaught, From: from, ID: id})
+}

@@ -1,0 +1,106 @@
+package inspector
+
+import (
+	"context"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client/capture"
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+)
+
+const (
+	// streamWait is how long a replay waits for the end of a response that has begun.
+	streamWait = 5 * time.Second
+	// settleInterval is the time between checks for the response to a replay in this process.
+	settleInterval = 10 * time.Millisecond
+)
+
+// A Run adds finished requests to the history, for a process that takes no replays and
+// therefore does not call [Register].
+type Run struct{ saver *saver }
+
+// NewRun returns a Run for the requests in store. stateDir is the CLI's state directory.
+func NewRun(stateDir string, store *capture.Store) (*Run, error) {
+	a := archiveIn(stateDir)
+	if err := a.create(); err != nil {
+		return nil, err
+	}
+	files, err := a.prune()
+	return &Run{&saver{store: store, archive: a, run: newRunName(files), files: map[uint64]bool{}}}, err
+}
+
+// Save saves the store and returns one of its requests, masked. It returns a NotFound error if
+// the store has evicted that.
+func (r *Run) Save(number uint64) (Detail, error) {
+	if _, err := r.saver.save(); err != nil {
+		return Detail{}, err
+	}
+	return r.get(number)
+}
+
+func (r *Run) get(number uint64) (Detail, error) {
+	id, e := formatID(r.saver.run, number), r.saver.store.Get(number)
+	if e == nil {
+		return Detail{}, errs.Errorf(codes.NotFound, "request %s was evicted by later ones", id)
+	}
+	return describe(id, e, false), nil
+}
+
+// IsSettled reports whether the response has ended, or has proved to be a stream.
+func (d Detail) IsSettled() bool { return !d.Pending || d.Receive > streamWait }
+
+// ReplayTo sends a request, with its real credentials, from this process to an address: PORT,
+// HOST:PORT or unix:PATH. It returns the new request once that is settled.
+func (h *History) ReplayTo(ctx context.Context, id, address string) (Detail, error) {
+	e, err := h.read(id, true)
+	if err == nil {
+		err = checkReplayable(e)
+	}
+	if err != nil {
+		return Detail{}, err
+	}
+	e.Origin = capture.Origin{Destination: e.Destination, ReplayOf: id}
+	if err := setAddress(&e.Origin, address); err != nil {
+		return Detail{}, err
+	}
+	run, err := NewRun(h.stateDir, &capture.Store{Cluster: e.Cluster})
+	if err != nil {
+		return Detail{}, err
+	}
+	s := &server{saver: run.saver}
+	s.replayCtx, s.cancelReplays = context.WithCancel(ctx)
+	defer s.resetReplays(ctx)
+	number, err := s.startReplay(ctx, e)
+	for ; err == nil; err = retry.Sleep(ctx, settleInterval) {
+		if d, _ := run.get(number); d.IsSettled() && ctx.Err() == nil {
+			return run.Save(number)
+		}
+	}
+	return Detail{}, err
+}
+
+func setAddress(o *capture.Origin, address string) error {
+	o.Network, o.Address = "tcp", strings.TrimSuffix(strings.TrimPrefix(address, "http://"), "/")
+	if path, ok := strings.CutPrefix(address, "unix:"); ok {
+		o.Network, o.Address = "unix", path
+	} else if _, err := strconv.ParseUint(strings.TrimPrefix(address, ":"), 10, 16); err == nil {
+		o.Address = "localhost:" + strings.TrimPrefix(address, ":")
+	} else if _, _, err := net.SplitHostPort(o.Address); err != nil || strings.Contains(o.Address, "/") {
+		return errs.Errorf(codes.InvalidArgument, "invalid address %q", address).WithHint("use PORT, HOST:PORT or unix:PATH of a server without TLS")
+	}
+	network, address := o.Network, o.Address
+	o.Dial = func(ctx context.Context) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("start your program on %s first", address)
+		}
+		return conn, nil
+	}
+	return nil
+}
