@@ -176,7 +176,11 @@ func describeOwner(i *operatorv1.Intercept) string {
 }
 
 func describeFilter(i *operatorv1.Intercept) string {
-	return httpfilter.ShapeOf(i.GetHeaderFilters(), i.GetPathFilters()).String()
+	filter := httpfilter.ShapeOf(i.GetHeaderFilters(), i.GetPathFilters()).String()
+	if i.GetCatch() != "" && filter != "" {
+		return i.GetCatch() + ", " + filter
+	}
+	return i.GetCatch() + filter
 }
 
 func formatRate(perSecond float64) string {

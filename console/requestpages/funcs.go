@@ -48,6 +48,10 @@ func describeStatus(s inspector.Summary) status {
 		return status{"", "pending", "Waiting"}
 	case s.Pending:
 		return status{"", code + " …", v.Long + ", in progress"}
+	case s.Ending != "" && s.Status == 0:
+		return status{"bad", string(s.Ending), "No response, " + string(s.Ending)}
+	case s.Ending != "":
+		return status{"bad", string(s.Ending), v.Long + ", " + string(s.Ending)}
 	case s.Status == 0:
 		return status{"bad", "aborted", "No response"}
 	case s.Aborted:

@@ -56,7 +56,17 @@ http {
 
 // servePooledApp answers requests with harness.App, and gRPC health checks with SERVING.
 func servePooledApp() {
-	http.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, harness.App) })
+	http.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		switch r.Header.Get("X-Dev") {
+		case "fail":
+			http.Error(w, "out of stock", http.StatusInternalServerError)
+		case "crash":
+			_, _ = io.Copy(io.Discard, r.Body)
+			panic(http.ErrAbortHandler)
+		default:
+			_, _ = io.WriteString(w, harness.App)
+		}
+	})
 	http.HandleFunc("/upload", func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		_, _ = w.Write(body)

@@ -37,6 +37,7 @@ var (
 		"module query":     debugRoles,
 		"module watch":     debugRoles,
 		"connect":          developerRoles,
+		"requests catch":   developerRoles,
 		"run":              developerRoles,
 		"port-forward":     developerRoles,
 		"top":              {client.RoleDebug, client.RoleOperator, client.RoleClient},

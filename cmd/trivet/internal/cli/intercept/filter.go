@@ -9,27 +9,24 @@ import (
 	"trivet/internal/render"
 )
 
-// filterOptions holds the flags that select requests.
-type filterOptions struct {
-	headers, paths, methods, keys []string
-	wiretap                       bool
-}
+// FilterOptions holds the flags that select requests.
+type FilterOptions struct{ headers, paths, methods, keys []string }
 
-func (o *filterOptions) addFlags(f *pflag.FlagSet) {
+// AddFlags defines the flags.
+func (o *FilterOptions) AddFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.headers, "http-header", nil, "Take only requests with the header `NAME=VALUE` (repeatable; all must match)")
 	f.StringArrayVar(&o.paths, "http-path", nil, "Take only requests for this `path`, where * matches any text (repeatable)")
 	f.StringArrayVar(&o.methods, "http-method", nil, "Take only requests with this `method` (repeatable)")
 	f.StringArrayVar(&o.keys, "key", nil, "Take only requests whose W3C baggage contains trivet=`KEY`")
-	f.BoolVar(&o.wiretap, "wiretap", false, "Receive copies, and let the application respond")
 }
 
-// apply sets the filter and wiretap fields of spec.
-func (o *filterOptions) apply(spec *client.InterceptSpec) error {
+// Parse returns the filter that the flags describe, or a usage error.
+func (o *FilterOptions) Parse() (client.HTTPFilter, error) {
 	filter := client.HTTPFilter{Paths: o.paths, Methods: o.methods}
 	for _, key := range o.keys {
 		// An unset shell variable must not turn the intercept into one of the whole port.
 		if key == "" || filter.Key != "" {
-			return render.Usagef("--key takes one value, which must not be empty")
+			return filter, render.Usagef("--key takes one value, which must not be empty")
 		}
 		filter.Key = key
 	}
@@ -37,9 +34,9 @@ func (o *filterOptions) apply(spec *client.InterceptSpec) error {
 		name, value, err := splitHeader(text)
 		switch {
 		case err != nil:
-			return err
+			return filter, err
 		case filter.Headers[name] != "":
-			return render.Usagef("--http-header %s is repeated", name).WithHint("to accept several values, use '%s=^(a|b)$'", name)
+			return filter, render.Usagef("--http-header %s is repeated", name).WithHint("to accept several values, use '%s=^(a|b)$'", name)
 		case filter.Headers == nil:
 			filter.Headers = map[string]string{}
 		}
@@ -48,8 +45,25 @@ func (o *filterOptions) apply(spec *client.InterceptSpec) error {
 		}
 		filter.Headers[name] = value
 	}
-	spec.Filter, spec.Wiretap = filter, o.wiretap
-	return nil
+	return filter, nil
+}
+
+// filterOptions adds --wiretap to the flags of a filter.
+type filterOptions struct {
+	FilterOptions
+	wiretap bool
+}
+
+func (o *filterOptions) addFlags(f *pflag.FlagSet) {
+	o.AddFlags(f)
+	f.BoolVar(&o.wiretap, "wiretap", false, "Receive copies, and let the application respond")
+}
+
+// apply sets the filter and wiretap fields of spec.
+func (o *filterOptions) apply(spec *client.InterceptSpec) (err error) {
+	spec.Wiretap = o.wiretap
+	spec.Filter, err = o.Parse()
+	return err
 }
 
 // splitHeader parses NAME=VALUE or, as in curl, "NAME: VALUE".
@@ -68,8 +82,12 @@ func looksLikeRegexp(value string) bool {
 	return strings.ContainsAny(value, `^$*?()[]{}|\`) || strings.Contains(value, ".+")
 }
 
-// describeTraffic summarizes a filter and the wiretap option. It returns "" for neither.
-func describeTraffic(filter string, wiretap bool) string {
+// describeTraffic summarizes a filter, the wiretap option and the conditions of a catch. It returns
+// "" for none of them.
+func describeTraffic(filter string, wiretap bool, catch string) string {
+	if catch != "" {
+		return strings.TrimSuffix("catch: "+catch+", "+filter, ", ")
+	}
 	if wiretap {
 		return strings.TrimSuffix("wiretap: "+filter, ": ")
 	}

@@ -36,6 +36,7 @@ type interceptView struct {
 	ServicePortName string     `json:"servicePortName,omitempty"`
 	Filter          string     `json:"filter,omitempty"`
 	Wiretap         bool       `json:"wiretap,omitempty"`
+	Catch           string     `json:"catch,omitempty"`
 	TargetHost      string     `json:"targetHost"`
 	TargetPort      int32      `json:"targetPort"`
 	CreatedAt       *time.Time `json:"createdAt,omitempty"`
@@ -55,7 +56,7 @@ func viewIntercept(i *operatorv1.Intercept) interceptView {
 		Client: i.GetClient(), ClientSessionID: i.GetClientSessionId(), Identity: i.GetIdentity(),
 		Disposition: disposition, OwnerState: i.GetOwnerState(), Message: i.GetMessage(),
 		PodName: i.GetPodName(), PodIP: i.GetPodIp(), ContainerPort: i.GetContainerPort(), ServicePortName: i.GetServicePortName(),
-		Filter: shapeOf(i).String(), Wiretap: i.GetWiretap(),
+		Filter: shapeOf(i).String(), Wiretap: i.GetWiretap(), Catch: i.GetCatch(),
 		TargetHost: i.GetTargetHost(), TargetPort: i.GetTargetPort(), CreatedAt: render.OptionalTime(i.GetCreatedAt()),
 		ModifiedAt: render.OptionalTime(i.GetModifiedAt()), LeaseUntil: render.OptionalTime(i.GetLeaseUntil()), ModifyRevision: i.GetModifyRevision(),
 	}
@@ -86,6 +87,14 @@ func (i interceptView) port() string {
 	return text
 }
 
+// target returns the address of the local process. A catch has none.
+func (i interceptView) target() string {
+	if i.Catch != "" {
+		return ""
+	}
+	return fmt.Sprintf("%s:%d", i.TargetHost, i.TargetPort)
+}
+
 func interceptColumns(a *cli.App) []render.Column[interceptView] {
 	return []render.Column[interceptView]{
 		{Name: "NAME", Value: func(i interceptView) string { return i.Name }},
@@ -95,9 +104,9 @@ func interceptColumns(a *cli.App) []render.Column[interceptView] {
 		{Name: "STATE", Value: func(i interceptView) string { return i.Disposition }},
 		{Name: "OWNER", Value: func(i interceptView) string { return i.OwnerState }},
 		{Name: "PORT", Value: interceptView.port},
-		{Name: "TARGET", Value: func(i interceptView) string { return fmt.Sprintf("%s:%d", i.TargetHost, i.TargetPort) }},
+		{Name: "TARGET", Value: interceptView.target},
 		{Name: "AGE", Value: func(i interceptView) string { return a.Age(i.CreatedAt) }},
-		{Name: "FILTER", Value: func(i interceptView) string { return describeTraffic(i.Filter, i.Wiretap) }},
+		{Name: "FILTER", Value: func(i interceptView) string { return describeTraffic(i.Filter, i.Wiretap, i.Catch) }},
 		{Name: "ID", Wide: true, Value: func(i interceptView) string { return i.ID }},
 		{Name: "POD", Wide: true, Value: func(i interceptView) string { return i.PodName }},
 		{Name: "MESSAGE", Wide: true, Value: func(i interceptView) string { return i.Message }},

@@ -55,7 +55,7 @@ func describeIntercept(spec client.InterceptSpec, status client.InterceptStatus)
 	if spec.Replace {
 		text += " (replacing container " + status.Container + ")"
 	}
-	if traffic := describeTraffic(spec.Filter.String(), spec.Wiretap); traffic != "" {
+	if traffic := describeTraffic(spec.Filter.String(), spec.Wiretap, ""); traffic != "" {
 		text += " (" + traffic + ")"
 	}
 	return text

@@ -241,7 +241,7 @@ func explainRoute(port int32, intercepts []*operatorv1.Intercept, req *http1.Req
 	slices.SortStableFunc(intercepts, func(a, b *operatorv1.Intercept) int { return shapeOf(a).Compare(shapeOf(b)) })
 	route, taken := routeView{Port: port, Destination: "the application"}, false
 	for _, i := range intercepts {
-		rule := ruleView{Intercept: i.GetName(), Client: i.GetClient(), Filter: describeTraffic(shapeOf(i).String(), i.GetWiretap())}
+		rule := ruleView{Intercept: i.GetName(), Client: i.GetClient(), Filter: describeTraffic(shapeOf(i).String(), i.GetWiretap(), i.GetCatch())}
 		switch filter, err := httpfilter.Parse(i.GetHeaderFilters(), i.GetPathFilters()); {
 		case err != nil:
 			rule.Result = err.Error()
@@ -249,6 +249,8 @@ func explainRoute(port int32, intercepts []*operatorv1.Intercept, req *http1.Req
 			rule.Result = filter.Explain(req)
 		case effectiveDisposition(i) != "ACTIVE":
 			rule.Result = "matches, but its state is " + effectiveDisposition(i)
+		case i.GetCatch() != "":
+			rule.Result = "gets a copy if the application answers it and the outcome matches"
 		case i.GetWiretap():
 			rule.Receives, rule.Result = true, "gets a copy"
 		case taken:

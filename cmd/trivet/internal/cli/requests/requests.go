@@ -1,5 +1,5 @@
-// Package requests implements "trivet requests", which reads and replays the requests
-// captured on this machine.
+// Package requests implements "trivet requests", which catches requests in the cluster, and
+// reads and replays those captured on this machine.
 package requests
 
 import (
@@ -21,23 +21,19 @@ import (
 	"trivet/local/inspector"
 )
 
-const (
-	// pollInterval is the time between checks for the response to a replay.
-	pollInterval = 100 * time.Millisecond
-	// streamWait is how long a replay waits for the end of a response that has begun.
-	streamWait = 5 * time.Second
-)
+// pollInterval is the time between checks for the response to a replay.
+const pollInterval = 100 * time.Millisecond
 
 // NewCommand returns the "trivet requests" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "requests",
-		Short: "Inspect and replay intercepted requests",
-		Long: `Inspect and replay the HTTP and gRPC requests that your intercepts have received
-on this machine. They are kept for a day, also after the intercept has ended.
+		Short: "Catch, inspect and replay requests",
+		Long: `Inspect and replay the HTTP and gRPC requests that your intercepts and catches
+have received on this machine. They are kept for a day, also after those end.
 "trivet ui requests" shows the same requests in a browser.`,
 	}
-	cmd.AddCommand(newListCmd(a), newShowCmd(a), newReplayCmd(a), newClearCmd(a))
+	cmd.AddCommand(newCatchCmd(a), newListCmd(a), newShowCmd(a), newReplayCmd(a), newClearCmd(a))
 	return cmd
 }
 
@@ -71,7 +67,7 @@ func selectRequest(ctx context.Context, a *cli.App, argument string) (*inspector
 	}
 	if len(all) == 0 {
 		return nil, "", errs.Errorf(codes.NotFound, "no requests have been captured").
-			WithHint("intercept a port with 'trivet run -w WORKLOAD -p PORT -- COMMAND', and send it a request")
+			WithHint("catch one with 'trivet requests catch -w WORKLOAD', or intercept a port with 'trivet run -w WORKLOAD -p PORT -- COMMAND'")
 	}
 	return h, all[len(all)-1].ID, nil
 }
@@ -83,8 +79,8 @@ func newListCmd(a *cli.App) *cobra.Command {
 		Long: `List the captured requests that match every word of FILTER, oldest first.
 
 A word matches text in the method, path or status. Other forms are status:5xx,
-workload:NAME, intercept:NAME, HEADER:TEXT, is:failed, is:pending and is:replay.
-After --, a leading - negates a word.`,
+workload:NAME, intercept:NAME, HEADER:TEXT, is:failed, is:pending, is:caught and
+is:replay. After --, a leading - negates a word.`,
 		Example: `  trivet requests list
   trivet requests list post is:failed`,
 		Args: cobra.ArbitraryArgs,
@@ -150,18 +146,21 @@ func printCurl(a *cli.App, h *inspector.History, id string, reveal bool) error {
 }
 
 func newReplayCmd(a *cli.App) *cobra.Command {
-	return &cobra.Command{
+	var address string
+	cmd := &cobra.Command{
 		Use:   "replay ID|last",
 		Short: "Send a captured request to your process again",
 		Long: `Send a captured request, with its real credentials, to the process that now
-intercepts its workload and port on this machine, and print the response. The
-original caller sees nothing, but your process repeats any side effects.
+intercepts its workload and port on this machine, or to the address that --to
+names. Print the original status and the new response. The original caller sees
+nothing, but your process repeats any side effects.
 
 The command waits for up to 10 minutes, which leaves time for a breakpoint. It
 fails if the request cannot be delivered or the response is cut off. It succeeds
 for any HTTP status.`,
-		Example: `  trivet requests replay last`,
-		Args:    cli.OneArg("an ID or last"),
+		Example: `  trivet requests replay last
+  trivet requests replay last --to 8080`,
+		Args: cli.OneArg("an ID or last"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if a.Flags.Timeout > 0 {
@@ -169,28 +168,38 @@ for any HTTP status.`,
 				ctx, cancel = context.WithTimeout(ctx, a.Flags.Timeout)
 				defer cancel()
 			}
-			d, err := replay(ctx, a, args[0])
+			h, id, err := selectRequest(ctx, a, args[0])
 			if err != nil {
 				return err
 			}
-			err = render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatReplay(d)) })
+			original, err := h.Get(id, false)
+			if err != nil {
+				return fmt.Errorf("replay %s: %w", id, err)
+			}
+			d, err := replay(ctx, a, h, id, address)
+			if err != nil {
+				return fmt.Errorf("replay %s: %w", id, err)
+			}
+			v := replayView{newDetailView(d), newSummaryView(original.Summary)}
+			err = render.Object(a.Printer(), v, func(w io.Writer) error { return writeLines(w, formatReplay(original.Summary, d)) })
 			if err == nil && d.Aborted {
 				return errs.Errorf(codes.Unavailable, "replay %s ended without a complete response", d.ID).WithHint("see whether your process has crashed")
 			}
 			return err
 		},
 	}
+	cmd.Flags().StringVar(&address, "to", "", "Send it to this `server`, which needs no intercept: PORT, HOST:PORT or unix:PATH")
+	return cmd
 }
 
-// replay returns once the response has ended, or has proved to be a stream.
-func replay(ctx context.Context, a *cli.App, argument string) (d inspector.Detail, _ error) {
-	h, original, err := selectRequest(ctx, a, argument)
-	if err != nil {
-		return d, err
+// replay returns once the response has ended, or has proved to be a stream. address may be empty.
+func replay(ctx context.Context, a *cli.App, h *inspector.History, original, address string) (d inspector.Detail, _ error) {
+	if address != "" {
+		return h.ReplayTo(ctx, original, address)
 	}
 	id, err := h.Replay(ctx, original, nil)
 	if err != nil {
-		return d, fmt.Errorf("replay %s: %w", original, err)
+		return d, err
 	}
 	for {
 		h, err = openHistory(ctx, a)
@@ -200,11 +209,11 @@ func replay(ctx context.Context, a *cli.App, argument string) (d inspector.Detai
 		d, err = h.Get(id, false)
 		// A process that does not answer may not have saved the replay yet.
 		unsaved := err != nil && len(h.Errors) > 0
-		if !unsaved && (!d.Pending || d.Receive > streamWait) {
+		if !unsaved && d.IsSettled() {
 			return d, err
 		}
 		if err := retry.Sleep(ctx, pollInterval); err != nil {
-			return d, fmt.Errorf("wait for the response to replay %s: %w", id, err)
+			return d, fmt.Errorf("wait for the response: %w", err)
 		}
 	}
 }

@@ -25,9 +25,12 @@ type summaryView struct {
 	Workload  string    `json:"workload"`
 	Port      int       `json:"port"`
 	Intercept string    `json:"intercept"`
-	Method    string    `json:"method"`
-	Path      string    `json:"path"`
-	// State is "complete", "pending" or "aborted".
+	// Pod is set for a request that was caught there.
+	Pod    string `json:"pod,omitempty"`
+	Method string `json:"method"`
+	Path   string `json:"path"`
+	// State is "complete", "pending" or "aborted". A caught request is "dropped", "abandoned" or
+	// "unfinished" instead of "aborted".
 	State      string  `json:"state"`
 	Status     int     `json:"status,omitempty"`
 	GRPCStatus string  `json:"grpcStatus,omitempty"`
@@ -36,13 +39,13 @@ type summaryView struct {
 
 func newSummaryView(s inspector.Summary) summaryView {
 	v := summaryView{
-		ID: s.ID, ReplayOf: s.ReplayOf, Time: s.Start, Namespace: s.Namespace, Workload: s.Workload, Port: s.Port, Intercept: s.Intercept,
+		ID: s.ID, ReplayOf: s.ReplayOf, Time: s.Start, Namespace: s.Namespace, Workload: s.Workload, Port: s.Port, Intercept: s.Intercept, Pod: s.Pod,
 		Method: s.Method, Path: s.Target, State: "complete", Status: s.Status, GRPCStatus: s.GRPCStatus, DurationMs: s.Duration.Seconds() * 1e3,
 	}
 	if s.Pending {
 		v.State = "pending"
 	} else if s.Aborted {
-		v.State = "aborted"
+		v.State = cmp.Or(string(s.Ending), "aborted")
 	}
 	return v
 }
@@ -72,17 +75,25 @@ func listColumns(a *cli.App) []render.Column[summaryView] {
 		{Name: "DURATION", Value: summaryView.formatDuration},
 		{Name: "REPLAY-OF", Value: func(v summaryView) string { return v.ReplayOf }},
 		{Name: "INTERCEPT", Wide: true, Value: func(v summaryView) string { return v.Intercept }},
+		{Name: "CAUGHT-IN", Wide: true, Value: func(v summaryView) string { return v.Pod }},
 	}
 }
 
 type detailView struct {
 	summaryView
-	Protocol string      `json:"protocol"`
-	From     string      `json:"from,omitempty"`
-	To       string      `json:"to"`
-	Masked   bool        `json:"masked"`
-	Request  messageView `json:"request"`
-	Response messageView `json:"response"`
+	Protocol string `json:"protocol"`
+	From     string `json:"from,omitempty"`
+	To       string `json:"to"`
+	Masked   bool   `json:"masked"`
+	// Unreplayable is the reason that the request cannot be sent again.
+	Unreplayable string      `json:"unreplayable,omitempty"`
+	Request      messageView `json:"request"`
+	Response     messageView `json:"response"`
+}
+
+type replayView struct {
+	detailView
+	Original summaryView `json:"original"`
 }
 
 type messageView struct {
@@ -107,7 +118,7 @@ type tokenView struct {
 }
 
 func newDetailView(d inspector.Detail) detailView {
-	v := detailView{newSummaryView(d.Summary), d.Proto, d.From, d.To, d.Masked, newMessageView(d.Request), newMessageView(d.Response)}
+	v := detailView{newSummaryView(d.Summary), d.Proto, d.From, d.To, d.Masked, d.Unreplayable, newMessageView(d.Request), newMessageView(d.Response)}
 	v.Path = d.FullTarget
 	return v
 }
@@ -129,15 +140,23 @@ func formatExchange(d inspector.Detail) []string {
 	if d.ReplayOf != "" {
 		source = "replay of " + d.ReplayOf
 	}
-	lines := []string{
-		fmt.Sprintf("Request %s to %s/%s:%d at %s, %s", d.ID, d.Namespace, d.Workload, d.Port, d.Start.Local().Format(time.DateTime), source),
-		"", d.Method + " " + d.FullTarget + " " + d.Proto,
+	if d.Pod != "" {
+		source += ", caught in pod " + d.Pod
 	}
-	return appendResponse(appendMessage(lines, d.Request), d)
+	title := fmt.Sprintf("Request %s to %s/%s:%d at %s, %s", d.ID, d.Namespace, d.Workload, d.Port, d.Start.Local().Format(time.DateTime), source)
+	return append([]string{title}, formatMessages(d)...)
 }
 
-func formatReplay(d inspector.Detail) []string {
-	return appendResponse([]string{fmt.Sprintf("Replayed %s as %s: %s %s", d.ReplayOf, d.ID, d.Method, d.Target)}, d)
+func formatMessages(d inspector.Detail) []string {
+	return appendResponse(appendMessage([]string{"", d.Method + " " + d.FullTarget + " " + d.Proto}, d.Request), d)
+}
+
+func formatReplay(original inspector.Summary, d inspector.Detail) []string {
+	before, after := newSummaryView(original), newSummaryView(d.Summary)
+	return appendResponse([]string{
+		fmt.Sprintf("Replayed %s as %s: %s %s", d.ReplayOf, d.ID, d.Method, d.Target),
+		fmt.Sprintf("Status: was %s after %s, now %s after %s", before.formatStatus(), before.formatDuration(), after.formatStatus(), after.formatDuration()),
+	}, d)
 }
 
 func appendResponse(lines []string, d inspector.Detail) []string {

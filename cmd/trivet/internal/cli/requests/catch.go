@@ -1,0 +1,167 @@
+package requests
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/intercept"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/local/catch"
+	"trivet/local/inspector"
+)
+
+type catchOptions struct {
+	spec     catch.Spec
+	filter   intercept.FilterOptions
+	duration time.Duration
+	route    client.Route
+}
+
+func newCatchCmd(a *cli.App) *cobra.Command {
+	var o catchOptions
+	cmd := &cobra.Command{
+		Use:   "catch --workload NAME [flags]",
+		Short: "Wait for a request that fails in the cluster, and keep it for replay",
+		Long: `Wait for the next request to a workload that fails or is slow, print it with its
+response, and keep both for "trivet requests replay". The application answers
+as usual and is not delayed. Other requests do not leave their nodes.
+
+A status is a code such as 503, a class such as 5xx, or a gRPC code such as
+UNAVAILABLE. 5xx includes the gRPC codes that blame the server, and requests
+that the application drops without a complete response. The default, failed,
+adds the other gRPC errors, and requests whose caller gives up waiting.
+
+With --slower-than alone, any status matches. A request that is still not
+answered 10 seconds after that time is caught without its response.
+
+The port must carry HTTP/1, HTTP/2 or gRPC without TLS. Catching needs the verb
+copy. The command fails if --for passes without a match.`,
+		Example: `  # Catch the next server error, and send it to your own build
+  trivet requests catch -w checkout --status 5xx
+  trivet requests replay last --to 8080
+
+  # Catch five slow orders
+  trivet requests catch -w checkout --slower-than 2s --http-path /order --count 5`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.complete(a); err != nil {
+				return err
+			}
+			run := func(ctx context.Context, pool *client.Pool) error { return o.run(ctx, a, pool) }
+			return a.WithStream(run)(cmd, args)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVarP(&o.spec.Workload, "workload", "w", "", "The workload, as `NAME` or KIND/NAME")
+	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port)")
+	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx or 502,503 (default failed)")
+	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this")
+	f.IntVar(&o.spec.Limit, "count", 1, "Exit after this many requests, or never if 0")
+	f.DurationVar(&o.duration, "for", 0, "Stop waiting after this time")
+	o.filter.AddFlags(f)
+	cli.AddRouteFlag(cmd, &o.route)
+	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
+	return cmd
+}
+
+// complete validates the flags and fills in o.spec.
+func (o *catchOptions) complete(a *cli.App) (err error) {
+	switch {
+	case o.spec.Workload == "":
+		return render.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the choices")
+	case o.spec.Limit < 0 || o.duration < 0:
+		return render.Usagef("--count and --for must not be negative")
+	}
+	for i, port := range o.spec.Ports {
+		// The same LOCAL:REMOTE as for an intercept selects the same port.
+		o.spec.Ports[i] = port[strings.IndexByte(port, ':')+1:]
+	}
+	o.spec.Ports = slices.Compact(slices.Sorted(slices.Values(o.spec.Ports)))
+	o.spec.Namespace = a.Flags.Namespace
+	o.spec.Filter, err = o.filter.Parse()
+	return cmp.Or(err, o.spec.Validate())
+}
+
+func (o *catchOptions) run(ctx context.Context, a *cli.App, pool *client.Pool) error {
+	c, err := a.Context()
+	if err != nil {
+		return err
+	}
+	dir, err := a.StateDir()
+	if err != nil {
+		return err
+	}
+	limit := cmp.Or(o.duration, a.Flags.Timeout)
+	expired := errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
+		WithHint("'trivet top -w %s' shows which requests fail", o.spec.Workload)
+	if limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, expired)
+		defer cancel()
+	}
+	count := 0
+	cfg := catch.Config{Pool: pool, Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID(), Route: o.route}
+	err = catch.Run(ctx, cfg, o.spec, catch.Handler{
+		Ready: func(ports []client.InterceptStatus) { a.Printer().Notef("%s", describeCatch(o.spec, ports)) },
+		Warn:  func(err error) { intercept.PrintWarning(a, err) },
+		Match: func(d inspector.Detail) error {
+			count++
+			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(d, o.spec.Limit == 1)) })
+		},
+	})
+	switch {
+	case ctx.Err() == nil || count == 0 || err == nil:
+		return err
+	case o.spec.Limit > 0:
+		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
+	}
+	return nil
+}
+
+// describeCatch returns the line that says what the command waits for.
+func describeCatch(spec catch.Spec, ports []client.InterceptStatus) string {
+	var numbers []string
+	for _, status := range ports {
+		for _, port := range status.Ports {
+			numbers = append(numbers, strconv.Itoa(port.Number))
+		}
+	}
+	first, watching := ports[0], 0
+	for _, pod := range first.Pods {
+		if pod.Err == nil {
+			watching++
+		}
+	}
+	pods := fmt.Sprintf("%d of %d pods", watching, len(first.Pods))
+	if watching == 1 && len(first.Pods) == 1 {
+		pods = "1 pod"
+	}
+	conditions := strings.TrimSuffix(spec.Catch.String()+", "+spec.Filter.String(), ", ")
+	return fmt.Sprintf("Waiting for requests to %s/%s:%s (%s): %s", first.Namespace, first.Workload, strings.Join(numbers, ","), pods, conditions)
+}
+
+// formatCaught describes a match in full, or else in two lines.
+func formatCaught(d inspector.Detail, full bool) []string {
+	v := newSummaryView(d.Summary)
+	lines := []string{fmt.Sprintf("Caught %s in pod %s: %s %s: %s after %s", d.ID, d.Pod, d.Method, d.Target, v.formatStatus(), v.formatDuration())}
+	next := "To replay it: trivet requests replay " + d.ID
+	if d.Unreplayable != "" {
+		next = "It cannot be replayed: " + d.Unreplayable
+	}
+	if !full {
+		return append(lines, "  "+next)
+	}
+	return slices.Concat(lines, formatMessages(d), []string{"", next})
+}

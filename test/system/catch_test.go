@@ -1,0 +1,110 @@
+package system
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"trivet/test/kit/harness"
+	"trivet/test/kit/wait"
+)
+
+// TestCatchAndReplay catches rare failures among the requests of a busy keep-alive pool, beside
+// a colleague's intercept and another catch, and after a server has died.
+func TestCatchAndReplay(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, harness.NGINX)
+	c := harness.Start(t)
+	httpAddr, grpcAddr := netip.AddrPortFrom(c.V4.Addr().Addr(), pooledHTTPPort), netip.AddrPortFrom(c.V6.Addr().Addr(), pooledGRPCPort)
+	harness.Launch(t, harness.Command{Name: "app", Path: "/usr/bin/env", Args: []string{pooledAppEnv + "=1", os.Args[0]}, Net: c.Pod})
+	callHTTP, callGRPC := startIngress(t, c, httpAddr), openChannel(t, c, grpcAddr)
+	wait.For(t, waitTimeout, "the application answers", func() error {
+		_, err := callHTTP("")
+		return err
+	})
+	load := startPoolLoad(t, 2, callHTTP, new(atomic.Bool))
+	awaitAtLeast(t, "requests", &load.app, 50)
+
+	catch := func(args string) *backgroundCLI {
+		t.Helper()
+		p := startCLI(t, "catch", c.Env(harness.ClientContext), strings.Fields("requests catch -w "+harness.Workload+" "+args)...)
+		p.await(t, "Waiting for requests")
+		return p
+	}
+	want := func(args string, succeeds bool, text string) string {
+		t.Helper()
+		r := c.Trivet(t, harness.ClientContext, strings.Fields(args)...)
+		if (r.Code == 0) != succeeds || !strings.Contains(r.Out+r.Err, text) {
+			t.Fatalf("%s = %+v, want success = %t and %q", args, r, succeeds, text)
+		}
+		return r.Out
+	}
+	// The application treats an order as its X-Dev header says.
+	fail := func(how, status string) {
+		t.Helper()
+		if _, err := callHTTP(how); err == nil || !strings.Contains(err.Error(), status) {
+			t.Fatalf("request that must %s: %v, want status %s", how, err, status)
+		}
+	}
+	port := fmt.Sprint("-p ", pooledHTTPPort)
+	want("requests catch -w "+harness.Workload+" --status 5x", false, `invalid status "5x"`)
+	want("requests catch -w "+harness.Workload+" --for 1s "+port, false, "no request was caught in 1s")
+
+	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotImplemented) }))
+	t.Cleanup(broken.Close)
+	intercept := func(name string, s *httptest.Server) *harness.Intercept {
+		i := c.StartIntercept(t, harness.InterceptOptions{
+			Name: name, LocalPort: s.Listener.Addr().(*net.TCPAddr).Port, Port: fmt.Sprint(pooledHTTPPort), Args: []string{"--http-header", "x-dev=" + name, "--no-capture=" + fmt.Sprint(s == broken)},
+		})
+		i.Await(t, waitTimeout, "active", 0)
+		return i
+	}
+	colleague := intercept("ann", broken)
+	first, second := catch(port+" --status 5xx --route relay"), catch(port+" --count 2 --http-method post -o jsonl")
+	want("intercept list", true, "catch: status failed, method=POST")
+	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
+		if _, err := callHTTP("ann"); err == nil {
+			return io.EOF
+		}
+		return nil
+	})
+	killRelay(t, c)
+	fail("fail", "500")
+	first.wantExit(t, 0, `(?s)POST /order: 500 after .*X-Dev: fail.*itemitem.*out of stock.*To replay it: trivet requests replay \S+`)
+	id := first.await(t, `Caught (\S+) in pod \S`)[1]
+	fail("crash", "502")
+	second.wantExit(t, 0, `"state":"complete","status":500.*\n.*"state":"dropped"`)
+	colleague.Interrupt(t)
+	if list := want("requests list", true, "dropped"); strings.Count(list, "/order") != 3 {
+		t.Errorf("want only the three failures of the application:\n%s", list)
+	}
+
+	fixed := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		fmt.Fprintf(w, "%s with %d bytes", r.Header.Get("X-Dev"), len(body))
+	}))
+	t.Cleanup(fixed.Close)
+	want("requests replay last", false, "--to PORT")
+	want("requests replay last --to "+fixed.Listener.Addr().String(), true, "was dropped after")
+	intercept("bob", fixed)
+	if out := want("requests replay "+id, true, "fail with 8000 bytes"); !strings.Contains(out, "was 500 after") || !strings.Contains(out, "now 200 after") {
+		t.Errorf("the replay does not compare the statuses:\n%s", out)
+	}
+
+	// One catch covers two ports, and the status of a gRPC call is in its trailer.
+	call := catch(fmt.Sprint(port, " -p ", pooledGRPCPort, " --status OK --slower-than 1ns"))
+	if _, err := callGRPC("other"); err != nil {
+		t.Fatal(err)
+	}
+	call.wantExit(t, 0, `(?s)POST /grpc.health.v1.Health/Check: OK after .*grpc-status: 0`)
+	if left := want("intercept list", true, "bob"); strings.Contains(left, "catch") {
+		t.Errorf("a catch has outlived its command:\n%s", left)
+	}
+}
