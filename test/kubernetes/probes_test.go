@@ -65,7 +65,7 @@ func (ns namespace) awaitPaused(t *testing.T, pod corev1.Pod, paused bool) {
 	t.Helper()
 	wait.For(t, timeout, fmt.Sprint("paused = ", paused), func() error {
 		// The command itself may be paused before it ends.
-		ctx, cancel := context.WithTimeout(t.Context(), timeout/4)
+		ctx, cancel := context.WithTimeout(t.Context(), min(timeout/4, time.Minute))
 		defer cancel()
 		_, err := cluster.Kubectl(ctx, nil, "-n", ns.name, "exec", pod.Name, "-c", "app", "--", "true")
 		switch {

@@ -197,7 +197,13 @@ func (v *virtualNode) upgrade(t *testing.T) {
 
 // reboot checks that the intercept and a module come back by themselves.
 func (v *virtualNode) reboot(t *testing.T) {
-	v.admin.mustTrivet(t, "module", "deploy", "exec-snoop")
+	// After the upgrade, the emulated node can be ready before its modules process has connected.
+	wait.For(t, timeout, "the module runs", func() error {
+		if r := v.admin.trivet(t, "module", "deploy", "exec-snoop"); r.Code != 0 {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
 	must(t, v.vm.Reboot(t.Context()))
 	awaitBody(t, v.url, "laptop")
 	query := fmt.Sprintf(`SELECT workload FROM "exec-snoop" WHERE command = 'whoami' AND namespace = '%s'`, v.shop.name)
