@@ -288,19 +288,30 @@ func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
 		return
 	}
 	check := t.work.agentCheck(namespace, workload)
+	x, compared := t.work.indexPortsOf(rows[0].GetSpec()), 0
+	// An intercept cannot regain a claim that another has taken since.
+	mayClaim := func(row *commandv1.InterceptRow) bool {
+		if compared >= maxRecheckedPairs {
+			return false
+		}
+		compared += len(rows)
+		return t.work.conflictOf(x, row) == nil
+	}
 	for _, row := range rows {
-		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgent)
+		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgent, mayClaim)
 	}
 }
 
+// maxRecheckedPairs bounds the conflict checks of one recheck, which would otherwise be quadratic
+// in a workload's intercepts. Those that are left keep their error until the next.
+const maxRecheckedPairs = 4096
+
 // applyVerdict updates the disposition of one intercept.
-func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgent string) {
+func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgent string, mayClaim func(*commandv1.InterceptRow) bool) {
 	lost := lostAgent != "" && row.GetAgentSessionId() == lostAgent
 	cur := verdict{row.GetDisposition(), row.GetMessage()}
 	next := cur.next(v, lost)
-	// An intercept cannot regain a claim that another has taken since.
-	if !ClaimsTraffic(cur.disposition) && ClaimsTraffic(next.disposition) &&
-		t.work.conflictOf(row) != nil {
+	if !ClaimsTraffic(cur.disposition) && ClaimsTraffic(next.disposition) && !mayClaim(row) {
 		next = cur
 	}
 	if next == cur && !lost {

@@ -119,12 +119,12 @@ func ClaimsTraffic(d commandv1.Disposition) bool {
 // intercept of the same name and any that the same user abandoned or that have
 // lapsed by now, in Unix nanoseconds.
 func (r *Root) CheckConflict(spec *commandv1.InterceptSpec, sessionID string, now int64) *Conflict {
-	workload, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
-	if resolved, err := resolveSpec(workload, spec); err == nil {
+	x := r.indexPortsOf(spec)
+	if resolved, err := x.resolveSpec(spec); err == nil {
 		spec = resolved
 	}
 	session, _ := r.Session(sessionID)
-	for _, c := range r.conflicts(spec, InterceptID(sessionID, spec.GetName()), 0) {
+	for _, c := range r.conflicts(x, spec, InterceptID(sessionID, spec.GetName()), 0) {
 		if !c.abandonedBy(session, spec) && !c.lapsed(session, now) {
 			return c
 		}
@@ -132,9 +132,14 @@ func (r *Root) CheckConflict(spec *commandv1.InterceptSpec, sessionID string, no
 	return nil
 }
 
+func (r *Root) indexPortsOf(spec *commandv1.InterceptSpec) *PortIndex {
+	workload, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
+	return IndexPorts(workload)
+}
+
 // conflictOf returns row's first conflict outside its own family, or nil.
-func (r *Root) conflictOf(row *commandv1.InterceptRow) *Conflict {
-	all := r.conflicts(row.GetSpec(), familyID(row), 1)
+func (r *Root) conflictOf(x *PortIndex, row *commandv1.InterceptRow) *Conflict {
+	all := r.conflicts(x, row.GetSpec(), familyID(row), 1)
 	if len(all) == 0 {
 		return nil
 	}
@@ -142,19 +147,18 @@ func (r *Root) conflictOf(row *commandv1.InterceptRow) *Conflict {
 }
 
 // conflicts returns up to limit conflicts of spec in ID order, ignoring the family
-// self. A limit of 0 returns all of them.
-func (r *Root) conflicts(spec *commandv1.InterceptSpec, self string, limit int) []*Conflict {
+// self. A limit of 0 returns all of them. x is the index of the workload of spec.
+func (r *Root) conflicts(x *PortIndex, spec *commandv1.InterceptSpec, self string, limit int) []*Conflict {
 	if spec.GetWiretap() {
 		return nil
 	}
-	workload, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
-	requested := newClaim(workload, spec)
+	requested := x.newClaim(spec)
 	var out []*Conflict
 	for row := range r.InterceptsFor(spec.GetNamespace(), spec.GetWorkload()) {
 		if familyID(row) == self || !ClaimsTraffic(row.GetDisposition()) || row.GetSpec().GetWiretap() {
 			continue
 		}
-		if port, cause := requested.conflictWith(newClaim(workload, row.GetSpec())); cause != "" {
+		if port, cause := requested.conflictWith(x.newClaim(row.GetSpec())); cause != "" {
 			parent, _ := r.Intercept(familyID(row))
 			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent})
 			if len(out) == limit {
@@ -172,8 +176,8 @@ type claim struct {
 	filter httpfilter.Shape
 }
 
-func newClaim(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) claim {
-	return claim{spec: spec, ports: claimedPorts(workload, spec), filter: filterOf(spec)}
+func (x *PortIndex) newClaim(spec *commandv1.InterceptSpec) claim {
+	return claim{spec: spec, ports: x.claimedPorts(spec), filter: filterOf(spec)}
 }
 
 func filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
@@ -186,7 +190,7 @@ var queueMessages = portID{name: "messages", protocol: "queue"}
 
 // claimedPorts returns the container ports that spec requests. An unresolved port
 // is represented by its identifier, and an empty identifier matches any port.
-func claimedPorts(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) []portID {
+func (x *PortIndex) claimedPorts(spec *commandv1.InterceptSpec) []portID {
 	var out []portID
 	protocol := cmp.Or(strings.ToUpper(spec.GetProtocol()), protocolTCP)
 	switch id, err := parsePortID(spec.GetPortIdentifier()); {
@@ -200,7 +204,7 @@ func claimedPorts(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec
 	case err != nil:
 		out = append(out, portID{name: spec.GetPortIdentifier(), protocol: protocol})
 	default:
-		if resolved, err := resolveSpec(workload, spec); workload != nil && err == nil {
+		if resolved, err := x.resolveSpec(spec); x.workload != nil && err == nil {
 			id = portID{number: resolved.GetContainerPort(), protocol: resolved.GetProtocol()}
 		}
 		id.protocol = cmp.Or(strings.ToUpper(id.protocol), protocol)
@@ -212,10 +216,9 @@ func claimedPorts(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec
 			continue
 		}
 		id := p.source
-		if id.number == 0 && workload != nil {
-			if _, port, err := resolvePort(workload, spec.GetContainerName(),
-				id.name+"/"+id.protocol); err == nil {
-				id = portID{number: port.GetPort(), protocol: id.protocol}
+		if id.number == 0 {
+			if named, ok := x.only(spec.GetContainerName(), id); ok {
+				id = numberOf(named.port)
 			}
 		}
 		out = append(out, id)

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
@@ -25,14 +26,18 @@ var knownProxies = []string{
 //   - the first.
 //
 // During a rollout, pod may have other containers than its workload. It may be nil.
-func DefaultContainer(w *commandv1.WorkloadRow, service string, pod *commandv1.Pod) string {
-	names := containerNames(w, pod)
-	if annotated := w.GetKubernetes().GetDefaultContainer(); slices.Contains(names, annotated) {
+func (x *PortIndex) DefaultContainer(service string, pod *commandv1.Pod) string {
+	containers := containersOf(x.workload)
+	if pod != nil {
+		containers = slices.Values(pod.GetContainers())
+	}
+	names, exists := namesOf(containers)
+	if annotated := x.workload.GetKubernetes().GetDefaultContainer(); exists[annotated] {
 		return annotated
 	}
 	var targets []string
-	for _, p := range exposedPorts(w, service) {
-		if slices.Contains(names, p.target.container) {
+	for _, p := range x.exposed(service) {
+		if exists[p.target.container] {
 			targets = append(targets, p.target.container)
 		}
 	}
@@ -46,28 +51,37 @@ func DefaultContainer(w *commandv1.WorkloadRow, service string, pod *commandv1.P
 	return names[max(slices.IndexFunc(names, isApplication), 0)]
 }
 
-// containerNames lists the containers of pod or, if it is nil, those of w.
-func containerNames(w *commandv1.WorkloadRow, pod *commandv1.Pod) (names []string) {
-	containers := pod.GetContainers()
-	if pod == nil {
-		containers = w.GetKubernetes().GetContainers()
+// containersOf yields the containers of a Kubernetes workload, or those of each pod of another.
+func containersOf(w *commandv1.WorkloadRow) iter.Seq[*commandv1.Container] {
+	if k := w.GetKubernetes(); k != nil {
+		return slices.Values(k.GetContainers())
 	}
-	if pod == nil && w.GetKubernetes() == nil {
-		for _, p := range w.GetPods() {
-			containers = append(containers, p.GetContainers()...)
+	return func(yield func(*commandv1.Container) bool) {
+		for _, pod := range w.GetPods() {
+			for _, c := range pod.GetContainers() {
+				if !yield(c) {
+					return
+				}
+			}
 		}
 	}
-	for _, c := range containers {
-		if !slices.Contains(names, c.GetName()) {
+}
+
+// namesOf returns the distinct names of containers, in order and as a set.
+func namesOf(containers iter.Seq[*commandv1.Container]) (names []string, set map[string]bool) {
+	set = make(map[string]bool)
+	for c := range containers {
+		if !set[c.GetName()] {
+			set[c.GetName()] = true
 			names = append(names, c.GetName())
 		}
 	}
-	return names
+	return names, set
 }
 
 // CheckContainer returns an error if w is known to have no container with the name.
 func CheckContainer(w *commandv1.WorkloadRow, name string) error {
-	if names := containerNames(w, nil); name != "" && len(names) > 0 && !slices.Contains(names, name) {
+	if names, exists := namesOf(containersOf(w)); name != "" && len(names) > 0 && !exists[name] {
 		return fmt.Errorf("workload %s has no container %.64q, only %s", w.GetName(), name, strings.Join(names, ", "))
 	}
 	return nil

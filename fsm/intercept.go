@@ -74,7 +74,8 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound, "intercept %q not found", op.GetParent())
 	}
 	workload, known := t.work.Workload(spec.GetNamespace(), spec.GetWorkload())
-	resolved, resolveErr := resolveSpec(workload, spec)
+	x := IndexPorts(workload)
+	resolved, resolveErr := x.resolveSpec(spec)
 	id := InterceptID(session.GetId(), spec.GetName())
 	if old, ok := t.work.intercepts.get(id); ok {
 		if old.GetDisposition() != commandv1.Disposition_DISPOSITION_REMOVED {
@@ -90,7 +91,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return withHint(invalid("%v", resolveErr),
 			"specify a port number, or a name that the workload declares; append /TCP or /UDP if it is ambiguous")
 	}
-	ports, res := t.planChildren(session, workload, resolved)
+	ports, res := t.planChildren(session, x, resolved)
 	if res != nil {
 		return res
 	}
@@ -102,7 +103,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return res
 	}
 	// This is the last check, because it also writes and a command cannot roll back.
-	displaced, res := t.displaceConflicts(session, resolved, id, op.GetForce())
+	displaced, res := t.displaceConflicts(session, x, resolved, id, op.GetForce())
 	if res != nil {
 		return res
 	}
@@ -114,7 +115,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		Id:          id,
 		SessionId:   session.GetId(),
 		Spec:        resolved,
-		PortName:    portNameOf(workload, resolved),
+		PortName:    x.portNameOf(resolved),
 		Disposition: v.disposition,
 		Message:     v.message,
 		OwnerState:  commandv1.OwnerState_OWNER_STATE_PRESENT,
@@ -130,7 +131,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		row.Parent, row.LeaseUntil, row.User = parent.GetId(), 0, ""
 	}
 	t.putIntercept(row)
-	t.putChildren(workload, row, ports)
+	t.putChildren(x, row, ports)
 	created := withIntercept(row)
 	created.Message = displaced
 	return created
@@ -235,9 +236,9 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1
 // Their owners must be away, and force is required unless the caller abandoned
 // them or they have lapsed. notice describes them for the caller.
 func (t *tx) displaceConflicts(
-	session *commandv1.SessionRow, spec *commandv1.InterceptSpec, id string, force bool,
+	session *commandv1.SessionRow, x *PortIndex, spec *commandv1.InterceptSpec, id string, force bool,
 ) (notice string, res *commandv1.Result) {
-	all := t.work.conflicts(spec, id, 0)
+	all := t.work.conflicts(x, spec, id, 0)
 	for _, c := range all {
 		mayDisplace := force || c.abandonedBy(session, spec) || c.lapsed(session, t.now())
 		if !c.Displaceable() || !mayDisplace {
@@ -245,9 +246,12 @@ func (t *tx) displaceConflicts(
 		}
 	}
 	for _, c := range all {
+		if now, _ := t.work.intercepts.get(c.With.GetId()); !ClaimsTraffic(now.GetDisposition()) {
+			continue // displaced with its family
+		}
 		for _, row := range t.work.Family(c.With) {
 			if !ClaimsTraffic(row.GetDisposition()) {
-				continue // inactive, or already displaced with its family
+				continue
 			}
 			row = edit(row)
 			row.Disposition = commandv1.Disposition_DISPOSITION_AGENT_ERROR
@@ -341,7 +345,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	}
 	if ClaimsTraffic(row.GetDisposition()) && !ClaimsTraffic(old.GetDisposition()) {
 		// Another intercept may have claimed the port while this one was inactive.
-		if c := t.work.conflictOf(row); c != nil {
+		if c := t.work.conflictOf(t.work.indexPortsOf(row.GetSpec()), row); c != nil {
 			return c.result()
 		}
 	}

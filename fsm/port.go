@@ -24,7 +24,7 @@ type PortError struct {
 	// Workload is "<namespace>/<name>".
 	Workload string
 	// Matches lists the identifiers of the matching ports, and Ports those of all
-	// ports.
+	// ports. Long lists end in "...".
 	Matches, Ports []string
 }
 
@@ -65,47 +65,13 @@ func (p containerPort) compare(o containerPort) int {
 		cmp.Compare(p.port.GetName(), o.port.GetName()))
 }
 
-// podPorts returns the declared ports of every pod, including duplicates. An empty
-// container selects all containers.
-func podPorts(workload *commandv1.WorkloadRow, container string) []containerPort {
-	var out []containerPort
-	pods := workload.GetPods()
-	if k := workload.GetKubernetes(); k != nil {
-		pods = []*commandv1.Pod{{Containers: k.GetContainers()}}
-	}
-	for _, pod := range pods {
-		for _, c := range pod.GetContainers() {
-			if container != "" && c.GetName() != container {
-				continue
-			}
-			for _, p := range c.GetPorts() {
-				out = append(out, containerPort{c.GetName(), p})
-			}
-		}
-	}
-	return out
+// isIn reports whether p belongs to a container. The empty name stands for all.
+func (p containerPort) isIn(container string) bool {
+	return container == "" || p.container == container
 }
 
-// portsOf is like podPorts but sorted and without duplicates.
-func portsOf(workload *commandv1.WorkloadRow, container string) []containerPort {
-	out := podPorts(workload, container)
-	slices.SortStableFunc(out, containerPort.compare)
-	return slices.CompactFunc(out, func(a, b containerPort) bool { return a.compare(b) == 0 })
-}
-
-// declaredPorts is like podPorts but keeps only the first port with each number and
-// protocol.
-func declaredPorts(workload *commandv1.WorkloadRow, container string) []containerPort {
-	var out []containerPort
-	seen := make(map[portID]bool)
-	for _, p := range podPorts(workload, container) {
-		id := portID{number: p.port.GetPort(), protocol: protocolOf(p.port)}
-		if !seen[id] {
-			seen[id] = true
-			out = append(out, p)
-		}
-	}
-	return out
+func numberOf(p *commandv1.ContainerPort) portID {
+	return portID{number: p.GetPort(), protocol: protocolOf(p)}
 }
 
 // resolvePort returns the container and port that identifier refers to. An
@@ -113,38 +79,43 @@ func declaredPorts(workload *commandv1.WorkloadRow, container string) []containe
 // match exactly one port; the empty identifier matches all of them. A number
 // need not be declared. The error is usually a
 // [*PortError].
-func resolvePort(
-	workload *commandv1.WorkloadRow, container, identifier string,
-) (string, *commandv1.ContainerPort, error) {
-	if workload == nil {
+func (x *PortIndex) resolvePort(container, identifier string) (string, *commandv1.ContainerPort, error) {
+	if x.workload == nil {
 		return "", nil, errors.New("unknown workload")
 	}
 	id, err := parsePortID(identifier)
 	if err != nil {
 		return "", nil, err
 	}
-	portErr := &PortError{
-		Identifier: identifier,
-		Workload:   workloadKey(workload.GetNamespace(), workload.GetName()),
-	}
 	var found []containerPort
-	for _, p := range portsOf(workload, container) {
-		portErr.Ports = append(portErr.Ports, p.identifier())
+	for _, p := range x.sorted(container) {
 		if id.matches(p.port) {
 			found = append(found, p)
-			portErr.Matches = append(portErr.Matches, p.identifier())
 		}
 	}
 	switch {
 	case len(found) == 1:
+		return found[0].container, found[0].port, nil
 	case id.number != 0 && len(found) == 0:
-		return container, &commandv1.ContainerPort{
-			Port: id.number, Protocol: cmp.Or(id.protocol, protocolTCP),
-		}, nil
-	default:
-		return "", nil, portErr
+		return container, &commandv1.ContainerPort{Port: id.number, Protocol: cmp.Or(id.protocol, protocolTCP)}, nil
 	}
-	return found[0].container, found[0].port, nil
+	return "", nil, &PortError{
+		Identifier: identifier, Workload: workloadKind.key(x.workload),
+		Matches: identifiers(found), Ports: identifiers(x.sorted(container)),
+	}
+}
+
+// maxIdentifiers bounds the ports of each kind that an error lists.
+const maxIdentifiers = 64
+
+func identifiers[P interface{ identifier() string }](ports []P) (out []string) {
+	for _, p := range ports {
+		if len(out) == maxIdentifiers {
+			return append(out, "...")
+		}
+		out = append(out, p.identifier())
+	}
+	return out
 }
 
 // portID is a parsed port identifier. All parts may be empty.
@@ -237,30 +208,28 @@ func checkPodPorts(spec *commandv1.InterceptSpec) *commandv1.Result {
 	return nil
 }
 
-// resolveSpec returns spec with missing port details filled in from workload, which
-// may be nil. It does not modify spec.
-func resolveSpec(
-	workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec,
-) (*commandv1.InterceptSpec, error) {
+// resolveSpec returns spec with missing port details filled in from the workload, if
+// there is one. It does not modify spec.
+func (x *PortIndex) resolveSpec(spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
 	portless := spec.GetNoDefaultPort() && spec.GetPortIdentifier() == "" && spec.GetContainerPort() == 0
-	if workload == nil || portless {
+	if x.workload == nil || portless {
 		return spec, nil
 	}
-	resolved, err := resolveMainPort(workload, spec)
+	resolved, err := x.resolveMainPort(spec)
 	if container := spec.GetContainerName(); err != nil && container != "" && spec.GetCarriers() {
 		// The user may want the environment of one container and the port of another.
 		spec = edit(spec)
 		spec.ContainerName = ""
-		if resolved, err = resolveMainPort(workload, spec); err == nil {
+		if resolved, err = x.resolveMainPort(spec); err == nil {
 			resolved.ContainerName = container
 		}
 	}
 	return resolved, err
 }
 
-func resolveMainPort(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
+func (x *PortIndex) resolveMainPort(spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
 	if number := spec.GetContainerPort(); number != 0 {
-		for _, p := range portsOf(workload, spec.GetContainerName()) {
+		for _, p := range x.sorted(spec.GetContainerName()) {
 			if p.port.GetPort() == number && (spec.GetProtocol() == "" ||
 				strings.EqualFold(spec.GetProtocol(), protocolOf(p.port))) {
 				return withPort(spec, p), nil
@@ -268,14 +237,14 @@ func resolveMainPort(workload *commandv1.WorkloadRow, spec *commandv1.InterceptS
 		}
 		return spec, nil // a container may listen on a port that it does not declare
 	}
-	resolved, err := resolveIdentifier(workload, spec, spec.GetPortIdentifier())
-	if err != nil && spec.GetPortIdentifier() == "" && spec.GetTryTargetPort() && mayHavePort(workload, spec.GetTargetPort()) {
+	resolved, err := x.resolveIdentifier(spec, spec.GetPortIdentifier())
+	if err != nil && spec.GetPortIdentifier() == "" && spec.GetTryTargetPort() && x.mayHavePort(spec.GetTargetPort()) {
 		// The workload has no default port, so try the one with the number of the local port.
-		return resolveIdentifier(workload, spec, strconv.Itoa(int(spec.GetTargetPort())))
+		return x.resolveIdentifier(spec, strconv.Itoa(int(spec.GetTargetPort())))
 	}
 	if err != nil && spec.GetPortIdentifier() == "" && spec.GetCatch() != nil {
-		if identifier := findHTTPPort(workload, spec.GetServiceName()); identifier != "" {
-			return resolveIdentifier(workload, spec, identifier)
+		if identifier := x.findHTTPPort(spec.GetServiceName()); identifier != "" {
+			return x.resolveIdentifier(spec, identifier)
 		}
 	}
 	return resolved, err
@@ -284,11 +253,11 @@ func resolveMainPort(workload *commandv1.WorkloadRow, spec *commandv1.InterceptS
 // findHTTPPort returns the identifier of the workload's only TCP port, or else of the only one
 // whose name says that it serves HTTP. It returns "" if there is neither. service, if set,
 // must expose the port.
-func findHTTPPort(workload *commandv1.WorkloadRow, service string) string {
+func (x *PortIndex) findHTTPPort(service string) string {
 	// Several Services may lead to one port, so these are by the number of the container's port.
 	tcp, http := map[int32]bool{}, map[int32]bool{}
 	var firstTCP, firstHTTP string
-	for _, p := range ListPorts(workload) {
+	for _, p := range x.list() {
 		otherService := service != "" && p.Service.GetName() != service
 		if otherService || protocolOf(p.Port) != protocolTCP {
 			continue
@@ -317,24 +286,24 @@ func isHTTPName(name string) bool {
 		!slices.Contains([]string{"metrics", "monitoring", "health", "admin", "debug"}, suffix)
 }
 
-// mayHavePort reports whether workload has a Service or container port with the number,
+// mayHavePort reports whether the workload has a Service or container port with the number,
 // or declares no ports.
-func mayHavePort(workload *commandv1.WorkloadRow, number int32) bool {
-	ports := ListPorts(workload)
+func (x *PortIndex) mayHavePort(number int32) bool {
+	ports := x.list()
 	return len(ports) == 0 || slices.ContainsFunc(ports, func(p ListedPort) bool {
 		return p.Port.GetPort() == number || p.ServicePort.GetPort() == number
 	})
 }
 
-func resolveIdentifier(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
+func (x *PortIndex) resolveIdentifier(spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
 	if identifier != "" && spec.GetProtocol() != "" && !strings.Contains(identifier, "/") {
 		identifier += "/" + spec.GetProtocol()
 	}
 	// "telepresence replace", which has no default port, names the ports of a container.
-	if workload.GetKubernetes() != nil && !spec.GetNoDefaultPort() {
-		return resolveWithServices(workload, spec, identifier)
+	if x.workload.GetKubernetes() != nil && !spec.GetNoDefaultPort() {
+		return x.resolveWithServices(spec, identifier)
 	}
-	container, port, err := resolvePort(workload, spec.GetContainerName(), identifier)
+	container, port, err := x.resolvePort(spec.GetContainerName(), identifier)
 	if err != nil {
 		return nil, err
 	}

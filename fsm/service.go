@@ -18,50 +18,31 @@ type exposedPort struct {
 	target  containerPort
 }
 
-func (p exposedPort) describe() string {
+func (p exposedPort) identifier() string {
 	return fmt.Sprintf("%s/%s (svc/%s)", cmp.Or(p.public.GetName(), strconv.Itoa(int(p.public.GetPort()))), p.public.GetProtocol(), p.service.GetName())
 }
 
-func (p exposedPort) leadsTo(port *commandv1.ContainerPort) bool {
-	return p.target.port.GetPort() == port.GetPort() && p.public.GetProtocol() == protocolOf(port)
+// destination returns the number and protocol of the container port.
+func (p exposedPort) destination() portID {
+	return portID{number: p.target.port.GetPort(), protocol: p.public.GetProtocol()}
 }
 
-// exposedPorts returns the ports of one Service of a workload, or of all if service is
-// empty. A target that names no container port is left zero.
-func exposedPorts(workload *commandv1.WorkloadRow, service string) []exposedPort {
-	var out []exposedPort
-	declared := podPorts(workload, "")
-	for _, s := range workload.GetKubernetes().GetServices() {
-		if service != "" && s.GetName() != service {
-			continue
-		}
-		for _, public := range s.GetPorts() {
-			id, err := parsePortID(public.GetTarget() + "/" + public.GetProtocol())
-			if err != nil {
-				continue // SCTP
-			}
-			p := exposedPort{service: s, public: public}
-			if i := slices.IndexFunc(declared, func(c containerPort) bool { return id.matches(c.port) }); i >= 0 {
-				p.target = declared[i]
-			} else if id.number != 0 {
-				p.target.port = &commandv1.ContainerPort{Port: id.number, Protocol: id.protocol}
-			}
-			out = append(out, p)
-		}
-	}
-	return out
+func (p exposedPort) leadsTo(port *commandv1.ContainerPort) bool {
+	return p.destination() == numberOf(port)
 }
 
 // undeclaredTargets returns the ports to which Services lead although no container declares
 // them. As in Telepresence, they belong to the first container.
-func undeclaredTargets(workload *commandv1.WorkloadRow, container string) (out []containerPort) {
-	containers := workload.GetKubernetes().GetContainers()
+func (x *PortIndex) undeclaredTargets(container string) (out []containerPort) {
+	containers := x.workload.GetKubernetes().GetContainers()
 	if len(containers) == 0 || containers[0].GetName() != container {
 		return nil
 	}
-	for _, p := range exposedPorts(workload, "") {
+	seen := make(map[portID]bool)
+	for _, p := range x.exposed("") {
 		undeclared := p.target.port != nil && p.target.container == ""
-		if undeclared && !slices.ContainsFunc(out, func(o containerPort) bool { return p.leadsTo(o.port) }) {
+		if undeclared && !seen[p.destination()] {
+			seen[p.destination()] = true
 			out = append(out, containerPort{container, p.target.port})
 		}
 	}
@@ -80,15 +61,18 @@ type ListedPort struct {
 
 // ListPorts returns the ports that a workload's Services expose, and then the other
 // declared ports.
-func ListPorts(workload *commandv1.WorkloadRow) (out []ListedPort) {
-	exposed := exposedPorts(workload, "")
-	for _, p := range exposed {
+func ListPorts(workload *commandv1.WorkloadRow) []ListedPort { return IndexPorts(workload).list() }
+
+func (x *PortIndex) list() (out []ListedPort) {
+	exposed := make(map[portID]bool)
+	for _, p := range x.exposed("") {
+		exposed[p.destination()] = true
 		if p.target.port != nil {
 			out = append(out, ListedPort{p.target.container, p.target.port, p.service, p.public})
 		}
 	}
-	for _, p := range declaredPorts(workload, "") {
-		if !slices.ContainsFunc(exposed, func(e exposedPort) bool { return e.leadsTo(p.port) }) {
+	for _, p := range x.numbered("") {
+		if !exposed[numberOf(p.port)] {
 			out = append(out, ListedPort{Container: p.container, Port: p.port})
 		}
 	}
@@ -96,8 +80,8 @@ func ListPorts(workload *commandv1.WorkloadRow) (out []ListedPort) {
 }
 
 // resolveWithServices is resolveSpec for a Kubernetes workload.
-func resolveWithServices(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
-	p, err := resolveExposedPort(workload, spec, identifier)
+func (x *PortIndex) resolveWithServices(spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
+	p, err := x.resolveExposedPort(spec, identifier)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +95,7 @@ func resolveWithServices(workload *commandv1.WorkloadRow, spec *commandv1.Interc
 			return nil, err
 		}
 		id := extra.source
-		if p, err = resolveExposedPort(workload, spec, cmp.Or(id.name, strconv.Itoa(int(id.number)))+"/"+id.protocol); err != nil {
+		if p, err = x.resolveExposedPort(spec, cmp.Or(id.name, strconv.Itoa(int(id.number)))+"/"+id.protocol); err != nil {
 			return nil, err
 		}
 		number := p.target.port.GetPort()
@@ -122,41 +106,34 @@ func resolveWithServices(workload *commandv1.WorkloadRow, spec *commandv1.Interc
 
 // resolveExposedPort matches identifier with the ports of Services first and of containers
 // second, as Telepresence does. If spec names a Service, that Service must expose the port.
-func resolveExposedPort(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (exposedPort, error) {
+func (x *PortIndex) resolveExposedPort(spec *commandv1.InterceptSpec, identifier string) (exposedPort, error) {
 	id, err := parsePortID(identifier)
 	if err != nil {
 		return exposedPort{}, err
 	}
-	portErr := &PortError{Identifier: identifier, Workload: workloadKind.key(workload)}
-	exposed := exposedPorts(workload, spec.GetServiceName())
-	if spec.GetServiceName() != "" && len(exposed) == 0 && !hasService(workload, spec.GetServiceName()) {
-		return exposedPort{}, fmt.Errorf("no Service %q selects workload %s", spec.GetServiceName(), portErr.Workload)
-	}
-	for _, p := range exposed {
-		portErr.Ports = append(portErr.Ports, p.describe())
+	workload, exposed := workloadKind.key(x.workload), x.exposed(spec.GetServiceName())
+	if spec.GetServiceName() != "" && len(exposed) == 0 && !hasService(x.workload, spec.GetServiceName()) {
+		return exposedPort{}, fmt.Errorf("no Service %q selects workload %s", spec.GetServiceName(), workload)
 	}
 	switch found := matchServicePorts(exposed, id); {
 	case len(found) > 1:
-		for _, p := range found {
-			portErr.Matches = append(portErr.Matches, p.describe())
-		}
-		return exposedPort{}, portErr
+		return exposedPort{}, &PortError{Identifier: identifier, Workload: workload, Matches: identifiers(found), Ports: identifiers(exposed)}
 	case len(found) == 1 && found[0].target.port == nil:
 		return exposedPort{}, fmt.Errorf("port %s targets %q, which no container of workload %s declares",
-			found[0].describe(), found[0].public.GetTarget(), portErr.Workload)
+			found[0].identifier(), found[0].public.GetTarget(), workload)
 	case len(found) == 1:
 		return found[0], nil
 	}
-	container, port, err := resolvePort(workload, spec.GetContainerName(), identifier)
+	container, port, err := x.resolvePort(spec.GetContainerName(), identifier)
 	if i := slices.IndexFunc(exposed, func(p exposedPort) bool { return p.leadsTo(port) }); err == nil && i >= 0 {
 		return exposed[i], nil
 	}
 	if spec.GetServiceName() != "" && len(exposed) > 0 {
-		return exposedPort{}, portErr
+		return exposedPort{}, &PortError{Identifier: identifier, Workload: workload, Ports: identifiers(exposed)}
 	}
 	if e, ok := errors.AsType[*PortError](err); ok {
 		// The error lists the ports of Services too, since either kind would do.
-		e.Ports = slices.Concat(portErr.Ports, e.Ports)
+		e.Ports = slices.Concat(identifiers(exposed), e.Ports)
 	}
 	return exposedPort{target: containerPort{container, port}}, err
 }
@@ -169,13 +146,15 @@ func hasService(workload *commandv1.WorkloadRow, name string) bool {
 // target count only if there is no other.
 func matchServicePorts(exposed []exposedPort, id portID) []exposedPort {
 	var found, dangling []exposedPort
+	seen := make(map[portID]bool)
 	for _, p := range exposed {
 		switch {
 		case !id.matches(&commandv1.ContainerPort{Name: p.public.GetName(), Port: p.public.GetPort(), Protocol: p.public.GetProtocol()}):
 			continue
 		case p.target.port == nil:
 			dangling = []exposedPort{p}
-		case !slices.ContainsFunc(found, func(o exposedPort) bool { return o.leadsTo(p.target.port) }):
+		case !seen[p.destination()]:
+			seen[p.destination()] = true
 			found = append(found, p)
 		}
 	}
@@ -187,34 +166,34 @@ func matchServicePorts(exposed []exposedPort, id portID) []exposedPort {
 
 // portNameOf returns the name by which a resolved spec or its Service refers to a port
 // of a Kubernetes workload, or "". Each pod may give that name another number.
-func portNameOf(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) string {
-	if workload.GetKubernetes() == nil {
+func (x *PortIndex) portNameOf(spec *commandv1.InterceptSpec) string {
+	if x.workload.GetKubernetes() == nil {
 		return ""
 	}
 	port := &commandv1.ContainerPort{Port: spec.GetContainerPort(), Protocol: spec.GetProtocol()}
-	for _, p := range exposedPorts(workload, spec.GetServiceName()) {
+	for _, p := range x.exposed(spec.GetServiceName()) {
 		if p.leadsTo(port) && (spec.GetServicePort() == 0 || spec.GetServicePort() == p.public.GetPort()) {
-			id, _ := parsePortID(p.public.GetTarget()) // exposedPorts has checked it
+			id, _ := parsePortID(p.public.GetTarget()) // build has checked it
 			return id.name
 		}
 	}
 	name, _, _ := strings.Cut(spec.GetPortIdentifier(), "/")
-	if slices.ContainsFunc(podPorts(workload, ""), func(p containerPort) bool { return p.port.GetName() == name }) {
+	if slices.ContainsFunc(x.sorted(""), func(p containerPort) bool { return p.port.GetName() == name }) {
 		return name
 	}
 	return ""
 }
 
 // ForwardedPort returns the container port, a name or a number, for a port-forward to a
-// TCP port of a workload. As in kubectl, a number is a Service's port only if service is set.
-func ForwardedPort(workload *commandv1.WorkloadRow, service, port string) (string, error) {
-	if workload.GetKubernetes() == nil {
+// TCP port of the workload. As in kubectl, a number is a Service's port only if service is set.
+func (x *PortIndex) ForwardedPort(service, port string) (string, error) {
+	if x.workload.GetKubernetes() == nil {
 		return port, nil
 	}
 	identifier := port + "/" + protocolTCP
-	if _, _, err := resolvePort(workload, "", identifier); err == nil && service == "" {
+	if _, _, err := x.resolvePort("", identifier); err == nil && service == "" {
 		return port, nil
 	}
-	p, err := resolveExposedPort(workload, &commandv1.InterceptSpec{ServiceName: service}, identifier)
+	p, err := x.resolveExposedPort(&commandv1.InterceptSpec{ServiceName: service}, identifier)
 	return cmp.Or(p.public.GetTarget(), port), err
 }

@@ -14,6 +14,10 @@ import (
 // runs a pod of it.
 const MaxWorkloadBytes = 4 << 20
 
+// maxReportedPorts bounds the distinct ports of a workload that nodes report. It allows each
+// pod of a large workload a port of its own.
+const maxReportedPorts = 8192
+
 func workloadNotFound(namespace, name string) *commandv1.Result {
 	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
 		"workload %s/%s not found", namespace, name),
@@ -44,6 +48,9 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 		rows[i] = withReport(old, node, reports[key])
 		if res := checkWorkloadSize(rows[i]); res != nil {
 			return res
+		}
+		if n := len(distinctPorts(rows[i])); n > maxReportedPorts {
+			return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge, "workload %s would have %d ports, more than %d", key, n, maxReportedPorts)
 		}
 	}
 	for _, row := range rows {
@@ -198,8 +205,7 @@ func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 		}
 	}
 	for _, row := range rows {
-		// Reread the row in case the request lists it twice.
-		if row, _ = t.work.Workload(row.GetNamespace(), row.GetName()); !row.GetAgentWanted() {
+		if !row.GetAgentWanted() {
 			continue
 		}
 		row = edit(row)
@@ -211,7 +217,7 @@ func (t *tx) uninstallAgents(op *commandv1.UninstallAgents) *commandv1.Result {
 
 // workloadsToUninstall returns the workloads that op selects.
 func (t *tx) workloadsToUninstall(op *commandv1.UninstallAgents) (rows []*commandv1.WorkloadRow, res *commandv1.Result) {
-	for _, name := range op.GetNames() {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(op.GetNames()))) {
 		row, ok := t.work.Workload(op.GetNamespace(), name)
 		switch {
 		case !ok && t.hasAgents(op.GetNamespace(), name), slices.ContainsFunc(row.GetPods(), (*commandv1.Pod).GetSidecar):

@@ -65,7 +65,7 @@ func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destinati
 		}
 		d.pods = []*carrierv1.GrantedPod{{
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ips: listAddresses(pod),
-			DefaultContainer: fsm.DefaultContainer(row, d.target.Service, nil),
+			DefaultContainer: fsm.IndexPorts(row).DefaultContainer(d.target.Service, nil),
 		}}
 		d.lender, d.declared, d.err = name, s.listDeclared(row, nil), nil
 		fillFields(d.declared, pod)

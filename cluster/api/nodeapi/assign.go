@@ -60,18 +60,27 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 		if len(pods) == 0 {
 			continue
 		}
+		ports, defaults := fsm.IndexPorts(w), make(map[string]string) // containers, by Service
 		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 			// The row of a revoked intercept remains only to inform its owner.
-			if !row.GetRevoked() || fault.Planted(fault.NoRevocationAtNode) {
-				out = append(out, toIntercept(root, w, row, pods))
+			if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
+				continue
 			}
+			in := toIntercept(root, row, pods)
+			if service := row.GetSpec().GetServiceName(); in.GetContainer() == "" {
+				if _, known := defaults[service]; !known {
+					defaults[service] = ports.DefaultContainer(service, pods[0])
+				}
+				in.DefaultContainer = defaults[service]
+			}
+			out = append(out, in)
 		}
 	}
 	slices.SortFunc(out, func(a, b *nodev1.Intercept) int { return strings.Compare(a.GetId(), b.GetId()) })
 	return out
 }
 
-func toIntercept(root *fsm.Root, w *commandv1.WorkloadRow, row *commandv1.InterceptRow, pods []*commandv1.Pod) *nodev1.Intercept {
+func toIntercept(root *fsm.Root, row *commandv1.InterceptRow, pods []*commandv1.Pod) *nodev1.Intercept {
 	spec := row.GetSpec()
 	parent, _ := root.Intercept(cmp.Or(row.GetParent(), row.GetId())) // it has the lease
 	out := &nodev1.Intercept{
@@ -81,9 +90,6 @@ func toIntercept(root *fsm.Root, w *commandv1.WorkloadRow, row *commandv1.Interc
 		HeaderFilters: spec.GetHeaderFilters(), PathFilters: spec.GetPathFilters(), Wiretap: spec.GetWiretap(), Replace: spec.GetReplace(),
 		Existing: spec.GetExisting(), ProbeUserAgent: spec.GetProbeUserAgent(), LeaseUntil: parent.GetLeaseUntil(), Catch: spec.GetCatch(),
 		TargetHost: spec.GetTargetHost(), TargetPort: spec.GetTargetPort(), Metadata: parent.GetSpec().GetTelepresence().GetMetadata(),
-	}
-	if spec.GetContainerName() == "" {
-		out.DefaultContainer = fsm.DefaultContainer(w, spec.GetServiceName(), pods[0])
 	}
 	if !spec.GetCarriers() {
 		t := spec.GetTelepresence()

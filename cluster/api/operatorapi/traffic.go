@@ -2,7 +2,6 @@ package operatorapi
 
 import (
 	"context"
-	"slices"
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -27,18 +26,8 @@ func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req
 				}
 			}
 		}
-		i.Traffic = traffic.Sum(s.listNodesOf(i.GetNamespace(), i.GetWorkload()), ids)
+		// No other node than those of the workload can affect its rates.
+		i.Traffic = traffic.Sum(listInterceptNodes(root, row), ids)
 		return i
 	}, err
-}
-
-// listNodesOf returns the nodes that run a workload. No other node can affect its rates.
-func (s *Service) listNodesOf(namespace, workload string) (nodes []string) {
-	w, _ := s.cfg.Catalog.Get(namespace, workload)
-	for _, pod := range w.GetPods() {
-		if pod.GetNode() != "" {
-			nodes = append(nodes, pod.GetNode())
-		}
-	}
-	return slices.Compact(nodes) // the pods are sorted by node
 }

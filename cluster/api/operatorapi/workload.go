@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/auth/roles"
@@ -194,10 +193,15 @@ func describeWorkload(w *commandv1.WorkloadRow) *operatorv1.Workload {
 		x.Nodes = append(x.Nodes, p.GetNode())
 	}
 	x.Nodes = slices.Compact(x.Nodes) // the pods are sorted by node
+	type portKey struct {
+		container, name, protocol string
+		number                    int32
+	}
+	seen := make(map[portKey]bool)
 	for _, p := range fsm.ListPorts(w) {
-		port := &operatorv1.Port{Name: p.Port.GetName(), Port: p.Port.GetPort(), Protocol: p.Port.GetProtocol(), Container: p.Container}
-		if !slices.ContainsFunc(x.Ports, func(have *operatorv1.Port) bool { return proto.Equal(have, port) }) {
-			x.Ports = append(x.Ports, port)
+		if k := (portKey{p.Container, p.Port.GetName(), p.Port.GetProtocol(), p.Port.GetPort()}); !seen[k] {
+			seen[k] = true
+			x.Ports = append(x.Ports, &operatorv1.Port{Name: k.name, Port: k.number, Protocol: k.protocol, Container: k.container})
 		}
 	}
 	for _, s := range w.GetKubernetes().GetServices() {

@@ -24,6 +24,8 @@ import (
 const (
 	// maxBackends bounds the further workloads of one intercept.
 	maxBackends = 16
+	// maxCheckedServices bounds the Services of one intercept whose other workloads are looked up.
+	maxCheckedServices = 4
 	// coverTimeout keeps a slow API server from delaying the session's tickets.
 	coverTimeout = 3 * time.Second
 	// coverRetry is the time after which a workload that was refused is tried again.
@@ -127,15 +129,16 @@ func specFor(backend, from *commandv1.WorkloadRow, ports []*commandv1.InterceptR
 	}
 	if spec.GetNoDefaultPort() {
 		if spec.GetContainerName() == "" {
-			spec.ContainerName = fsm.DefaultContainer(backend, spec.GetServiceName(), nil)
+			spec.ContainerName = fsm.IndexPorts(backend).DefaultContainer(spec.GetServiceName(), nil)
 		}
 		return spec
 	}
 	spec.PortIdentifier, spec.ContainerPort, spec.PodPorts = strconv.Itoa(int(spec.GetServicePort())), 0, nil
+	listed := fsm.ListPorts(from)
 	for _, port := range ports[1:] {
 		extra := port.GetSpec()
 		number := extra.GetContainerPort()
-		for _, p := range fsm.ListPorts(from) {
+		for _, p := range listed {
 			if p.Service.GetName() == spec.GetServiceName() && p.Port.GetPort() == extra.GetContainerPort() {
 				number = p.ServicePort.GetPort()
 			}
@@ -196,15 +199,15 @@ func redirects(state sessionv1.Intercept_State) bool {
 	return state == sessionv1.Intercept_STATE_ACTIVE || state == sessionv1.Intercept_STATE_PARTIAL
 }
 
-// listServices returns the names of the Services that lead to the intercepted ports of w. A
+// listServices returns the names of the Services that lead to the intercepted ports. A
 // StatefulSet usually has two.
-func listServices(w *commandv1.WorkloadRow, ports []*commandv1.InterceptRow) (names []string) {
+func listServices(listed []fsm.ListedPort, ports []*commandv1.InterceptRow) (names []string) {
 	for _, row := range ports {
 		spec := row.GetSpec()
 		if spec.GetServiceUid() != "" {
 			names = append(names, spec.GetServiceName())
 		}
-		for _, p := range fsm.ListPorts(w) {
+		for _, p := range listed {
 			if p.Service != nil && p.Port.GetPort() == spec.GetContainerPort() {
 				names = append(names, p.Service.GetName())
 			}

@@ -58,25 +58,27 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 	out := &sessionv1.Intercept{
 		Id: row.GetId(), Name: spec.GetName(), Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), CreateRevision: row.GetCreateRevision(),
 		// Only the pod knows which container listens on an undeclared port.
-		Container: cmp.Or(spec.GetContainerName(), env.variables[containerVariable], fsm.DefaultContainer(w, spec.GetServiceName(), nil)),
+		Container: cmp.Or(spec.GetContainerName(), env.variables[containerVariable], fsm.IndexPorts(w).DefaultContainer(spec.GetServiceName(), nil)),
 	}
 	ports, others := splitFamily(root, row)
+	listed := fsm.ListPorts(w)
 	for _, port := range ports {
 		p := port.GetSpec()
 		if p.GetNoDefaultPort() {
-			out.Warnings = appendProblem(out.Warnings, checkUnanswered(w, p))
+			out.Warnings = appendProblem(out.Warnings, checkUnanswered(listed, p))
 			continue
 		}
 		out.Ports = append(out.Ports, &sessionv1.Port{
 			Id: port.GetId(), Name: p.GetServicePortName(), Number: uint32(p.GetContainerPort()),
 			Protocol: protocolOf(p), Local: uint32(p.GetTargetPort()), Address: findAddress(w, p), OtherIds: listCounterparts(others, p),
 		})
-		out.Warnings = appendProblem(out.Warnings, checkPort(w, p))
+		out.Warnings = appendProblem(out.Warnings, checkPort(listed, p))
 	}
 	out.Warnings = appendProblem(out.Warnings, checkService(w, spec))
 	out.Warnings = appendProblem(out.Warnings, checkCrashing(w, spec))
 	out.Warnings = appendProblem(out.Warnings, checkRoutedPorts(w))
-	for _, service := range listServices(w, ports) {
+	services := listServices(listed, ports)
+	for _, service := range services[:min(len(services), maxCheckedServices)] {
 		out.Warnings = appendProblem(out.Warnings, s.checkBackends(w, spec, service))
 	}
 	out.Pods = s.describePods(root, w, ports)
@@ -272,8 +274,7 @@ func drainError(w *commandv1.WorkloadRow, pod *commandv1.Pod) *errs.Error {
 }
 
 // checkPort reports a port number that may be a typo.
-func checkPort(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
-	ports := fsm.ListPorts(w)
+func checkPort(ports []fsm.ListedPort, spec *commandv1.InterceptSpec) *errs.Error {
 	exposed := spec.GetServiceUid() != "" && spec.GetServicePort() != 0
 	if len(ports) == 0 || spec.GetContainerPort() == 0 || spec.GetServicePortName() != "" || exposed {
 		return nil
@@ -284,7 +285,7 @@ func checkPort(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Er
 		}
 	}
 	return errs.Errorf(codes.InvalidArgument, "workload %s does not declare port %d/%s; it is intercepted anyway",
-		w.GetName(), spec.GetContainerPort(), spec.GetProtocol()).WithHint("if no traffic arrives, check the ports in `trivet workload list`")
+		spec.GetWorkload(), spec.GetContainerPort(), spec.GetProtocol()).WithHint("if no traffic arrives, check the ports in `trivet workload list`")
 }
 
 // checkService reports a Service that selects only some of the intercepted pods.
@@ -300,7 +301,7 @@ func checkService(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs
 // checkCrashing reports a Service that sends nothing to w, because the container is down in
 // every pod. trivet cannot make such a pod ready.
 func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
-	container := cmp.Or(spec.GetContainerName(), fsm.DefaultContainer(w, spec.GetServiceName(), nil))
+	container := cmp.Or(spec.GetContainerName(), fsm.IndexPorts(w).DefaultContainer(spec.GetServiceName(), nil))
 	isUp := func(p *commandv1.Pod) bool {
 		return p.GetPhase() != commandv1.PodPhase_POD_PHASE_UNREADY ||
 			slices.ContainsFunc(p.GetContainers(), func(c *commandv1.Container) bool { return c.GetName() == container && c.GetId() != "" })
@@ -325,8 +326,8 @@ func checkRoutedPorts(w *commandv1.WorkloadRow) *errs.Error {
 }
 
 // checkUnanswered reports a container that is replaced without a port although a Service leads to it.
-func checkUnanswered(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
-	for _, p := range fsm.ListPorts(w) {
+func checkUnanswered(ports []fsm.ListedPort, spec *commandv1.InterceptSpec) *errs.Error {
+	for _, p := range ports {
 		if spec.GetReplace() && p.Service != nil && p.Container == spec.GetContainerName() {
 			return errs.Errorf(codes.FailedPrecondition, "container %s is paused, so nothing answers the callers of svc/%s", p.Container, p.Service.GetName()).
 				WithHint("to answer them yourself, add --port %d", p.Port.GetPort())

@@ -188,10 +188,10 @@ func (s *Service) sidecar(row *commandv1.WorkloadRow) sidecar {
 	if len(containers) == 0 && len(row.GetPods()) > 0 {
 		containers = row.GetPods()[0].GetContainers() // all pods have the same
 	}
-	agentPorts := make(map[string]int)
+	ports, agentPorts := fsm.ListPorts(row), make(map[string]int)
 	for i, c := range containers {
 		sc := sidecarContainer{Name: c.GetName(), EnvPrefix: envPrefix(i), MountPoint: agentMountPoint + "/" + c.GetName()}
-		for _, p := range fsm.ListPorts(row) {
+		for _, p := range ports {
 			if cmp.Or(p.Container, containers[0].GetName()) != c.GetName() {
 				continue
 			}

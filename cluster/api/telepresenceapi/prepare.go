@@ -115,8 +115,10 @@ func containerNames(workload *commandv1.WorkloadRow) (names []string) {
 	for _, pod := range workload.GetPods() {
 		containers = append(containers, pod.GetContainers()...)
 	}
+	seen := map[string]bool{catalog.SidecarContainer: true}
 	for _, c := range containers {
-		if c.GetName() != catalog.SidecarContainer && !slices.Contains(names, c.GetName()) {
+		if !seen[c.GetName()] {
+			seen[c.GetName()] = true
 			names = append(names, c.GetName())
 		}
 	}

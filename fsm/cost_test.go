@@ -1,0 +1,104 @@
+package fsm
+
+import (
+	"fmt"
+	"runtime"
+	"testing"
+
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// These tests count the allocations of the whole process, so they are not parallel.
+
+func countAllocations(f func()) int {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	f()
+	runtime.ReadMemStats(&after)
+	return int(after.Mallocs - before.Mallocs)
+}
+
+func manyPorts(first, n int) (ports []*commandv1.ContainerPort) {
+	for i := first; i < first+n; i++ {
+		ports = append(ports, &commandv1.ContainerPort{Name: fmt.Sprint("p", i), Port: int32(i), Protocol: "TCP"})
+	}
+	return ports
+}
+
+func TestPortsAreIndexedOncePerCommand(t *testing.T) {
+	const ports, rivals = 2048, 20
+	fx := newFixture(t, Options{})
+	fx.mustApply(cmdArriveClient("alice"))
+	service := &commandv1.Service{Name: "web", Uid: "1"}
+	for _, p := range manyPorts(1, ports) {
+		service.Ports = append(service.Ports, &commandv1.ServicePort{Port: p.GetPort(), Protocol: "TCP", Target: p.GetName()})
+	}
+	fx.mustApply(&commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: &commandv1.HoldWorkload{
+		SessionId: "alice", Workload: &commandv1.WorkloadRow{Namespace: "default", Name: "web", Kubernetes: &commandv1.KubernetesWorkload{
+			Containers: []*commandv1.Container{{Name: "app", Ports: manyPorts(1, ports)}}, Services: []*commandv1.Service{service},
+		}},
+	}}})
+	// create intercepts 65 ports. With a container port, the others keep their names in the row.
+	create := func(i int, byService bool) int {
+		first := 1 + i*(maxFilters+1)
+		spec := interceptSpec("alice", fmt.Sprint("i", i), "web", int32(first))
+		if byService {
+			spec.ContainerPort, spec.PortIdentifier = 0, fmt.Sprint(first)
+		}
+		for _, p := range manyPorts(first+1, maxFilters) {
+			spec.PodPorts = append(spec.PodPorts, p.GetName())
+		}
+		return countAllocations(func() {
+			if res := fx.applyEntry(fx.stamp(cmdCreate("alice", spec)))[0]; res.GetCode() != commandv1.Code_CODE_OK {
+				t.Fatal(res)
+			}
+		})
+	}
+	const limit = 16 * ports
+	if n := create(0, true); n > limit {
+		t.Errorf("an intercept of many Service ports made %d allocations, want at most %d", n, limit)
+	}
+	for i := 1; i < rivals; i++ {
+		create(i, false)
+	}
+	if n := create(rivals, false); n > limit {
+		t.Errorf("an intercept beside many with named ports made %d allocations, want at most %d", n, limit)
+	}
+}
+
+func TestRecheckIsLinearInIntercepts(t *testing.T) {
+	const intercepts = 1000
+	fx := newFixture(t, Options{})
+	fx.mustApply(cmdArriveClient("alice"))
+	agent := fx.mustApply(cmdArriveAgent(agentInfo("web", "1"))).GetSession().GetId()
+	for i := range intercepts {
+		spec := interceptSpec("alice", fmt.Sprint("i", i), "web", int32(i+1))
+		spec.Mechanism = "unknown" // so it claims its port only while there is no agent
+		fx.applyEntry(fx.stamp(cmdCreate("alice", spec)))
+	}
+	n := countAllocations(func() { fx.applyEntry(fx.stamp(cmdDepart(agent))) })
+	first, _ := fx.m.Root().Intercept(InterceptID("alice", "i0"))
+	if limit := 50 * intercepts; n > limit || first.GetDisposition() != commandv1.Disposition_DISPOSITION_NO_AGENT {
+		t.Errorf("the agent's departure made %d allocations and left %s, want at most %d and NO_AGENT", n, first.GetDisposition(), limit)
+	}
+}
+
+func TestReportedPortsAreBounded(t *testing.T) {
+	fx := newFixture(t, Options{})
+	report := func(node, first int) *commandv1.Result {
+		pod := &commandv1.Pod{Name: "web", Containers: []*commandv1.Container{{Name: "app", Ports: manyPorts(first, maxEntries)}}}
+		return fx.applyOne(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{
+			Node: fmt.Sprint("n", node), Workloads: []*commandv1.WorkloadReport{{Namespace: "default", Name: "web", Pods: []*commandv1.Pod{pod}}},
+		}}})
+	}
+	const nodes = 8
+	for node := range nodes {
+		report(node, 1+node*maxEntries)
+	}
+	if res := report(nodes, 1); res.GetCode() != commandv1.Code_CODE_OK {
+		t.Errorf("a report of known ports: %v", res)
+	}
+	if res := report(nodes, 1+nodes*maxEntries); res.GetReason() != ReasonTooLarge {
+		t.Errorf("a report of further ports: %v, want %s", res, ReasonTooLarge)
+	}
+}
