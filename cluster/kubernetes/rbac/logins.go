@@ -27,6 +27,9 @@ const (
 	// Rate (per second) and burst of its passes over all bindings.
 	bindRate, bindBurst = 2, 10
 	bindRetry           = 5 * time.Second
+	// Writing bytesPerPass of subjects counts as a further pass. That keeps the writes to etcd at
+	// about 130 KiB/s, however often a tenant changes its bindings.
+	bytesPerPass = 32 << 10
 )
 
 // anonymous lists the subjects that stand for callers without credentials.
@@ -53,6 +56,7 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 	var (
 		bound       uint64 // the generation that the bindings reflect
 		lastOmitted int
+		last        []rbacv1.Subject
 	)
 	for retry.Sleep(ctx, loginPoll) == nil {
 		generation := r.bindings.generation.Load()
@@ -68,7 +72,10 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 			cfg.Logger.Warn("too many subjects have grants; some cannot log in", "omitted", omitted,
 				"hint", "bind groups instead of users, or list their groups in the chart's value login.groups")
 		}
-		lastOmitted = omitted
+		if !slices.Equal(subjects, last) {
+			chargeWrite(passes, subjects)
+		}
+		last, lastOmitted = subjects, omitted
 		switch err := r.setLoginSubjects(ctx, cfg.Namespace, subjects); {
 		case err == nil:
 			bound = generation
@@ -76,6 +83,17 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 			cfg.Logger.Warn("failed to update who may log in; retrying", "err", err, "hint", errs.From(err).Hint)
 			r.bindings.awaitChange(ctx, generation)
 		}
+	}
+}
+
+// chargeWrite delays the next passes in proportion to the size of subjects.
+func chargeWrite(passes *rate.Limiter, subjects []rbacv1.Subject) {
+	size := 0
+	for _, s := range subjects {
+		size += len(s.Name) + subjectOverhead
+	}
+	for range size / bytesPerPass {
+		passes.Reserve()
 	}
 }
 

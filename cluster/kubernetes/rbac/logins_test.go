@@ -4,8 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/time/rate"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -71,4 +74,20 @@ func TestOnlyGranteesMayLogIn(t *testing.T) {
 			t.Errorf("another namespace displaced %s", subject.Name)
 		}
 	}
+}
+
+func TestLargeBindingsAreWrittenRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		passes, subjects, writes := rate.NewLimiter(bindRate, bindBurst), make([]rbacv1.Subject, maxSubjectBytes/subjectOverhead), 0
+		for range time.Minute / loginPoll {
+			if passes.Allow() {
+				chargeWrite(passes, subjects)
+				writes++
+			}
+			time.Sleep(loginPoll)
+		}
+		if writes < 6 || writes > 8 {
+			t.Errorf("%d writes of the largest binding in a minute, want about 7", writes)
+		}
+	})
 }
