@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"trivet/fsm"
@@ -24,8 +25,13 @@ type Catalog interface {
 	Resolve(ctx context.Context, namespace, ref string) (Target, error)
 	// List returns the keys of a namespace, or of all if it is empty, sorted as strings.
 	List(namespace string) []Key
-	// Get returns the workload with the given key.
+	// Select is like List for the namespaces that includes selects.
+	Select(includes func(namespace string) bool) []Key
+	// Get returns the workload with the given key. Handlers use [Lookup] or a [Listing].
 	Get(namespace, name string) (*commandv1.WorkloadRow, bool)
+	// Read is like Get, and also returns the bytes that it has processed besides the workload's
+	// own pods. If they exceed limit, the row is failed and has no parts. It is nil if there is none.
+	Read(key Key, limit int) (row *commandv1.WorkloadRow, cost int)
 	// PodsOn returns the pods of a node.
 	PodsOn(node string) []Placement
 	// Network returns the discovered network configuration.
@@ -51,7 +57,7 @@ type Authority interface {
 	// of node, by the host's process namespace or a privileged container.
 	IsPrivileged(node string, addr netip.Addr) bool
 	// Declared returns the containers of a pod that have not been created or, if pod is nil,
-	// those of the workload's template. The result may hold secrets, and belongs to the caller.
+	// those of the workload's template. The result may hold secrets.
 	Declared(workload *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer
 }
 
@@ -64,6 +70,16 @@ type Key struct{ Namespace, Name string }
 // String returns "NAMESPACE/NAME".
 func (k Key) String() string { return k.Namespace + "/" + k.Name }
 
+// SortKeys sorts keys as strings.
+func SortKeys(keys []Key) {
+	slices.SortFunc(keys, func(a, b Key) int {
+		if a.Namespace == b.Namespace {
+			return strings.Compare(a.Name, b.Name)
+		}
+		return strings.Compare(a.Namespace+"/", b.Namespace+"/")
+	})
+}
+
 // A Target is a resolved reference.
 type Target struct {
 	Workload *commandv1.WorkloadRow
@@ -75,6 +91,11 @@ type Target struct {
 	// Pod is set if the reference named one pod of Workload. A StatefulSet's pod may be
 	// missing for the moment.
 	Pod string
+}
+
+// Workloads returns Workload and Others.
+func (t Target) Workloads() []*commandv1.WorkloadRow {
+	return append([]*commandv1.WorkloadRow{t.Workload}, t.Others...)
 }
 
 // A Placement is a pod and its workload, whose Name is empty if it is unknown.

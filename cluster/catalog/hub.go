@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// maxPending bounds the keys of a subscription. Beyond it, the subscriber rereads everything.
+// maxPending bounds the keys of a subscription. Beyond it, the subscriber rereads whole namespaces.
 const maxPending = 4096
 
 // A Topic selects changes. At most one field is set. The zero value selects all workloads.
@@ -51,16 +51,19 @@ func (h *Hub) Watch(topic Topic) *Subscription {
 	return s
 }
 
-// Publish announces that a workload may have changed.
+// Publish announces that a workload may have changed or, if key has no name, any in its namespace.
 func (h *Hub) Publish(key Key) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	whole := Key{Namespace: key.Namespace}
 	for _, topic := range []Topic{{}, {Namespace: key.Namespace}} {
 		for s := range h.topics[topic] {
-			if len(s.keys) < maxPending {
+			switch {
+			case s.keys[whole]:
+			case len(s.keys) < maxPending:
 				s.keys[key] = true
-			} else if !s.all {
-				s.all = true
+			default:
+				s.keys[whole] = true
 				h.overflows.Add(1)
 			}
 			s.signal()
@@ -91,7 +94,7 @@ func (h *Hub) invalidateLocked(topic Topic) {
 	}
 }
 
-// Overflows returns how often a subscriber fell so far behind that it had to reread everything.
+// Overflows returns how often a subscriber fell so far behind that it had to reread a namespace.
 func (h *Hub) Overflows() uint64 { return h.overflows.Load() }
 
 func (s *Subscription) signal() {
@@ -109,7 +112,8 @@ func (s *Subscription) Changed() <-chan struct{} {
 	return s.wake
 }
 
-// Take returns the keys that changed since the last call. If all is set, others may have too.
+// Take returns the keys that changed since the last call. A key without a name stands for its
+// namespace. If all is set, others may have changed too.
 func (s *Subscription) Take() (keys []Key, all bool) {
 	if s == nil {
 		return nil, false

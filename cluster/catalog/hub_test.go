@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"slices"
 	"strconv"
 	"testing"
 )
@@ -11,7 +12,7 @@ func TestHubBoundsSlowSubscribers(t *testing.T) {
 	for i := range 2 * maxPending {
 		hub.Publish(Key{"a", strconv.Itoa(i)})
 	}
-	if keys, all := slow.Take(); len(keys) > maxPending || !all || hub.Overflows() != 1 {
+	if keys, all := slow.Take(); len(keys) > maxPending+1 || !slices.Contains(keys, Key{Namespace: "a"}) || all || hub.Overflows() != 1 {
 		t.Errorf("got %d keys, all = %v, %d overflows; want a bounded set and one overflow", len(keys), all, hub.Overflows())
 	}
 	if len(slow.Changed()) != 1 || len(other.Changed()) != 0 {

@@ -89,9 +89,14 @@ func (r *Reported) Find(namespace, text string) (Target, error) {
 }
 
 // List implements [Catalog].
-func (r *Reported) List(namespace string) (keys []Key) {
+func (r *Reported) List(namespace string) []Key {
+	return r.Select(func(ns string) bool { return namespace == "" || namespace == ns })
+}
+
+// Select implements [Catalog].
+func (r *Reported) Select(includes func(namespace string) bool) (keys []Key) {
 	for row := range r.state.Root().Workloads {
-		if namespace == "" || namespace == row.GetNamespace() {
+		if includes(row.GetNamespace()) {
 			keys = append(keys, Key{row.GetNamespace(), row.GetName()})
 		}
 	}
@@ -101,6 +106,12 @@ func (r *Reported) List(namespace string) (keys []Key) {
 // Get implements [Catalog].
 func (r *Reported) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
 	return r.state.Root().Workload(namespace, name)
+}
+
+// Read implements [Catalog]. A reported workload has nothing but its pods.
+func (r *Reported) Read(key Key, _ int) (row *commandv1.WorkloadRow, cost int) {
+	row, _ = r.Get(key.Namespace, key.Name)
+	return row, 0
 }
 
 // PodsOn implements [Catalog].

@@ -128,7 +128,7 @@ func (s *Service) Backends(ns, service string) []*commandv1.WorkloadRow {
 	if err != nil {
 		return nil
 	}
-	return append([]*commandv1.WorkloadRow{target.Workload}, target.Others...)
+	return target.Workloads()
 }
 
 // DeleteIntercept deletes an intercept of the caller's session sess. It succeeds if there is none.

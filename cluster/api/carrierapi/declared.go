@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -27,48 +28,71 @@ func (s *Service) listDeclared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*
 	return nil
 }
 
-// fillFields supplies the fields of the downward API that depend on the placement of pod.
-func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) {
+// fillFields returns containers with the fields of the downward API that depend on the placement of pod.
+func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) (out []*carrierv1.DeclaredContainer) {
 	values := map[string]string{"spec.nodeName": pod.GetNode(), "status.podIP": pod.GetIp(), "status.podIPs": strings.Join(pod.GetIps(), ",")}
 	for _, c := range containers {
+		c = proto.CloneOf(c)
+		out = append(out, c)
 		for _, v := range c.GetVariables() {
 			if value := values[v.GetField()]; value != "" {
 				v.Source = &carrierv1.DeclaredVariable_Value{Value: value}
 			}
 		}
 	}
+	return out
+}
+
+// listLenders returns a ready pod of up to maxLenders workloads of a namespace.
+func (s *Service) listLenders(ctx context.Context, namespace string) (lenders []catalog.Placement, err error) {
+	root := s.cfg.Core.Root()
+	usable := func(p *commandv1.Pod) bool {
+		_, served := root.Node(p.GetNode())
+		return served && p.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
+	}
+	listing := catalog.NewListing(ctx, s.cfg.Catalog, func(string) bool { return true })
+	err = listing.Update(func() {
+		for _, key := range s.cfg.Catalog.List(namespace) {
+			w, _ := listing.Get(key)
+			if i := slices.IndexFunc(w.GetPods(), usable); i >= 0 {
+				lenders = append(lenders, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
+			}
+			if len(lenders) == maxLenders {
+				return
+			}
+		}
+	})
+	return lenders, err
 }
 
 // borrowPod gives a workload without a running pod the network of another pod in its namespace,
 // from which sub may connect. It returns any other destination unchanged.
 func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destination) destination {
-	row, root := d.target.Workload, s.cfg.Core.Root()
+	row := d.target.Workload
 	if len(d.pods) > 0 || d.target.Pod != "" || row == nil {
 		return d
 	}
-	usable := func(p *commandv1.Pod) bool {
-		_, served := root.Node(p.GetNode())
-		return served && p.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
+	lenders, err := s.listLenders(ctx, row.GetNamespace())
+	if err != nil {
+		return destination{workload: d.workload, err: err}
 	}
-	checks := 0
-	for _, key := range s.cfg.Catalog.List(row.GetNamespace()) {
-		lender, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
-		i := slices.IndexFunc(lender.GetPods(), usable)
-		if i < 0 || checks == maxLenders {
-			continue
-		}
-		checks++
-		name, pod := fsm.ObjectName(lender), lender.GetPods()[i]
+	for _, lender := range lenders {
+		name, pod := lender.Name, lender.Pod
 		// An undecided check passes, because AdmitPodStream checks each use.
-		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: key.Namespace, Workload: name, Verb: grants.Connect})) {
+		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: lender.Namespace, Workload: name, Verb: grants.Connect})) {
 			continue
 		}
 		d.pods = []*carrierv1.GrantedPod{{
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ips: listAddresses(pod),
 			DefaultContainer: fsm.IndexPorts(row).DefaultContainer(d.target.Service, nil),
 		}}
-		d.lender, d.declared, d.err = name, s.listDeclared(row, nil), nil
-		fillFields(d.declared, pod)
+		err := limits.Work(ctx, func() error {
+			d.lender, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
+			return limits.Keep(ctx, d.size())
+		})
+		if err != nil {
+			return destination{workload: d.workload, err: err}
+		}
 		return d
 	}
 	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from",

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -47,19 +48,17 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 		return err
 	}
 	sub, verbs := grants.Caller(ctx), listVerbs(req)
-	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, s.findDestination(w, nil), verbs) })
 	renew := time.NewTicker(ticket.TTL / 6)
 	defer renew.Stop()
 	changes := s.cfg.Catalog.Watch(catalog.Topic{Namespace: w.GetNamespace()})
 	defer changes.Close()
 	subnets := s.cfg.Catalog.Watch(catalog.Topic{Network: true})
 	defer subnets.Close()
-	var allowed *carrierv1.Workload
 	var sent *carrierv1.WatchPodGrantsResponse
 	// Only a command that stands in for the workload can do with another pod's network.
 	mayBorrow := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
 	find := func() destination {
-		d := s.findDestination(w, req.GetPorts())
+		d := s.findDestination(ctx, w, req.GetPorts())
 		// A borrowed network lasts until the first replica has one.
 		if mayBorrow && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
 			return s.borrowPod(ctx, sub, d)
@@ -67,10 +66,16 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 		return d
 	}
 	d := find()
+	// The recheck must not wait for the caller's work, so it takes the workload from the watch.
+	var granted atomic.Pointer[carrierv1.Workload]
+	granted.Store(d.workload)
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.checkDestination(ctx, sub, granted.Load(), verbs) })
+	var allowed *carrierv1.Workload
 	for due := true; ; {
 		// A Service can move to another workload.
 		if !proto.Equal(d.workload, allowed) {
-			if err := s.checkDestination(ctx, sub, d, verbs); err != nil {
+			granted.Store(d.workload)
+			if err := s.checkDestination(ctx, sub, d.workload, verbs); err != nil {
 				return err
 			}
 			allowed = d.workload
@@ -166,12 +171,12 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 		return err
 	}
 	// The last known pods keep a port-forward going without the API server.
-	if s.findDestination(w, nil).err != nil {
+	if s.findDestination(ctx, w, nil).err != nil {
 		if err := s.cfg.Catalog.Ready(ctx); err != nil {
 			return err
 		}
 	}
-	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
+	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(ctx, w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
 		return err
 	}
 	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
@@ -243,8 +248,8 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 	if len(nodes) != 1 {
 		return nil, errs.Errorf(codes.InvalidArgument, "tickets requested for %d nodes; must be 1", len(nodes))
 	}
-	d := s.findDestination(w, nil)
-	if err := s.checkDestination(ctx, grants.Caller(ctx), d, podVerbs); err != nil {
+	d := s.findDestination(ctx, w, nil)
+	if err := s.checkDestination(ctx, grants.Caller(ctx), d.workload, podVerbs); err != nil {
 		return nil, err
 	}
 	d = s.borrowPod(ctx, grants.Caller(ctx), d)
@@ -254,13 +259,13 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 	return m.mintTunnelTickets(root, nodes, nil), nil
 }
 
-// checkDestination returns an error unless sub has one of verbs on d. The error names the
+// checkDestination returns an error unless sub has one of verbs on w. The error names the
 // workload behind a Service only if sub may list the namespace.
-func (s *Service) checkDestination(ctx context.Context, sub grants.Subject, d destination, verbs []string) error {
-	if err := s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: d.workload.GetNamespace(), Verb: grants.List}); err != nil {
+func (s *Service) checkDestination(ctx context.Context, sub grants.Subject, w *carrierv1.Workload, verbs []string) error {
+	if err := s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: w.GetNamespace(), Verb: grants.List}); err != nil {
 		return err
 	}
-	return checkAny(ctx, s.cfg.Access.Check, sub, d.workload, verbs)
+	return checkAny(ctx, s.cfg.Access.Check, sub, w, verbs)
 }
 
 // checkAny returns the first result of check that is not a denial, or else the first denial.

@@ -8,9 +8,12 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/http/httpcatch"
@@ -34,7 +37,7 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 	caller := roles.Caller(ctx)
 	ownOnly := req.GetOwn() || !canSeeAll(caller)
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
-	out.Intercepts, out.NextPageToken, err = paginate(root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
+	out.Intercepts, out.NextPageToken, err = paginate(ctx, root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
 		func(row *commandv1.InterceptRow) (*operatorv1.Intercept, bool) {
 			own := s.isOwn(ctx, row)
 			ns := req.GetNamespace()
@@ -61,10 +64,19 @@ func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref
 	if err != nil {
 		return nil, err
 	}
+	var out *operatorv1.ListInterceptsResponse
+	err = limits.Work(ctx, func() error {
+		out = describeRoutes(root, target, convert)
+		return limits.Keep(ctx, proto.Size(out))
+	})
+	return out, err
+}
+
+func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConverter) *operatorv1.ListInterceptsResponse {
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
-	for _, w := range append([]*commandv1.WorkloadRow{target.Workload}, target.Others...) {
+	for _, w := range target.Workloads() {
 		out.Workloads = append(out.Workloads, w.GetName())
-		for row := range root.InterceptsFor(namespace, w.GetName()) {
+		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 			i := convert(row)
 			if target.Pod != "" {
 				if !fsm.Selects(row.GetSpec(), target.Pod) {
@@ -82,7 +94,7 @@ func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref
 			})
 		}
 	}
-	return out, nil
+	return out
 }
 
 // listOtherWorkloads returns the further workloads that an intercept of a Service covers.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/backup/archive"
 	"trivet/cluster/catalog"
@@ -149,6 +150,14 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	if err != nil {
 		return nil, err
 	}
+	return out, limits.Work(ctx, func() error {
+		s.count(out, root, visible)
+		return nil
+	})
+}
+
+// count sets the numbers of objects in out.
+func (s *Service) count(out *operatorv1.StatusResponse, root *fsm.Root, visible grants.Scope) {
 	for row := range root.Sessions {
 		if a := row.GetAgent(); a != nil && visible(a.GetNamespace()) {
 			out.Agents++
@@ -164,12 +173,7 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	for range root.Nodes {
 		out.Nodes++
 	}
-	for _, key := range s.cfg.Catalog.List("") {
-		if visible(key.Namespace) {
-			out.Workloads++
-		}
-	}
-	return out, nil
+	out.Workloads = uint32(len(s.cfg.Catalog.Select(visible)))
 }
 
 func toTimestamp(unixNano int64) *timestamppb.Timestamp {

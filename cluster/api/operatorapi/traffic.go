@@ -3,6 +3,7 @@ package operatorapi
 import (
 	"context"
 
+	"trivet/cluster/catalog"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -17,6 +18,8 @@ func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req
 		return toIntercept, nil
 	}
 	traffic, err := s.cfg.Diagnosis.ReadTraffic(ctx)
+	// No other nodes than those of a workload can affect its rates.
+	nodes := make(map[catalog.Key][]string)
 	return func(row *commandv1.InterceptRow) *operatorv1.Intercept {
 		i, ids := toIntercept(row), []string{row.GetId()}
 		if req.GetWorkload() == "" { // additional ports are not listed separately
@@ -26,8 +29,11 @@ func (s *Service) newInterceptConverter(ctx context.Context, root *fsm.Root, req
 				}
 			}
 		}
-		// No other node than those of the workload can affect its rates.
-		i.Traffic = traffic.Sum(listInterceptNodes(root, row), ids)
+		key := catalog.Key{Namespace: i.GetNamespace(), Name: i.GetWorkload()}
+		if _, known := nodes[key]; !known {
+			nodes[key] = listInterceptNodes(root, row)
+		}
+		i.Traffic = traffic.Sum(nodes[key], ids)
 		return i
 	}, err
 }

@@ -18,7 +18,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// maxChanges limits the changes in one response.
+// maxChanges limits the changes in one response, as does maxPageBytes.
 const maxChanges = 500
 
 // skippedOneIn is the rate at which the planted bug fault.SkippedEvent drops
@@ -101,17 +101,19 @@ type watcher struct {
 // skips an incremental batch that touches no watched table.
 func (w *watcher) send(b fsm.Batch) error {
 	out := &operatorv1.WatchResponse{Full: b.Full, Difference: b.Resync && !b.Full}
+	size := 0
 	for _, e := range b.Events {
 		if !w.tables[e.Table] || (fault.Planted(fault.SkippedEvent) && rand.IntN(skippedOneIn) == 0) {
 			continue
 		}
-		if len(out.GetChanges()) == maxChanges {
+		if len(out.GetChanges()) == maxChanges || size > maxPageBytes {
 			if err := w.stream.Send(out); err != nil {
 				return err
 			}
-			out = &operatorv1.WatchResponse{Difference: out.GetDifference()}
+			out, size = &operatorv1.WatchResponse{Difference: out.GetDifference()}, 0
 		}
-		out.Changes = append(out.Changes, toChange(e))
+		change := toChange(e)
+		out.Changes, size = append(out.Changes, change), size+proto.Size(change)
 	}
 	if len(out.GetChanges()) == 0 && !b.Full {
 		return nil

@@ -35,7 +35,7 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 		return nil, err
 	}
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
-	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+	out.Nodes, out.NextPageToken, err = paginate(ctx, root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
 			n.Connected = len(s.cfg.View.Servers(nodeapi.AttachmentID(row.GetName()))) > 0
@@ -146,12 +146,14 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 		return nil, err
 	}
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
-	out.Workloads, out.NextPageToken, err = paginate(slices.Values(s.cfg.Catalog.List(req.GetNamespace())), req.GetPage(), catalog.Key.String,
+	keys := func(yield func(catalog.Key) bool) { slices.Values(s.cfg.Catalog.Select(visible))(yield) }
+	listing := catalog.NewListing(ctx, s.cfg.Catalog, visible)
+	out.Workloads, out.NextPageToken, err = paginate(ctx, keys, req.GetPage(), catalog.Key.String,
 		func(key catalog.Key) (*operatorv1.Workload, bool) {
-			if !visible(key.Namespace) {
+			if req.GetName() != "" && key.Name != req.GetName() && !strings.HasPrefix(key.Name, req.GetName()+":") {
 				return nil, false
 			}
-			w, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
+			w, ok := listing.Get(key)
 			if !ok || (req.GetName() != "" && req.GetName() != fsm.ObjectName(w)) {
 				return nil, false
 			}
@@ -161,7 +163,7 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 			}
 			return x, true
 		})
-	return out, err
+	return out, cmp.Or(err, listing.Err())
 }
 
 var podStates = map[commandv1.PodPhase]string{

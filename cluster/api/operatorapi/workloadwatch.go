@@ -1,9 +1,6 @@
 package operatorapi
 
 import (
-	"maps"
-	"slices"
-
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
@@ -25,24 +22,27 @@ func (s *Service) watchCatalog(stream grpc.ServerStreamingServer[operatorv1.Watc
 	defer changes.Close()
 	w := watcher{stream: stream, tables: map[fsm.Table]bool{fsm.TableWorkloads: true}}
 	sent := make(map[catalog.Key]*operatorv1.Workload)
+	listing := catalog.NewListing(ctx, s.cfg.Catalog, func(string) bool { return true })
 	for first := true; ; first = false {
-		keys, all := changes.Take()
-		if all || first {
-			// The keys already sent reveal the workloads that have been deleted.
-			keys = slices.AppendSeq(s.cfg.Catalog.List(""), maps.Keys(sent))
-		}
 		batch := fsm.Batch{Root: s.cfg.Core.Root(), Full: first}
-		for _, key := range keys {
-			e := fsm.Event{Revision: batch.Root.Revision(), Table: fsm.TableWorkloads, Key: key.String(), Op: fsm.Delete}
-			switch row, ok := s.cfg.Catalog.Get(key.Namespace, key.Name); {
-			case ok && !proto.Equal(sent[key], describeWorkload(row)):
-				sent[key], e.Op, e.New = describeWorkload(row), fsm.Put, row
-			case !ok && sent[key] != nil:
-				delete(sent, key)
-			default:
-				continue // nothing that the client sees has changed
+		err := listing.Update(func() {
+			changed, all := changes.Take()
+			for _, key := range listing.Stale(changed, all || first) {
+				e := fsm.Event{Revision: batch.Root.Revision(), Table: fsm.TableWorkloads, Key: key.String(), Op: fsm.Delete}
+				row, ok := listing.Get(key)
+				switch described := describeWorkload(row); {
+				case ok && !proto.Equal(sent[key], described):
+					sent[key], e.Op, e.New = described, fsm.Put, row
+				case !ok && sent[key] != nil:
+					delete(sent, key)
+				default:
+					continue // nothing that the client sees has changed
+				}
+				batch.Events = append(batch.Events, e)
 			}
-			batch.Events = append(batch.Events, e)
+		})
+		if err != nil {
+			return err
 		}
 		if err := w.send(batch); err != nil {
 			return err

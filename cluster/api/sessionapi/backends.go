@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/auth/limits"
+	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -53,7 +55,7 @@ func splitFamily(root *fsm.Root, row *commandv1.InterceptRow) (own []*commandv1.
 // coverServices extends the intercepts of whole Services to their current workloads, and
 // withdraws them from deleted ones. It reports whether it may have changed the state.
 func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool) {
-	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
+	writeCtx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()
 	previous := w.refusals
 	w.refusals = make(map[string]map[string]refusal)
@@ -63,12 +65,21 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 			continue
 		}
 		ports, others := splitFamily(root, row)
-		backends := w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
+		var backends []*commandv1.WorkloadRow
+		err := limits.Work(ctx, func() error {
+			backends = w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
+			return limits.Keep(ctx, catalog.SizeOf(backends...))
+		})
+		if err != nil {
+			// The intercept must not seem to cover workloads that are unknown.
+			w.refusals[row.GetId()] = map[string]refusal{"": refuse(spec, "(unknown)", err)}
+			continue
+		}
 		for name, children := range others {
 			recreated := slices.ContainsFunc(backends, func(b *commandv1.WorkloadRow) bool { return b.GetName() == name })
 			if root.WorkloadOf(children[0].GetSpec()).GetKubernetes().GetDeleted() && !recreated {
 				// The next call repeats a deletion that fails.
-				changed = w.s.cfg.Sessions.DeleteChild(ctx, w.session, children[0].GetId()) == nil || changed
+				changed = w.s.cfg.Sessions.DeleteChild(writeCtx, w.session, children[0].GetId()) == nil || changed
 			}
 		}
 		refusals, count := make(map[string]refusal), len(others)
@@ -83,7 +94,7 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 			case hasStockAgent(root, backend):
 				refusals[name] = refuse(spec, name, errStockAgent)
 			default:
-				err := w.s.cfg.Sessions.ExtendIntercept(ctx, w.session, row.GetId(), specFor(backend, root.WorkloadOf(spec), ports))
+				err := w.s.cfg.Sessions.ExtendIntercept(writeCtx, w.session, row.GetId(), specFor(backend, root.WorkloadOf(spec), ports))
 				if err != nil && errs.Code(err) != codes.AlreadyExists { // an earlier stream may have been faster
 					refusals[name] = refuse(spec, name, err)
 					continue

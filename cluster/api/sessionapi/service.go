@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/presence"
@@ -121,7 +122,13 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	if current, ok := root.Intercept(row.GetId()); ok {
 		row = current
 	}
-	return s.describe(root, row, s.readEnvironment(ctx, row), nil), nil
+	var described *sessionv1.Intercept
+	env := s.readEnvironment(ctx, row)
+	err = limits.Work(ctx, func() error {
+		described = s.describe(root, row, env, nil)
+		return nil
+	})
+	return described, err
 }
 
 // DeleteIntercept deletes one of a session's intercepts.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
@@ -212,7 +213,7 @@ func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, e
 	}
 	peers, complete := listPeers(root, all)
 	current := new(sessionv1.SessionState)
-	previous := w.environments
+	previous, size := w.environments, 0
 	w.environments = make(map[*commandv1.InterceptRow]environment, len(rows))
 	for _, row := range rows {
 		// Only a changed row is checked again, so that tickets never wait for Kubernetes.
@@ -221,7 +222,15 @@ func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, e
 			env = w.s.readEnvironment(ctx, row)
 		}
 		w.environments[row] = env
-		described := w.s.describe(root, row, env, w.listUncovered(row.GetId()))
+		var described *sessionv1.Intercept
+		err := limits.Work(ctx, func() error {
+			described = w.s.describe(root, row, env, w.listUncovered(row.GetId()))
+			size += proto.Size(described)
+			return limits.Keep(ctx, size)
+		})
+		if err != nil {
+			return 0, err
+		}
 		if !complete {
 			described.Warnings = appendProblem(described.Warnings, errs.New(codes.ResourceExhausted, "TOO_LARGE",
 				"a session reaches at most %d nodes; traffic on the others goes to the application", maxNodes))

@@ -10,6 +10,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -164,15 +165,18 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 	if err != nil {
 		return nil, err
 	}
-	row, ok := s.cfg.Catalog.Get(ns, target.Workload.GetName())
-	if !ok {
-		return nil, workloadNotFound(ns, req.GetName())
-	}
-	raw, err := yaml.Marshal(s.sidecar(row))
-	if err != nil {
-		return nil, fmt.Errorf("encode agent configuration: %w", err)
-	}
-	return &manager.AgentConfigResponse{Data: raw}, nil
+	out := new(manager.AgentConfigResponse)
+	err = limits.Work(ctx, func() (err error) {
+		row, ok := s.cfg.Catalog.Get(ns, target.Workload.GetName())
+		if !ok {
+			return workloadNotFound(ns, req.GetName())
+		}
+		if out.Data, err = yaml.Marshal(s.sidecar(row)); err != nil {
+			return fmt.Errorf("encode agent configuration: %w", err)
+		}
+		return nil
+	})
+	return out, err
 }
 
 func workloadNotFound(ns, name string) error {

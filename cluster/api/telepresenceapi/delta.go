@@ -2,6 +2,7 @@ package telepresenceapi
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
@@ -30,9 +32,12 @@ type watchSource[V proto.Message] struct {
 	item func(root *fsm.Root, key string) (V, bool)
 	// all lists every item.
 	all func(root *fsm.Root, yield func(key string, v V))
-	// changes is set if the items also depend on the catalog. Its keys map to item keys
-	// by workloadKey.
+	// changes is set if the items also depend on the catalog.
 	changes *catalog.Subscription
+	// listing is set if the items are the catalog's workloads, by workloadKey.
+	listing *catalog.Listing
+	// mayWait is set if item and all can wait for Kubernetes.
+	mayWait bool
 	// alarm, if set, is called before each wait. When the channel that it returns delivers,
 	// the watch sends even though no item has changed.
 	alarm func() <-chan time.Time
@@ -71,7 +76,8 @@ func (s sentItems[V]) replace(next map[string]V) delta[V] {
 // update refreshes keys from root and returns the difference.
 func (s sentItems[V]) update(root *fsm.Root, keys map[string]struct{}, item func(*fsm.Root, string) (V, bool)) delta[V] {
 	d := delta[V]{upserts: make(map[string]V)}
-	for key := range keys {
+	// The order decides which workloads fit in a listing.
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		old, known := s[key]
 		switch v, ok := item(root, key); {
 		case ok && (!known || !proto.Equal(old, v)):
@@ -89,6 +95,21 @@ func (it watchSource[V]) collect(root *fsm.Root) map[string]V {
 	out := make(map[string]V)
 	it.all(root, func(key string, v V) { out[key] = v })
 	return out
+}
+
+// charge runs f, which reads items, at the expense of the watch's caller.
+func (it watchSource[V]) charge(ctx context.Context, f func()) error {
+	switch {
+	case it.listing != nil:
+		return it.listing.Update(f)
+	case it.mayWait:
+		f()
+		return nil
+	}
+	return limits.Work(ctx, func() error {
+		f()
+		return nil
+	})
 }
 
 // watch is a stream that follows the state.
@@ -200,7 +221,11 @@ func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], send func(delta[V], sentItems[V], encoded.State) error) error {
 	w.changes = it.changes
 	known := make(sentItems[V])
-	if err := send(known.replace(it.collect(root)), known, stateOf(root)); err != nil {
+	var first delta[V]
+	if err := it.charge(w.ctx, func() { first = known.replace(it.collect(root)) }); err != nil {
+		return err
+	}
+	if err := send(first, known, stateOf(root)); err != nil {
 		return err
 	}
 	for {
@@ -213,13 +238,11 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		}
 		var d delta[V]
 		at := stateOf(b.Root)
-		if changed, all := it.changes.Take(); b.Resync || all {
-			d = known.replace(it.collect(b.Root))
-		} else {
-			keys := make(map[string]struct{})
-			for _, key := range changed {
-				keys[workloadKey(key.Namespace, key.Name)] = struct{}{}
-			}
+		keys := make(map[string]struct{})
+		switch changed, all := it.changes.Take(); {
+		case b.Resync || all:
+			err = it.charge(w.ctx, func() { d = known.replace(it.collect(b.Root)) })
+		default:
 			for _, e := range b.Events {
 				it.touched(b.Root, e, func(key string) {
 					keys[key] = struct{}{}
@@ -228,7 +251,12 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 					at.Revision = e.Revision
 				})
 			}
-			d = known.update(b.Root, keys, it.item)
+			if len(keys) > 0 || len(changed) > 0 {
+				err = it.charge(w.ctx, func() { d = known.update(b.Root, it.addStale(keys, changed), it.item) })
+			}
+		}
+		if err != nil {
+			return err
 		}
 		if d.empty() && !w.rang {
 			continue
@@ -237,6 +265,16 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 			return err
 		}
 	}
+}
+
+// addStale adds the items that changes of the catalog affect to keys, and returns it.
+func (it watchSource[V]) addStale(keys map[string]struct{}, changed []catalog.Key) map[string]struct{} {
+	if len(changed) > 0 {
+		for _, key := range it.listing.Stale(changed, false) {
+			keys[workloadKey(key.Namespace, key.Name)] = struct{}{}
+		}
+	}
+	return keys
 }
 
 func stateOf(root *fsm.Root) encoded.State {

@@ -46,7 +46,7 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	changes := s.cfg.Catalog.Watch(catalog.Topic{})
 	defer changes.Close()
-	items := s.workloadItems("", namespaces{scope: func(string) bool { return true }, seen: new(sync.Map)})
+	items := s.workloadItems(ctx, namespaces{scope: func(string) bool { return true }, seen: new(sync.Map)})
 	items.changes = changes
 	root := s.cfg.Core.Root()
 	w := &watch{s: s, ctx: ctx, cur: s.cfg.Core.WatchFrom(root), pause: workloadCoalesceDelay}
@@ -74,7 +74,9 @@ func (h *workloadHistory) record(d delta[*manager.WorkloadInfo], now time.Time) 
 		h.entries[key] = workloadRecord{info: info, added: r.added, changed: now}
 	}
 	for _, key := range d.removals {
-		h.entries[key] = workloadRecord{info: h.entries[key].info, changed: now, deleted: true}
+		last := proto.CloneOf(h.entries[key].info)
+		last.Services = nil // they can be large, and no namespace's budget covers them any longer
+		h.entries[key] = workloadRecord{info: last, changed: now, deleted: true}
 		h.deleted++
 	}
 	if h.deleted > maxDeletedWorkloads {

@@ -3,8 +3,12 @@ package telepresenceapi
 import (
 	"fmt"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/proto/telepresence/manager"
 )
@@ -45,4 +49,46 @@ func TestWorkloadHistory(t *testing.T) {
 	record(40, current)
 	check(35, current, "false")
 	check(45, current, "true")
+}
+
+func newLargeWorkload() *manager.WorkloadInfo {
+	return &manager.WorkloadInfo{Name: "web", Services: []*manager.ServiceAssociation{{Name: strings.Repeat("x", 1<<20)}}}
+}
+
+func TestDeletedWorkloadsAreSmall(t *testing.T) {
+	var h workloadHistory
+	known := make(sentItems[*manager.WorkloadInfo])
+	h.record(known.replace(map[string]*manager.WorkloadInfo{"web": newLargeWorkload()}), time.Unix(1, 0))
+	h.record(known.replace(nil), time.Unix(2, 0))
+	if info := h.entries["web"].info; info.GetName() != "web" || proto.Size(info) > 1<<10 {
+		t.Errorf("the history keeps %d bytes of the deleted workload %q", proto.Size(info), info.GetName())
+	}
+}
+
+type workloadStream struct {
+	grpc.ServerStream
+	sent []*manager.WorkloadEventsDelta
+}
+
+func (s *workloadStream) Send(d *manager.WorkloadEventsDelta) error {
+	s.sent = append(s.sent, d)
+	return nil
+}
+
+func TestLargeDeltasAreSplit(t *testing.T) {
+	d, stream := new(manager.WorkloadEventsDelta), new(workloadStream)
+	for range 5 {
+		d.Events = append(d.Events, &manager.WorkloadEvent{Workload: newLargeWorkload()})
+	}
+	if err := sendEvents(stream, d); err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, part := range stream.sent {
+		got = append(got, fmt.Sprint(len(part.GetEvents()), part.GetSince() != nil))
+	}
+	// Only the first message may replace what the client knows.
+	if want := "[2 false 2 true 1 true]"; fmt.Sprint(got) != want {
+		t.Errorf("events and Since of the messages = %v, want %s", got, want)
+	}
 }

@@ -12,7 +12,9 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
@@ -198,11 +200,18 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 		return nil, err
 	}
 	// A Kubernetes workload that is not in use has no row and no agents.
-	names := slices.DeleteFunc(slices.Clone(req.GetAgents()), func(name string) bool {
-		w, _ := s.cfg.Catalog.Get(sess.GetClient().GetNamespace(), name)
-		_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
-		return w != nil && !stored
+	names := slices.Compact(slices.Sorted(slices.Values(req.GetAgents())))
+	err = limits.Work(ctx, func() error {
+		names = slices.DeleteFunc(names, func(name string) bool {
+			w, _ := s.cfg.Catalog.Read(catalog.Key{Namespace: sess.GetClient().GetNamespace(), Name: name}, 0)
+			_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
+			return w != nil && !stored
+		})
+		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
 	if len(names) == 0 && len(req.GetAgents()) > 0 {
 		return new(emptypb.Empty), nil
 	}

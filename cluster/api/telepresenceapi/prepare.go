@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
@@ -51,6 +52,17 @@ func (s *Service) prepare(ctx context.Context, root *fsm.Root, sess *commandv1.S
 	if err != nil {
 		return nil, err
 	}
+	var prepared *manager.PreparedIntercept
+	err = limits.Work(ctx, func() (err error) {
+		prepared, err = s.prepareFor(root, sess, workload, spec)
+		return err
+	})
+	return prepared, err
+}
+
+func (s *Service) prepareFor(
+	root *fsm.Root, sess *commandv1.SessionRow, workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec,
+) (*manager.PreparedIntercept, error) {
 	known := workload.GetKubernetes() != nil
 	if !known {
 		workload, known = workloadOf(root, spec.GetNamespace(), spec.GetWorkload())

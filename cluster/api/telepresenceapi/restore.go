@@ -96,9 +96,9 @@ func (s *Service) restoreAgents(ctx context.Context, sess *commandv1.SessionRow,
 	if err := s.cfg.Catalog.Ready(ctx); err != nil {
 		return err
 	}
-	workload, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
-	if !ok {
-		return workloadNotFound(key.Namespace, key.Name)
+	workload, err := catalog.Lookup(ctx, s.cfg.Catalog, key.Namespace, key.Name)
+	if workload == nil || err != nil {
+		return cmp.Or(err, workloadNotFound(key.Namespace, key.Name))
 	}
 	return s.cfg.Sessions.RequestAgents(ctx, sess, workload)
 }

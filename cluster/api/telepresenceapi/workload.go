@@ -2,6 +2,7 @@ package telepresenceapi
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
@@ -41,7 +43,7 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 		return err
 	}
 	ns := cmp.Or(req.GetNamespace(), row.GetClient().GetNamespace())
-	items := s.workloadItems(ns, in)
+	items := s.workloadItems(stream.Context(), in)
 	items.changes = s.cfg.Catalog.Watch(catalog.Topic{Namespace: ns})
 	defer items.changes.Close()
 	var since *timestamppb.Timestamp
@@ -66,15 +68,36 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 			}
 		}
 		since = timestamppb.Now()
-		return stream.Send(out)
+		return sendEvents(stream, out)
 	})
+}
+
+// maxDeltaBytes keeps a message below the 4 MiB that a gRPC client accepts by default.
+const maxDeltaBytes = 3 << 20
+
+// sendEvents sends d, in several messages if it is large.
+func sendEvents(stream grpc.ServerStreamingServer[manager.WorkloadEventsDelta], d *manager.WorkloadEventsDelta) error {
+	part, size := &manager.WorkloadEventsDelta{Since: d.GetSince()}, 0
+	for _, e := range d.GetEvents() {
+		n := proto.Size(e)
+		if size > 0 && size+n > maxDeltaBytes {
+			if err := stream.Send(part); err != nil {
+				return err
+			}
+			part, size = &manager.WorkloadEventsDelta{Since: cmp.Or(d.GetSince(), timestamppb.Now())}, 0
+		}
+		part.Events, size = append(part.Events, e), size+n
+	}
+	return stream.Send(part)
 }
 
 // workloadKey returns a key that sorts by namespace and then name.
 func workloadKey(ns, name string) string { return ns + "\x00" + name }
 
-func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*manager.WorkloadInfo] {
+func (s *Service) workloadItems(ctx context.Context, in namespaces) watchSource[*manager.WorkloadInfo] {
+	listing := catalog.NewListing(ctx, s.cfg.Catalog, in.has)
 	return watchSource[*manager.WorkloadInfo]{
+		listing: listing,
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			add := func(ns, name string) bool {
 				if in.has(ns) {
@@ -95,15 +118,15 @@ func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*ma
 		},
 		item: func(root *fsm.Root, key string) (*manager.WorkloadInfo, bool) {
 			ns, name, _ := strings.Cut(key, "\x00")
-			row, ok := s.findListed(root, ns, name)
+			row, ok := s.findListed(root, listing, ns, name)
 			if !ok || !in.has(ns) {
 				return nil, false
 			}
 			return workloadInfo(root, row), true
 		},
 		all: func(root *fsm.Root, yield func(string, *manager.WorkloadInfo)) {
-			for _, key := range s.cfg.Catalog.List(namespace) {
-				if row, ok := s.cfg.Catalog.Get(key.Namespace, key.Name); ok && in.has(key.Namespace) {
+			for _, key := range listing.Stale(nil, true) {
+				if row, ok := listing.Get(key); ok {
 					yield(workloadKey(row.GetNamespace(), row.GetName()), workloadInfo(root, row))
 				}
 			}
@@ -114,7 +137,7 @@ func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*ma
 				if isAgentIn(agent, in) {
 					a := agent.GetAgent()
 					if _, reported := root.Workload(a.GetNamespace(), a.GetName()); !reported {
-						row, _ := s.findListed(root, a.GetNamespace(), a.GetName())
+						row, _ := s.findListed(root, listing, a.GetNamespace(), a.GetName())
 						yield(workloadKey(a.GetNamespace(), a.GetName()), workloadInfo(root, row))
 					}
 				}
@@ -125,8 +148,8 @@ func (s *Service) workloadItems(namespace string, in namespaces) watchSource[*ma
 
 // findListed returns a workload of the catalog or, outside Kubernetes, one that is known
 // only by its sidecar agents.
-func (s *Service) findListed(root *fsm.Root, ns, name string) (*commandv1.WorkloadRow, bool) {
-	if row, ok := s.cfg.Catalog.Get(ns, name); ok || s.authority != nil {
+func (s *Service) findListed(root *fsm.Root, listing *catalog.Listing, ns, name string) (*commandv1.WorkloadRow, bool) {
+	if row, ok := listing.Get(catalog.Key{Namespace: ns, Name: name}); ok || s.authority != nil {
 		return row, ok
 	}
 	row := &commandv1.WorkloadRow{Namespace: ns, Name: name}

@@ -42,12 +42,18 @@ type account struct {
 	used    float64
 	updated time.Time
 	spent   float64 // calls in this period
+
+	// turns has an element for each running [Work], and workPaidAt is when the next may start.
+	turns      chan struct{}
+	workPaidAt time.Time
 }
 
 func (l *Limiter) accountOf(who party) *account {
 	p := &l.pools[who.class]
 	if p.accounts[who.name] == nil {
-		p.accounts[who.name] = &account{party: who, pool: p, holdings: make(map[*Holding]struct{}), updated: time.Now()}
+		p.accounts[who.name] = &account{
+			party: who, pool: p, holdings: make(map[*Holding]struct{}), updated: time.Now(), turns: make(chan struct{}, maxWorkers),
+		}
 	}
 	return p.accounts[who.name]
 }
@@ -72,6 +78,10 @@ func (a *account) checkRoom(n int) error {
 	if a.class == Unknown || float64(a.bytes+n) <= a.pool.accountBytes*fullShare {
 		return nil
 	}
+	return a.errFull()
+}
+
+func (a *account) errFull() error {
 	return errs.Errorf(codes.ResourceExhausted, "%s has used up its %.0f MiB of this server's memory", a.party, a.pool.accountBytes/(1<<20)).
 		WithHint("close some connections or calls, or raise limits.memoryMiB on the servers")
 }
@@ -99,7 +109,7 @@ func (p *pool) settle(now time.Time) {
 			busy += min(a.spent/(p.rate*sweepInterval.Seconds()), 1)
 		}
 		a.spent = 0
-		if len(a.holdings) == 0 && a.used == 0 {
+		if len(a.holdings) == 0 && a.used == 0 && len(a.turns) == 0 {
 			delete(p.accounts, name)
 		}
 	}

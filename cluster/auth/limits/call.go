@@ -37,6 +37,8 @@ var bulkMethods = map[string]bool{
 // has returned. The Limiter's lock guards it.
 type call struct {
 	conn *conn
+	// party is whose call it was when it began.
+	party party
 	// arrived is closed when the request is complete, or known to be larger than maxUserBytes.
 	arrived chan struct{}
 
@@ -54,8 +56,8 @@ type call struct {
 	unread   int // DATA that the handler has not taken
 	buffers  int // the memory that holds unread
 	unsent   int // of the handler's messages
-	// working is the memory of the largest message. A handler keeps its request, and a watch
-	// what it has sent.
+	// working is the memory of the largest message, or what [Keep] has charged. A handler keeps
+	// its request, and a watch what it has sent.
 	working int
 
 	moved   int // bytes since the call last made progress
@@ -159,7 +161,7 @@ func (c *call) begin(isWatch bool) error {
 		}
 		c.conn.addWatches(1)
 	}
-	c.running, c.maxBytes = true, maxUserBytes
+	c.running, c.party, c.maxBytes = true, a.party, maxUserBytes
 	if a.class == System || (a.class != Ungranted && bulkMethods[path.Base(c.method)]) {
 		c.maxBytes = MaxMessageBytes
 	}

@@ -20,6 +20,9 @@
 // more than its rate, the server stops reading its connections until the debt is paid. An
 // abuser thus waits, instead of receiving errors that it could provoke in a loop.
 //
+// What a handler or a watch computes from the cluster's state can cost far more than its request.
+// It runs in [Work], which measures it, and declares the memory of the result with [Keep].
+//
 // # Time
 //
 // A request must arrive within [requestTimeout]. A connection is closed if a call other than a

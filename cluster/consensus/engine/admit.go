@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"k8s.io/utils/lru"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/logstore"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
@@ -79,7 +80,7 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 // verdict that keeps cmd out of the log.
 func (e *Engine) preview(ctx context.Context, cmd *commandv1.Command) (fsm.Preview, error) {
 	tried := e.Root()
-	p, err := tried.Preview(cmd, time.Now().UnixNano())
+	p, err := try(ctx, tried, cmd)
 	if err != nil || p.Writes {
 		return p, err
 	}
@@ -90,7 +91,17 @@ func (e *Engine) preview(ctx context.Context, cmd *commandv1.Command) (fsm.Previ
 	case latest == tried:
 		return p, nil
 	}
-	return latest.Preview(cmd, time.Now().UnixNano())
+	return try(ctx, latest, cmd)
+}
+
+// try charges the caller for the time that cmd takes, and so limits its share of every server's
+// apply loop.
+func try(ctx context.Context, root *fsm.Root, cmd *commandv1.Command) (p fsm.Preview, err error) {
+	err = limits.Work(ctx, func() (err error) {
+		p, err = root.Preview(cmd, time.Now().UnixNano())
+		return err
+	})
+	return p, err
 }
 
 // isMetered reports whether a tenant causes cmd. Operators and servers are trusted.

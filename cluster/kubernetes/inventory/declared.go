@@ -21,14 +21,7 @@ import (
 )
 
 // Declared implements [catalog.Authority].
-func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) (out []*carrierv1.DeclaredContainer) {
-	for _, c := range v.findDeclared(w, pod) {
-		out = append(out, proto.CloneOf(c))
-	}
-	return out
-}
-
-func (v *Inventory) findDeclared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
+func (v *Inventory) Declared(w *commandv1.WorkloadRow, pod *commandv1.Pod) []*carrierv1.DeclaredContainer {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	key := id{w.GetKind(), w.GetNamespace(), fsm.ObjectName(w)}

@@ -8,6 +8,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/cluster/catalog"
+	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -32,8 +33,9 @@ type scoped struct{ namespace, text string }
 type graph struct {
 	objects map[id]*object
 	byKind  index[string]
-	// byName and byNamespace have the objects that define a workload.
+	// byName, byQualified and byNamespace have the objects that define a workload.
 	byName      index[scoped]
+	byQualified index[scoped]
 	byNamespace index[string]
 	byOwner     index[id]
 	byTemplate  index[id]
@@ -61,7 +63,7 @@ func newGraph() *graph {
 		objects: map[id]*object{}, byKind: index[string]{}, byName: index[scoped]{}, byNamespace: index[string]{},
 		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
 		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
-		routed: index[string]{},
+		routed: index[string]{}, byQualified: index[scoped]{},
 	}
 }
 
@@ -87,6 +89,7 @@ func (g *graph) link(o *object, add bool) {
 	g.byKind.link(o.kind, o, add)
 	if w, ok := o.defines(); ok {
 		g.byName.link(scoped{w.namespace, w.name}, o, add)
+		g.byQualified.link(scoped{w.namespace, fsm.QualifiedName(w.name, w.kind)}, o, add)
 		g.byNamespace.link(w.namespace, o, add)
 	}
 	if o.owner != nil {
@@ -181,16 +184,17 @@ func defined(objects sets.Set[*object]) []id {
 // selected returns the pods and controllers that a Service selects, as far as b lasts.
 func (g *graph) selected(service *object, b *budget) (out []*object) {
 	var fewest sets.Set[*object]
+	b.spend(comparisonBytes * len(service.selector))
 	for i, label := range service.selector {
 		if set := g.byLabel[scoped{service.namespace, label}]; i == 0 || len(set) < len(fewest) {
 			fewest = set
 		}
 	}
 	for o := range fewest {
-		if !b.spend(comparisonBytes * len(service.selector)) {
+		if b.exceeded() {
 			break
 		}
-		if service.selects(o) {
+		if service.selects(o, b) {
 			out = append(out, o)
 		}
 	}
@@ -202,10 +206,10 @@ func (g *graph) selected(service *object, b *budget) (out []*object) {
 func (g *graph) servicesOf(o *object, b *budget) (names []string) {
 	for _, label := range o.labels {
 		for service := range g.bySelector[scoped{o.namespace, label}] {
-			if !b.spend(comparisonBytes * len(service.selector)) {
+			if b.exceeded() {
 				return nil
 			}
-			if service.selects(o) {
+			if service.selects(o, b) {
 				names = append(names, service.name)
 			}
 		}
@@ -230,6 +234,9 @@ func (g *graph) addDependents(found sets.Set[id], o *object, b *budget) {
 		g.addDependents(found, member, b)
 	}
 	for service := range o.routes {
+		if !b.spend(entryBytes) {
+			return
+		}
 		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}], b)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/feed"
@@ -50,11 +52,13 @@ type Inventory struct {
 	loaded  sets.Set[string]       // guarded by mu; the kinds that have been listed
 	// problems has the reason why each kind is out of date, or nil. Guarded by mu.
 	problems map[string]error
+	// walks has what is left of maxWalkBytes in each namespace's current period. Guarded by mu.
+	walks map[string]*budget
 }
 
 // New returns an Inventory that is empty until [Inventory.Run] fills it.
 func New(cfg Config) *Inventory {
-	v := &Inventory{cfg: cfg, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error)}
+	v := &Inventory{cfg: cfg, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error), walks: make(map[string]*budget)}
 	for _, s := range sources {
 		v.problems[s.kind] = errLoading
 	}
@@ -66,22 +70,40 @@ func New(cfg Config) *Inventory {
 func (v *Inventory) update(key id, o *object) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	old, affected, work := v.graph.objects[key], sets.New[id](), budget(maxAssemblyBytes)
+	old, affected, work := v.graph.objects[key], sets.New[id](), v.walkBudgetLocked(key.namespace)
 	if v.graph.set(key, o) {
 		v.resetNetworkLocked()
 	}
 	for _, version := range []*object{old, o} {
-		v.graph.addDependents(affected, version, &work)
+		v.graph.addDependents(affected, version, work)
 		if version != nil && version.pod.GetNode() != "" {
 			v.Invalidate(catalog.Topic{Node: version.pod.GetNode()})
 		}
 	}
-	if work.exceeded() {
-		v.Invalidate(catalog.Topic{Namespace: key.namespace})
-		v.Invalidate(catalog.Topic{})
-		return
+	for w := range affected {
+		work.spend(publishBytes + entryBytes*len(v.graph.byName[scoped{w.namespace, w.name}]))
 	}
-	v.publishLocked(affected.UnsortedList()...)
+	if !work.exceeded() {
+		v.publishLocked(affected.UnsortedList()...)
+	}
+}
+
+// walkBudgetLocked returns what the updates of a namespace may still spend in this period. If
+// they exceed it, the whole namespace is announced once, when the period ends.
+func (v *Inventory) walkBudgetLocked(namespace string) *budget {
+	if v.walks[namespace] == nil {
+		work := budget(maxWalkBytes)
+		v.walks[namespace] = &work
+		time.AfterFunc(walkPeriod, func() {
+			v.mu.Lock()
+			defer v.mu.Unlock()
+			delete(v.walks, namespace)
+			if work.exceeded() {
+				v.Publish(catalog.Key{Namespace: namespace})
+			}
+		})
+	}
+	return v.walks[namespace]
 }
 
 // replace sets all objects of a kind.
@@ -132,36 +154,68 @@ func (v *Inventory) nameLocked(w id) string {
 
 // Get implements [catalog.Catalog]. A workload that is too large is failed and has no parts.
 func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
-	row, _ := v.get(namespace, name) // Find and Hold report the error
+	row, _ := v.Read(catalog.Key{Namespace: namespace, Name: name}, maxAssemblyBytes)
 	return row, row != nil
 }
 
-// get returns the results of [graph.assemble], or nil if the workload does not exist.
-func (v *Inventory) get(namespace, name string) (*commandv1.WorkloadRow, error) {
+// Read implements [catalog.Catalog].
+func (v *Inventory) Read(key catalog.Key, limit int) (row *commandv1.WorkloadRow, cost int) {
+	row, cost, _ = v.read(key, limit) // Find and Hold report the error
+	return row, cost
+}
+
+// read is Read with the error of [graph.assemble].
+func (v *Inventory) read(key catalog.Key, limit int) (row *commandv1.WorkloadRow, cost int, err error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	plain, _, _ := strings.Cut(name, ":")
-	for _, w := range v.graph.named(namespace, plain) {
-		if v.nameLocked(w) == name {
-			work := budget(maxAssemblyBytes)
-			return v.graph.assemble(w, name, &work)
-		}
+	w, ok := v.workloadLocked(key)
+	if !ok {
+		return nil, 0, nil
 	}
-	return nil, nil
+	own := v.graph.sizeOfPods(w)
+	granted := budget(min(own+limit, maxAssemblyBytes))
+	left := granted
+	row, err = v.graph.assemble(w, key.Name, &left)
+	return row, max(int(granted-left)-own, 0), err
+}
+
+// workloadLocked is the inverse of nameLocked. It looks at one object, because any number of
+// kinds can share a name.
+func (v *Inventory) workloadLocked(key catalog.Key) (id, bool) {
+	objects := v.graph.byName[scoped{key.Namespace, key.Name}]
+	if strings.Contains(key.Name, ":") {
+		objects = v.graph.byQualified[scoped{key.Namespace, key.Name}]
+	} else if row, stored := v.cfg.Core.Root().Workload(key.Namespace, key.Name); stored {
+		objects = v.graph.byQualified[scoped{key.Namespace, fsm.QualifiedName(key.Name, row.GetKind())}]
+	}
+	for o := range objects {
+		w, _ := o.defines()
+		return w, v.nameLocked(w) == key.Name
+	}
+	return id{}, false
 }
 
 // List implements [catalog.Catalog].
-func (v *Inventory) List(namespace string) (keys []catalog.Key) {
+func (v *Inventory) List(namespace string) []catalog.Key {
+	return v.Select(func(ns string) bool { return namespace == "" || namespace == ns })
+}
+
+// Select implements [catalog.Catalog].
+func (v *Inventory) Select(includes func(namespace string) bool) (keys []catalog.Key) {
 	v.mu.RLock()
-	defer v.mu.RUnlock()
-	for ns, objects := range v.graph.byNamespace {
-		if namespace == "" || namespace == ns {
-			for _, w := range defined(objects) {
-				keys = append(keys, catalog.Key{Namespace: ns, Name: v.nameLocked(w)})
-			}
+	namespaces := slices.Collect(maps.Keys(v.graph.byNamespace))
+	v.mu.RUnlock()
+	for _, ns := range namespaces {
+		if !includes(ns) {
+			continue
 		}
+		v.mu.RLock()
+		for _, w := range defined(v.graph.byNamespace[ns]) {
+			keys = append(keys, catalog.Key{Namespace: ns, Name: v.nameLocked(w)})
+		}
+		v.mu.RUnlock()
 	}
-	slices.SortFunc(keys, func(a, b catalog.Key) int { return cmp.Compare(a.String(), b.String()) })
+	catalog.SortKeys(keys)
 	return keys
 }
 
@@ -245,15 +299,22 @@ func (v *Inventory) Resolve(ctx context.Context, namespace, ref string) (catalog
 	}
 	changes := v.Watch(catalog.Topic{Namespace: namespace})
 	defer changes.Close()
-	ctx, cancel := context.WithTimeout(ctx, appearTimeout)
-	defer cancel()
+	timeout := time.After(appearTimeout)
 	for {
-		target, err := v.Find(namespace, ref)
+		var target catalog.Target
+		err := limits.Work(ctx, func() (err error) {
+			if target, err = v.Find(namespace, ref); err != nil {
+				return err
+			}
+			return limits.Keep(ctx, catalog.SizeOf(target.Workloads()...))
+		})
 		if errs.Code(err) != codes.NotFound {
 			return target, err
 		}
 		select {
 		case <-changes.Changed():
+		case <-timeout:
+			return target, err
 		case <-ctx.Done():
 			return target, err
 		}
@@ -265,7 +326,11 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
 		return nil
 	}
-	if _, err := v.get(w.GetNamespace(), w.GetName()); err != nil {
+	err := limits.Work(ctx, func() error {
+		_, _, err := v.read(keyOf(w), maxAssemblyBytes)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
@@ -273,7 +338,7 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
 	}
 	op := &commandv1.HoldWorkload{SessionId: session, Workload: diff(nil, w).GetWorkload()}
-	_, err := v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
+	_, err = v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
 	return err
 }
 

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"time"
@@ -17,18 +18,27 @@ import (
 // therefore takes time and memory in proportion to its size: what it refers to more than once
 // is shared. Whatever multiplies parts of an object, or objects with each other, has a [budget].
 const (
-	// maxContainers and maxPorts apply to a pod or a template.
+	// maxContainers and maxPorts apply to a pod or a template, and to all of a workload together.
 	maxContainers = 256
-	maxPorts      = 4096
+	maxPorts      = 2048
+	// maxServices bounds the Services of a workload, which may have one for each pod. Together they
+	// may also have maxPorts.
+	maxServices = 1024
 	// maxDeclaredBytes bounds the variables and files of a pod or a template, with each counted
 	// as often as it is used.
 	maxDeclaredBytes = 4 << 20
 	// maxAssemblyBytes bounds what is read and written to answer one request for a workload.
 	maxAssemblyBytes = 2 * fsm.MaxWorkloadBytes
-	// entryBytes is charged for each element of a list, besides its text.
-	entryBytes = 32
+	// entryBytes is charged for each element of a list, besides its text. A route has more fields.
+	entryBytes, routeBytes = 32, 96
 	// comparisonBytes is charged for each label of a selector that is tried on an object.
-	comparisonBytes = 2
+	comparisonBytes = 4
+	// maxWalkBytes bounds the search for the workloads that the updates of a namespace affect, in
+	// each walkPeriod. It is worth a few milliseconds, during which the inventory is locked.
+	maxWalkBytes = 512 << 10
+	walkPeriod   = 250 * time.Millisecond
+	// publishBytes is charged for announcing a workload to the watches.
+	publishBytes = 1 << 10
 	// otherKeys is about how often the graph indexes an object, besides by its labels and routes.
 	otherKeys = 3
 )
@@ -50,13 +60,27 @@ func checkCounts(spec *corev1.PodSpec) string {
 	for _, c := range containers {
 		ports += len(c.Ports)
 	}
-	switch {
-	case len(containers) > maxContainers:
-		return fmt.Sprintf("it has %d containers, and the limit is %d", len(containers), maxContainers)
-	case ports > maxPorts:
-		return fmt.Sprintf("it has %d ports, and the limit is %d", ports, maxPorts)
+	return cmp.Or(checkCount(len(containers), maxContainers, "containers"), checkCount(ports, maxPorts, "ports"))
+}
+
+// checkParts is like checkCounts for the merged containers of a workload and its Services.
+func checkParts(k *commandv1.KubernetesWorkload, services []*object) string {
+	var ports, servicePorts int
+	for _, c := range k.GetContainers() {
+		ports += len(c.GetPorts())
 	}
-	return ""
+	for _, s := range services {
+		servicePorts += len(s.ports)
+	}
+	return cmp.Or(checkCount(len(k.GetContainers()), maxContainers, "containers"), checkCount(ports, maxPorts, "ports"),
+		checkCount(len(services), maxServices, "Services"), checkCount(servicePorts, maxPorts, "Service ports"))
+}
+
+func checkCount(n, limit int, noun string) string {
+	if n <= limit {
+		return ""
+	}
+	return fmt.Sprintf("it has %d %s, and the limit is %d", n, noun, limit)
 }
 
 // checkSize returns an error if o was too large to convert.
@@ -64,8 +88,12 @@ func (o *object) checkSize() error {
 	if o.tooLarge == "" {
 		return nil
 	}
-	return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "%s in namespace %q is too large: %s", o.ref(), o.namespace, o.tooLarge).
-		WithHint("declare fewer of them in %s", o.ref())
+	return errTooLarge(o.id, o.tooLarge)
+}
+
+func errTooLarge(key id, cause string) error {
+	return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "%s in namespace %q is too large: %s", key.ref(), key.namespace, cause).
+		WithHint("declare fewer of them for %s", key.ref())
 }
 
 // stub returns what is kept of o when its namespace has no memory left: enough to tell whose

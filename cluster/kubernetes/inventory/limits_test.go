@@ -3,8 +3,10 @@ package inventory
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -156,9 +158,7 @@ func TestObjectsDoNotMultiply(t *testing.T) {
 		})
 	}
 	for i := range n {
-		pod := newPod(fmt.Sprint("web-", i))
-		pod.OwnerReferences = []metav1.OwnerReference{{APIVersion: "x/v1", Kind: "X", Name: "web", Controller: ptr.To(true)}}
-		fx.store(catalog.Pod, pod)
+		fx.store(catalog.Pod, newForeignPod(fmt.Sprint("web-", i), "X"))
 	}
 	fx.expectTooLarge("web", "pods, Services and Ingresses")
 
@@ -179,8 +179,164 @@ func TestObjectsDoNotMultiply(t *testing.T) {
 		t.Errorf("an Ingress of %d bytes allocated %d", ingress.Size(), cost)
 	}
 	fx.store(kindIngress, ingress)
-	_, all := changes.Take()
-	fx.expect("whole namespace invalidated", all, "true")
+	awaitWholeNamespace(t, changes)
+}
+
+// awaitWholeNamespace waits until all of the namespace "shop", and nothing else, is announced.
+func awaitWholeNamespace(t *testing.T, changes *catalog.Subscription) {
+	t.Helper()
+	for range changes.Changed() {
+		keys, all := changes.Take()
+		if all {
+			t.Fatal("an update invalidated every namespace")
+		}
+		if slices.Contains(keys, catalog.Key{Namespace: "shop"}) {
+			return
+		}
+	}
+}
+
+func newDeployment(namespace, name string, labels map[string]string) *appsv1.Deployment {
+	return &appsv1.Deployment{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name},
+		Spec:       appsv1.DeploymentSpec{Template: corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Labels: labels}, Spec: newPod("").Spec}},
+	}
+}
+
+func newService(namespace, name string, selector map[string]string, ports int) *corev1.Service {
+	return &corev1.Service{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.ServiceSpec{
+		Selector: selector, Ports: repeat(ports, func(i int) corev1.ServicePort { return corev1.ServicePort{Port: int32(i + 1), Protocol: "TCP"} }),
+	}}
+}
+
+func TestPartsOfAWorkloadAreBounded(t *testing.T) {
+	labels := newPod("").Labels
+	for cause, add := range map[string]func(fx *fixture, i int){
+		"3000 Service ports": func(fx *fixture, i int) {
+			fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), labels, 1000))
+		},
+		"1200 Services": func(fx *fixture, i int) {
+			for j := range 400 {
+				fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i, "-", j), labels, 1))
+			}
+		},
+		"3000 ports": func(fx *fixture, i int) {
+			pod := newForeignPod(fmt.Sprint("p", i), "X")
+			withPorts(1000)(pod)
+			pod.Spec.Containers[0].Name = fmt.Sprint("c", i)
+			fx.store(catalog.Pod, pod)
+		},
+	} {
+		fx := newFixture(t)
+		fx.store(catalog.Pod, newForeignPod("first", "X"))
+		add(fx, 0)
+		add(fx, 1)
+		fx.find("web")
+		add(fx, 2)
+		fx.expectTooLarge("web", cause)
+	}
+}
+
+// newForeignPod returns a pod of the workload "web" of a kind that is not watched.
+func newForeignPod(name, kind string) *corev1.Pod {
+	pod := newPod(name)
+	pod.OwnerReferences = []metav1.OwnerReference{{APIVersion: "x/v1", Kind: kind, Name: "web", Controller: ptr.To(true)}}
+	return pod
+}
+
+func TestListingHasABudgetForEachNamespace(t *testing.T) {
+	const workloads = 200
+	fx, labels := newFixture(t), newPod("").Labels
+	fx.store(catalog.Service, newService("shop", "wide", labels, maxPorts))
+	for i := range workloads {
+		fx.store(catalog.Deployment, newDeployment("shop", fmt.Sprint("web-", i), labels))
+	}
+	fx.store(catalog.Service, newService("tools", "web", labels, 1))
+	fx.store(catalog.Deployment, newDeployment("tools", "web", labels))
+	listing, rows := catalog.NewListing(t.Context(), fx.inv, func(string) bool { return true }), map[catalog.Key]*commandv1.WorkloadRow{}
+	get := func(keys ...catalog.Key) (ports, failed int) {
+		for _, key := range keys {
+			rows[key], _ = listing.Get(key)
+		}
+		for _, row := range rows {
+			for _, s := range row.GetKubernetes().GetServices() {
+				ports += len(s.GetPorts())
+			}
+			if row.GetKubernetes().GetState() == commandv1.WorkloadState_WORKLOAD_STATE_FAILURE {
+				failed++
+			}
+		}
+		return ports, failed
+	}
+	keys := listing.Stale(nil, true)
+	ports, failed := get(keys...)
+	if len(rows) != workloads+1 || ports > workloads*maxPorts/3 || failed == 0 {
+		t.Errorf("listed %d workloads with %d ports, of which %d failed", len(rows), ports, failed)
+	}
+	fx.expect("Services in another namespace", len(rows[catalog.Key{Namespace: "tools", Name: "web"}].GetKubernetes().GetServices()), "1")
+	again, _ := get(keys...)
+	fx.expect("ports after reading each workload again", again, fmt.Sprint(ports))
+
+	fx.store(catalog.Service, newService("shop", "wide", labels, 1))
+	ports, failed = get(listing.Stale(keys[:1], false)...)
+	fx.expect("ports and failures once all fit", fmt.Sprint(ports, failed), fmt.Sprint(workloads+1, 0))
+}
+
+func TestNamesakesAreListedInLinearTime(t *testing.T) {
+	const kinds = 1000
+	fx := newFixture(t)
+	for i := range kinds {
+		fx.store(catalog.Pod, newForeignPod(fmt.Sprint("p", i), fmt.Sprint("Kind", i)))
+	}
+	found := 0
+	cost := allocatedBy(func() {
+		for _, key := range fx.inv.List("shop") {
+			if _, ok := fx.inv.Get(key.Namespace, key.Name); ok {
+				found++
+			}
+		}
+	})
+	if found != kinds || cost > kinds*(8<<10) {
+		t.Errorf("got %d of %d workloads, and allocated %d bytes", found, kinds, cost)
+	}
+}
+
+func TestRepeatedUpdatesCostOnlyTheirNamespace(t *testing.T) {
+	const services, workloads, edits = 100, 420, 50
+	synctest.Test(t, func(t *testing.T) {
+		fx, labels := newFixture(t), make(map[string]string)
+		for i := range 100 {
+			labels[fmt.Sprint("label-", i)] = "x"
+		}
+		ingress := &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "in"}}
+		for i := range services {
+			fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), labels, 1))
+			backend := networkingv1.IngressBackend{Service: &networkingv1.IngressServiceBackend{Name: fmt.Sprint("s", i)}}
+			ingress.Spec.Rules = append(ingress.Spec.Rules, networkingv1.IngressRule{IngressRuleValue: networkingv1.IngressRuleValue{
+				HTTP: &networkingv1.HTTPIngressRuleValue{Paths: []networkingv1.HTTPIngressPath{{Backend: backend}}},
+			}})
+		}
+		for i := range workloads {
+			fx.store(catalog.Deployment, newDeployment("shop", fmt.Sprint("web-", i), labels))
+		}
+		time.Sleep(time.Second)
+		changes, o := fx.inv.Watch(catalog.Topic{}), trim(kindIngress, ingress)
+		defer changes.Close()
+		// A walk allocates for each Service that it visits.
+		cost := allocatedBy(func() {
+			for range edits {
+				edited := *o
+				fx.inv.update(o.id, &edited)
+			}
+		})
+		if cost > edits*(4<<10) {
+			t.Errorf("%d edits allocated %d bytes", edits, cost)
+		}
+		fx.store(catalog.Deployment, newDeployment("tools", "web", nil))
+		keys, _ := changes.Take()
+		fx.expect("another namespace is announced at once", slices.Contains(keys, catalog.Key{Namespace: "tools", Name: "web"}), "true")
+		awaitWholeNamespace(t, changes)
+	})
 }
 
 func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {

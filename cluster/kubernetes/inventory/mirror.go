@@ -121,9 +121,22 @@ func (m *Mirror) listStored(keys []catalog.Key, all bool) (rows []*commandv1.Wor
 	if all {
 		return slices.Collect(root.Workloads)
 	}
+	whole := sets.New[string]()
 	for _, key := range keys {
-		if row, ok := root.Workload(key.Namespace, key.Name); ok {
+		if key.Name == "" {
+			whole.Insert(key.Namespace)
+		}
+	}
+	for _, key := range keys {
+		if row, ok := root.Workload(key.Namespace, key.Name); ok && !whole.Has(key.Namespace) {
 			rows = append(rows, row)
+		}
+	}
+	if len(whole) > 0 {
+		for row := range root.Workloads {
+			if whole.Has(row.GetNamespace()) {
+				rows = append(rows, row)
+			}
 		}
 	}
 	return rows
@@ -152,7 +165,11 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 			m.dirty.Insert(keyOf(row))
 			continue
 		}
-		want, err := m.inventory.get(row.GetNamespace(), row.GetName())
+		want, cost, err := m.inventory.read(keyOf(row), maxAssemblyBytes)
+		if cost > maxDiffBytes {
+			// Costly work counts even if it finds nothing to write.
+			m.usedPacer.spend(row.GetNamespace(), now, cost, perSecond)
+		}
 		if err != nil {
 			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
 			m.usedPacer.spend(row.GetNamespace(), now, maxDiffBytes, perSecond)

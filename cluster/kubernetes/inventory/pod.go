@@ -71,7 +71,7 @@ func (o *object) setPod(p *corev1.Pod) {
 		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == catalog.SidecarContainer
 		c.Id = running[c.GetName()]
 	}
-	o.size = proto.Size(o.pod)
+	o.size = proto.Size(o.pod) + len(strings.Join(o.labels, ","))
 }
 
 func wasCreated(s corev1.ContainerStatus) bool {

@@ -47,6 +47,17 @@ func (g *graph) assemble(w id, name string, b *budget) (*commandv1.WorkloadRow, 
 	return row, nil
 }
 
+// sizeOfPods returns what assemble charges for the pods of w themselves.
+func (g *graph) sizeOfPods(w id) (size int) {
+	for _, pod := range g.podsOf(w) {
+		size += pod.size
+	}
+	if o := g.objects[w]; o != nil {
+		size += o.size // a pod without a controller is also its own template
+	}
+	return size
+}
+
 // addParts adds the containers, pods and Services of w to row.
 func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pods []*object, b *budget) error {
 	k, services := row.GetKubernetes(), sets.New[string]()
@@ -66,7 +77,7 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 		for _, name := range names {
 			b.spend(len(name) + 2) // with its tag and length
 		}
-		if !b.spend(len(labels) + o.size) {
+		if !b.spend(max(len(labels), o.size)) {
 			return errAssemblyTooLarge(w)
 		}
 		merged.add(o.containers, b)
@@ -78,8 +89,15 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 			row.Pods = append(row.Pods, pod)
 		}
 	}
+	var selecting []*object
 	for _, name := range sets.List(services) {
-		k.Services = append(k.Services, g.assembleService(g.objects[id{catalog.Service, w.namespace, name}], b))
+		selecting = append(selecting, g.objects[id{catalog.Service, w.namespace, name}])
+	}
+	if cause := checkParts(k, selecting); cause != "" {
+		return errTooLarge(w, cause)
+	}
+	for _, service := range selecting {
+		k.Services = append(k.Services, g.assembleService(service, b))
 	}
 	if b.exceeded() {
 		return errAssemblyTooLarge(w)
@@ -160,7 +178,7 @@ func (g *graph) assembleService(o *object, b *budget) *commandv1.Service {
 	for _, ip := range o.ips {
 		s.Ips = append(s.Ips, ip.AsSlice())
 	}
-	if b.exceeded() || !b.spend(entryBytes+proto.Size(s)) {
+	if b.exceeded() || !b.spend(entryBytes*(1+len(o.ports))+proto.Size(s)) {
 		return s
 	}
 	// An Ingress has either the name or the number of the port.
@@ -173,7 +191,7 @@ func (g *graph) assembleService(o *object, b *budget) *commandv1.Service {
 	}
 	for ingress := range g.byBackend[scoped{o.namespace, o.name}] {
 		for _, route := range ingress.routes[o.name] {
-			if !b.spend(entryBytes + proto.Size(route)) {
+			if !b.spend(routeBytes + proto.Size(route)) {
 				return s
 			}
 			if p := ports[networkingv1.ServiceBackendPort{Name: route.GetPortName(), Number: route.GetPort()}]; p != nil {

@@ -1,0 +1,98 @@
+package limits
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+)
+
+// newCallOf returns the context of a running call of a tenant with a grant.
+func newCallOf(t *testing.T, l *Limiter, tenant string) context.Context {
+	c := newCall(&conn{Holding: l.newHolding(party{Granted, tenant})})
+	if err := c.begin(false); err != nil {
+		t.Fatal(err)
+	}
+	return context.WithValue(t.Context(), callKey{}, c)
+}
+
+func TestWorkTakesTurnsByTenant(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, release := New(Config{}, Callers{}), make(chan struct{})
+		var started atomic.Int32
+		var wg sync.WaitGroup
+		work := func(tenant string) {
+			ctx := newCallOf(t, l, tenant)
+			wg.Go(func() {
+				_ = Work(ctx, func() error {
+					started.Add(1)
+					<-release
+					return nil
+				})
+			})
+		}
+		for range 100 {
+			work("a")
+		}
+		work("b")
+		synctest.Wait()
+		if n := started.Load(); n != maxWorkers+1 {
+			t.Errorf("%d computations run at once, want %d of one tenant and the other's", n, maxWorkers)
+		}
+		close(release)
+		wg.Wait()
+	})
+}
+
+func TestWorkIsPaidFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// At this rate, the burst is half a millisecond of CPU time. The clock is the bubble's.
+		l := New(Config{CallsPerSecond: 1}, Callers{})
+		waitFor := func(ctx context.Context) time.Duration {
+			start := time.Now()
+			_ = Work(ctx, func() error {
+				for end := threadTime() + 20*callTime; threadTime() < end; {
+					continue
+				}
+				return nil
+			})
+			return time.Since(start)
+		}
+		first := newCallOf(t, l, "a")
+		callOf(first).conn.Release() // as if the caller had left
+		if waited := waitFor(first); waited != 0 {
+			t.Errorf("the first work waited %s", waited)
+		}
+		if waited := waitFor(newCallOf(t, l, "b")); waited != 0 {
+			t.Errorf("another tenant waited %s", waited)
+		}
+		if waited, want := waitFor(newCallOf(t, l, "a")), 20*time.Second-burst; waited < want {
+			t.Errorf("further work waited %s, want at least %s", waited, want)
+		}
+	})
+}
+
+func TestKeptMemoryIsCharged(t *testing.T) {
+	l := New(Config{MemoryMiB: 96}, Callers{})
+	const size = 5 << 20
+	first, second, third := newCallOf(t, l, "a"), newCallOf(t, l, "a"), newCallOf(t, l, "a")
+	for _, ctx := range []context.Context{first, first, second, newCallOf(t, l, "b")} {
+		if err := Keep(ctx, size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := Keep(third, size); errs.Code(err) != codes.ResourceExhausted {
+		t.Errorf("15 MiB in an account of 12: %v", err)
+	}
+	callOf(first).open = false
+	callOf(first).finish(false)
+	if err := Keep(third, size); err != nil {
+		t.Errorf("after a call has ended: %v", err)
+	}
+}
