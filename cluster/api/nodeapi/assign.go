@@ -67,7 +67,8 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 				continue
 			}
 			in := toIntercept(root, row, pods)
-			if service := row.GetSpec().GetServiceName(); in.GetContainer() == "" {
+			if in.GetContainer() == "" {
+				service := row.GetSpec().GetServiceName()
 				if _, known := defaults[service]; !known {
 					defaults[service] = ports.DefaultContainer(service, pods[0])
 				}

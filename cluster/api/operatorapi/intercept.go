@@ -124,6 +124,15 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	if err != nil {
 		return nil, err
 	}
+	var found *operatorv1.Intercept
+	err = limits.Work(ctx, func() (err error) {
+		found, err = s.findIntercept(ctx, root, req)
+		return err
+	})
+	return found, err
+}
+
+func (s *Service) findIntercept(ctx context.Context, root *fsm.Root, req *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
 	caller := roles.Caller(ctx)
 	var found []*commandv1.InterceptRow
 	for row := range root.Intercepts {

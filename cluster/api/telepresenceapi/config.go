@@ -171,7 +171,8 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 		if !ok {
 			return workloadNotFound(ns, req.GetName())
 		}
-		if out.Data, err = yaml.Marshal(s.sidecar(row)); err != nil {
+		out.Data, err = yaml.Marshal(s.sidecar(row))
+		if err != nil {
 			return fmt.Errorf("encode agent configuration: %w", err)
 		}
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/health"
 	"trivet/fsm"
@@ -116,13 +117,18 @@ func (s *Service) Counts() map[Class]int {
 }
 
 // Diagnose returns the findings that client may see, or all if it is nil, most severe
-// first. It fails only after Raft has shut down.
+// first. It fails only after Raft has shut down, or if ctx is done.
 func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.Finding, error) {
 	f, err := s.gather(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return f.judge(client).summarize(), nil
+	var findings []*operatorv1.Finding
+	err = limits.Work(ctx, func() error {
+		findings = f.judge(client).summarize()
+		return nil
+	})
+	return findings, err
 }
 
 // DescribeLocal returns this server's checks and the node reports that it holds.
