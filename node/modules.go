@@ -82,6 +82,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 		defer pool.Close()
 		actors, stopActors := in.startActors(modulesProcess, in.logger)
 		defer stopActors()
+		listener := relayclient.Listen(ctx, in.wg, pool, in.logger, carrierv1.Service_SERVICE_ROWS)
 		return module.Run(ctx, module.Config{
 			Actors:        actors,
 			StateDir:      in.cfg.StateDir,
@@ -95,7 +96,8 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			Containerd:    in.cfg.Containerd,
 			WorkloadsFile: in.cfg.WorkloadsFile,
 			Certs:         certs,
-			Listener:      relayclient.Listen(ctx, in.wg, pool, in.logger, carrierv1.Service_SERVICE_ROWS),
+			Listener:      listener,
+			HoldView:      listener.HoldView,
 			Checks:        []report.Check{report.CheckCrashes(modulesProcess, in.welcome.Crashes), report.CheckCgroup(limited.err)},
 			Registry:      in.registry,
 			Logger:        in.logger,

@@ -5,6 +5,11 @@
 // [Reader.Status] returns counters. Package [trivet/client/rows/query] runs SQL,
 // and package [trivet/client/rows/requeststats] summarizes requests.
 //
+// The operator and debug roles read all rows. A client reads those of the workloads on
+// which it has the verb observe, from the nodes of their namespaces. It fails with
+// PermissionDenied if a condition selects a namespace or a workload without that verb.
+// Its losses are reported as warnings without counts.
+//
 // Rows arrive in blocks that have been validated:
 //
 //	for row := range block.Rows() {

@@ -3,6 +3,7 @@ package rows
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -11,10 +12,12 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
+	"trivet/internal/rows/rowfilter"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/proto/trivet/row/v1/rowsvc"
 )
 
@@ -59,13 +62,29 @@ type Failure struct {
 	Err  error
 }
 
-// listNodes returns the nodes to read from, sorted by name.
-func (r *Reader) listNodes(ctx context.Context) ([]*operatorv1.Node, error) {
+// toSelection returns the namespace and the workload to which conditions confine the rows.
+func toSelection(conditions []Condition) *operatorv1.RowSelection {
+	selection := new(operatorv1.RowSelection)
+	for _, c := range conditions {
+		switch {
+		case c.Operator != rowfilter.Equal || len(c.Values) != 1:
+		case strings.EqualFold(c.Column, rowset.ColumnNamespace):
+			selection.Namespace = c.Values[0]
+		case strings.EqualFold(c.Column, rowset.ColumnWorkload):
+			selection.Workload = c.Values[0]
+		}
+	}
+	return selection
+}
+
+// listNodes returns the nodes to read from, sorted by name. An observer gets only those that
+// may have rows that satisfy conditions.
+func (r *Reader) listNodes(ctx context.Context, conditions []Condition) ([]*operatorv1.Node, error) {
 	api := operatorsvc.NewOperatorClient(r.Pool)
 	missing := slices.Clone(r.Nodes)
 	var out []*operatorv1.Node
 	for page := new(operatorv1.Page); ; {
-		res, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Page: page})
+		res, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Page: page, Rows: toSelection(conditions)})
 		if err != nil {
 			return nil, err
 		}
@@ -112,9 +131,18 @@ func excludes(m *modulev1.Module, node string) bool {
 		!slices.ContainsFunc(m.GetInstances(), func(i *modulev1.Instance) bool { return i.GetNode() == node })
 }
 
-func moduleNotFound(module string) *errs.Error {
-	return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", module).
-		WithHint("run 'trivet module list' to see the available modules")
+// moduleNotFound returns the error for a module that no node has. modules is the result of
+// listModules.
+func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Error {
+	err := errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found", module)
+	switch {
+	case module == "requests":
+		return err.WithHint("an administrator can turn on request tracing with the chart value requests.enabled=true, or with: trivet module deploy requests")
+	case modules == nil:
+		return err.WithHint("an operator can deploy it with: trivet module deploy %s; the verb observe covers it only if its manifest has observable: true",
+			errs.ShellQuote(module))
+	}
+	return err.WithHint("run 'trivet module list' to see the available modules")
 }
 
 // A node is a connection to the Rows service of one node.

@@ -39,7 +39,7 @@ type ScanRequest struct {
 // set, Scan fails with [ReasonIncomplete] if it cannot read a node, possibly after
 // some calls to visit.
 func (r *Reader) Scan(ctx context.Context, req ScanRequest, visit func(node string, b Block) error) ([]Warning, error) {
-	snapshot, err := r.Snapshot(ctx, Scope{Partial: req.Partial})
+	snapshot, err := r.snapshot(ctx, Scope{Partial: req.Partial}, req.Conditions)
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +170,7 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 	stream, err := n.api.Scan(ctx, &rowv1.ScanRequest{
 		Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
 		FirstRow: previous.GetEndRow(), FirstToken: previous.GetEndToken(), EndRow: proto.Uint64(t.GetEndRow()),
-		Top: req.Top, Packed: true, AllowMissing: true,
+		EndToken: t.GetEndToken(), Top: req.Top, Packed: true, AllowMissing: true,
 	}, grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)

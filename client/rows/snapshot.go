@@ -28,13 +28,14 @@ const maxNamedFailures = 5
 // Its scans never see later rows. It does not delay retention; rows that are evicted
 // meanwhile are reported as gaps. A Snapshot is safe for concurrent use.
 type Snapshot struct {
-	reader   *Reader
-	scope    Scope
-	previous map[tableID]table // each table as of the last Advance; scans begin at its end
-	nodes    []*node
-	tables   []map[string]table          // by node index and module
-	modules  map[string]*modulev1.Module // nil if unknown
-	log      warningLog
+	reader     *Reader
+	scope      Scope
+	conditions []Condition       // select the nodes of an observer
+	previous   map[tableID]table // each table as of the last Advance; scans begin at its end
+	nodes      []*node
+	tables     []map[string]table          // by node index and module
+	modules    map[string]*modulev1.Module // nil if unknown
+	log        warningLog
 
 	mu       sync.Mutex
 	failures map[*node]error // guarded by mu
@@ -53,7 +54,12 @@ type tableID struct{ node, module string }
 // Snapshot asks the nodes for their tables. A node that fails affects only the scans
 // that need it. The caller must close the snapshot.
 func (r *Reader) Snapshot(ctx context.Context, scope Scope) (*Snapshot, error) {
-	s := &Snapshot{reader: r, scope: scope, previous: make(map[tableID]table)}
+	return r.snapshot(ctx, scope, scope.Conditions)
+}
+
+// snapshot is Snapshot for scans whose rows all satisfy conditions.
+func (r *Reader) snapshot(ctx context.Context, scope Scope, conditions []Condition) (*Snapshot, error) {
+	s := &Snapshot{reader: r, scope: scope, conditions: conditions, previous: make(map[tableID]table)}
 	if err := s.describeNodes(ctx); err != nil {
 		s.Close()
 		return nil, err
@@ -104,7 +110,7 @@ func (s *Snapshot) readableTables() iter.Seq2[tableID, table] {
 
 // describeNodes connects to the current nodes and replaces what is known about them.
 func (s *Snapshot) describeNodes(ctx context.Context) error {
-	listed, err := s.reader.listNodes(ctx)
+	listed, err := s.reader.listNodes(ctx, s.conditions)
 	if err != nil {
 		return err
 	}
@@ -208,7 +214,7 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 		return nil, errs.Errorf(codes.NotFound, "module %s has no stored rows on the selected nodes", module).
 			WithHint("run 'trivet module status %s' to see where it runs", module)
 	}
-	return nil, moduleNotFound(module)
+	return nil, moduleNotFound(module, s.modules)
 }
 
 // A Source describes a module on one node.

@@ -9,7 +9,7 @@ import (
 // Status returns a module's state and counters by node name, and the nodes that
 // failed. The error is non-nil only if the nodes could not be listed or dialed.
 func (r *Reader) Status(ctx context.Context, module string) (map[string]*rowv1.StatusResponse, []Failure, error) {
-	return collect(ctx, r, func(ctx context.Context, n *node) (*rowv1.StatusResponse, error) {
+	return collect(ctx, r, nil, func(ctx context.Context, n *node) (*rowv1.StatusResponse, error) {
 		ctx, cancel := n.limitWait(ctx)
 		defer cancel()
 		return n.api.Status(ctx, &rowv1.StatusRequest{Module: module})
@@ -20,16 +20,16 @@ func (r *Reader) Status(ctx context.Context, module string) (map[string]*rowv1.S
 // requires the operator role, and reports failures like [Reader.Status]. Unless force
 // is set, a node whose export to PostgreSQL is behind fails with FailedPrecondition.
 func (r *Reader) Purge(ctx context.Context, module string, force bool) (map[string]*rowv1.PurgeResponse, []Failure, error) {
-	return collect(ctx, r, func(ctx context.Context, n *node) (*rowv1.PurgeResponse, error) {
+	return collect(ctx, r, nil, func(ctx context.Context, n *node) (*rowv1.PurgeResponse, error) {
 		ctx, cancel := n.limitWait(ctx)
 		defer cancel()
 		return n.api.Purge(ctx, &rowv1.PurgeRequest{Module: module, Force: force})
 	})
 }
 
-// collect calls each of the reader's nodes. The failures are sorted by node name.
-func collect[T any](ctx context.Context, r *Reader, call func(context.Context, *node) (T, error)) (map[string]T, []Failure, error) {
-	listed, err := r.listNodes(ctx)
+// collect calls the nodes that listNodes returns. The failures are sorted by node name.
+func collect[T any](ctx context.Context, r *Reader, conditions []Condition, call func(context.Context, *node) (T, error)) (map[string]T, []Failure, error) {
+	listed, err := r.listNodes(ctx, conditions)
 	if err != nil {
 		return nil, nil, err
 	}

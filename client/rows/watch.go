@@ -65,9 +65,9 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 		return cmp.Or(context.Cause(ctx), err)
 	}
 	if modules != nil && modules[req.Module] == nil {
-		return moduleNotFound(req.Module)
+		return moduleNotFound(req.Module, modules)
 	}
-	if err := r.checkWatch(ctx, req, modules != nil); err != nil {
+	if err := r.checkWatch(ctx, req, modules); err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -89,12 +89,13 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 
 // checkWatch validates a request against the tables of all nodes. No single node can,
 // because the others may run different versions.
-func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, moduleExists bool) error {
+func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, modules map[string]*modulev1.Module) error {
+	moduleExists := modules[req.Module] != nil
 	filtered := len(req.Columns)+len(req.Conditions) > 0
 	if moduleExists && !filtered {
 		return nil
 	}
-	tables, failures, err := collect(ctx, r, func(ctx context.Context, n *node) (table, error) {
+	tables, failures, err := collect(ctx, r, req.Conditions, func(ctx context.Context, n *node) (table, error) {
 		if !n.connected {
 			return table{}, errDisconnected
 		}
@@ -116,7 +117,7 @@ func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, moduleExists 
 		return errs.Errorf(codes.Unavailable, "module %s has not started on any reachable node, so its columns are unknown", req.Module).
 			WithHint("deploy it with --wait, or watch it without filters")
 	}
-	return moduleNotFound(req.Module)
+	return moduleNotFound(req.Module, modules)
 }
 
 type watch struct {
@@ -163,7 +164,7 @@ func (w *watch) discoverNodes(ctx context.Context) {
 
 // openStreams opens a stream to each connected node that has none.
 func (w *watch) openStreams(ctx context.Context, first bool) error {
-	nodes, err := w.listNodes(ctx)
+	nodes, err := w.listNodes(ctx, w.req.Conditions)
 	if err != nil {
 		return err
 	}

@@ -34,6 +34,12 @@ type Catalog interface {
 	Read(key Key, limit int) (row *commandv1.WorkloadRow, cost int)
 	// PodsOn returns the pods of a node.
 	PodsOn(node string) []Placement
+	// NamespacesOn returns the namespaces that have a pod on a node, or had one within a day
+	// while this process ran. They may repeat.
+	NamespacesOn(node string) []string
+	// PeersAt returns the owner of an address, as a pod of the namespace on the node sees it,
+	// and a recent one. It omits what is unknown or ambiguous.
+	PeersAt(addr netip.Addr, node, namespace string) []Tenure
 	// Network returns the discovered network configuration.
 	Network() Network
 	// Watch subscribes to changes. The caller must close the result.

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,15 +22,21 @@ type State interface {
 // Reported is the [Catalog] of the workloads that nodes report.
 type Reported struct {
 	Hub
-	state State
+	state   State
+	history History
+
+	mu   sync.RWMutex
+	byIP map[netip.Addr][]Placement // guarded by mu; the pods with a network of their own
 }
 
-// NewReported returns a catalog of state. Its subscriptions need [Reported.Run].
+// NewReported returns a catalog of state. Its subscriptions and peers need [Reported.Run].
 func NewReported(state State) *Reported { return &Reported{state: state} }
 
 // Run publishes changes until ctx is done.
 func (r *Reported) Run(ctx context.Context) {
-	cursor := r.state.WatchFrom(r.state.Root())
+	root := r.state.Root()
+	cursor := r.state.WatchFrom(root)
+	r.reindex(root)
 	r.InvalidateAll()
 	for {
 		select {
@@ -39,10 +46,14 @@ func (r *Reported) Run(ctx context.Context) {
 		}
 		batch := cursor.Next()
 		if batch.Resync {
+			r.reindex(batch.Root)
 			r.InvalidateAll()
 			continue
 		}
 		for _, e := range batch.Events {
+			before, _ := e.Old.(*commandv1.WorkloadRow)
+			after, _ := e.New.(*commandv1.WorkloadRow)
+			r.index(before, after)
 			r.publishRow(e.Old)
 			r.publishRow(e.New)
 		}

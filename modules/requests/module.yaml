@@ -1,6 +1,7 @@
 name: requests
 version: 1.0.0
 description: HTTP, gRPC, SQL, Redis and DNS requests of clients and servers
+observable: true
 decoder: requests
 programs:
   # Linux 6.3 added these two tracepoints. Unlike sys_exit, they cost other calls nothing.

@@ -111,6 +111,7 @@ func (t *Table) apply(resp *carrierv1.HoldAccessResponse) {
 		}
 		l.allowed = decision.GetAllowed()
 		if l.allowed {
+			l.view = decision.GetView()
 			t.renew(l)
 		} else if decision.GetDenial() != nil {
 			t.deny(l, decision.GetDenial())
@@ -140,7 +141,7 @@ func (t *Table) deny(l *lease, p *carrierv1.Problem) {
 		return // each new stream repeats the denial, which must not prolong its retention
 	}
 	l.denial = &errs.Error{Code: codes.Code(p.GetCode()), Reason: p.GetReason(), Message: p.GetMessage(), Hint: p.GetHint()}
-	l.lastUsed = time.Now()
+	l.view, l.lastUsed = nil, time.Now()
 	t.logger.Debug("access ended", "user", l.access.Client, "connections", len(l.holders), "reason", p.GetReason())
 	t.endHolders(l, l.denial)
 }

@@ -47,12 +47,13 @@ var (
 	errFull    = errs.Errorf(codes.ResourceExhausted, "too many different workloads and destinations are in use on the node")
 )
 
-// An Access is a permission that connections depend on. It has one of four shapes:
+// An Access is a permission that connections depend on. It has one of five shapes:
 //
 //   - Client, User, Verb, Namespace and Workload: a user's verb on a workload.
 //   - Client and User: the role in a user's certificate.
 //   - Session and PodUID: a stock client's use of a pod's agent.
 //   - Intercept: the existence of an intercept that has not been revoked.
+//   - Client, User and Observer: the verb observe on any workload. See [Table.View].
 //
 // The first and the third may add a Destination. [carrierv1.Access] describes the fields.
 type Access struct {
@@ -62,6 +63,7 @@ type Access struct {
 	External                  bool
 	Session, PodUID           string
 	Intercept                 string
+	Observer                  bool
 }
 
 // owner returns the key under which a counts toward maxOwnerBytes.
@@ -80,6 +82,7 @@ func (a Access) toProto() *carrierv1.Access {
 	return &carrierv1.Access{
 		Client: a.Client, User: a.User, Verb: a.Verb, Workload: &carrierv1.Workload{Namespace: a.Namespace, Name: a.Workload},
 		Destination: a.Destination, External: a.External, SessionId: a.Session, PodUid: a.PodUID, Intercept: a.Intercept,
+		Observer: a.Observer,
 	}
 }
 
@@ -95,8 +98,9 @@ type lease struct {
 	access  Access
 	size    int
 	holders map[*holder]bool
-	allowed bool  // the decision on the current stream
-	denial  error // the latest decision on any stream, if it was a denial
+	allowed bool            // the decision on the current stream
+	denial  error           // the latest decision on any stream, if it was a denial
+	view    *carrierv1.View // of an observer that is allowed
 
 	renewed, lastUsed time.Time
 }
@@ -158,6 +162,17 @@ func (t *Table) Confirm(ctx context.Context, access Access) error {
 	case <-ctx.Done():
 		return errs.New(codes.Unavailable, "NO_LEADER", "node could not confirm access with the manager: %w", ctx.Err())
 	}
+}
+
+// View returns what an observer may see now. It is nil unless access is held and has been
+// confirmed. The caller must not modify it.
+func (t *Table) View(access Access) *carrierv1.View {
+	t.mu.Lock()
+	defer t.unlock()
+	if l := t.leases[access]; l != nil {
+		return l.view
+	}
+	return nil
 }
 
 func (t *Table) add(access Access, h *holder) (release func(), err error) {

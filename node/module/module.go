@@ -77,6 +77,7 @@ type Config struct {
 	Certs *pki.Source
 	// Listener accepts relayed connections from users, before the TLS handshake.
 	Listener net.Listener
+	HoldView rowapi.HoldViewFunc
 	Registry prometheus.Registerer
 	Logger   *slog.Logger
 }
@@ -128,7 +129,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer wg.Wait()
 	wg.Go(func() {
 		// Modules keep recording even if their rows cannot be served.
-		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, Logger: cfg.Logger})
+		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, HoldView: cfg.HoldView, Logger: cfg.Logger})
 		if err := service.Serve(ctx, cfg.Listener, cfg.Certs); err != nil {
 			cfg.Logger.Error("rows service failed", "err", err)
 		}

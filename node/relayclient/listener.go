@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 
+	"trivet/internal/rpc/admission"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -15,12 +16,16 @@ import (
 // listenerIdleConns is the number of idle connections per relay for [Listen].
 const listenerIdleConns = 2
 
+// Limits on the connections of observers, for each tenant and in total.
+const maxTenantConns, maxObserverConns = 32, 512
+
 // Listen returns a listener for relayed connections to service. The caller must
 // perform the TLS handshake on them. The listener's goroutines run in wg until
 // the listener is closed or ctx is done.
-func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) net.Listener {
+func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) *Listener {
 	ctx, cancel := context.WithCancel(ctx)
-	l := &listener{leases: lease.New(pool, logger), conns: make(chan net.Conn), closed: make(chan struct{})}
+	l := &Listener{leases: lease.New(pool, logger), conns: make(chan net.Conn), closed: make(chan struct{})}
+	l.observers = admission.NewQuota[string](maxTenantConns, maxObserverConns)
 	l.close = sync.OnceFunc(func() {
 		close(l.closed)
 		cancel()
@@ -40,16 +45,19 @@ func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logg
 	return l
 }
 
-var _ streamrpc.Gatekeeper = (*listener)(nil)
+var _ streamrpc.Gatekeeper = (*Listener)(nil)
 
-type listener struct {
-	leases *lease.Table
-	conns  chan net.Conn
-	closed chan struct{}
-	close  func()
+// A Listener accepts relayed connections and ends those of users who lose their access.
+type Listener struct {
+	observers *admission.Quota[string] // connections by tenant
+	leases    *lease.Table
+	conns     chan net.Conn
+	closed    chan struct{}
+	close     func()
 }
 
-func (l *listener) Accept() (net.Conn, error) {
+// Accept implements [net.Listener].
+func (l *Listener) Accept() (net.Conn, error) {
 	select {
 	case conn := <-l.conns:
 		return conn, nil
@@ -58,12 +66,14 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *listener) Close() error {
+// Close implements [net.Listener].
+func (l *Listener) Close() error {
 	l.close()
 	return nil
 }
 
-func (l *listener) Addr() net.Addr { return relayAddr{} }
+// Addr implements [net.Listener].
+func (l *Listener) Addr() net.Addr { return relayAddr{} }
 
 // relayAddr is a placeholder, since the listener has no local address.
 type relayAddr struct{}

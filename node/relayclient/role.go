@@ -10,19 +10,44 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 	"trivet/node/lease"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/carrier"
 )
 
 // loginInterval is how soon a stream notices that its carrier has a new certificate.
 const loginInterval = time.Second
 
+var (
+	errTooManyConns = errs.Errorf(codes.ResourceExhausted, "too many connections read rows on this node (limit %d for each user)", maxTenantConns)
+	errNewLogin     = errs.Errorf(codes.Unavailable, "the user has logged in again")
+)
+
+// roleOf returns the access on which a connection depends. The client role grants nothing by
+// itself, so a client is an observer.
 func roleOf(peer carrier.Peer) lease.Access {
-	return lease.Access{Client: peer.ID.String(), User: pki.Attributes(peer.TLS.PeerCertificates[0])}
+	return lease.Access{Client: peer.ID.String(), User: pki.Attributes(peer.TLS.PeerCertificates[0]), Observer: peer.ID.Role == pki.RoleClient}
+}
+
+// HoldView waits for the manager to say what a client may observe. current returns the latest
+// answer until release is called. end is as in [lease.Table.Hold].
+func (l *Listener) HoldView(ctx context.Context, peer carrier.Peer, end func(error)) (current func() *carrierv1.View, release func(), err error) {
+	access := roleOf(peer)
+	release, err = l.leases.Hold(access, end)
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	if err := l.leases.Confirm(ctx, access); err != nil {
+		release()
+		return nil, nil, err
+	}
+	return func() *carrierv1.View { return l.leases.View(access) }, release, nil
 }
 
 // Admit implements streamrpc.Gatekeeper. Relays cannot see certificates, so the node must
 // ask the manager whether RBAC still gives a Kubernetes user the role in one.
-func (l *listener) Admit(ctx context.Context, peer carrier.Peer) error {
+func (l *Listener) Admit(ctx context.Context, peer carrier.Peer) error {
 	if !peer.ID.IsKubernetes() {
 		return nil
 	}
@@ -32,7 +57,13 @@ func (l *listener) Admit(ctx context.Context, peer carrier.Peer) error {
 }
 
 // Monitor implements streamrpc.Gatekeeper.
-func (l *listener) Monitor(ctx context.Context, peer func() carrier.Peer) error {
+func (l *Listener) Monitor(ctx context.Context, peer func() carrier.Peer) error {
+	if first := peer(); roleOf(first).Observer {
+		if !l.observers.TryAcquire(first.ID.Tenant()) {
+			return errTooManyConns
+		}
+		defer l.observers.Release(first.ID.Tenant())
+	}
 	held, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	for login := peer(); held.Err() == nil; {
@@ -51,11 +82,16 @@ func (l *listener) Monitor(ctx context.Context, peer func() carrier.Peer) error 
 
 // waitLogin returns the user's next login with other groups, or old when ctx is done. The
 // manager must confirm it, or changing certificates would prolong a lease during an outage.
-func (l *listener) waitLogin(ctx context.Context, old carrier.Peer, peer func() carrier.Peer, end func(error)) carrier.Peer {
+func (l *Listener) waitLogin(ctx context.Context, old carrier.Peer, peer func() carrier.Peer, end func(error)) carrier.Peer {
 	for retry.Sleep(ctx, loginInterval) == nil {
 		next := peer()
 		if roleOf(next) == roleOf(old) {
 			continue
+		}
+		if roleOf(old).Observer {
+			// The calls of a connection have the view of its first login, whose groups may be lost.
+			end(errNewLogin)
+			break
 		}
 		switch err := l.Admit(ctx, next); errs.Code(err) {
 		case codes.OK:

@@ -32,7 +32,7 @@ func loginWith(attributes string) carrier.Peer {
 
 func TestStreamsFollowTheRole(t *testing.T) {
 	m, logger := fakemanager.New(t, 2), slog.New(slog.DiscardHandler)
-	l := &listener{leases: leasetest.Start(t, m.NodePool(logger), logger)}
+	l := &Listener{leases: leasetest.Start(t, m.NodePool(logger), logger)}
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 	defer cancel()
 	allowOnly := func(attributes string) {

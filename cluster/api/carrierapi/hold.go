@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
@@ -38,11 +39,16 @@ const (
 	maxNodeStreams = 16
 	// maxRechecks bounds the concurrent checks of one stream.
 	maxRechecks = 64
-	// maxDecisions and maxDenialLength keep a response below gRPC's limit of 4 MiB.
-	maxDecisions, maxDenialLength = 1024, 512
+	// A response ends with the decision that exceeds maxResponseBytes, well below gRPC's
+	// limit of 4 MiB. decisionOverhead is the size of a map entry.
+	maxResponseBytes, decisionOverhead = 512 << 10, 16
+	maxDenialLength                    = 512
 )
 
-var errRevoked = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "access to the workload was revoked")
+var (
+	errRevoked     = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "access to the workload was revoked")
+	errNoneVisible = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "the verb observe was revoked")
+)
 
 // A verdict is the outcome of a check.
 type verdict uint8
@@ -60,6 +66,27 @@ type heldAccess struct {
 	access *carrierv1.Access
 	sent   verdict // what the node knows
 	err    error   // the result of the latest check
+	// For an observer, view is the latest result and sentView what the node knows.
+	view, sentView *carrierv1.View
+}
+
+// isSent reports whether the node knows the result of the latest check.
+func (h *heldAccess) isSent() bool {
+	return h.verdict() == h.sent && (h.sent != allowed || proto.Equal(h.view, h.sentView))
+}
+
+// takeDecision returns the result of the latest check and marks it as sent.
+func (h *heldAccess) takeDecision() *carrierv1.AccessDecision {
+	h.sent, h.sentView = h.verdict(), h.view
+	switch h.sent {
+	case allowed:
+		return &carrierv1.AccessDecision{Allowed: true, View: h.view}
+	case denied:
+		denial := ToProblem(errs.From(h.err))
+		denial.Message = fmt.Sprintf("%.*s", maxDenialLength, denial.GetMessage())
+		return &carrierv1.AccessDecision{Denial: denial}
+	}
+	return new(carrierv1.AccessDecision)
 }
 
 func (h *heldAccess) verdict() verdict {
@@ -180,20 +207,16 @@ func (s *Service) decide(stream carriersvc.Carriers_HoldAccessServer, accesses [
 	}
 	ctx := stream.Context()
 	s.recheckAll(ctx, accesses)
-	changed := slices.DeleteFunc(accesses, func(h *heldAccess) bool { return h.verdict() == h.sent })
+	changed := slices.DeleteFunc(accesses, (*heldAccess).isSent)
 	if err := s.confirmDenials(ctx, changed); err != nil {
 		return err
 	}
-	for chunk := range slices.Chunk(changed, maxDecisions) {
+	for len(changed) > 0 {
 		decisions := make(map[uint64]*carrierv1.AccessDecision)
-		for _, h := range chunk {
-			h.sent = h.verdict()
-			decisions[h.id] = &carrierv1.AccessDecision{Allowed: h.sent == allowed}
-			if h.sent == denied {
-				denial := ToProblem(errs.From(h.err))
-				denial.Message = fmt.Sprintf("%.*s", maxDenialLength, denial.GetMessage())
-				decisions[h.id].Denial = denial
-			}
+		for size := 0; size < maxResponseBytes && len(changed) > 0; changed = changed[1:] {
+			decision := changed[0].takeDecision()
+			decisions[changed[0].id] = decision
+			size += decisionOverhead + proto.Size(decision)
 		}
 		if err := stream.Send(&carrierv1.HoldAccessResponse{Decisions: decisions}); err != nil {
 			return err
@@ -229,7 +252,11 @@ func (s *Service) recheckAll(ctx context.Context, accesses []*heldAccess) {
 	network := sync.OnceValue(s.cfg.Network)
 	for _, h := range accesses {
 		checks.Go(func() error {
-			h.err = s.recheck(ctx, h.access, network)
+			if h.access.GetObserver() {
+				h.err = s.recheckView(ctx, h)
+			} else {
+				h.err = s.recheck(ctx, h.access, network)
+			}
 			return nil
 		})
 	}
@@ -257,6 +284,19 @@ func (s *Service) recheck(ctx context.Context, a *carrierv1.Access, network func
 		return errRevoked
 	case a.GetDestination() != "" && !s.isStillRouted(ctx, a, network()):
 		return errRevoked
+	}
+	return nil
+}
+
+// recheckView updates the view of an observer.
+func (s *Service) recheckView(ctx context.Context, h *heldAccess) error {
+	v, err := s.cfg.Access.View(ctx, grants.Subject{Identity: h.access.GetClient(), User: kube.User(h.access.GetUser())}, h.view)
+	if err != nil {
+		return err
+	}
+	h.view = v
+	if len(v.GetRules()) == 0 {
+		return errNoneVisible
 	}
 	return nil
 }

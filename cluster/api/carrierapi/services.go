@@ -2,13 +2,17 @@ package carrierapi
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -52,10 +56,14 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 	if err != nil {
 		return nil, err
 	}
+	mayReach, err := s.findReachable(ctx)
+	if err != nil {
+		return nil, err
+	}
 	peers := make([]*carrierv1.Peer, len(nodes))
 	for i, name := range nodes {
 		row, ok := root.Node(name)
-		if !ok {
+		if !ok || !mayReach(name) {
 			return nil, errs.Errorf(codes.NotFound, "node %q not found", name).
 				WithHint("run `trivet node list` to see the nodes")
 		}
@@ -65,15 +73,28 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 		}
 		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity(), Ticket: m.mintTicket(ticket.Reach, name)}
 	}
-	_, err = s.cfg.Core.Propose(ctx, m.caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
-		RecordAudit: &commandv1.RecordAudit{
-			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
-		},
-	}})
-	if err != nil {
+	record := &commandv1.RecordAudit{
+		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
+	}
+	if m.caller.Role == pki.RoleClient {
+		// Security records are exempt from the limits on writes.
+		s.cfg.Access.Audit(ctx, grants.Caller(ctx), record)
+	} else if _, err := s.cfg.Core.Propose(ctx, m.caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
 		return nil, err
 	}
 	resp := m.newResponse()
 	resp.Nodes, resp.ValidFor = peers, int64(ticket.RelayTTL)
 	return resp, nil
+}
+
+// findReachable returns a test for the nodes whose services the caller may use. The only
+// service for clients is that of rows.
+func (s *Service) findReachable(ctx context.Context) (func(node string) bool, error) {
+	if roles.Caller(ctx).Role != pki.RoleClient {
+		return func(string) bool { return true }, nil
+	}
+	v, err := s.cfg.Access.RequireView(ctx, grants.Caller(ctx), "", "")
+	return func(node string) bool {
+		return slices.ContainsFunc(s.cfg.Catalog.NamespacesOn(node), func(namespace string) bool { return view.ShowsSome(v, namespace) })
+	}, err
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/nodeapi"
+	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
@@ -17,6 +18,7 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -29,6 +31,10 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 	root, err := s.read(ctx)
 	if err != nil {
 		return nil, err
+	}
+	forObserver := req.GetRows() != nil && roles.Caller(ctx).Role == pki.RoleClient
+	if forObserver {
+		return s.listRowNodes(ctx, root, req)
 	}
 	visible, err := s.listScope(ctx, "")
 	if err != nil {
@@ -56,6 +62,43 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 			return n, roles.Caller(ctx).Role != pki.RoleClient || n.Pods > 0 || visible("")
 		})
 	return out, err
+}
+
+// listRowNodes lists the nodes that may have rows for a client, with only the fields that
+// reading them takes.
+func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operatorv1.ListNodesRequest) (*operatorv1.ListNodesResponse, error) {
+	wanted := req.GetRows().GetNamespace()
+	v, err := s.cfg.Access.RequireView(ctx, grants.Caller(ctx), wanted, req.GetRows().GetWorkload())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Catalog.Ready(ctx); err != nil {
+		return nil, err // a missing node would look like one without rows
+	}
+	isWanted := func(namespace string) bool {
+		return cmp.Or(wanted, namespace) == namespace && view.ShowsSome(v, namespace)
+	}
+	hasPods := false
+	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
+	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
+			name := row.GetName()
+			if row.GetStockAgent() != nil || !slices.ContainsFunc(s.cfg.Catalog.NamespacesOn(name), isWanted) {
+				return nil, false
+			}
+			hasPods = true
+			connected := len(s.cfg.View.Servers(nodeapi.AttachmentID(name))) > 0
+			return &operatorv1.Node{Name: name, Connected: connected, Modules: true}, row.GetModules() || s.hasModules(root, name)
+		})
+	switch {
+	case err != nil || len(out.GetNodes()) > 0 || req.GetPage().GetToken() != "":
+		return out, err
+	case hasPods:
+		return nil, errs.New(codes.NotFound, "NO_MODULES", "modules are disabled on the nodes that run your pods").
+			WithHint("an administrator can set modules.enabled to true, in the chart or in the nodes' configuration")
+	}
+	return nil, errs.Errorf(codes.NotFound, "no node runs a pod of %s", cmp.Or(wanted, "the namespaces that you observe")).
+		WithHint("run `trivet workload list` to see your workloads")
 }
 
 func toStockAgent(agent *commandv1.StockAgent, connected bool) *operatorv1.StockAgent {

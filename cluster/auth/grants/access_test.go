@@ -46,6 +46,11 @@ func (f fakeRBAC) Candidates(_ context.Context, user kube.User, _ []string) (rul
 	return rules, err
 }
 
+func (f fakeRBAC) Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error) {
+	rules, err := f.Candidates(ctx, user, nil)
+	return slices.DeleteFunc(rules, func(r kube.Rule) bool { return r.Verb != verb }), err
+}
+
 func (f fakeRBAC) Check(_ context.Context, user kube.User, r kube.Rule) (bool, error) {
 	if f.down.Load() {
 		return false, errs.New(codes.FailedPrecondition, kube.ReasonUnavailable, "down")

@@ -33,6 +33,7 @@ type RBAC interface {
 	Check(context.Context, kube.User, kube.Rule) (bool, error)
 	Recheck(ctx context.Context, node string, user kube.User, rule kube.Rule) (bool, error)
 	Candidates(ctx context.Context, user kube.User, verbs []string) ([]kube.Rule, error)
+	Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error)
 }
 
 // Config configures an Authorizer.

@@ -12,6 +12,8 @@
 //     verb, but replace only if the compat port allows it.
 //  6. The request is denied.
 //
+// [Authorizer.View] turns the same steps into rules, with which a node decides about rows.
+//
 // Access that is in use is checked again after each change of a policy or the deny-list,
 // and periodically for RBAC. It continues if the API server does not answer.
 //

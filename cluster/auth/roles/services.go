@@ -15,8 +15,9 @@ import (
 var serviceRoles = map[carrierv1.Service][]pki.Role{
 	carrierv1.Service_SERVICE_TUNNEL: {pki.RoleClient, pki.RoleOperator, pki.RoleNode},
 	carrierv1.Service_SERVICE_DEBUG:  {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
-	// Viewers are excluded because rows can contain secrets such as command lines.
-	carrierv1.Service_SERVICE_ROWS:    {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
+	// Viewers are excluded because rows can contain secrets such as command lines. The
+	// nodes limit clients to what they may observe.
+	carrierv1.Service_SERVICE_ROWS:    {pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
 	carrierv1.Service_SERVICE_INSPECT: {pki.RoleDebug, pki.RoleOperator, pki.RoleNode},
 }
 

@@ -45,12 +45,19 @@ type graph struct {
 	byBackend  index[scoped]
 	// byService has the EndpointSlices.
 	byService index[scoped]
-	byNode    index[string]
-	byIP      index[netip.Addr]
+	// byEndpoint has those of headless Services.
+	byEndpoint index[endpoint]
+	byNode     index[string]
+	byIP       index[netip.Addr]
 	// bySubnet groups pods and Services by [catalog.SubnetOf].
 	bySubnet index[subnet]
 	// routed has the pods with routed ports, by namespace.
 	routed index[string]
+}
+
+type endpoint struct {
+	namespace string
+	addr      netip.Addr
 }
 
 type subnet struct {
@@ -63,7 +70,7 @@ func newGraph() *graph {
 		objects: map[id]*object{}, byKind: index[string]{}, byName: index[scoped]{}, byNamespace: index[string]{},
 		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
 		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
-		routed: index[string]{}, byQualified: index[scoped]{},
+		routed: index[string]{}, byQualified: index[scoped]{}, byEndpoint: index[endpoint]{},
 	}
 }
 
@@ -110,6 +117,11 @@ func (g *graph) link(o *object, add bool) {
 	}
 	if o.service != "" {
 		g.byService.link(scoped{o.namespace, o.service}, o, add)
+	}
+	if len(o.headlessPorts) > 0 {
+		for _, addr := range o.endpoints {
+			g.byEndpoint.link(endpoint{o.namespace, addr}, o, add)
+		}
 	}
 	if node := o.pod.GetNode(); node != "" {
 		g.byNode.link(node, o, add)

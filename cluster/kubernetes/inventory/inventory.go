@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/utils/lru"
 
 	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
@@ -44,7 +45,9 @@ type Config struct {
 // An Inventory is the [catalog.Authority] for a Kubernetes cluster.
 type Inventory struct {
 	catalog.Hub
-	cfg Config
+	cfg     Config
+	history catalog.History
+	peers   *lru.Cache // cachedPeer by the UID of a Service
 
 	mu      sync.RWMutex
 	graph   *graph                 // guarded by mu
@@ -58,7 +61,10 @@ type Inventory struct {
 
 // New returns an Inventory that is empty until [Inventory.Run] fills it.
 func New(cfg Config) *Inventory {
-	v := &Inventory{cfg: cfg, graph: newGraph(), loaded: sets.New[string](), problems: make(map[string]error), walks: make(map[string]*budget)}
+	v := &Inventory{
+		cfg: cfg, peers: lru.New(maxCachedPeers), graph: newGraph(), loaded: sets.New[string](),
+		problems: make(map[string]error), walks: make(map[string]*budget),
+	}
 	for _, s := range sources {
 		v.problems[s.kind] = errLoading
 	}
@@ -71,6 +77,7 @@ func (v *Inventory) update(key id, o *object) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	old, affected, work := v.graph.objects[key], sets.New[id](), v.walkBudgetLocked(key.namespace)
+	v.recordLocked(old, o)
 	if v.graph.set(key, o) {
 		v.resetNetworkLocked()
 	}
@@ -110,6 +117,9 @@ func (v *Inventory) walkBudgetLocked(namespace string) *budget {
 func (v *Inventory) replace(kind string, objects []*object) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if v.loaded.Has(kind) {
+		v.recordListLocked(kind, objects)
+	}
 	v.loaded.Insert(kind)
 	if len(objects) == 0 && len(v.graph.byKind[kind]) == 0 {
 		return

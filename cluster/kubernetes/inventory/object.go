@@ -74,6 +74,9 @@ type object struct {
 	endpoints []netip.Addr
 	// selected marks a slice that Kubernetes keeps equal to its Service's selector.
 	selected bool
+	// headlessPorts has the ports of the endpoints if the slice is labeled as headless or was
+	// written by hand.
+	headlessPorts []uint32
 
 	// Ingresses.
 	routes map[string][]*commandv1.Route // by Service
@@ -165,6 +168,11 @@ func (o *object) setService(s *corev1.Service) {
 func (o *object) setEndpoints(slice *discoveryv1.EndpointSlice) {
 	o.service = slice.Labels[discoveryv1.LabelServiceName]
 	o.selected = slice.Labels[discoveryv1.LabelManagedBy] == "endpointslice-controller.k8s.io"
+	if _, headless := slice.Labels[corev1.IsHeadlessService]; headless || !o.selected {
+		for _, p := range slice.Ports[:min(len(slice.Ports), maxHeadlessPorts)] {
+			o.headlessPorts = append(o.headlessPorts, uint32(ptr.Deref(p.Port, 0)))
+		}
+	}
 	for _, e := range slice.Endpoints {
 		if !ptr.Deref(e.Conditions.Ready, true) && !ptr.Deref(e.Conditions.Terminating, false) {
 			continue

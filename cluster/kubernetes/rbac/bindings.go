@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -20,7 +21,12 @@ import (
 	"trivet/internal/kube"
 )
 
-const bySubject = "subject"
+const (
+	bySubject = "subject"
+	// maxNames bounds the workloads of a namespace that Rules returns. Each costs a review, and
+	// whoever administers a namespace can bind any user.
+	maxNames = 100
+)
 
 // bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
 type bindings struct {
@@ -42,7 +48,8 @@ type entry struct {
 	// names has, for each verb on workloads, a name that it applies to, or "" for all. A role's
 	// rules are read once, however many bindings refer to it.
 	names    map[string]string
-	usesRole bool // a rule grants a role of trivet
+	rules    []rbacv1.PolicyRule // those on workloads
+	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []rbacv1.Subject
 }
@@ -112,6 +119,7 @@ func toEntry(obj runtime.Object) *entry {
 			for _, verb := range r.Verbs {
 				e.names[verb] = name
 			}
+			e.rules = append(e.rules, rbacv1.PolicyRule{Verbs: r.Verbs, ResourceNames: r.ResourceNames})
 		}
 	}
 	return &e
@@ -144,29 +152,14 @@ func (r *Reviewer) Run(ctx context.Context, feeds *feed.Client) {
 // Candidates returns, for each namespace in which a binding gives user one of verbs, one
 // rule that it grants. The caller must confirm the rules with Check.
 func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []string) ([]kube.Rule, error) {
-	info, err := user.Info()
+	bound, err := r.bindings.listFor(ctx, user)
 	if err != nil {
-		return nil, fmt.Errorf("decode user: %w", err)
-	}
-	if err := r.bindings.awaitSync(ctx); err != nil {
 		return nil, err
 	}
-	subjects := []string{rbacv1.UserKind + "/" + info.Username}
-	for _, group := range info.Groups {
-		subjects = append(subjects, rbacv1.GroupKind+"/"+group)
-	}
 	var rules []kube.Rule
-	for _, subject := range subjects {
-		for _, s := range []*store{r.bindings.local, r.bindings.clusterWide} {
-			found, err := s.ByIndex(bySubject, subject)
-			if err != nil {
-				return nil, err
-			}
-			for _, binding := range found {
-				if rule, ok := r.bindings.findRule(binding.(*entry), verbs); ok {
-					rules = append(rules, rule)
-				}
-			}
+	for _, binding := range bound {
+		if rule, ok := r.bindings.findRule(binding, verbs); ok {
+			rules = append(rules, rule)
 		}
 	}
 	// A stable choice lets the cache answer.
@@ -174,6 +167,84 @@ func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []strin
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Verb, b.Verb))
 	})
 	return slices.CompactFunc(rules, func(a, b kube.Rule) bool { return a.Namespace == b.Namespace }), nil
+}
+
+// Rules returns the rules with verb that bindings give user, in a stable order: for each
+// namespace, either one for all workloads or those for the first 100 names. The caller must
+// confirm them with Check.
+func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error) {
+	bound, err := r.bindings.listFor(ctx, user)
+	if err != nil {
+		return nil, err
+	}
+	byRole := make(map[*entry][]string) // many bindings may refer to one large role
+	byNamespace := make(map[string][]string)
+	for _, binding := range bound {
+		role := r.bindings.findRole(binding)
+		if _, known := byRole[role]; !known && role != nil {
+			byRole[role] = role.listNames(verb)
+		}
+		byNamespace[binding.Namespace] = trimNames(slices.Concat(byNamespace[binding.Namespace], byRole[role]))
+	}
+	var rules []kube.Rule
+	for _, namespace := range slices.Sorted(maps.Keys(byNamespace)) {
+		for _, name := range byNamespace[namespace] {
+			rules = append(rules, kube.WorkloadRule(verb, namespace, name))
+		}
+	}
+	return rules, nil
+}
+
+// listNames returns the workloads on which a role grants verb, as trimNames does.
+func (e *entry) listNames(verb string) (names []string) {
+	for _, r := range e.rules {
+		if !covers(r.Verbs, verb) {
+			continue
+		}
+		if len(r.ResourceNames) == 0 {
+			return []string{""}
+		}
+		names = append(names, r.ResourceNames...)
+	}
+	// An empty resource name matches no workload.
+	return trimNames(slices.DeleteFunc(names, func(name string) bool { return name == "" }))
+}
+
+// trimNames returns the first maxNames distinct names, or only the empty one, which stands for all.
+func trimNames(names []string) []string {
+	if slices.Contains(names, "") {
+		return []string{""}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return names[:min(len(names), maxNames)]
+}
+
+// listFor returns the bindings that name user or one of its groups.
+func (b *bindings) listFor(ctx context.Context, user kube.User) (bound []*entry, _ error) {
+	info, err := user.Info()
+	if err != nil {
+		return nil, fmt.Errorf("decode user: %w", err)
+	}
+	if err := b.awaitSync(ctx); err != nil {
+		return nil, err
+	}
+	subjects := []string{rbacv1.UserKind + "/" + info.Username}
+	for _, group := range info.Groups {
+		subjects = append(subjects, rbacv1.GroupKind+"/"+group)
+	}
+	for _, subject := range subjects {
+		for _, s := range []*store{b.local, b.clusterWide} {
+			found, err := s.ByIndex(bySubject, subject)
+			if err != nil {
+				return nil, err
+			}
+			for _, binding := range found {
+				bound = append(bound, binding.(*entry))
+			}
+		}
+	}
+	return bound, nil
 }
 
 func (b *bindings) awaitSync(ctx context.Context) error {

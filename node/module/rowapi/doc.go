@@ -1,8 +1,19 @@
 // Package rowapi implements the trivet.row.v1.Rows service, through which users
 // watch and scan a node's module rows and read its counters.
 //
-// The TLS handshake admits only the operator and debug roles. Watches, scans and
-// purges are logged with the caller's identity.
+// The operator and debug roles read everything. Watches, scans and purges are logged
+// with the caller's identity.
+//
+// # Observers
+//
+// A caller with the client role is an observer. Each block is reduced to its view before
+// conditions or rankings see it: to the rows of its workloads, the columns that the module
+// declares observable, and the names of the peers that it observes too. Row IDs are
+// encrypted, and counts of lost rows and the text of warnings are withheld, because they
+// tell of other namespaces. Observers have slots of their own, and each tenant has a share
+// of them and of a CPU.
+//
+// # Cost
 //
 // A slow watcher never blocks a module: it misses rows and receives their count. The
 // node runs no SQL for users, and the memory of a scan does not grow with the table.

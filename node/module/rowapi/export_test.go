@@ -2,7 +2,7 @@ package rowapi
 
 import "time"
 
-const MaxScans = maxScans
+const MaxScans, MaxTenantSlots, MaxTenantCalls = maxSlots, maxTenantSlots, maxTenantCalls
 
 func (s *Service) SetScanTimeout(d time.Duration) { s.scanTimeout = d }
 

@@ -23,6 +23,8 @@ type Runs struct {
 type run struct {
 	current deploy.Running // nil if the start failed
 	err     error
+	// observable is that of the manifest.
+	observable bool
 	// previous is the sum of the counters of earlier runs.
 	previous instance.Counters
 }
@@ -39,7 +41,7 @@ func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
 		if r.modules == nil {
 			r.modules = make(map[string]*run)
 		}
-		last := &run{current: current, err: err}
+		last := &run{current: current, err: err, observable: b.Manifest.Observable}
 		if old := r.modules[b.Manifest.Name]; old != nil {
 			last.previous = old.counters()
 		}
@@ -115,4 +117,11 @@ func (r *Runs) current(module string) deploy.Running {
 		return last.current
 	}
 	return nil
+}
+
+func (r *Runs) isObservable(module string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.modules[module]
+	return last != nil && last.observable
 }

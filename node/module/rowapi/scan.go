@@ -28,23 +28,26 @@ const (
 	messageBytes = 64 << 10
 )
 
-var idColumn = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint}
+var idColumn = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
 
 // Scan streams a module's stored rows.
 func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
-	release, err := s.admit(out.Context(), s.scans, "scan", req)
+	ctx, c, err := s.admit(out.Context(), s.scans, "scan", req)
 	if err != nil {
 		return errs.Status(err)
 	}
-	ctx, cancel := context.WithTimeoutCause(out.Context(), s.scanTimeout,
+	ctx, cancel := context.WithTimeoutCause(ctx, s.scanTimeout,
 		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", s.scanTimeout))
 	defer cancel()
 	// Only returning from the handler interrupts a blocked send. Without this
 	// goroutine, a client that stops reading would hold its slot forever.
 	done := make(chan error, 1)
 	s.activeScans.Go(func() {
-		err := (&scan{Service: s, req: req, send: out.Send, sentAt: time.Now()}).run(ctx)
-		release()
+		send := func(resp *rowv1.ScanResponse) error {
+			return c.meter.pause(ctx, func() error { return out.Send(resp) })
+		}
+		err := (&scan{call: c, req: req, send: send, sentAt: time.Now()}).run(ctx)
+		c.release()
 		done <- err
 	})
 	select {
@@ -57,7 +60,7 @@ func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[ro
 
 // scan holds the state of one Scan call.
 type scan struct {
-	*Service
+	*call
 	req  *rowv1.ScanRequest
 	send func(*rowv1.ScanResponse) error
 
@@ -70,6 +73,13 @@ type scan struct {
 }
 
 func (s *scan) run(ctx context.Context) error {
+	if s.observer != nil {
+		// Even the gaps of a module that is not observable are hidden.
+		if _, err := s.mergeSchemas(s.req.GetModule()); err != nil {
+			return err
+		}
+		s.observer.ids = s.newIDCipher(s.req.GetModule())
+	}
 	filter, err := s.newFilter(s.req, idColumn)
 	if err != nil {
 		return err
@@ -83,9 +93,9 @@ func (s *scan) run(ctx context.Context) error {
 		filter = rowfilter.New(conditions, columns.Names())
 	}
 	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
-	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
-	if s.req.EndRow != nil {
-		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
+	s.bounds.FirstRow, s.bounds.EndRow, err = s.findRange()
+	if err != nil {
+		return err
 	}
 	// Gaps are sent twice: a client may stop early, and rows may expire meanwhile.
 	if err := s.sendGaps(); err != nil {
@@ -105,14 +115,35 @@ func (s *scan) run(ctx context.Context) error {
 	return s.sendGaps()
 }
 
+// findRange returns the IDs that the request selects: from first up to, but not including, end.
+func (s *scan) findRange() (first, end uint64, err error) {
+	end = math.MaxInt64
+	if s.observer == nil {
+		if s.req.EndRow != nil {
+			end = min(end, s.req.GetEndRow())
+		}
+		return s.req.GetFirstRow(), end, nil
+	}
+	if token := s.req.GetFirstToken(); len(token) > 0 {
+		first, err = s.observer.ids.openEnd(token)
+	}
+	if token := s.req.GetEndToken(); len(token) > 0 && err == nil {
+		end, err = s.observer.ids.openEnd(token)
+	}
+	if err == nil && first > end {
+		err = errStaleToken // the store has been replaced
+	}
+	return first, end, err
+}
+
 // readRows visits the non-empty blocks that the filter selects from the store.
 func (s *scan) readRows(ctx context.Context, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
 	var numbered rowset.Block
 	return s.cfg.Store.Scan(ctx, s.req.GetModule(), s.bounds, func(first uint64, b rowset.Block) error {
 		numbered = s.numberRows(numbered.Data[:0], first, b)
-		selected, err := filter.Apply(numbered)
-		if err == nil && selected.Len > 0 {
-			err = visit(selected)
+		err := s.visitMatches(numbered, filter, visit)
+		if err == nil {
+			err = s.meter.pause(ctx, func() error { return nil }) // lets the tenant's other calls work
 		}
 		if err == nil && time.Since(s.sentAt) >= progressInterval {
 			s.sentAt = time.Now()
@@ -120,6 +151,18 @@ func (s *scan) readRows(ctx context.Context, filter *rowfilter.Filter, visit fun
 		}
 		return err
 	})
+}
+
+func (s *scan) visitMatches(b rowset.Block, filter *rowfilter.Filter, visit func(rowset.Block) error) error {
+	b = s.observer.restrict(b)
+	if b.Len == 0 {
+		return nil
+	}
+	selected, err := filter.Apply(b)
+	if err != nil || selected.Len == 0 {
+		return err
+	}
+	return visit(selected)
 }
 
 // numberRows appends to data the rows of b that have a wanted ID, each with its ID.
@@ -164,6 +207,9 @@ func (s *scan) sendGaps() error {
 	}
 	resp := new(rowv1.ScanResponse)
 	for _, g := range gaps {
+		if s.observer != nil {
+			g.Rows = 0 // the count covers all namespaces
+		}
 		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: string(g.Cause), Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
 	}
 	return s.send(resp)

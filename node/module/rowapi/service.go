@@ -2,6 +2,7 @@ package rowapi
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,25 +15,32 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
+	"trivet/internal/rpc/admission"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/tunnel/carrier"
 	"trivet/tunnel/streamrpc"
 )
 
 const (
-	// Limits on concurrent calls.
-	maxWatches, maxScans = 32, 32
+	// maxSlots limits the concurrent watches, and the scans.
+	maxSlots = 32
+	// Observers have as many again, of which each tenant gets maxTenantSlots of each kind.
+	maxTenantSlots = 8
+	// Limits on all calls of observers, including those whose request has not arrived.
+	maxTenantCalls, maxObserverCalls = 32, 256
 	// maxCalls is for one connection. It is higher, so that a caller gets an error and does not wait.
-	maxCalls = 2 * (maxWatches + maxScans)
+	maxCalls = 4 * maxSlots
 	// Limits on one request.
 	maxRequestBytes, maxConditions = 256 << 10, 64
 	// maxLogged limits the logged part of a request, in characters.
@@ -41,38 +49,53 @@ const (
 	exportTimeout = 2 * time.Second
 )
 
-// Readers lists the roles that may read rows. It excludes viewers because rows can
-// contain secrets, such as command lines.
-var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug}
+// Readers lists the roles that may read rows; clients only as observers. It excludes
+// viewers because rows can contain secrets, such as command lines.
+var Readers = []pki.Role{pki.RoleOperator, pki.RoleDebug, pki.RoleClient}
 
 // Config holds the dependencies of a [Service].
 type Config struct {
 	// Router provides live rows. Store must be its sink named [sqlite.Name].
-	Router *sink.Router
-	Store  *sqlite.Store
-	Runs   *Runs
-	Logger *slog.Logger
+	Router   *sink.Router
+	Store    *sqlite.Store
+	Runs     *Runs
+	HoldView HoldViewFunc
+	Logger   *slog.Logger
 }
 
 // Service implements the Rows service.
 type Service struct {
 	rowsvc.UnimplementedRowsServer
 	cfg            Config
-	watches, scans chan struct{} // semaphores
+	watches, scans slots
+	observerCalls  *admission.Quota[string] // by tenant
+	cpu            cpuShares
+	secret         string // of the ciphers for row IDs
 	scanTimeout    time.Duration
 	activeScans    sync.WaitGroup
 }
 
 // New returns a Service. Call Serve to accept connections.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, watches: make(chan struct{}, maxWatches), scans: make(chan struct{}, maxScans), scanTimeout: scanTimeout}
+	return &Service{
+		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
+		observerCalls: admission.NewQuota[string](maxTenantCalls, maxObserverCalls), secret: rand.Text(),
+	}
+}
+
+// slots limits one kind of call, by tenant. Observers cannot take the room of operators.
+type slots struct{ observers, others *admission.Quota[string] }
+
+func newSlots() slots {
+	return slots{admission.NewQuota[string](maxTenantSlots, maxSlots), admission.NewQuota[string](maxSlots, maxSlots)}
 }
 
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
 	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
-	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes), grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
+	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
+		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.InTapHandle(s.limitCalls))...)
 	rowsvc.RegisterRowsServer(server, s)
 	reflection.Register(server)
 	defer s.activeScans.Wait()
@@ -85,24 +108,53 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	return nil
 }
 
-// admit acquires a slot for a call without blocking, and logs the caller.
-func (s *Service) admit(ctx context.Context, slots chan struct{}, call string, req selection) (release func(), err error) {
-	select {
-	case slots <- struct{}{}:
-	default:
-		return nil, errs.Errorf(codes.ResourceExhausted, "too many concurrent row requests on this node (limit %d)", cap(slots)).
-			WithHint("try again later")
+// limitCalls refuses an observer's call before gRPC buffers its request.
+func (s *Service) limitCalls(ctx context.Context, _ *tap.Info) (context.Context, error) {
+	user := findPeer(ctx).ID
+	if user.Role != pki.RoleClient {
+		return ctx, nil
 	}
-	s.cfg.Logger.Info("serving rows", "user", caller(ctx).String(), "call", call, "request", fmt.Sprintf("%.*s", maxLogged, req))
-	return func() { <-slots }, nil
+	if !s.observerCalls.TryAcquire(user.Tenant()) {
+		return nil, errs.Status(errTooMany(maxTenantCalls))
+	}
+	context.AfterFunc(ctx, func() { s.observerCalls.Release(user.Tenant()) })
+	return ctx, nil
 }
 
-// caller returns the identity in the peer's verified certificate, or the zero ID.
-func caller(ctx context.Context) pki.ID {
+func errTooMany(limit int) error {
+	return errs.Errorf(codes.ResourceExhausted, "too many concurrent row requests on this node (limit %d)", limit).WithHint("try again later")
+}
+
+// admit is beginCall for a call that needs one of slots. It logs the caller.
+func (s *Service) admit(ctx context.Context, slots slots, kind string, req selection) (context.Context, *call, error) {
+	user := findPeer(ctx).ID
+	quota, limit := slots.others, maxSlots
+	if user.Role == pki.RoleClient {
+		quota, limit = slots.observers, maxTenantSlots
+	}
+	if !quota.TryAcquire(user.Tenant()) {
+		return nil, nil, errTooMany(limit)
+	}
+	ctx, c, err := s.beginCall(ctx)
+	if err != nil {
+		quota.Release(user.Tenant())
+		return nil, nil, err
+	}
+	s.cfg.Logger.Info("serving rows", "user", user.String(), "call", kind, "request", fmt.Sprintf("%.*s", maxLogged, req))
+	endCall := c.release
+	c.release = func() {
+		endCall()
+		quota.Release(user.Tenant())
+	}
+	return ctx, c, nil
+}
+
+// findPeer returns the caller and its verified certificate.
+func findPeer(ctx context.Context) carrier.Peer {
 	p, _ := peer.FromContext(ctx)
 	info, _ := p.AuthInfo.(credentials.TLSInfo)
 	id, _ := pki.PeerID(info.State)
-	return id
+	return carrier.Peer{ID: id, TLS: info.State}
 }
 
 // A selection is a WatchRequest or a ScanRequest.
@@ -116,7 +168,7 @@ type selection interface {
 
 // newFilter validates a request and returns its filter. The request may also name
 // the extra columns.
-func (s *Service) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {
+func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {
 	if len(req.GetConditions()) > maxConditions {
 		return nil, errs.Errorf(codes.InvalidArgument, "request has more than %d conditions", maxConditions)
 	}
@@ -124,7 +176,7 @@ func (s *Service) newFilter(req selection, extra ...rowset.Column) (*rowfilter.F
 	if req.GetAllowMissing() {
 		return filter, nil
 	}
-	columns, err := s.mergeSchemas(req.GetModule())
+	columns, err := c.mergeSchemas(req.GetModule())
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +185,7 @@ func (s *Service) newFilter(req selection, extra ...rowset.Column) (*rowfilter.F
 
 // Purge deletes a module's stored rows. Unless forced, it lets the export finish first.
 func (s *Service) Purge(ctx context.Context, req *rowv1.PurgeRequest) (*rowv1.PurgeResponse, error) {
-	user := caller(ctx)
+	user := findPeer(ctx).ID
 	if user.Role != pki.RoleOperator {
 		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "purging rows requires the operator role"))
 	}

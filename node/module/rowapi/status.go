@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
@@ -17,7 +18,10 @@ import (
 )
 
 // Status returns the state and counters of a module.
-func (s *Service) Status(_ context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
+func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
+	if findPeer(ctx).ID.Role == pki.RoleClient {
+		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "counters cover all namespaces, so they require the operator or debug role"))
+	}
 	return s.readStatus(req.GetModule()), nil
 }
 
@@ -72,31 +76,60 @@ func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
 }
 
 // Describe lists the stored modules. An unreadable table does not hide the others.
-func (s *Service) Describe(context.Context, *rowv1.DescribeRequest) (*rowv1.DescribeResponse, error) {
+func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv1.DescribeResponse, error) {
+	_, c, err := s.beginCall(ctx)
+	if err != nil {
+		return nil, errs.Status(err)
+	}
+	defer c.release()
 	resp := &rowv1.DescribeResponse{Time: timestamppb.Now()}
 	for _, module := range s.cfg.Store.Modules() {
 		// Read the bounds first, so that the columns cover all rows within them.
 		_, end, boundsErr := s.cfg.Store.Bounds(module)
-		columns, err := s.mergeSchemas(module)
+		columns, err := c.mergeSchemas(module)
 		if errs.Code(err) == codes.NotFound {
 			continue
 		}
 		table := &rowv1.Table{
 			Module: module, Columns: rowproto.EncodeColumns(columns), EndRow: end,
-			State: omitCounters(s.readStatus(module).GetState()), Error: errorText(cmp.Or(boundsErr, err)),
+			State: c.restrictState(module, s.readStatus(module).GetState()), Error: errorText(cmp.Or(boundsErr, err)),
 		}
 		if start := s.cfg.Store.Start(module); !start.IsZero() {
 			table.StartTime = timestamppb.New(start)
+		}
+		if c.observer != nil {
+			c.restrictTable(table)
 		}
 		resp.Tables = append(resp.Tables, table)
 	}
 	return resp, nil
 }
 
-// mergeSchemas returns the columns of all stored versions of a module, newest first.
-func (s *Service) mergeSchemas(module string) (rowset.Columns, error) {
-	schemas, err := s.cfg.Store.Schemas(module)
-	if err == nil && len(schemas) == 0 {
+// restrictTable adapts the description of an observable table to an observer.
+func (c *call) restrictTable(t *rowv1.Table) {
+	ids := c.newIDCipher(t.GetModule())
+	t.EndRow, t.EndToken = 0, ids.sealEnd(t.GetEndRow())
+	if t.GetError() != "" {
+		t.Error = textUnreadable
+	}
+	// An observer cannot ask the servers whether the module is deployed.
+	if state := t.GetState(); !state.GetRunning() && state.GetError() == "" {
+		state.Warnings = append(state.Warnings, textStopped)
+	}
+}
+
+// mergeSchemas returns the caller's columns of all stored versions of a module, newest first.
+func (c *call) mergeSchemas(module string) (rowset.Columns, error) {
+	schemas, err := c.cfg.Store.Schemas(module)
+	if c.observer != nil {
+		for i := range schemas {
+			schemas[i] = selectObservable(schemas[i])
+		}
+		schemas = slices.DeleteFunc(schemas, func(columns rowset.Columns) bool { return columns == nil })
+	}
+	// An error would tell an observer that a hidden module exists.
+	mayExist := err != nil && (c.observer == nil || c.cfg.Runs.isObservable(module))
+	if len(schemas) == 0 && !mayExist {
 		err = errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found on this node", module)
 	}
 	var columns rowset.Columns

@@ -14,32 +14,39 @@ import (
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-// statusInterval is how often a watch polls the module's state and counters.
-const statusInterval = time.Second
+const (
+	// statusInterval is how often a watch polls the module's state and counters.
+	statusInterval = time.Second
+	// lossNotice is how long after a loss an observer's state has a warning.
+	lossNotice = 10 * time.Second
+)
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
-	release, err := s.admit(out.Context(), s.watches, "watch", req)
+	ctx, c, err := s.admit(out.Context(), s.watches, "watch", req)
 	if err != nil {
 		return errs.Status(err)
 	}
-	defer release()
-	filter, err := s.newFilter(req)
+	defer c.release()
+	filter, err := c.newFilter(req)
 	if err != nil {
 		return errs.Status(err)
 	}
-	w := &watch{Service: s, req: req, filter: filter, send: out.Send}
-	return errs.Status(w.run(out.Context()))
+	c.meter.stop()
+	w := &watch{call: c, req: req, filter: filter, send: out.Send}
+	return errs.Status(w.run(ctx))
 }
 
 // watch holds the state of one Watch call.
 type watch struct {
-	*Service
+	*call
 	req    *rowv1.WatchRequest
 	filter *rowfilter.Filter
 	send   func(*rowv1.WatchResponse) error
 	// reported is the status that the client last received.
 	reported *rowv1.StatusResponse
+	// lostAt is the time of the latest loss that an observer was not given a count of.
+	lostAt time.Time
 }
 
 func (w *watch) run(ctx context.Context) error {
@@ -51,11 +58,12 @@ func (w *watch) run(ctx context.Context) error {
 	for err == nil {
 		select {
 		case <-rows.Ready():
-			err = w.sendBlocks(rows.Drain())
+			blocks, missed := rows.Drain()
+			err = w.sendBlocks(ctx, blocks, missed)
 		case <-tick.C:
 			err = w.sendStatus()
 		case <-ctx.Done():
-			err = ctx.Err()
+			err = context.Cause(ctx)
 		}
 	}
 	return err
@@ -64,7 +72,7 @@ func (w *watch) run(ctx context.Context) error {
 // sendStatus reports state changes and newly lost events.
 func (w *watch) sendStatus() error {
 	old, now := w.reported, w.readStatus(w.req.GetModule())
-	now.State = omitCounters(now.GetState())
+	now.State = w.restrictState(w.req.GetModule(), now.GetState())
 	w.reported = now
 	if old == nil {
 		return w.send(&rowv1.WatchResponse{State: now.GetState()})
@@ -72,6 +80,12 @@ func (w *watch) sendStatus() error {
 	resp := &rowv1.WatchResponse{
 		EventsDropped: now.GetEventsDropped() - min(old.GetEventsDropped(), now.GetEventsDropped()),
 		EventsFailed:  now.GetEventsFailed() - min(old.GetEventsFailed(), now.GetEventsFailed()),
+	}
+	if w.observer != nil && proto.Size(resp) > 0 {
+		resp, w.lostAt = new(rowv1.WatchResponse), time.Now()
+	}
+	if now.GetState().GetRunning() && time.Since(w.lostAt) < lossNotice {
+		now.State.Warnings = append(now.State.Warnings, textLosing)
 	}
 	if !proto.Equal(old.GetState(), now.GetState()) {
 		resp.State = now.GetState()
@@ -82,20 +96,40 @@ func (w *watch) sendStatus() error {
 	return w.send(resp)
 }
 
-func (w *watch) sendBlocks(blocks []rowset.Block, missed uint64) error {
-	if missed > 0 {
+func (w *watch) sendBlocks(ctx context.Context, blocks []rowset.Block, missed uint64) error {
+	if missed > 0 && w.observer != nil {
+		w.lostAt = time.Now()
+	} else if missed > 0 {
 		if err := w.send(&rowv1.WatchResponse{Missed: missed}); err != nil {
 			return err
 		}
 	}
 	for _, b := range blocks {
-		selected, err := w.filter.Apply(b)
-		if err == nil && (selected.Len > 0 || b.Len == 0) {
-			err = w.send(&rowv1.WatchResponse{Block: rowproto.EncodeBlock(selected, w.req.GetPacked())})
+		selected, err := w.selectRows(ctx, b)
+		if err == nil && selected != nil {
+			err = w.send(&rowv1.WatchResponse{Block: selected})
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// selectRows returns the part of b to send, or nil. It is valid until the next call.
+func (w *watch) selectRows(ctx context.Context, b rowset.Block) (*rowv1.Block, error) {
+	if err := w.meter.start(ctx); err != nil {
+		return nil, err
+	}
+	defer w.meter.stop()
+	visible := w.observer.restrict(b)
+	if visible.Columns == nil {
+		return nil, nil
+	}
+	selected, err := w.filter.Apply(visible)
+	announcesColumns := b.Len == 0
+	if err != nil || (selected.Len == 0 && !announcesColumns) {
+		return nil, err
+	}
+	return rowproto.EncodeBlock(selected, w.req.GetPacked()), nil
 }

@@ -26,16 +26,18 @@ var (
 	developerRoles = []client.Role{client.RoleOperator, client.RoleClient}
 	// By default, nodes do not let operators read logs or trace.
 	debugRoles = []client.Role{client.RoleDebug, client.RoleOperator}
+	// A client reads the rows that it observes.
+	rowRoles = []client.Role{client.RoleDebug, client.RoleOperator, client.RoleClient}
 
 	// commandRoles also applies to subcommands. The default is readerRoles.
 	commandRoles = map[string][]client.Role{
 		"debug":            debugRoles,
 		"intercept create": developerRoles,
 		"intercept delete": developerRoles,
-		"module histogram": debugRoles,
-		"module profile":   debugRoles,
-		"module query":     debugRoles,
-		"module watch":     debugRoles,
+		"module histogram": rowRoles,
+		"module profile":   rowRoles,
+		"module query":     rowRoles,
+		"module watch":     rowRoles,
 		"connect":          developerRoles,
 		"requests catch":   developerRoles,
 		"run":              developerRoles,

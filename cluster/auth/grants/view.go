@@ -1,0 +1,171 @@
+package grants
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/fsm"
+	"trivet/internal/auth/view"
+	"trivet/internal/errs"
+	"trivet/internal/kube"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	commandv1 "trivet/proto/trivet/command/v1"
+)
+
+// maxViewBytes bounds what a node holds for one user. It fits thousands of namespaces.
+const maxViewBytes = 256 << 10
+
+var errViewTooLarge = errs.Errorf(codes.PermissionDenied, "the policies and RBAC rules for the verb observe take more than %d bytes", maxViewBytes).
+	WithHint("ask an operator to replace lists of names with patterns, or for the debug role")
+
+// View returns the workloads on which sub has the verb Observe. It has no rules if there are
+// none. Of Kubernetes's authorizers, only RBAC can grant the verb, because the others cannot
+// list what they allow.
+//
+// previous is an earlier result that is still in use, or nil. While the API server does not
+// answer, the rules that it had confirmed for previous remain.
+func (a *Authorizer) View(ctx context.Context, sub Subject, previous *carrierv1.View) (*carrierv1.View, error) {
+	root := a.cfg.Core.Root()
+	if err := checkDenyList(root, sub); err != nil {
+		return nil, err
+	}
+	var rules []*carrierv1.ViewRule
+	if a.cfg.OwnNamespace != "" {
+		rules = append(rules, &carrierv1.ViewRule{Namespaces: []string{a.cfg.OwnNamespace}})
+	}
+	for _, p := range listPolicies(root, sub) {
+		rules = append(rules, toViewRule(p))
+	}
+	switch final := slices.IndexFunc(rules, view.IsFinal); {
+	case final >= 0:
+		rules = rules[:final+1]
+	case sub.User != "" && a.cfg.RBAC != nil:
+		granted, err := a.reviewView(ctx, sub.User, previous)
+		if err != nil {
+			return nil, err
+		}
+		rules = append(rules, granted...)
+	case a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0:
+		rules = append(rules, &carrierv1.ViewRule{Allow: true})
+	}
+	// Whatever no rule matches is hidden anyway.
+	for len(rules) > 0 && !rules[len(rules)-1].GetAllow() {
+		rules = rules[:len(rules)-1]
+	}
+	v := &carrierv1.View{Rules: rules}
+	if proto.Size(v) > maxViewBytes {
+		return nil, errViewTooLarge
+	}
+	return v, nil
+}
+
+// listPolicies returns the policies that apply to sub, in the order of their evaluation.
+func listPolicies(root *fsm.Root, sub Subject) (policies []*commandv1.PolicyRow) {
+	for p := range root.Policies {
+		if fsm.CoversIdentity(p, sub.Identity) {
+			policies = append(policies, p)
+		}
+	}
+	slices.SortStableFunc(policies, func(a, b *commandv1.PolicyRow) int { return cmp.Compare(a.GetOrder(), b.GetOrder()) })
+	return policies
+}
+
+func toViewRule(p *commandv1.PolicyRow) *carrierv1.ViewRule {
+	r := &carrierv1.ViewRule{Namespaces: p.GetNamespaces(), Workloads: slices.Clone(p.GetWorkloads()), Allow: p.GetAllowObserve()}
+	for _, glob := range p.GetWorkloads() {
+		// Rows do not record the kind, so hiding one workload must hide its namesakes.
+		if plain := fsm.PlainName(glob); plain != glob && !r.GetAllow() {
+			r.Workloads = append(r.Workloads, plain)
+		}
+	}
+	return r
+}
+
+// reviewView returns a rule for each grant of Observe that the user's bindings have.
+func (a *Authorizer) reviewView(ctx context.Context, user kube.User, previous *carrierv1.View) ([]*carrierv1.ViewRule, error) {
+	bound, err := a.cfg.RBAC.Rules(ctx, user, string(Observe))
+	if err != nil {
+		return nil, err
+	}
+	// RBAC compares names literally, and no workload has such a one.
+	bound = slices.DeleteFunc(bound, func(r kube.Rule) bool { return strings.ContainsAny(r.Name, `*?[\`) })
+	rules := make([]*carrierv1.ViewRule, len(bound))
+	var reviews errgroup.Group
+	reviews.SetLimit(concurrency)
+	for i, b := range bound {
+		reviews.Go(func() error {
+			rule := &carrierv1.ViewRule{Namespaces: toGlobs(b.Namespace), Workloads: toGlobs(b.Name), Allow: true}
+			ok, err := a.review(ctx, user, b)
+			if err != nil && previous != nil {
+				ok, err = slices.ContainsFunc(previous.GetRules(), func(r *carrierv1.ViewRule) bool { return proto.Equal(r, rule) }), nil
+			}
+			if ok {
+				rules[i] = rule
+			}
+			return err
+		})
+	}
+	err = reviews.Wait()
+	return slices.DeleteFunc(rules, func(r *carrierv1.ViewRule) bool { return r == nil }), err
+}
+
+// toGlobs converts a name of an RBAC rule, in which the empty name stands for all.
+func toGlobs(name string) []string {
+	if name == "" {
+		return nil
+	}
+	return []string{name}
+}
+
+// RequireView returns the view of sub if it shows the workload. An empty namespace or workload
+// asks for any. Like [Authorizer.Require], it confirms and audits a denial.
+func (a *Authorizer) RequireView(ctx context.Context, sub Subject, namespace, workload string) (*carrierv1.View, error) {
+	suffices := func(v *carrierv1.View) bool {
+		switch {
+		case namespace == "":
+			return len(v.GetRules()) > 0
+		case workload == "":
+			return view.ShowsSome(v, namespace)
+		}
+		return view.Shows(v, namespace, workload)
+	}
+	if v, err := a.View(ctx, sub, nil); err != nil || suffices(v) {
+		return v, err
+	}
+	a.catchUp(ctx)
+	if v, err := a.View(ctx, sub, nil); err != nil || suffices(v) {
+		return v, err
+	}
+	req := Request{Namespace: namespace, Workload: workload, Verb: Observe}
+	if namespace == "" {
+		// The error should not suggest a grant for all namespaces.
+		req = Request{Namespace: a.guessNamespace(ctx, sub), Verb: Observe}
+	}
+	if err := a.Require(ctx, sub, req); err != nil {
+		return nil, err
+	}
+	// The verb comes from another authorizer, or a policy hides a namesake of the workload.
+	return nil, errs.Errorf(codes.PermissionDenied, "no RoleBinding or policy shows you the rows of %s", req.target()).
+		WithHint("an administrator can grant it with: %s", kube.BindCommand("trivet-developer", req.Namespace, cmp.Or(sub.username(), "USER")))
+}
+
+// guessNamespace returns a namespace in which sub has some verb, or else the default one.
+func (a *Authorizer) guessNamespace(ctx context.Context, sub Subject) string {
+	for _, p := range listPolicies(a.cfg.Core.Root(), sub) {
+		if allows(p, Use) && len(p.GetNamespaces()) > 0 {
+			return p.GetNamespaces()[0]
+		}
+	}
+	var first kube.Rule
+	if sub.User != "" && a.cfg.RBAC != nil {
+		rules, _ := a.cfg.RBAC.Candidates(ctx, sub.User, verbNames(grantable)) // only a hint depends on it
+		first = cmp.Or(rules...)
+	}
+	return cmp.Or(first.Namespace, "default")
+}
