@@ -98,6 +98,8 @@ type Config struct {
 	// Trust selects the module signatures to accept. The zero value rejects all
 	// modules.
 	Trust modbundle.Trust
+	// Modules holds the packed bundles that the leader keeps deployed, by module name.
+	Modules map[string][]byte
 	// Limits holds the leader's timeouts. The zero value selects the defaults.
 	Limits actors.Limits
 	// Quotas limits connections, streams and RPCs. Zero fields select the defaults.

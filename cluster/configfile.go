@@ -55,7 +55,7 @@ type ConfigFile struct {
 	Compat         Compat               `json:"compat,omitzero" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
 	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for the stock Tricorder agents that compat.modules accepts."`
 	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API for queue consumers: /consume-here and /intercept-info."`
-	Modules        ModulesConfig        `json:"modules,omitzero" doc:"Module signature policy."`
+	Modules        ModulesConfig        `json:"modules,omitzero" doc:"Module signature policy, and the modules to deploy."`
 	NameServers    []string             `json:"nameServers,omitzero" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
 	TunnelIdle     idleConfig           `json:"tunnelIdle,omitzero" doc:"Idle timeouts of Telepresence gRPC tunnels."`
 	Kubernetes     kubernetesConfig     `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
@@ -78,10 +78,11 @@ type idleConfig struct {
 	UDP config.Duration `json:"udp" doc:"Time after which an idle UDP tunnel is closed."`
 }
 
-// ModulesConfig selects the module bundles that a server accepts.
+// ModulesConfig selects the module bundles that a server accepts and deploys.
 type ModulesConfig struct {
 	Trust         []string `json:"trust,omitzero" doc:"Public key files of trusted module signers. Nodes have their own list."`
 	AllowUnsigned bool     `json:"allowUnsigned" doc:"Accept modules without a trusted signature."`
+	Deploy        []string `json:"deploy,omitzero" doc:"Built-in modules that the leader keeps deployed on all nodes, in its own version. Requires allowUnsigned."`
 }
 
 // SnapshotConfig configures log compaction. Zero values select the defaults.

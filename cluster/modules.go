@@ -59,6 +59,11 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	repairer := &blobs.Repairer{Store: store, Root: s.machine.Root, Peers: s.dir, Logger: s.log}
 	s.health.Add(repairer.Check)
 	s.tasks = append(s.tasks, repairer.Run)
+	configured := moduleapi.NewConfigured(bundles, s.cfg.Modules, s.replica.IsLeader, s.log)
+	s.tasks = append(s.tasks, configured.Run)
+	if len(s.cfg.Modules) > 0 {
+		s.health.Add(configured.Check)
+	}
 	s.moduleAgents = moduleAgents{
 		deployer: deployerapi.New(deployerapi.Config{
 			Core: s.engine, Registry: s.registry, View: s.view, Catalog: s.catalog,

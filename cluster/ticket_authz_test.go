@@ -20,7 +20,7 @@ func TestRelayTicketAuthorization(t *testing.T) {
 	allowed := map[carrierv1.Service][]pki.Role{
 		carrierv1.Service_SERVICE_TUNNEL:  {pki.RoleNode, pki.RoleOperator, pki.RoleClient},
 		carrierv1.Service_SERVICE_DEBUG:   {pki.RoleNode, pki.RoleOperator, pki.RoleDebug},
-		carrierv1.Service_SERVICE_ROWS:    {pki.RoleNode, pki.RoleOperator, pki.RoleDebug},
+		carrierv1.Service_SERVICE_ROWS:    {pki.RoleNode, pki.RoleOperator, pki.RoleDebug, pki.RoleClient},
 		carrierv1.Service_SERVICE_INSPECT: {pki.RoleNode, pki.RoleOperator, pki.RoleDebug},
 	}
 	c := clustertest.Start(t, 1, nil)

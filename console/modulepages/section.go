@@ -83,9 +83,9 @@ func withRowAccess[T any](load func(*console.Request) (T, error)) func(*console.
 		if err != nil {
 			return none, err
 		}
-		if pool == r.Pool {
-			return none, errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "reading rows requires the operator or debug role, and you have the %s role", r.Identity.Role).
-				WithHint("rows show the activity of all namespaces; ask an administrator for the debug role")
+		if pool == r.Pool && !r.Can(client.RoleClient) {
+			return none, errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "reading rows requires the operator or debug role, or the client role with the verb observe, and you have the %s role", r.Identity.Role).
+				WithHint("ask an administrator for one of them")
 		}
 		r.Pool = pool
 		return load(r)

@@ -30,6 +30,7 @@ import (
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
+	"trivet/node/module/peers"
 	"trivet/node/module/pods"
 	"trivet/node/module/rowapi"
 	"trivet/node/module/worker"
@@ -101,7 +102,9 @@ func Run(ctx context.Context, cfg Config) error {
 	runs := new(rowapi.Runs)
 	cfg.Registry.MustRegister(runs, router)
 
-	runner := &runner{workers: workers, pods: resolver, router: router, store: store, exiting: ctx.Done()}
+	peerNames, stopPeers := startPeers(cfg.Pool)
+	defer stopPeers()
+	runner := &runner{workers: workers, pods: resolver, peers: peerNames, router: router, store: store, exiting: ctx.Done()}
 	agent, err := deploy.New(deploy.Config{
 		Agent:         &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Credentials().ID.Name},
 		Actors:        cfg.Actors,
@@ -160,6 +163,25 @@ func newResolver(cfg Config) *pods.Resolver {
 			return owners, err
 		},
 	})
+}
+
+// startPeers returns a resolver that runs until stop is called, which should be after the
+// modules have delivered their last rows.
+func startPeers(pool *serverpool.Pool) (_ *peers.Resolver, stop func()) {
+	resolver := peers.New(func(ctx context.Context, req *nodev1.ResolvePeersRequest) (resp *nodev1.ResolvePeersResponse, err error) {
+		err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
+			resp, err = nodesvc.NewNodeControlClient(conn).ResolvePeers(ctx, req)
+			return err
+		})
+		return resp, err
+	})
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { resolver.Run(ctx) })
+	return resolver, func() {
+		cancel()
+		wg.Wait()
+	}
 }
 
 // fetchBundle downloads a bundle, moving to the next server if one is down or stalls.

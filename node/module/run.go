@@ -2,12 +2,14 @@ package module
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
+	"trivet/node/module/peers"
 	"trivet/node/module/pods"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
@@ -22,6 +24,7 @@ const lossInterval = 500 * time.Millisecond
 type runner struct {
 	workers *worker.Host
 	pods    *pods.Resolver
+	peers   *peers.Resolver
 	router  *sink.Router
 	store   *sqlite.Store
 	// exiting is closed when the process begins to shut down.
@@ -32,13 +35,16 @@ type runner struct {
 type run struct {
 	*worker.Worker
 	lookup    *pods.Lookup
+	peers     *peers.Lookup
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
 }
 
 func (r *run) Done() <-chan struct{} { return r.done }
 
-func (r *run) Warnings() []string { return append(r.Worker.Warnings(), r.lookup.Warnings()...) }
+func (r *run) Warnings() []string {
+	return slices.Concat(r.Worker.Warnings(), r.lookup.Warnings(), r.peers.Warnings())
+}
 
 func (r *run) Stop() error {
 	r.stoppedAt.CompareAndSwap(nil, new(time.Now()))
@@ -50,15 +56,16 @@ func (r *run) Stop() error {
 // start is a [deploy.StartFunc].
 func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
 	m := b.Manifest
-	table := r.router.Open(sink.Schema{Module: m.Name, Columns: m.Schema().WithPodNames(), Metrics: m.Metrics})
-	lookup := r.pods.Open(m)
-	w, err := r.workers.Start(ctx, b, func(rows rowset.Block) { table.Append(lookup.Annotate(rows)) })
+	columns := m.Schema().WithPodNames()
+	table := r.router.Open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
+	lookup, peerLookup := r.pods.Open(m), r.peers.Open(columns)
+	w, err := r.workers.Start(ctx, b, func(rows rowset.Block) { table.Append(peerLookup.Annotate(lookup.Annotate(rows))) })
 	if err != nil {
 		lookup.Close()
 		table.Close()
 		return nil, err
 	}
-	current := &run{Worker: w, lookup: lookup, done: make(chan struct{})}
+	current := &run{Worker: w, lookup: lookup, peers: peerLookup, done: make(chan struct{})}
 	began := time.Now()
 	r.store.RecordStart(m.Name)
 	go func() {

@@ -82,7 +82,10 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		t.Errorf("access is missing from the audit log:\n%s%s", r.Out, r.Err)
 	}
 	wantModuleMetrics(t, c)
-	c.Trivet(t, harness.ClientContext, query[:3]...).WantFailure(t, render.ExitDenied, "role client may not call", "operator")
+	// The witness is the host's, and its arguments are private.
+	if r := c.Trivet(t, harness.ClientContext, query...); r.Code == 0 || !strings.Contains(r.Err, "arguments") {
+		t.Errorf("query as a developer: exit %d, %s%s", r.Code, r.Out, r.Err)
+	}
 
 	count := wantClusterCount(t, c, witness)
 

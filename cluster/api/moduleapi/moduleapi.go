@@ -66,15 +66,23 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 	if err != nil {
 		return err
 	}
-	b, err := modbundle.Open(raw)
+	resp, err := s.put(in.Context(), roles.Caller(in.Context()).String(), raw, signature)
 	if err != nil {
 		return err
+	}
+	return in.SendAndClose(resp)
+}
+
+// put is Push on behalf of identity, which is empty for the leader.
+func (s *Service) put(ctx context.Context, identity string, raw, signature []byte) (*modulev1.PushResponse, error) {
+	b, err := modbundle.Open(raw)
+	if err != nil {
+		return nil, err
 	}
 	signer, err := s.cfg.Trust.Signer(modbundle.DigestOf(raw), signature)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	ctx := in.Context()
 	resp := new(modulev1.PushResponse)
 	store := func() error {
 		stored, err := s.cfg.Blobs.Replicate(ctx, raw)
@@ -90,14 +98,11 @@ func (s *Service) Push(in grpc.ClientStreamingServer[modulev1.PushRequest, modul
 		op.StockTable = m.GetWasm().GetOutputSchema().GetName()
 	}
 	register := func() error {
-		res, err := s.cfg.Core.Propose(ctx, roles.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: op}})
+		res, err := s.cfg.Core.Propose(ctx, identity, nil, &commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: op}})
 		resp.Bundle = bundleToAPI(res.GetBundle())
 		return err
 	}
-	if err := s.cfg.Blobs.Commit(store, register); err != nil {
-		return err
-	}
-	return in.SendAndClose(resp)
+	return resp, s.cfg.Blobs.Commit(store, register)
 }
 
 // Store saves a bundle that another server is replicating. It does not parse it,

@@ -59,7 +59,11 @@ func (v *Inventory) newFeed(s source) feed.Feed[object] {
 			if o == nil {
 				return nil, 0
 			}
-			return o, otherKeys + len(o.labels) + len(o.routes)
+			keys := otherKeys + len(o.labels) + len(o.routes)
+			if len(o.headlessPorts) > 0 {
+				keys += len(o.endpoints)
+			}
+			return o, keys
 		},
 		Stub:    (*object).stub,
 		Update:  func(name types.NamespacedName, o *object) { v.update(id{s.kind, name.Namespace, name.Name}, o) },

@@ -71,7 +71,7 @@ func (b *bindings) newFeed(s *store) feed.Feed[entry] {
 		Resource: rbacv1.SchemeGroupVersion.WithResource(s.resource),
 		Trim: func(obj runtime.Object) (*entry, int) {
 			e := toEntry(obj)
-			return e, 1 + len(e.subjects)
+			return e, 1 + len(e.subjects) + len(e.rules)
 		},
 		Update: func(name types.NamespacedName, e *entry) {
 			defer b.generation.Add(1)

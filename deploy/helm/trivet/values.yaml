@@ -101,6 +101,11 @@ networkPolicy:
   # The NetworkPolicy peers that may read metrics. The default is every pod.
   metrics: [{namespaceSelector: {}}]
 
+requests:
+  # Records the HTTP, gRPC, SQL, Redis and DNS requests of all pods, for "trivet top" and the
+  # console. Developers read those of their own namespaces.
+  enabled: false
+
 modules:
   # Lets operators run eBPF modules on the nodes, which amounts to root there.
   enabled: true

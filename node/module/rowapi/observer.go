@@ -20,7 +20,6 @@ const (
 	textUnreadable = "the stored rows cannot be read" + askOperator
 	textDegraded   = "some rows may be missing or incomplete" + askOperator
 	textLosing     = "rows are being lost, which may include yours: the node or this client cannot keep up"
-	textStopped    = "the module is not running, so there are no new rows; an operator can start it with 'trivet module deploy'"
 )
 
 // A HoldViewFunc returns what a client may observe. current returns the latest view until

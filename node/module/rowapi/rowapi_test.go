@@ -57,8 +57,12 @@ func newFixture(t *testing.T) *fixture {
 }
 
 func (f *fixture) dial(t *testing.T, role pki.Role) rowsvc.RowsClient {
-	dir := filepath.Join(t.TempDir(), "user")
-	f.manager.Issue(role, "user", dir)
+	return f.dialAs(t, role, "user")
+}
+
+func (f *fixture) dialAs(t *testing.T, role pki.Role, name string) rowsvc.RowsClient {
+	dir := filepath.Join(t.TempDir(), name)
+	f.manager.Issue(role, name, dir)
 	certs, err := pki.OpenSource(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -171,7 +175,7 @@ func TestRoles(t *testing.T) {
 	f := newFixture(t)
 	f.Start("m", "").Add(1)
 	var wg sync.WaitGroup
-	for _, role := range []pki.Role{pki.RoleViewer, pki.RoleClient, pki.RoleAgent, pki.RoleNode, pki.RoleServer} {
+	for _, role := range []pki.Role{pki.RoleViewer, pki.RoleAgent, pki.RoleNode, pki.RoleServer} {
 		api := f.dial(t, role)
 		wg.Go(func() {
 			if _, err := api.Status(t.Context(), &rowv1.StatusRequest{Module: "m"}); errs.Code(err) != codes.Unavailable {
@@ -180,8 +184,13 @@ func TestRoles(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if _, err := f.dial(t, pki.RoleDebug).Purge(t.Context(), &rowv1.PurgeRequest{Module: "m"}); errs.Code(err) != codes.PermissionDenied {
-		t.Errorf("Purge as debug: %v", err)
+	if _, err := f.dial(t, pki.RoleClient).Status(t.Context(), &rowv1.StatusRequest{Module: "m"}); errs.Code(err) != codes.PermissionDenied {
+		t.Errorf("Status as client: %v", err)
+	}
+	for _, role := range []pki.Role{pki.RoleDebug, pki.RoleClient} {
+		if _, err := f.dial(t, role).Purge(t.Context(), &rowv1.PurgeRequest{Module: "m"}); errs.Code(err) != codes.PermissionDenied {
+			t.Errorf("Purge as %s: %v", role, err)
+		}
 	}
 	if resp, err := f.api.Purge(t.Context(), &rowv1.PurgeRequest{Module: "m"}); err != nil || resp.GetRows() != 1 {
 		t.Errorf("Purge as operator = %v, %v; want one row", resp, err)

@@ -112,10 +112,6 @@ func (c *call) restrictTable(t *rowv1.Table) {
 	if t.GetError() != "" {
 		t.Error = textUnreadable
 	}
-	// An observer cannot ask the servers whether the module is deployed.
-	if state := t.GetState(); !state.GetRunning() && state.GetError() == "" {
-		state.Warnings = append(state.Warnings, textStopped)
-	}
 }
 
 // mergeSchemas returns the caller's columns of all stored versions of a module, newest first.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"trivet/client"
@@ -19,9 +20,11 @@ import (
 	"trivet/node/module/rowapi"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/fakemanager"
+	"trivet/tunnel/carrier"
 )
 
 // A Node is the Rows service of one node.
@@ -32,6 +35,8 @@ type Node struct {
 	Addr string
 	// Stop ends the service. It also runs when the test ends.
 	Stop func()
+	// View is what all clients observe.
+	View atomic.Pointer[carrierv1.View]
 
 	t      testing.TB
 	router *sink.Router
@@ -68,7 +73,7 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, Logger: logger}).Serve(ctx, ln, certs)
+		ended <- rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Logger: logger}).Serve(ctx, ln, certs)
 	}()
 	n.Stop = sync.OnceFunc(func() {
 		cancel()
@@ -78,6 +83,10 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	})
 	t.Cleanup(n.Stop)
 	return n
+}
+
+func (n *Node) holdView(context.Context, carrier.Peer, func(error)) (func() *carrierv1.View, func(), error) {
+	return n.View.Load, func() {}, nil
 }
 
 // NewReader returns a reader with the operator role.
@@ -105,14 +114,28 @@ type Module struct {
 // Start replaces the running version of a module. The schema, such as
 // "pid:uint command:text", lists the columns after the time.
 func (n *Node) Start(name, schema string) *Module {
-	m := &Module{columns: ParseColumns("time:time " + schema)}
+	return n.start(name, ParseColumns("time:time "+schema))
+}
+
+// StartObservable is like Start for a module whose columns are observable, except for the
+// private ones. The schema must have the columns namespace and workload.
+func (n *Node) StartObservable(name, schema string, private ...string) *Module {
+	columns := ParseColumns("time:time " + schema)
+	for i, c := range columns {
+		columns[i].Observable = !slices.Contains(private, c.Name)
+	}
+	return n.start(name, columns)
+}
+
+func (n *Node) start(name string, columns rowset.Columns) *Module {
+	m := &Module{columns: columns}
 	if old := n.tables[name]; old != nil {
 		old.Close()
 	}
 	m.table = n.router.Open(sink.Schema{Module: name, Columns: m.columns})
 	n.tables[name] = m.table
 	start := n.Runs.Track(func(context.Context, *modbundle.Bundle) (deploy.Running, error) { return m, nil })
-	if _, err := start(context.Background(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: name}}); err != nil {
+	if _, err := start(context.Background(), &modbundle.Bundle{Manifest: &modbundle.Manifest{Name: name, Observable: columns[0].Observable}}); err != nil {
 		n.t.Fatal(err)
 	}
 	return m

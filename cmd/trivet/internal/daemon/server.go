@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -14,6 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/modules"
 )
 
 func newServerCmd(app *cli.App) *cobra.Command {
@@ -49,6 +51,10 @@ servers and exits.`,
 			if err != nil {
 				return err
 			}
+			cfg.Modules, err = packBuiltins(f.Modules)
+			if err != nil {
+				return fmt.Errorf("%s: modules.deploy: %w", path, err)
+			}
 			cfg.NoDeathWatch, cfg.NoSync = noDeathWatch, noSync
 			return addStartHint(cluster.RunProcess(cmd.Context(), cfg), path)
 		},
@@ -75,4 +81,23 @@ func addStartHint(err error, path string) error {
 			WithHint("restore the server's files, or move the directory away and replace the server under a new ID")
 	}
 	return err
+}
+
+// packBuiltins returns the bundles of the modules that the configuration deploys, by name.
+func packBuiltins(cfg cluster.ModulesConfig) (map[string][]byte, error) {
+	if len(cfg.Deploy) > 0 && !cfg.AllowUnsigned {
+		return nil, errors.New("built-in modules are not signed; set modules.allowUnsigned, or sign and deploy them yourself")
+	}
+	bundles := make(map[string][]byte)
+	for _, name := range cfg.Deploy {
+		b, err := modules.Bundle(name)
+		if err != nil {
+			return nil, err
+		}
+		bundles[name], err = b.Pack()
+		if err != nil {
+			return nil, err
+		}
+	}
+	return bundles, nil
 }

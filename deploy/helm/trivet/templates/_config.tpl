@@ -40,6 +40,14 @@ applicationAPI:
 modules:
   allowUnsigned: {{ empty .Values.modules.trustedKeys }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
+  {{- if .Values.requests.enabled }}
+  {{- if not .Values.modules.enabled }}
+  {{- fail "requests.enabled requires modules.enabled" }}
+  {{- else if .Values.modules.trustedKeys }}
+  {{- fail "requests.enabled deploys an unsigned module, which modules.trustedKeys forbids. Instead, run: trivet module build requests && trivet module sign requests.trivet --key KEY && trivet module deploy requests.trivet" }}
+  {{- end }}
+  deploy: [requests]
+  {{- end }}
 log: {{ toJson .Values.log }}
 {{- if .Values.tricorder.enabled }}
 tricorder:

@@ -19,7 +19,8 @@ The module must have a stack column, as cpu-profile does. Without --pprof or
 --folded, folded stacks are printed. pprof samples have the labels node,
 namespace, pod, container, workload and command.
 
-Requires the operator or debug role.`,
+The verb observe covers the rows of your own workloads, and the operator and
+debug roles all rows.`,
 		Example: `  trivet module profile cpu-profile --since 10m -n shop -w checkout --pprof cpu.pb.gz
   trivet module profile cpu-profile --node node-1 --filter command=nginx`,
 		Args: cli.OneArg("a module NAME"),
@@ -46,7 +47,8 @@ func newHistogramCmd(a *cli.App) *cobra.Command {
 Counts are summed over time and nodes. There is one histogram for each map key
 and container, unless --by selects other columns.
 
-Requires the operator or debug role.`,
+The verb observe covers the rows of your own workloads, and the operator and
+debug roles all rows.`,
 		Example: `  trivet module histogram runq-latency --since 10m -n shop --by workload
   trivet module histogram block-latency --by node,disk --top 5`,
 		Args: cli.OneArg("a module NAME"),

@@ -29,7 +29,8 @@ The query fails if a node cannot be read, unless --partial is given. Periods in
 which rows are missing are reported on standard error. The default timeout is
 two minutes.
 
-Requires the operator or debug role.`,
+The verb observe covers the rows of your own workloads, and the operator and
+debug roles all rows.`,
 		Example: `  trivet module query 'SELECT * FROM "exec-snoop" ORDER BY time DESC LIMIT 10'
   trivet module query 'SELECT pod, count(*) FROM "exec-snoop" GROUP BY pod' -n shop --since 10m
   trivet module query 'PRAGMA table_info("exec-snoop")'`,

@@ -30,7 +30,8 @@ A filter has the form COLUMN OP VALUE, where OP is =, !=, <, <=, >, >= or ~
 (regular expression). The nodes apply the filters, -n and -w. Disconnected nodes
 and lost rows are reported on standard error.
 
-Requires the operator or debug role.`,
+The verb observe covers the rows of your own workloads, and the operator and
+debug roles all rows.`,
 		Example: `  trivet module watch exec-snoop -n shop -w checkout
   trivet module watch exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module watch tcp-connect --node node-1 --for 10s -o jsonl`,

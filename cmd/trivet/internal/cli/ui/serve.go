@@ -92,7 +92,7 @@ func (d *debugPool) get(ctx context.Context) (*client.Pool, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.pool == nil {
-		d.pool, err = client.Dial(ctx, c.WithRoles(client.RoleDebug, client.RoleOperator), client.Options{})
+		d.pool, err = client.Dial(ctx, c.WithRoles(client.RoleDebug, client.RoleOperator, client.RoleClient), client.Options{})
 	}
 	return d.pool, err
 }

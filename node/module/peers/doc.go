@@ -1,0 +1,12 @@
+// Package peers adds to module rows the names of the pod or the Service at a peer's address.
+//
+// Only the servers know the pods of other nodes. A node asks them about the addresses in its
+// rows, in batches, and keeps an answer for two seconds. It renews one that is in use before
+// then, so a steady flow of rows never waits. An answer has the periods of the address's
+// present and previous owner, and a row gets the names of the one that had it at the row's
+// time, or NULL.
+//
+// A block with a new address waits for the answer, for half a second at most. Each namespace
+// has a rate of addresses and a share of that waiting, so a pod that scans the network costs
+// only its own namespace its names.
+package peers

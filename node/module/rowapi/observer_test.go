@@ -1,0 +1,246 @@
+package rowapi_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	"trivet/internal/rows/rowproto"
+	"trivet/node/module/instance"
+	"trivet/node/module/rowapi"
+	"trivet/node/module/sink/sqlite"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/test/kit/errtest"
+	"trivet/test/kit/rowtest"
+	"trivet/test/kit/wait"
+)
+
+const observedSchema = "n:uint secret:text namespace:text workload:text peer_namespace:text peer_workload:text peer_service:text"
+
+// newObserved returns a fixture whose client observes the namespace shop and the workload data/cache.
+func newObserved(t *testing.T) (*fixture, *rowtest.Module) {
+	f := newFixture(t)
+	f.api = f.dial(t, pki.RoleClient)
+	f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{
+		{Namespaces: []string{"shop"}, Allow: true}, {Namespaces: []string{"data"}, Workloads: []string{"cache"}, Allow: true},
+	}})
+	return f, f.StartObservable("m", observedSchema, "secret")
+}
+
+func addSamples(m *rowtest.Module) {
+	m.Add(1, 1, "s", "shop", "web", "bank", "ledger", "api")
+	m.Add(1, 90, "s", "bank", "ledger", "shop", "web", nil)
+	m.Add(1, 91, "s", nil, nil, nil, nil, nil)
+	m.Add(1, 2, "s", "shop", nil, "data", "cache", "redis")
+	m.Add(1, 92, "s", "data", "db", nil, nil, nil)
+	m.Add(1, 93, "s", "data", nil, nil, nil, nil)
+	m.Add(1, 3, "s", "data", "cache", "data", "db", "postgres")
+}
+
+var visibleSamples = []string{"1 shop web - - -", "2 shop - data cache redis", "3 data cache - - -"}
+
+// formatRows returns the rows of a packed block without their times.
+func formatRows(t *testing.T, m *rowv1.Block) (lines []string) {
+	t.Helper()
+	b, err := rowproto.DecodeBlock(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for row := range b.Rows() {
+		var cells []string
+		for i, c := range b.Columns {
+			if c.Name != "time" {
+				cells = append(cells, strings.Replace(fmt.Sprint(row[i].Any(c.Type)), "<nil>", "-", 1))
+			}
+		}
+		lines = append(lines, strings.Join(cells, " "))
+	}
+	return lines
+}
+
+func (f *fixture) scan(t *testing.T, req *rowv1.ScanRequest) (lines []string, gaps []*rowv1.Gap, _ error) {
+	t.Helper()
+	req.Packed = true
+	stream, err := f.api.Scan(t.Context(), req)
+	for err == nil {
+		var resp *rowv1.ScanResponse
+		resp, err = stream.Recv()
+		lines, gaps = append(lines, formatRows(t, resp.GetBlock())...), append(gaps, resp.GetGaps()...)
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return lines, gaps, err
+}
+
+func where(column, operator string, values ...string) []*rowv1.Condition {
+	return []*rowv1.Condition{{Column: column, Operator: operator, Values: values}}
+}
+
+func TestObserverScansOnlyItsView(t *testing.T) {
+	f, m := newObserved(t)
+	addSamples(m)
+	for name, test := range map[string]struct {
+		req  *rowv1.ScanRequest
+		want []string
+	}{
+		"all":               {&rowv1.ScanRequest{}, visibleSamples},
+		"another namespace": {&rowv1.ScanRequest{Conditions: where("namespace", "=", "bank")}, nil},
+		"the host":          {&rowv1.ScanRequest{Conditions: where("NAMESPACE", "is null")}, nil},
+		"a hidden peer":     {&rowv1.ScanRequest{Conditions: where("peer_service", "~", "api|postgres")}, nil},
+		"no peer":           {&rowv1.ScanRequest{Columns: []string{"n"}, Conditions: where("peer_namespace", "is null")}, []string{"1", "3"}},
+		"a private column":  {&rowv1.ScanRequest{Conditions: where("secret", "=", "s"), AllowMissing: true}, nil},
+		"top":               {&rowv1.ScanRequest{Columns: []string{"n"}, Top: &rowv1.Top{Column: "n", Descending: true, Rows: 2}}, []string{"2", "3"}},
+		"plain bounds":      {&rowv1.ScanRequest{FirstRow: 3, EndRow: proto.Uint64(5)}, visibleSamples},
+	} {
+		test.req.Module = "m"
+		got, _, err := f.scan(t, test.req)
+		if diff := cmp.Diff(test.want, got); diff != "" || err != nil {
+			t.Errorf("%s: %v; (-want +got):\n%s", name, err, diff)
+		}
+	}
+	if _, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"secret"}}); !errtest.Is(err, `INVALID_ARGUMENT: unknown column "secret"`) {
+		t.Errorf("scan of a private column: %v", err)
+	}
+}
+
+func TestObserverCannotCountOtherRows(t *testing.T) {
+	f, m := newObserved(t)
+	addSamples(m)
+	f.Store.RecordGap("m", sqlite.Gap{Cause: sqlite.CauseKernel, From: time.Now(), To: time.Now(), Rows: 1234})
+	m.Report(instance.Counters{}, "cannot probe /srv/bank/ledger")
+	describe := func() *rowv1.Table {
+		resp, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resp.GetTables()[0]
+	}
+	table := describe()
+	if text := table.GetState().String(); table.GetEndRow() != 0 || strings.Contains(text, "bank") || len(table.GetState().GetWarnings()) != 1 {
+		t.Errorf("table = %v, want no end and a warning without details", table)
+	}
+	if slices.Equal(table.GetEndToken(), describe().GetEndToken()) {
+		t.Error("the token shows that the table has not grown")
+	}
+	m.Add(1, 4, "s", "shop", "web", nil, nil, nil)
+
+	ids, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"trivet_row"}, EndToken: table.GetEndToken()})
+	if err != nil || len(ids) != 3 || len(gaps) == 0 || gaps[0].GetRows() != 0 {
+		t.Fatalf("got the IDs %v and the gaps %v, %v; want three, and a gap without a count", ids, gaps, err)
+	}
+	for i, id := range ids {
+		got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Conditions: where("trivet_row", "=", id)})
+		if len(id) < 3 || err != nil || !slices.Equal(got, visibleSamples[i:i+1]) {
+			t.Errorf("the ID %s selects %q, %v; want an encrypted one that selects %q", id, got, err, visibleSamples[i])
+		}
+	}
+	if got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstToken: table.GetEndToken()}); !slices.Equal(got, []string{"4"}) {
+		t.Errorf("rows after the token = %q, %v", got, err)
+	}
+	table.EndToken[15] ^= 1
+	if _, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", EndToken: table.GetEndToken()}); errs.Code(err) != codes.Aborted {
+		t.Errorf("scan with a forged token: %v", err)
+	}
+}
+
+func TestModulesAreHiddenUnlessObservable(t *testing.T) {
+	f, m := newObserved(t)
+	m.Add(1, 1, "s", "shop", "web", nil, nil, nil)
+	f.Start("m", observedSchema).Add(1, 2, "s", "shop", "web", nil, nil, nil)
+	hidden := f.Start("hidden", observedSchema)
+	addSamples(hidden)
+	if got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}}); !slices.Equal(got, []string{"1"}) {
+		t.Errorf("rows = %q, %v; want only those of the observable version", got, err)
+	}
+	if resp, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest)); len(resp.GetTables()) != 1 {
+		t.Errorf("Describe() = %v, %v; want one table", resp, err)
+	}
+	for _, module := range []string{"hidden", "unknown"} {
+		if _, _, err := f.scan(t, &rowv1.ScanRequest{Module: module, Columns: []string{"n"}, AllowMissing: true}); errs.Code(err) != codes.NotFound {
+			t.Errorf("scan of %s: %v", module, err)
+		}
+	}
+	next := f.watch(t, &rowv1.WatchRequest{Module: "hidden", AllowMissing: true, Packed: true})
+	if state := next().GetState(); proto.Size(state) > 0 {
+		t.Errorf("state = %v, want that of an unknown module", state)
+	}
+	addSamples(hidden)
+	f.StartObservable("hidden", observedSchema).Add(1, 7, "s", "shop", "web", nil, nil, nil)
+	var got []string
+	for len(got) == 0 {
+		got = formatRows(t, next().GetBlock())
+	}
+	if want := []string{"7 s shop web - - -"}; !slices.Equal(got, want) {
+		t.Errorf("watched %q, want %q", got, want)
+	}
+}
+
+func TestObserverWatchFollowsItsView(t *testing.T) {
+	f, m := newObserved(t)
+	next := f.watch(t, &rowv1.WatchRequest{Module: "m", Packed: true})
+	next() // the watch has begun
+	wantRows := func(want ...string) {
+		t.Helper()
+		var got []string
+		for len(got) < len(want) {
+			got = append(got, formatRows(t, next().GetBlock())...)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("watched %q, want %q", got, want)
+		}
+	}
+	addSamples(m)
+	wantRows(visibleSamples...)
+	f.View.Store(&carrierv1.View{Rules: []*carrierv1.ViewRule{{Namespaces: []string{"bank"}, Allow: true}}})
+	addSamples(m)
+	wantRows("90 bank ledger - - -")
+
+	m.Report(instance.Counters{Dropped: 5, Failed: 1})
+	if resp := next(); resp.GetEventsDropped()+resp.GetEventsFailed() > 0 || !strings.Contains(resp.GetState().String(), "being lost") {
+		t.Errorf("after a loss, got %v; want a warning without counts", resp)
+	}
+}
+
+func TestOneTenantCannotTakeAllSlots(t *testing.T) {
+	f, _ := newObserved(t)
+	watch := func(api rowsvc.RowsClient) error {
+		_, err := first(api.Watch(t.Context(), &rowv1.WatchRequest{Module: "m"}))
+		return err
+	}
+	const limited = "RESOURCE_EXHAUSTED: too many concurrent"
+	for tenant := range rowapi.MaxScans / rowapi.MaxTenantSlots {
+		api := f.dialAs(t, pki.RoleClient, fmt.Sprint("user-", tenant))
+		for range rowapi.MaxTenantSlots {
+			if err := watch(api); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := watch(api); !errtest.Is(err, limited) {
+			t.Errorf("watch beyond the tenant's share: %v", err)
+		}
+	}
+	if err := watch(f.dial(t, pki.RoleDebug)); err != nil {
+		t.Errorf("watch with the debug role while observers have all their slots: %v", err)
+	}
+
+	// Calls that have ended give their room back.
+	for range 2 * rowapi.MaxTenantCalls {
+		wait.For(t, time.Minute, "a call is admitted", func() error {
+			_, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
+			return err
+		})
+	}
+}
