@@ -135,10 +135,11 @@ func TestSmallInstallation(t *testing.T) {
 	}
 
 	// The upgrade replaces the server, and with it the state.
-	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "node.containerdSocket=,log.format=text")
+	helmRelease(t, "upgrade", cluster.Chart(), "--reuse-values", "--set", "node.containerdSocket=,log.format=text,requests.enabled=true")
 	awaitTrivet(t)
 	awaitDoctor("the installation is healthy", func(r harness.Result) bool { return r.Code == 0 })
 	checkIntercept(t)
+	checkRequests(t)
 }
 
 func TestPodsCanBeScraped(t *testing.T) {

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"trivet/internal/render"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
@@ -54,7 +56,63 @@ func TestPodsOnRows(t *testing.T) {
 	admin.awaitExecutions(t, "node", []string{"-n", ns.name, "-w", "web"},
 		web[0].Spec.NodeName+" 203", web[1].Spec.NodeName+" 201")
 	admin.awaitExecutions(t, "pod", []string{"-n", "default"})
+
+	// A developer gets the same rows without asking for a namespace, and no others.
+	dev := ns.newDeveloper(t, "dev")
+	dev.awaitExecutions(t, "namespace", nil, ns.name+" 408")
+	other := newNamespace(t)
+	other.deploySample(t, "api", 1)
+	other.newDeveloper(t, "dev").awaitExecutions(t, "pod", nil)
 	admin.mustTrivet(t, "module", "undeploy", "exec-snoop")
+
+	admin.mustTrivet(t, "module", "deploy", "tcp-connect")
+	checkPeerNames(t, ns, other, dev)
+	admin.mustTrivet(t, "module", "undeploy", "tcp-connect")
+}
+
+// checkPeerNames needs the Deployments web in ns and api in other, and a developer of ns.
+func checkPeerNames(t *testing.T, ns, other namespace, dev *user) {
+	ns.apply(t, `{apiVersion: v1, kind: Service, metadata: {name: members}, spec: {clusterIP: None, selector: {app: web}, ports: [{port: 8080}]}}`)
+	web := ns.pods(t, "app=web")
+	connect := fmt.Sprintf("for to in %s %s:8080 %s 127.0.0.1:8080; do wget -q -O /dev/null http://$to; done",
+		ns.serviceAddress(t, "web", 80), web[1].Status.PodIP, other.serviceAddress(t, "api", 80))
+	awaitPeers := func(want ...string) {
+		t.Helper()
+		wait.For(t, timeout, "the peers have names", func() error {
+			since := time.Now().Format(time.RFC3339Nano)
+			ns.kubectl(t, "exec", web[0].Name, "-c", "app", "--", "sh", "-c", connect)
+			r := dev.trivet(t, "module", "query", "--since", since, "-o", "jsonl",
+				`SELECT group_concat(ifnull(peer_workload, '-') || '/' || ifnull(peer_service, '-'), ' ' ORDER BY time) AS peers FROM "tcp-connect"`)
+			if strings.TrimSpace(r.Out) != fmt.Sprintf(`{"peers":%q}`, strings.Join(want, " ")) {
+				return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+			}
+			return nil
+		})
+	}
+	awaitPeers("web/web", "web/members", "-/-", "web/-")
+	if r := dev.trivet(t, "module", "watch", "tcp-connect", "-n", other.name); r.Code != render.ExitDenied || !strings.Contains(r.Err, "kubectl create rolebinding") {
+		t.Errorf("watch of another namespace: exit %d, %s", r.Code, r.Err)
+	}
+	other.apply(t, `{apiVersion: rbac.authorization.k8s.io/v1, kind: Role, metadata: {name: api},
+  rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [api], verbs: [observe]}]}`)
+	other.kubectl(t, "create", "rolebinding", "api", "--role", "api", "--user", dev.name)
+	awaitPeers("web/web", "web/members", "api/api", "web/-")
+	other.kubectl(t, "delete", "rolebinding", "api")
+	awaitPeers("web/web", "web/members", "-/-", "web/-")
+}
+
+// checkRequests needs an installation with requests.enabled.
+func checkRequests(t *testing.T) {
+	ns := newNamespace(t)
+	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "dev")
+	wait.For(t, timeout, "the developer reads a request", func() error {
+		awaitBody(t, url, "app")
+		r := dev.trivet(t, "module", "query", "-o", "jsonl", "SELECT DISTINCT workload, status FROM requests WHERE side = 'server' AND operation = 'GET'")
+		if strings.TrimSpace(r.Out) != `{"workload":"web","status":"200"}` {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
 }
 
 // awaitExecutions waits until the executions of /bin/uname, grouped by an SQL expression,
