@@ -86,12 +86,12 @@ func TestObserve(t *testing.T) {
 	}
 
 	asOperator("policy", "set", "shop", "--namespaces", "shop", "--allow", "connect")
-	asDeveloper(query...).WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet policy allow shop observe")
+	asDeveloper("module", "query", "SELECT 1").WantFailure(t, render.ExitDenied, `does not allow "observe"`, "trivet policy allow shop observe")
 	asOperator("policy", "allow", "shop", "observe")
 	asDeveloper("module", "watch", "requests").WantFailure(t, render.ExitNotFound, "not found", "requests.enabled=true")
 	asOperator("module", "deploy", "tcp-connect")
 	awaitRows("web:1>?, web:2>?, web:3>shop/web")
-	asDeveloper(append(query, "-n", "bank")...).WantFailure(t, render.ExitDenied, `"observe" on namespace bank`, "trivet policy set")
+	asDeveloper("module", "watch", "tcp-connect", "-n", "bank").WantFailure(t, render.ExitDenied, `"observe" on namespace bank`, "trivet policy set")
 	asOperator("policy", "set", "data", "--namespaces", "data", "--allow", "observe")
 	awaitRows("web:1>?, web:2>data/db, web:3>shop/web")
 	asOperator("policy", "delete", "data")

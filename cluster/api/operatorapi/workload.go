@@ -80,7 +80,7 @@ func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operato
 	}
 	hasPods := false
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
-	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+	out.Nodes, out.NextPageToken, err = paginate(ctx, root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			name := row.GetName()
 			if row.GetStockAgent() != nil || !slices.ContainsFunc(s.cfg.Catalog.NamespacesOn(name), isWanted) {
