@@ -16,6 +16,9 @@
 /* MIDSTREAM is the first offset of a connection whose start was not seen. Its low 32 bits are 0. */
 #define MIDSTREAM (1ULL << 32)
 
+/* An epoch lasts 16 ticks of the kernel's timer, which is 16 to 160 ms. */
+#define EPOCH_SHIFT 4
+
 const volatile u32 pid = 0;
 
 struct inode {
@@ -54,6 +57,18 @@ struct tcp_sock {
 	u64 tcp_wstamp_ns; /* when the last segment left */
 } KERNEL;
 
+/* A process describes the caller of a system call. */
+struct process {
+	u64 cgroup;
+	union {
+		char command[TASK_COMM_LEN];
+		u64 command_words[2];
+	};
+	u32 pid;
+	u8 shift;
+	bool traced;
+};
+
 struct connection {
 	/* id is random, because the kernel reuses the addresses of sockets. */
 	u64 id;
@@ -62,6 +77,11 @@ struct connection {
 	/* origin holds the sequence numbers of the first offsets. */
 	u32 origin[2];
 	u64 last_event; /* its time, or 0 if the decoder does not know the connection */
+	/* Looking up the process and the decoder's advice costs a third of an event, so the results
+	 * are kept while the process and the epoch stay the same. */
+	struct process process;
+	u32 epoch;
+	u8 ignored;
 	trivet_ip peer_address;
 	u16 peer_port;
 	u8 flags;
@@ -81,8 +101,8 @@ struct {
 	__type(value, struct connection);
 } connections SEC(".maps");
 
-/* The decoder lists the IDs of the connections that it has given up on. The value is PLAINTEXT
- * if that includes the data inside TLS. */
+/* The decoder lists the IDs of the connections that it has given up on. The value is 1, plus
+ * PLAINTEXT if that includes the data inside TLS. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 16384);
@@ -206,29 +226,45 @@ static __always_inline struct connection *find_stream(struct call *call)
 	return find_connection(call->sk, call->received ? 0 : moved, call->received ? moved : 0);
 }
 
-/* describe_process attributes e to the current process, and reports whether that is traced. */
-static __always_inline bool describe_process(struct event *e)
+static __always_inline struct process find_process(void)
 {
 	/* The node's proxy has this name; see node/traffic.ProcessName. The requests that it
 	 * passes on are reported at their two ends. */
-	const union {
-		char text[TASK_COMM_LEN];
-		u64 words[2];
-	} proxy = {"trivet-traffic"};
+	const struct process proxy = {.command = "trivet-traffic"};
 	struct task_struct *task = bpf_get_current_task_btf();
-	u8 *shift;
+	struct process p = {.pid = task->tgid, .cgroup = bpf_get_current_cgroup_id()};
+	u8 *shift = bpf_map_lookup_elem(&shifts, &p.cgroup);
+	bool is_proxy;
 
-	e->pid = task->tgid;
-	if (pid && pid != e->pid)
-		return false;
-	bpf_core_read_str(e->command, sizeof(e->command), &task->group_leader->comm);
-	if (e->command_words[0] == proxy.words[0] && e->command_words[1] == proxy.words[1])
-		return false;
-	e->time = bpf_ktime_get_ns();
-	e->cgroup = bpf_get_current_cgroup_id();
-	shift = bpf_map_lookup_elem(&shifts, &e->cgroup);
-	e->shift = shift ? *shift : 0;
-	return true;
+	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
+	is_proxy = p.command_words[0] == proxy.command_words[0] && p.command_words[1] == proxy.command_words[1];
+	p.traced = !is_proxy && (!pid || pid == p.pid);
+	p.shift = shift ? *shift : 0;
+	return p;
+}
+
+/* describe_process attributes e to p, and reports whether that is traced. */
+static __always_inline bool describe_process(struct event *e, struct process *p)
+{
+	e->cgroup = p->cgroup;
+	__builtin_memcpy(e->command, p->command, sizeof(e->command));
+	e->pid = p->pid;
+	e->shift = p->shift;
+	return p->traced;
+}
+
+static __always_inline void refresh_connection(struct connection *c)
+{
+	u32 epoch = bpf_jiffies64() >> EPOCH_SHIFT;
+	u64 id = c->id;
+	u8 *advice;
+
+	if (c->epoch == epoch && c->process.pid == current_pid())
+		return;
+	advice = bpf_map_lookup_elem(&ignored, &id);
+	c->ignored = advice ? *advice : 0;
+	c->process = find_process();
+	c->epoch = epoch;
 }
 
 static __always_inline void describe_connection(struct event *e, struct connection *c)
@@ -252,14 +288,14 @@ static __always_inline bool is_sampled_out(struct event *e, u32 random)
 /* admit completes e, which belongs to the current process, and reports whether to emit it. */
 static __always_inline bool admit(struct event *e, struct connection *c)
 {
-	u8 *given_up;
-
-	if (!describe_process(e))
+	refresh_connection(c);
+	if (!describe_process(e, &c->process))
 		return false;
 	describe_connection(e, c);
 	if (is_sampled_out(e, c->id)) {
 		if (c->last_event) {
 			e->kind = SAMPLED_OUT;
+			e->time = bpf_ktime_get_ns();
 			emit(e, 0, 0);
 			/* If it returns to the sample, the decoder must start anew. */
 			c->id += 1ULL << 32;
@@ -267,8 +303,8 @@ static __always_inline bool admit(struct event *e, struct connection *c)
 		}
 		return false;
 	}
-	given_up = bpf_map_lookup_elem(&ignored, &e->connection);
-	if (given_up && *given_up >= (e->flags & PLAINTEXT)) {
+	e->time = bpf_ktime_get_ns();
+	if (c->ignored > (e->flags & PLAINTEXT)) {
 		if (e->time - c->last_event < IGNORED_INTERVAL)
 			return false;
 		e->flags |= IGNORED;

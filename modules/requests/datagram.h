@@ -69,6 +69,7 @@ __noinline int report_datagram(struct call *call)
 {
 	struct sock___stream *sk;
 	struct event event = {.flags = DATAGRAM}, *e = &event, *out;
+	struct process process;
 	u16 transaction = 0;
 	u64 at = 0;
 
@@ -80,8 +81,12 @@ __noinline int report_datagram(struct call *call)
 	if (call->received)
 		call->address = 0;
 	read_peer(e, call);
-	if (!call->data || !is_dns(e, call) || !describe_process(e))
+	if (!call->data || !is_dns(e, call))
 		return 0;
+	process = find_process();
+	if (!describe_process(e, &process))
+		return 0;
+	e->time = bpf_ktime_get_ns();
 	/* A server has a single socket, so the sample consists of transactions. */
 	bpf_probe_read_user(&transaction, sizeof(transaction), (void *)read_buffer(call, 0).base);
 	if (is_sampled_out(e, (e->connection + transaction) * 0x9e3779b97f4a7c15 >> 40))

@@ -37,10 +37,7 @@ struct event {
 	 * For CLOSED, this is the direction SENT. */
 	u64 reverse;
 	u64 cgroup;
-	union {
-		char command[TASK_COMM_LEN];
-		u64 command_words[2];
-	};
+	char command[TASK_COMM_LEN];
 	trivet_ip peer_address;
 	u32 pid;
 	u32 size;     /* the bytes that moved */

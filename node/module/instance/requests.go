@@ -103,8 +103,8 @@ func (c *requestConverter) put(raw []byte) bool {
 
 // ignore makes the programs report only the amount of the connection's traffic.
 func (c *requestConverter) ignore(e socketEvent) {
-	id, level := e.connection(), e.flags()&flagPlaintext
-	if old, ok := c.advised[id]; ok && old >= level {
+	id, level := e.connection(), 1+e.flags()&flagPlaintext
+	if c.advised[id] >= level {
 		return
 	}
 	c.advised[id] = level

@@ -4,7 +4,11 @@ import "time"
 
 const (
 	// sampleInterval is the time between decisions of a connectionSampler.
-	sampleInterval = 200 * time.Millisecond
+	sampleInterval = flushInterval
+	// The programs may use more than the share highBudget of their CPU budget until the excess
+	// amounts to the budget for maxExcess. The samples then shrink to the share targetBudget.
+	highBudget, targetBudget = 0.8, 0.65
+	maxExcess                = 500 * time.Millisecond
 	// calmPeriod is how long the load must stay low before the samples double.
 	calmPeriod = 2 * time.Second
 	// An event costs as much as bytesPerEvent bytes of its data.
@@ -28,9 +32,9 @@ type connectionSampler struct {
 	// costs has the cost of each cgroup in the current interval, in events, as if it were not sampled.
 	costs map[uint64]*float64
 	// shifts has the cgroups of which one in 1<<shift connections is reported.
-	shifts  map[uint64]uint8
-	calm    time.Duration
-	backlog float64 // at the previous decision
+	shifts       map[uint64]uint8
+	calm, excess time.Duration
+	backlog      float64 // at the previous decision
 }
 
 // charge records an event with the given bytes of data that was emitted at the given shift.
@@ -54,11 +58,15 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	// A backlog that shrinks shows that the previous decision has sufficed.
 	congested := l.backlog > 0.9 || (l.backlog > 0.25 && l.backlog >= s.backlog)
 	s.backlog = l.backlog
+	s.excess = max(s.excess+time.Duration((l.budget-highBudget)*float64(l.elapsed)), 0)
 	switch {
-	case congested || l.budget > 0.7:
+	case congested:
 		s.calm = 0
-		return s.halveLargest(l.elapsed)
-	case l.backlog > 0.1 || l.budget > 0.3:
+		return s.shrink(l.elapsed, 0.75)
+	case s.excess > maxExcess && l.budget > targetBudget:
+		s.calm = 0
+		return s.shrink(l.elapsed, targetBudget/l.budget)
+	case s.excess > 0 || l.backlog > 0.1 || l.budget > highBudget/2:
 		s.calm = 0 // twice the load would be too much
 		return nil
 	}
@@ -77,20 +85,30 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	return changed
 }
 
-// halveLargest halves the samples that cost at least half as much as the largest.
-func (s *connectionSampler) halveLargest(elapsed time.Duration) (changed []uint64) {
-	threshold := minSampledRate * elapsed.Seconds()
+// shrink halves the costliest sample until the total cost has fallen to the given share.
+func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (changed []uint64) {
+	var total float64
 	for cgroup, cost := range s.costs {
+		// The ring may still have held events from before the last decision.
 		*cost /= float64(int(1) << s.shifts[cgroup])
-		threshold = max(threshold, *cost/2)
+		total += *cost
 	}
-	for cgroup, cost := range s.costs {
-		shift := s.shifts[cgroup]
-		hasRoom := shift > 0 || len(s.shifts) < maxSampled
-		if *cost >= threshold && shift < maxShift && hasRoom {
-			s.shifts[cgroup]++
-			changed = append(changed, cgroup)
+	for goal := share * total; total > goal; {
+		largest, cost := uint64(0), minSampledRate*elapsed.Seconds()
+		for cgroup, c := range s.costs {
+			shift := s.shifts[cgroup]
+			hasRoom := shift > 0 || len(s.shifts) < maxSampled
+			if *c > cost && shift < maxShift && hasRoom {
+				largest, cost = cgroup, *c
+			}
 		}
+		if largest == 0 {
+			break
+		}
+		s.shifts[largest]++
+		*s.costs[largest] /= 2
+		total -= cost / 2
+		changed = append(changed, largest)
 	}
 	return changed
 }

@@ -34,7 +34,7 @@ func TestConnectionSampler(t *testing.T) {
 	run(10, map[uint64]int{busy: 400_000, medium: 10_000, quiet: 100})
 	want("with one busy cgroup", map[uint64]uint8{busy: 3})
 	run(10, map[uint64]int{busy: 400_000, medium: 200_000, quiet: 100})
-	want("with two", map[uint64]uint8{busy: 5, medium: 3})
+	want("with two", map[uint64]uint8{busy: 4, medium: 3})
 	run(12, map[uint64]int{busy: 100, medium: 100, quiet: 100})
 	want("afterwards", nil)
 
