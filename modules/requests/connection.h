@@ -88,6 +88,7 @@ struct connection {
 	u8 error;
 	bool sequenced; /* origin is set */
 	bool tls;       /* the plaintext is reported instead of the socket's data */
+	bool records;   /* a TLS record was seen */
 	bool hello;     /* its ClientHello was seen */
 	u32 session_pid; /* the process whose TLS session is known to use the socket, or 0 */
 };
@@ -158,30 +159,47 @@ static __always_inline u16 read_protocol(u64 address)
 	return is_internet(BPF_CORE_READ(sk, __sk_common.skc_family)) ? BPF_CORE_READ(sk, sk_protocol) : 0;
 }
 
-static __always_inline u32 read_sequence(u64 sk, bool received)
-{
-	struct tcp_sock *tp = (void *)sk;
+/* SET_PROGRESS sets the sequence and the departure of a call. read is BPF_CORE_READ or, for a
+ * pointer whose type the verifier knows, the faster LOAD. */
+#define LOAD(pointer, field) ((pointer)->field)
+#define SET_PROGRESS(call, tp, read)                                   \
+	do {                                                           \
+		if ((call)->received) {                                \
+			(call)->sequence = read(tp, copied_seq);       \
+			barrier();                                     \
+			break;                                         \
+		}                                                      \
+		(call)->sequence = read(tp, write_seq);                \
+		if (read(tp, snd_nxt) == (call)->sequence)             \
+			(call)->departure = read(tp, tcp_wstamp_ns);   \
+	} while (0)
 
-	return received ? BPF_CORE_READ(tp, copied_seq) : BPF_CORE_READ(tp, write_seq);
+static __always_inline void probe_progress(struct call *call)
+{
+	struct tcp_sock *tp = (void *)call->sk;
+
+	SET_PROGRESS(call, tp, BPF_CORE_READ);
 }
 
 /* find_position returns the offset that the process has reached according to the kernel, which
  * also counts the bytes that no program saw. expected is the result if there were none. */
-static __always_inline u64 find_position(struct connection *c, u64 sk, bool received, u64 expected)
+static __always_inline u64 find_position(struct connection *c, struct call *call, u64 expected)
 {
 	s32 ahead;
 
 	if (!c->sequenced)
 		return expected;
-	ahead = read_sequence(sk, received) - (received ? c->origin[RECEIVED] : c->origin[SENT]) - (u32)expected;
+	ahead = call->sequence - (call->received ? c->origin[RECEIVED] : c->origin[SENT]) - (u32)expected;
 	return ahead > 1 ? expected + ahead : expected; /* a FIN counts as one byte */
 }
 
 /* set_origin starts the offsets of c before the given numbers of bytes. */
 static __always_inline void set_origin(struct connection *c, u64 sk, u32 sent, u32 received)
 {
-	c->origin[SENT] = read_sequence(sk, false) - sent;
-	c->origin[RECEIVED] = read_sequence(sk, true) - received;
+	struct tcp_sock *tp = (void *)sk;
+
+	c->origin[SENT] = BPF_CORE_READ(tp, write_seq) - sent;
+	c->origin[RECEIVED] = BPF_CORE_READ(tp, copied_seq) - received;
 	c->sequenced = read_protocol(sk) == IPPROTO_TCP;
 }
 
@@ -259,7 +277,7 @@ static __always_inline void refresh_connection(struct connection *c)
 	u64 id = c->id;
 	u8 *advice;
 
-	if (c->epoch == epoch && c->process.pid == current_pid())
+	if (c->epoch == epoch && c->process.pid == bpf_get_current_task_btf()->tgid)
 		return;
 	advice = bpf_map_lookup_elem(&ignored, &id);
 	c->ignored = advice ? *advice : 0;

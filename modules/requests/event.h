@@ -131,30 +131,34 @@ static __always_inline void start_transfer(struct transfer *t, u64 size)
 	t->allowance = crowded ? SHORT_CAPTURE : MAX_CAPTURE;
 }
 
-/* emit_chunk emits the next bytes of t from the length bytes at data, and returns how many. */
-__noinline int emit_chunk(struct transfer *t, u64 data, u64 length)
+/* emit_chunk emits the next bytes of t from the length bytes at data. */
+static __always_inline void emit_chunk(struct transfer *t, u64 data, u64 length)
 {
-	if (!t)
-		return 0;
 	length = min(min(length, MAX_CHUNK), min(t->left, t->allowance));
 	if (!length)
-		return 0;
+		return;
 	t->event.size = length;
 	emit(&t->event, data, length);
 	t->event.offset += length;
 	t->left -= length;
 	t->allowance -= length;
-	return length;
 }
 
-/* emit_buffer emits the next bytes of t, which are in a buffer of the given length. */
-__noinline int emit_buffer(struct transfer *t, u64 data, u64 length)
+__noinline int emit_chunks(struct transfer *t, u64 data, u64 length)
 {
-	for (int i = 0; i < MAX_CAPTURE / MAX_CHUNK && emit_chunk(t, data, length) == MAX_CHUNK; i++) {
-		data += MAX_CHUNK;
-		length -= MAX_CHUNK;
-	}
+	for (u64 i = 0, at = 0; t && i < MAX_CAPTURE / MAX_CHUNK && at < length; i++, at += MAX_CHUNK)
+		emit_chunk(t, data + at, length - at);
 	return 0;
+}
+
+/* emit_buffer emits the next bytes of t, which are in a buffer of the given length. The usual
+ * case avoids a call, which the mitigations of some CPUs make slow. */
+static __always_inline void emit_buffer(struct transfer *t, u64 data, u64 length)
+{
+	if (min(length, t->left) <= MAX_CHUNK)
+		emit_chunk(t, data, length);
+	else
+		emit_chunks(t, data, length);
 }
 
 /* end_transfer reports the bytes of t that were not copied. */

@@ -12,6 +12,9 @@
 
 #define SHUTDOWN_MASK 3 /* both directions */
 
+/* A connection that has sent MAX_PRELUDE bytes without a TLS record is not searched for more. */
+#define MAX_PRELUDE (16 << 10)
+
 struct inet_sock {
 	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */
 } KERNEL;
@@ -30,40 +33,31 @@ __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 	return t->left && t->allowance && i + 1 < call->buffers;
 }
 
-/* find_departure returns when the data of a send left, if all of it has. The call returns
- * later, and even after the response if a peer on the same CPU preempts it. */
-static __always_inline u64 find_departure(u64 sk, u64 now)
-{
-	struct tcp_sock *tp = (void *)sk;
-
-	if (BPF_CORE_READ(tp, snd_nxt) != BPF_CORE_READ(tp, write_seq))
-		return now;
-	return min(BPF_CORE_READ(tp, tcp_wstamp_ns), now) ?: now;
-}
-
 /* report_stream reports the data of a call on a stream socket. */
 __noinline int report_stream(struct call *call)
 {
 	struct transfer t = {};
 	struct connection *c;
-	u64 *offset, moved, end;
+	u64 *offset, end;
 	bool received;
 
 	if (!call)
 		return 0;
 	received = call->received;
-	moved = call->size + call->following;
 	c = find_stream(call);
 	if (!c)
 		return 0;
+	if (c->records || (u32)c->offset[SENT] < MAX_PRELUDE)
+		note_record(call);
 	offset = received ? &c->offset[RECEIVED] : &c->offset[SENT];
-	end = find_position(c, call->sk, received, *offset + moved) - call->following;
+	end = find_position(c, call, *offset + call->size + call->following) - call->following;
 	t.event.kind = received ? RECEIVED : SENT;
 	t.event.offset = end - call->size;
 	t.event.reverse = received ? c->offset[SENT] : c->offset[RECEIVED];
 	if (!c->tls && admit(&t.event, c)) {
-		if (!received && c->sequenced)
-			t.event.time = find_departure(call->sk, t.event.time);
+		/* A send returns after the response if a peer on the same CPU preempts it. */
+		if (c->sequenced && call->departure)
+			t.event.time = min(call->departure, t.event.time);
 		start_transfer(&t, call->size);
 		/* With MSG_TRUNC, TCP discards the data. */
 		if (call->data && !(t.event.flags & IGNORED) && !(received && call->flags & MSG_TRUNC))
@@ -76,16 +70,13 @@ __noinline int report_stream(struct call *call)
 }
 
 /* report_message reports a call, or one of its messages if header is a struct msghdr. */
-__noinline int report_message(struct call *call, u64 header, u64 protocol)
+static __always_inline int report_message(struct call *call, u64 header, u64 protocol)
 {
-	if (!call || !call->size || (call->received && call->flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE)))
+	if (!call->size || (call->received && call->flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE)))
 		return 0;
 	if (header)
 		read_message(call, header);
-	if (protocol == IPPROTO_UDP)
-		return report_datagram(call);
-	note_record(call);
-	return report_stream(call);
+	return protocol == IPPROTO_UDP ? report_datagram(call) : report_stream(call);
 }
 
 /* report_unseen reports the size of the data that has moved in one direction since the last
@@ -99,7 +90,8 @@ __noinline int report_unseen(u64 sk, bool received)
 	if (!c)
 		return 0;
 	offset = received ? c->offset[RECEIVED] : c->offset[SENT];
-	call.size = find_position(c, sk, received, offset) - offset;
+	probe_progress(&call);
+	call.size = find_position(c, &call, offset) - offset;
 	return call.size ? report_stream(&call) : 0;
 }
 
@@ -164,6 +156,7 @@ int BPF_PROG(on_transfer, struct sock *sk, int result)
 {
 	struct call call = {.size = result > 0 ? result : 0};
 	u16 protocol = sk->sk_protocol;
+	struct tcp_sock *tp;
 	struct file *file;
 	bool known;
 
@@ -176,6 +169,9 @@ int BPF_PROG(on_transfer, struct sock *sk, int result)
 	if (!file) /* the kernel's own socket, as for NFS */
 		return 0;
 	call.sk = address_of(sk);
+	tp = bpf_skc_to_tcp_sock(sk);
+	if (tp)
+		SET_PROGRESS(&call, tp, LOAD);
 	if (!known || find_file(call.fd) != file) {
 		/* io_uring or a 32-bit program */
 		if (protocol == IPPROTO_TCP) {
@@ -228,6 +224,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	protocol = call.sk ? read_protocol(call.sk) : 0;
 	if (!is_stream(protocol) && protocol != IPPROTO_UDP)
 		return 0;
+	probe_progress(&call);
 	if (call.form != MESSAGES) {
 		report_message(&call, call.form == MESSAGE ? call.data : 0, protocol);
 		return 0;

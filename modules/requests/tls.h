@@ -297,6 +297,7 @@ __noinline int note_record(struct call *call)
 	c = find_stream(call);
 	if (!c)
 		return 0;
+	c->records = true;
 	caller = *LOCAL(find_goroutine() ?: current_thread());
 	last = bpf_map_lookup_elem(&clues, &caller);
 	if (last && last->kind >= SESSION_ENTERED) {
