@@ -3,6 +3,7 @@
 package catch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,6 +86,13 @@ func Run(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	if err := spec.Validate(); err != nil {
 		return err
 	}
+	if err := runSession(ctx, cfg, spec, h); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
+}
+
+func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	store := &capture.Store{Cluster: cfg.Context.DescribeCluster()}
 	run, err := inspector.NewRun(cfg.StateDir, store)
 	if err != nil {

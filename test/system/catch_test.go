@@ -10,6 +10,7 @@ import (
 	"os"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"trivet/test/kit/harness"
@@ -55,13 +56,14 @@ func TestCatchAndReplay(t *testing.T) {
 	}
 	port := fmt.Sprint("-p ", pooledHTTPPort)
 	want("requests catch -w "+harness.Workload+" --status 5x", false, `invalid status "5x"`)
-	want("requests catch -w "+harness.Workload+" --for 1s "+port, false, "no request was caught in 1s")
+	want("requests catch -w "+harness.Workload+" --for 1s", false, "no request was caught in 1s")
 
 	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotImplemented) }))
 	t.Cleanup(broken.Close)
 	intercept := func(name string, s *httptest.Server) *harness.Intercept {
 		i := c.StartIntercept(t, harness.InterceptOptions{
-			Name: name, LocalPort: s.Listener.Addr().(*net.TCPAddr).Port, Port: fmt.Sprint(pooledHTTPPort), Args: []string{"--http-header", "x-dev=" + name, "--no-capture=" + fmt.Sprint(s == broken)},
+			Name: name, LocalPort: s.Listener.Addr().(*net.TCPAddr).Port, Port: fmt.Sprint(pooledHTTPPort),
+			Args: []string{"--http-header", "x-dev=" + name, "--no-capture=" + fmt.Sprint(s == broken)},
 		})
 		i.Await(t, waitTimeout, "active", 0)
 		return i
@@ -69,6 +71,7 @@ func TestCatchAndReplay(t *testing.T) {
 	colleague := intercept("ann", broken)
 	first, second := catch(port+" --status 5xx --route relay"), catch(port+" --count 2 --http-method post -o jsonl")
 	want("intercept list", true, "catch: status failed, method=POST")
+	want("workload list", true, "(catch)")
 	wait.For(t, waitTimeout, "the colleague gets a request", func() error {
 		if _, err := callHTTP("ann"); err == nil {
 			return io.EOF
@@ -97,6 +100,10 @@ func TestCatchAndReplay(t *testing.T) {
 	if out := want("requests replay "+id, true, "fail with 8000 bytes"); !strings.Contains(out, "was 500 after") || !strings.Contains(out, "now 200 after") {
 		t.Errorf("the replay does not compare the statuses:\n%s", out)
 	}
+
+	hungUp := catch(port)
+	_ = hungUp.Signal(syscall.SIGHUP)
+	hungUp.wantExit(t, 130, "")
 
 	// One catch covers two ports, and the status of a gRPC call is in its trailer.
 	call := catch(fmt.Sprint(port, " -p ", pooledGRPCPort, " --status OK --slower-than 1ns"))

@@ -1,6 +1,7 @@
 package httproute
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -10,9 +11,9 @@ import (
 )
 
 const (
-	// CatchGrace is how long an exchange that already matches a catch may take to end. It is
+	// catchGrace is how long an exchange that already matches a catch may take to end. It is
 	// then sent as far as it has come.
-	CatchGrace = 10 * time.Second
+	catchGrace = 10 * time.Second
 	// maxUndecided is how long after the catch's own duration the bytes of an undecided exchange
 	// are kept. Streams would otherwise hold their memory for days.
 	maxUndecided = 5 * time.Minute
@@ -26,7 +27,7 @@ const (
 // pass on only those that match.
 type Catch struct {
 	Condition *httpcatch.Condition
-	// grace replaces CatchGrace in tests.
+	// grace replaces catchGrace in tests.
 	grace time.Duration
 }
 
@@ -112,12 +113,7 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 	return all
 }
 
-func (c *Catch) gracePeriod() time.Duration {
-	if c.grace != 0 {
-		return c.grace
-	}
-	return CatchGrace
-}
+func (c *Catch) gracePeriod() time.Duration { return cmp.Or(c.grace, catchGrace) }
 
 // update calls f for each undecided recording, and decides those that it completes.
 func (all recordings) update(f func(*recording)) {

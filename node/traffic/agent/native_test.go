@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -34,6 +35,8 @@ type nativeClient struct {
 	missed atomic.Uint64
 	// warnings has the key "MESSAGE; HINT" for each warning.
 	warnings sync.Map
+	// caught has the bytes of each caught exchange as a key, and its description as the value.
+	caught sync.Map
 
 	mu      sync.Mutex
 	conn    net.Conn // guarded by mu
@@ -56,6 +59,13 @@ func startNativeClient(t *testing.T, target string) *nativeClient {
 			st.Accept()
 		} else if w := st.Request().GetWarning(); w != nil {
 			c.warnings.Store(w.GetMessage()+"; "+w.GetHint(), nil)
+			st.Accept()
+		} else if h := st.Request().GetCaught(); h != nil {
+			var data strings.Builder
+			for _, part := range h.GetParts() {
+				_, _ = io.CopyN(&data, st, part.GetKept())
+			}
+			c.caught.Store(data.String(), h)
 			st.Accept()
 		} else if conn, err := net.Dial("tcp", target); err != nil {
 			st.Reset(errs.New(codes.Unavailable, tunnel.ReasonRejected, "%v", err))

@@ -4,26 +4,33 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/httproute"
 )
 
+// maxHeldCopies is the number of a catch's copies that may wait for an absent client. A rare
+// failure is worth that, but each also keeps its connection's share of the pod.
+const maxHeldCopies = 16
+
 // SendCaught implements httproute.Router.
 func (r *requestRouter) SendCaught(ctx context.Context, to httproute.Destination, c *httproute.Caught) error {
 	f, rr := r.forwarder, to.(*ruleRoute)
-	if rr.route.away.Load() {
-		return errOwnerAway
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(rr.route.interceptCtx, cancel)()
+	began := time.Now()
+	if err := f.awaitOwner(ctx, rr); err != nil {
+		return err
 	}
 	// A request may outlast the intercept, and with it the owner's right to see it.
 	if err := rr.route.interceptCtx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(rr.route.interceptCtx, cancel)()
 
 	h := c.Header
+	h.Age += int64(time.Since(began))
 	_, h.Pod, _ = strings.Cut(r.pod.name, "/")
 	h.Intercept, h.Port, h.Source = rr.Intercept, uint32(rr.Port.Number), r.caller.String()
 	st, err := f.cfg.Carriers.Open(ctx, rr.Client, &carrierv1.Open{Target: &carrierv1.Open_Caught{Caught: h}})
@@ -43,6 +50,26 @@ func (r *requestRouter) SendCaught(ctx context.Context, to httproute.Destination
 		}
 	}
 	return st.WaitAccepted(ctx)
+}
+
+// awaitOwner waits until the owner of a catch has a carrier.
+func (f *Forwarder) awaitOwner(ctx context.Context, rr *ruleRoute) error {
+	present, changed := f.Present(rr.Client)
+	if present {
+		return nil
+	}
+	defer rr.held.Add(-1)
+	if rr.held.Add(1) > maxHeldCopies {
+		return errOwnerAway
+	}
+	for ; !present; present, changed = f.Present(rr.Client) {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 // warnPortTaken tells the owner of a catch that the application gets no requests.

@@ -3,6 +3,7 @@ package forward
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -46,6 +47,8 @@ type ruleRoute struct {
 	tap   *httproute.Tap // nil unless Wiretap is set
 	// steps limits the filter of a wiretap.
 	steps *rate.Limiter
+	// held counts the copies of a catch that wait for its client.
+	held atomic.Int64
 }
 
 // portRules is an immutable view of all that applies to a port.

@@ -3,11 +3,14 @@ package requests
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,6 +24,8 @@ import (
 	"trivet/local/catch"
 	"trivet/local/inspector"
 )
+
+var errExpired = errors.New("the time to wait has passed")
 
 type catchOptions struct {
 	spec     catch.Spec
@@ -55,16 +60,23 @@ copy. The command fails if --for passes without a match.`,
   # Catch five slow orders
   trivet requests catch -w checkout --slower-than 2s --http-path /order --count 5`,
 		Args: cli.NoArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.complete(a); err != nil {
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := o.complete(a, cmd); err != nil {
 				return err
 			}
-			run := func(ctx context.Context, pool *client.Pool) error { return o.run(ctx, a, pool) }
-			return a.WithStream(run)(cmd, args)
+			// The catch must also be removed if the terminal or the output's reader goes away.
+			signal.Ignore(syscall.SIGPIPE)
+			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
+			defer stop()
+			err := o.run(ctx, a)
+			if err != nil && ctx.Err() != nil {
+				return cli.ExitStatus(render.ExitCode(cli.ErrInterrupted))
+			}
+			return err
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&o.spec.Workload, "workload", "w", "", "The workload, as `NAME` or KIND/NAME")
+	f.StringVarP(&o.spec.Workload, "workload", "w", "", "The `name` of the workload, or KIND/NAME")
 	f.StringArrayVarP(&o.spec.Ports, "port", "p", nil, "The workload's port, by name or number; of `LOCAL[:REMOTE]`, the last part counts (repeatable; default: its HTTP port)")
 	f.StringSliceVar(&o.spec.Statuses, "status", nil, "Catch requests with one of these `statuses`, such as 5xx or 502,503 (default failed)")
 	f.DurationVar(&o.spec.SlowerThan, "slower-than", 0, "Catch only requests that take longer than this")
@@ -77,12 +89,16 @@ copy. The command fails if --for passes without a match.`,
 }
 
 // complete validates the flags and fills in o.spec.
-func (o *catchOptions) complete(a *cli.App) (err error) {
+func (o *catchOptions) complete(a *cli.App, cmd *cobra.Command) (err error) {
 	switch {
 	case o.spec.Workload == "":
 		return render.Usagef("--workload is required").WithHint("run 'trivet workload list' to see the choices")
 	case o.spec.Limit < 0 || o.duration < 0:
 		return render.Usagef("--count and --for must not be negative")
+	case o.spec.Limit != 1:
+		if err := a.RequireStreamingFormat(cmd); err != nil {
+			return err
+		}
 	}
 	for i, port := range o.spec.Ports {
 		// The same LOCAL:REMOTE as for an intercept selects the same port.
@@ -94,7 +110,14 @@ func (o *catchOptions) complete(a *cli.App) (err error) {
 	return cmp.Or(err, o.spec.Validate())
 }
 
-func (o *catchOptions) run(ctx context.Context, a *cli.App, pool *client.Pool) error {
+func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
+	dialCtx, cancel := a.TimeoutOr(ctx, cli.DefaultTimeout)
+	defer cancel()
+	pool, err := a.Dial(dialCtx)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
 	c, err := a.Context()
 	if err != nil {
 		return err
@@ -104,26 +127,31 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App, pool *client.Pool) e
 		return err
 	}
 	limit := cmp.Or(o.duration, a.Flags.Timeout)
-	expired := errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
-		WithHint("'trivet top -w %s' shows which requests fail", o.spec.Workload)
 	if limit > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, limit, expired)
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, errExpired)
 		defer cancel()
 	}
-	count := 0
+	ready, count := false, 0
 	cfg := catch.Config{Pool: pool, Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID(), Route: o.route}
 	err = catch.Run(ctx, cfg, o.spec, catch.Handler{
-		Ready: func(ports []client.InterceptStatus) { a.Printer().Notef("%s", describeCatch(o.spec, ports)) },
-		Warn:  func(err error) { intercept.PrintWarning(a, err) },
+		Ready: func(ports []client.InterceptStatus) {
+			ready = true
+			a.Printer().Notef("%s", describeCatch(o.spec, ports))
+		},
+		Warn: func(err error) { intercept.PrintWarning(a, err) },
 		Match: func(d inspector.Detail) error {
 			count++
 			return render.Object(a.Printer(), newDetailView(d), func(w io.Writer) error { return writeLines(w, formatCaught(d, o.spec.Limit == 1)) })
 		},
 	})
 	switch {
-	case ctx.Err() == nil || count == 0 || err == nil:
+	case !errors.Is(err, errExpired):
 		return err
+	case !ready && count == 0:
+		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v, because the pods had not begun to watch", limit)
+	case count == 0:
+		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
+			WithHint("'trivet top -w %s' shows which requests fail", o.spec.Workload)
 	case o.spec.Limit > 0:
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}
