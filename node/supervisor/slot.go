@@ -35,6 +35,7 @@ type slot struct {
 	crashes      ipc.Crashes      // for the next process
 	restartTimer <-chan time.Time // non-nil while backing off
 	retireTimer  <-chan time.Time // non-nil while the active process is retiring
+	pidTimer     <-chan time.Time // non-nil while the PID file is missing
 	replacing    bool             // a successor is wanted
 	suspended    bool             // no process may start
 	preparing    bool             // the active process belongs to another supervisor
@@ -86,6 +87,8 @@ func (sl *slot) run(ctx context.Context) {
 			f()
 		case <-sl.restartTimer:
 			sl.restartTimer = nil
+		case <-sl.pidTimer:
+			_ = sl.recordPID() // activate has logged the cause
 		case <-sl.retireTimer:
 			sl.retireTimer = nil
 			sl.logger.Error("child process did not retire; killing it", "timeout", sl.spec.Policy.RetireTimeout)
@@ -189,10 +192,23 @@ func (sl *slot) launch() {
 func (sl *slot) activate(c *child) {
 	sl.setRoles(c, nil)
 	sl.replacing, sl.retireTimer = false, nil
-	if err := sl.writePID(c.proc.Pid); err != nil {
-		sl.logger.Error("failed to write PID file", "err", err)
-		sl.removePID() // it names an earlier process
+	if err := sl.recordPID(); err != nil {
+		sl.logger.Error("failed to write PID file; retrying", "err", err)
 	}
+}
+
+// recordPID writes the active child's PID file. If that fails, as on a full disk, it sets pidTimer.
+func (sl *slot) recordPID() error {
+	sl.pidTimer = nil
+	if sl.active == nil {
+		return nil
+	}
+	err := sl.writePID(sl.active.proc.Pid)
+	if err != nil {
+		sl.removePID() // it names an earlier process
+		sl.pidTimer = time.After(time.Second)
+	}
+	return err
 }
 
 func (sl *slot) handleExit(c *child, state childState) {

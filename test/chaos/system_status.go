@@ -30,7 +30,16 @@ func (r *run) awaitRepaired(ctx context.Context) error {
 		}
 		return nil
 	}
-	err := sequence(ctx, r.awaitServers, r.eventually(CheckDoctor, healthy), r.awaitModel, r.awaitSink, r.eventually(CheckStatus, r.checkFallbackReports))
+	recorded := func(context.Context) error {
+		for _, n := range r.nodesIn(nodeUp) {
+			if pids := n.readChildren(); slices.Contains(slices.Collect(maps.Values(pids)), 0) {
+				return fmt.Errorf("%s lacks a PID file: %v", n.Name, pids)
+			}
+		}
+		return nil
+	}
+	err := sequence(ctx, r.awaitServers, r.eventually(CheckDoctor, healthy), r.awaitModel, r.awaitSink,
+		r.eventually(CheckStatus, r.checkFallbackReports), r.eventually(CheckProcesses, recorded))
 	if err != nil {
 		return err
 	}
