@@ -60,7 +60,7 @@ downwardAPI:
     {{- end }}
 {{- end }}
 
-{{/* The startup probe allows ten minutes to obtain credentials and load the state. */}}
+{{/* The startup probe allows ten minutes to obtain credentials and load the state. The readiness probe comes last, so that a caller can add to it. */}}
 {{- define "trivet.probes" -}}
 startupProbe:
   httpGet: {path: /livez, port: admin}

@@ -63,6 +63,9 @@ spec:
             - {name: direct, containerPort: 7410}
             - {name: admin, containerPort: 7411}
           {{- include "trivet.probes" . | nindent 10 }}
+            # During an upgrade, Kubernetes deletes an unready pod without waiting for its successor.
+            # The servers restart at the same time, so this allows two minutes without them.
+            failureThreshold: 60
           resources: {{ toJson .Values.node.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
