@@ -110,6 +110,17 @@ func (v *virtualNode) startIntercept(t *testing.T) {
 	t.Log("requests to the pod reach the laptop")
 }
 
+// deploy repeats "module deploy" until the module runs. The emulated machine starves its modules
+// process whenever it starts or stops a pod, and the node then counts as absent.
+func (v *virtualNode) deploy(t *testing.T, module string) {
+	wait.For(t, timeout, module+" runs", func() error {
+		if r := v.admin.trivet(t, "module", "deploy", module); r.Code != 0 {
+			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
+}
+
 // exhaustMemory lets a module pass the limit of all modules, and then another process that
 // of the container. Neither may end any other process or an open connection.
 func (v *virtualNode) exhaustMemory(t *testing.T) {
@@ -118,7 +129,8 @@ func (v *virtualNode) exhaustMemory(t *testing.T) {
 	before := v.run(t, processes)
 	checkConnection := openConnection(t, v.url, "laptop")
 
-	v.admin.deployModule(t, "hog")
+	must(t, os.CopyFS(filepath.Join(v.admin.home, "hog"), os.DirFS("testdata/hog")))
+	v.deploy(t, "./hog")
 	v.run(t, "ln -sf /bin/true /run/grow && /run/grow")
 	// The module's status shows the error only until the node has restarted it.
 	wait.For(t, timeout, "the node reports that the module ran out of memory", func() error {
@@ -197,13 +209,7 @@ func (v *virtualNode) upgrade(t *testing.T) {
 
 // reboot checks that the intercept and a module come back by themselves.
 func (v *virtualNode) reboot(t *testing.T) {
-	// After the upgrade, the emulated node can be ready before its modules process has connected.
-	wait.For(t, timeout, "the module runs", func() error {
-		if r := v.admin.trivet(t, "module", "deploy", "exec-snoop"); r.Code != 0 {
-			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
-		}
-		return nil
-	})
+	v.deploy(t, "exec-snoop")
 	must(t, v.vm.Reboot(t.Context()))
 	awaitBody(t, v.url, "laptop")
 	query := fmt.Sprintf(`SELECT workload FROM "exec-snoop" WHERE command = 'whoami' AND namespace = '%s'`, v.shop.name)
