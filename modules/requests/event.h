@@ -51,25 +51,40 @@ struct event {
 
 TRIVET_EVENTS(events, 16 << 20);
 
-/* overflow holds the time of the last event that did not fit. If no other event of its connection
- * follows, no offset reveals the loss. */
+/* overflow holds the time of each cgroup's last event that did not fit. If no other event of its
+ * connection follows, no offset reveals the loss. */
 struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, 1);
-	__type(key, u32);
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 4096);
+	__type(key, u64);
 	__type(value, u64);
 } overflow SEC(".maps");
+
+/*
+ * The functions without "static" are verified once instead of at every call and on every
+ * path. Their arguments are integers, or pointers that they must compare with NULL.
+ */
+
+__noinline int note_overflow(u64 cgroup, u64 time)
+{
+	u64 *last = bpf_map_lookup_elem(&overflow, &cgroup);
+
+	if (last)
+		*last = time;
+	else
+		bpf_map_update_elem(&overflow, &cgroup, &time, BPF_ANY);
+	return 0;
+}
 
 /* begin_event reserves a copy of e that has room for capacity bytes, which is a constant. */
 static __always_inline struct event *begin_event(struct event *e, const u64 capacity)
 {
 	struct event *out = trivet_begin(&events, sizeof(*out) + capacity);
-	u32 zero = 0;
 
 	if (out)
 		*out = *e;
 	else
-		bpf_map_update_elem(&overflow, &zero, &e->time, BPF_ANY);
+		note_overflow(e->cgroup, e->time);
 	return out;
 }
 
@@ -85,11 +100,6 @@ static __always_inline void emit_within(struct event *e, u64 data, u64 length, c
 		out->captured = length;
 	trivet_end(&events, out);
 }
-
-/*
- * The functions without "static" are verified once instead of at every call and on every
- * path. Their arguments are integers, or pointers that they must compare with NULL.
- */
 
 /* emit emits e and up to MAX_CHUNK bytes of user memory. A reservation must have a constant
  * size. It saves a copy, and per-CPU memory would be unsafe in programs that can be preempted. */

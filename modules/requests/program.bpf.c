@@ -256,7 +256,7 @@ int BPF_PROG(on_splice, struct sock *sk)
  * context of any task. */
 static __always_inline void report_state(struct connection *c, enum kind kind)
 {
-	struct event e = {.time = bpf_ktime_get_ns(), .kind = kind, .error = c->error};
+	struct event e = {.time = bpf_ktime_get_ns(), .cgroup = c->process.cgroup, .kind = kind, .error = c->error};
 
 	if (!c->last_event)
 		return;

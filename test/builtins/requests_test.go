@@ -455,16 +455,13 @@ func TestRequestsUndecoded(t *testing.T) {
 	})
 	client.close()
 	server.close()
-	wait.For(t, time.Minute, "the rows count every byte", func() error {
-		var counted uint64
-		for _, r := range module.rows() {
-			counted += r["request_bytes"].(uint64)
-		}
-		if counted != 2*total {
-			return fmt.Errorf("got %d, want %d", counted, 2*total)
-		}
-		return nil
-	})
+	var counted uint64
+	for _, r := range module.stop() {
+		counted += r["request_bytes"].(uint64)
+	}
+	if counted != 2*total {
+		t.Errorf("the rows count %d bytes of requests, want %d", counted, 2*total)
+	}
 	wantDistinct(t, module.stop(), "side protocol outcome latency", "client unknown undecoded -", "server unknown undecoded -")
 }
 

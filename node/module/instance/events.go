@@ -223,6 +223,7 @@ func (i *Instance) drain(failed bool) (err error) {
 	i.probe.CheckMaps()
 	i.countMisses()
 	i.countUndelivered()
+	i.drained = true
 	// Failures are counted and reported, and the instance is stopping anyway.
 	if i.flush() == nil && !failed {
 		_ = i.tick()

@@ -68,6 +68,7 @@ type Instance struct {
 	failures  []time.Time // of recent conversions, oldest first
 	misses    uint64
 	hasFailed bool // a conversion has failed
+	drained   bool // the next tick is the last
 	// With mixed framing, otherTypes counts the events whose size is not onlySize.
 	onlySize   int
 	otherTypes uint64

@@ -3,6 +3,7 @@ package instance
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -50,16 +51,25 @@ type requestConverter struct {
 	event     requests.Event // scratch space
 	latest    time.Duration  // the time of the latest event
 	malformed int            // events of the current batch
-	// abandoning is set while a connection leaves the sample. Its open requests may yet be answered.
-	abandoning bool
-	// doubtful is set while requests expire. The response to an earlier one may have been lost.
-	doubtful time.Duration
-	// resampled is when a sample last changed, which may have cost a DNS query its answer.
-	resampled time.Duration
+	cause     cause
+	// resampled has the time of each cgroup's last change of sample, for a minute.
+	resampled map[uint64]time.Duration
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
 }
+
+// A cause tells why the tracker is running, and so whether to believe that a request is unanswered.
+type cause uint8
+
+const (
+	// causeEvent means that the offsets of an event vouch for it.
+	causeEvent cause = iota
+	// causeSampling means that its connection has left the sample, and the answer may yet come.
+	causeSampling
+	// causeTime means that the event of its answer may have been lost.
+	causeTime
+)
 
 func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
 	columns := i.rows.block.Columns
@@ -68,7 +78,7 @@ func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
 			return nil, errors.New("the columns differ from those of the built-in module requests")
 		}
 	}
-	c := &requestConverter{instance: i, advised: make(map[uint64]uint8)}
+	c := &requestConverter{instance: i, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
 	c.tracker = requests.NewTracker(c.appendRow)
 	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
 		if *m, err = i.probe.Map(name); err != nil {
@@ -93,11 +103,13 @@ func (c *requestConverter) put(raw []byte) bool {
 		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
 	}
 	e.decode(&c.event)
-	c.abandoning = e.kind() == eventSampledOut
+	c.cause = causeEvent
+	if e.kind() == eventSampledOut {
+		c.cause = causeSampling
+	}
 	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) {
 		c.ignore(e)
 	}
-	c.abandoning = false
 	return true
 }
 
@@ -111,12 +123,21 @@ func (c *requestConverter) ignore(e socketEvent) {
 	_ = c.ignored.Put(id, level) // a failure only costs time
 }
 
+// mayHaveMissed reports whether an event of r's cgroup was omitted without a trace since r began.
+func (c *requestConverter) mayHaveMissed(r *requests.Request) bool {
+	if r.Protocol == "dns" && r.Time <= c.resampled[r.Cgroup] {
+		return true // a datagram has no connection whose end could be reported
+	}
+	var last time.Duration
+	return c.overflow.Lookup(r.Cgroup, &last) == nil && r.Time <= last
+}
+
 func (c *requestConverter) appendRow(r *requests.Request) {
 	if r.Outcome == requests.Unanswered {
-		if c.abandoning {
+		if c.cause == causeSampling {
 			return
 		}
-		if r.Time <= c.doubtful || (r.Protocol == "dns" && r.Time <= c.resampled) {
+		if c.cause == causeTime && c.mayHaveMissed(r) {
 			r.Outcome, r.Status = requests.Undecoded, requests.StatusLost
 		}
 	}
@@ -192,10 +213,8 @@ func (c *requestConverter) adjustSample() error {
 		backlog: float64(used) / float64(size),
 	})
 	c.usage = now
-	if len(changed) > 0 {
-		c.resampled = readMonotonic()
-	}
 	for _, cgroup := range changed {
+		c.resampled[cgroup] = readMonotonic()
 		if shift := c.sampler.shift(cgroup); shift == 0 {
 			err = errors.Join(err, c.shifts.Delete(cgroup))
 		} else {
@@ -213,11 +232,12 @@ func (c *requestConverter) tick() error {
 	if used, _ := c.instance.probe.Events.Backlog(); used == 0 {
 		now = readMonotonic()
 	}
-	if err := c.overflow.Lookup(uint32(0), &c.doubtful); err != nil {
-		return fmt.Errorf("read the time of the last loss: %w", err)
-	}
+	c.cause = causeTime
 	c.tracker.Expire(now)
-	c.doubtful = 0
+	if c.instance.drained {
+		c.tracker.Flush(now)
+	}
+	maps.DeleteFunc(c.resampled, func(_ uint64, at time.Duration) bool { return now-at > time.Minute })
 	return nil
 }
 

@@ -116,6 +116,16 @@ func (t *Tracker) Expire(now time.Duration) {
 	}
 }
 
+// Flush reports the undecodable traffic that is still being added up. Call it at the end.
+func (t *Tracker) Flush(now time.Duration) {
+	for _, g := range t.groups {
+		for e := g.conns.Front(); e != nil; e = e.Next() {
+			e.Value.(*conn).flushOpaque(now)
+		}
+		t.expireUnread(g, now+unreadInterval)
+	}
+}
+
 func (t *Tracker) streams(tls bool) map[uint64]*conn {
 	if tls {
 		return t.secure
