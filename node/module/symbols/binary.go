@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 )
 
 const (
@@ -170,8 +171,8 @@ func (f *elfFile) findStrings(table extent, names []string) map[uint32]string {
 	return offsets
 }
 
-func (f *elfFile) findSymbols(table, strings, versions extent, names []string, visit func(definition)) {
-	offsets := f.findStrings(strings, names)
+func (f *elfFile) findSymbols(table, text, versions extent, names []string, visit func(definition)) {
+	offsets := f.findStrings(text, names)
 	if len(offsets) == 0 {
 		return
 	}
@@ -194,7 +195,8 @@ func (f *elfFile) findSymbols(table, strings, versions extent, names []string, v
 
 func (f *elfFile) findGoFunctions(names []string, visit func(definition)) {
 	t := openGoTable(f)
-	if t == nil {
+	qualified := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, ".") })
+	if t == nil || !qualified {
 		return
 	}
 	offsets := f.findStrings(extent{offset: t.section.offset + t.names, size: t.namesSize}, names)

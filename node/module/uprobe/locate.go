@@ -14,8 +14,8 @@ import (
 
 const (
 	// The files of a Set share readRate bytes per second, so that a stream of huge files
-	// takes only a part of a core. Most files need a few hundred kilobytes.
-	readRate, readBurst = 64 << 20, 512 << 20
+	// takes only a part of a core. A library needs some kilobytes, and a large Go program 10 MB.
+	readRate, readBurst = 128 << 20, 1 << 30
 	// minRead is the cost of a system call, in bytes.
 	minRead = 4 << 10
 	// maxFileReads limits the bytes read from one file.
