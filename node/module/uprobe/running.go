@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
 )
@@ -252,8 +254,11 @@ func (n *namespace) remember(k key, u *use) {
 		n.running[k] = u
 		return
 	}
-	// A process may unmap a file or exit at any time.
-	if u.err == nil || errors.Is(u.err, fs.ErrNotExist) || errors.Is(u.err, symbols.ErrGone) || namespaceOf(strconv.Itoa(u.pid)) == "" {
+	// A process may unmap a file, start another program or exit at any time.
+	if u.err == nil || errors.Is(u.err, fs.ErrNotExist) || errors.Is(u.err, unix.ESRCH) || errors.Is(u.err, symbols.ErrGone) {
+		return
+	}
+	if _, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", u.pid)); errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 	failures := 0
