@@ -3,7 +3,6 @@ package requests
 import (
 	"bytes"
 	"container/list"
-	"math"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -111,53 +110,48 @@ func (c *conn) add(e *Event) {
 	if e.HasReverse {
 		c.skipTo(!e.Sent, e.Reverse)
 	}
-	at := &c.received
-	if e.Sent {
-		at = &c.sent
+	c.skipTo(e.Sent, e.Offset)
+	at := c.position(e.Sent)
+	if e.Offset < at.offset {
+		return // another thread's later bytes came first, so these have been counted as missing
 	}
-	var missing uint64
-	if !at.known {
-		at.offset = e.Offset &^ math.MaxUint32
-		c.joined = c.joined || e.Offset != 0
-	} else if e.Offset > at.offset {
-		missing = e.Offset - at.offset
-	}
-	gap := at.offset != e.Offset
-	*at = position{e.Offset + uint64(e.Size), true}
+	at.offset += uint64(e.Size)
 
 	in := &c.tracker.input
 	*in = input{data: e.Data[:min(len(e.Data), e.Size)], time: e.Time}
 	in.unseen = e.Size - len(in.data)
-	if c.decoder == nil {
-		if !c.detect(e, in, missing) {
-			return
-		}
-		gap = false
+	if c.decoder == nil && !c.detect(e, in) {
+		return
 	}
 	if e.Sent == (c.side == Client) {
-		c.addRequest(in, gap)
+		c.addRequest(in)
 	} else {
-		c.addResponse(in, gap)
+		c.addResponse(in)
 	}
+}
+
+func (c *conn) position(sent bool) *position {
+	if sent {
+		return &c.sent
+	}
+	return &c.received
 }
 
 // skipTo declares that a direction has reached an offset, and accounts for the missing bytes.
 func (c *conn) skipTo(sent bool, offset uint64) {
-	at, unread := &c.received, &c.opaque.received
-	if sent {
-		at, unread = &c.sent, &c.opaque.sent
-	}
+	at := c.position(sent)
 	switch {
 	case !at.known:
-		c.joined = c.joined || offset > 1
+		c.joined = c.joined || offset != 0
 	case offset <= at.offset:
 		return
 	case c.decoder == nil:
-		if c.opaque.sent+c.opaque.received == 0 {
-			c.opaque.since = c.now
-		}
-		*unread += offset - at.offset
+		c.opaque.probe.n = 0
+		c.opaque.count(sent, offset-at.offset, c.now)
 	case sent == (c.side == Client):
+		if len(c.early) > 0 {
+			c.dropEarly()
+		}
 		c.decoder.lose(toServer)
 	default:
 		c.dropEarly()
@@ -165,28 +159,25 @@ func (c *conn) skipTo(sent bool, offset uint64) {
 	*at = position{offset, true}
 }
 
-func (c *conn) addRequest(in *input, gap bool) {
+func (c *conn) addRequest(in *input) {
 	if len(c.early) > 0 {
 		lead := in.time - c.early[0].time
 		plausible := lead <= 0 || (lead < earlyTime && c.decoder.acceptsEarly())
-		if gap || !plausible {
+		if !plausible {
 			c.dropEarly()
 		}
-	}
-	if gap {
-		c.decoder.lose(toServer)
 	}
 	c.decoder.decode(toServer, in)
 
 	early := c.early
 	c.early, c.earlySize = nil, 0
 	for i := 0; i < len(early) && c.decoder != nil; i++ {
-		c.addResponse(&early[i], false)
+		c.addResponse(&early[i])
 	}
 }
 
-func (c *conn) addResponse(in *input, gap bool) {
-	if gap || c.earlySize > earlyBytes {
+func (c *conn) addResponse(in *input) {
+	if c.earlySize > earlyBytes {
 		c.dropEarly()
 	}
 	if len(c.early) == 0 {

@@ -38,11 +38,17 @@ type lookupKey struct {
 type lookup struct {
 	exchange
 	attempts []attempt
-	retried  bool
 }
 
-// An attempt identifies a query and its response.
+// An attempt is a query that has been sent.
 type attempt struct {
+	queryID
+	time time.Duration
+	size int
+}
+
+// A queryID identifies a query and its response.
+type queryID struct {
 	conn uint64
 	id   uint16
 	port uint16 // the client's, on the server's side
@@ -67,7 +73,7 @@ func (t *Tracker) addDatagram(e *Event) {
 		return
 	}
 	key := lookupKey{name: t.dnsName(&question.Name), kind: question.Type, pid: e.PID}
-	a := attempt{conn: e.Conn, id: header.ID}
+	a := queryID{conn: e.Conn, id: header.ID}
 	side := Client
 	if e.Sent == header.Response {
 		side, key.pid, key.client, a.port = Server, 0, e.Peer.Addr(), e.Peer.Port()
@@ -102,7 +108,7 @@ func (t *Tracker) dnsName(name *dnsmessage.Name) string {
 }
 
 // findRetried returns the lookup that a query repeats, or nil.
-func findRetried(lookups []*lookup, a attempt, now time.Duration) *lookup {
+func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 	for _, l := range lookups {
 		if l.attempts[0].id == a.id && len(l.attempts) < maxAttempts {
 			return l
@@ -118,7 +124,7 @@ func findRetried(lookups []*lookup, a attempt, now time.Duration) *lookup {
 	return nil
 }
 
-func (t *Tracker) addQuery(e *Event, key lookupKey, a attempt, side Side) {
+func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 	g := t.group(e.Cgroup)
 	l := findRetried(g.lookups[key], a, e.Time)
 	if l == nil {
@@ -141,21 +147,32 @@ func (t *Tracker) addQuery(e *Event, key lookupKey, a attempt, side Side) {
 		g.lookupCount++
 		t.charge(g, lookupSize)
 	}
-	l.attempts = append(l.attempts, a)
-	l.retried = l.retried || e.Time-l.Time >= retryDelay
+	l.attempts = append(l.attempts, attempt{a, e.Time, e.Size})
 	l.active = e.Time
 	l.RequestBytes += uint64(e.Size)
 }
 
-func (t *Tracker) answerLookup(e *Event, key lookupKey, a attempt, code dnsmessage.RCode) {
+func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessage.RCode) {
 	g := t.groups[e.Cgroup]
 	if g == nil {
 		return
 	}
 	t.removeLookups(g, key, func(l *lookup) bool {
-		if !slices.Contains(l.attempts, a) {
+		if !slices.ContainsFunc(l.attempts, func(b attempt) bool { return b.queryID == a }) {
 			return false
 		}
+		// A client that still reads this answer has not replaced its query. So later ones with
+		// other IDs are another lookup, which takes the place of this one.
+		n := len(l.attempts)
+		for l.attempts[n-1].id != a.id {
+			n--
+		}
+		next := *l
+		next.attempts, next.RequestBytes = l.attempts[n:], 0
+		for _, b := range next.attempts {
+			next.RequestBytes += uint64(b.size)
+		}
+		l.RequestBytes -= next.RequestBytes
 		if !l.Peer.IsValid() {
 			l.Peer = e.Peer
 		}
@@ -165,11 +182,16 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a attempt, code dnsmessa
 		}
 		if code != dnsmessage.RCodeSuccess && code != dnsmessage.RCodeNameError {
 			l.Outcome = Error
-		} else if l.retried {
+		} else if l.attempts[n-1].time-l.Time >= retryDelay {
 			l.fail("retried")
 		}
 		t.report(&l.exchange, e.Time)
-		return true
+		if len(next.attempts) == 0 {
+			return true
+		}
+		*l = next
+		l.Time = l.attempts[0].time
+		return false
 	})
 }
 

@@ -55,7 +55,7 @@ type Event struct {
 	Side Side
 
 	// Offset is the position of the first byte in its direction of the stream. It starts at
-	// 0, or at 1<<32 if the connection is older than the events. A jump means that events were lost.
+	// 0 unless the connection is older than the events. A jump means that events were lost.
 	Offset uint64
 	// Reverse is the offset that the other direction has reached, if HasReverse is set. It
 	// reveals the loss of that direction's first or latest events. A Close then has the final

@@ -54,8 +54,10 @@ func (tr *trace) add(kind Kind) {
 func (tr *trace) move(dir direction, data string, unseen int) {
 	e := &tr.event
 	e.Sent, e.Offset, e.Data, e.Size = (dir == toServer) != (e.Side == Server), tr.offsets[dir], []byte(data), len(data)+unseen
+	e.Reverse, e.HasReverse = tr.offsets[1-dir], true
 	tr.offsets[dir] += uint64(e.Size)
 	tr.add(Data)
+	e.HasReverse = false
 	clear(e.Data) // the caller reuses its buffer
 }
 

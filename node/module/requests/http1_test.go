@@ -120,6 +120,16 @@ func TestEndOfConnection(t *testing.T) {
 	}
 }
 
+func TestBodyIsNotRead(t *testing.T) {
+	for side, want := range map[Side]string{Client: "ok 200", Server: "unanswered 200"} {
+		tr := newTrace(t, side)
+		tr.request(get("/health"))
+		tr.response(strings.TrimSuffix(reply("200"), "ok"))
+		tr.end()
+		tr.want("http GET /health -> " + want)
+	}
+}
+
 func TestSlowUpload(t *testing.T) {
 	tr := newTrace(t, Server)
 	tr.request("PUT /file HTTP/1.1\r\nContent-Length: 5\r\n\r\n")

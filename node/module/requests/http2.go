@@ -235,7 +235,8 @@ func (d *http2Decoder) decode(dir direction, in *input) {
 		in.data, fresh = bytes.CutPrefix(in.data, []byte(http2.ClientPreface))
 		d.halves[toServer] = http2Half{framed: true, missed: !fresh}
 		// The server may have begun with its settings, or with the response to an upgrade.
-		d.halves[toClient].missed = !fresh || (d.conn.sent.known && d.conn.received.known)
+		silent := fresh && d.conn.position(d.conn.side == Server).offset == 0
+		d.halves[toClient] = http2Half{framed: silent, missed: !silent}
 		d.started = true
 	}
 	half := &d.halves[dir]

@@ -31,11 +31,21 @@ type opaque struct {
 	since          time.Duration
 }
 
-// detect starts a decoder if in begins with a request, and otherwise counts its bytes and the
-// missing ones before it.
-func (c *conn) detect(e *Event, in *input, missing uint64) bool {
+func (o *opaque) count(sent bool, n uint64, now time.Duration) {
+	if o.sent+o.received == 0 {
+		o.since = now
+	}
+	if sent {
+		o.sent += n
+	} else {
+		o.received += n
+	}
+}
+
+// detect starts a decoder if in begins with a request, and otherwise counts its bytes.
+func (c *conn) detect(e *Event, in *input) bool {
 	o := &c.opaque
-	if e.Sent != o.lastSent || missing > 0 {
+	if e.Sent != o.lastSent {
 		o.probe.n = 0
 		o.lastSent = e.Sent
 		o.turns++
@@ -77,14 +87,7 @@ func (c *conn) detect(e *Event, in *input, missing uint64) bool {
 		}
 	}
 
-	if o.sent+o.received == 0 {
-		o.since = e.Time
-	}
-	if e.Sent {
-		o.sent += missing + uint64(e.Size)
-	} else {
-		o.received += missing + uint64(e.Size)
-	}
+	o.count(e.Sent, uint64(e.Size), e.Time)
 	// The answer to a handshake is still worth seeing.
 	if (o.encrypted && c.connect == nil) || o.turns > hopelessTurns || o.events > hopelessEvents {
 		c.advice = CaptureNothing

@@ -26,6 +26,8 @@ const (
 	provingTurns = 8
 	// blindTime is the silence that ends a response whose last byte cannot be recognized.
 	blindTime = 2 * time.Second
+	// skimTime tells a client that does not want a body from one that has waited for it in vain.
+	skimTime = 100 * time.Millisecond
 )
 
 // A pipeline pairs responses with requests by their order.
@@ -341,8 +343,12 @@ func (p *pipeline) expire(now time.Duration) {
 }
 
 func (p *pipeline) close(now time.Duration) {
-	if p.blind && p.pending() > 0 {
-		p.finish(p.lastResponse)
+	if x := p.head(); x != nil {
+		// Many HTTP clients close as soon as they have the status.
+		satisfied := p.conn.side == Client && x.Status != "" && now-p.lastResponse < skimTime
+		if p.blind || satisfied {
+			p.finish(p.lastResponse)
+		}
 	}
 	for p.pending() > 0 {
 		p.conn.tracker.reportCutOff(p.head(), p.lastResponse, now)

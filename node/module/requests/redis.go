@@ -105,6 +105,9 @@ func (c *redisCodec) command(in *input) {
 	}
 	x := c.begin(s.start)
 	x.Operation, x.RequestBytes = operation, s.size
+	if operation == "QUIT" {
+		x.Operation, x.auxiliary = "", true // many clients do not wait for the reply
+	}
 	if slices.Contains(redisBlocking, operation) {
 		x.wait = patient
 	}

@@ -130,6 +130,14 @@ func TestDNS(t *testing.T) {
 			}
 		}
 
+		// A slow server answers both of two lookups.
+		tr.dns(1, 8, "slow")
+		tr.wait(time.Second)
+		tr.dns(2, 9, "slow")
+		tr.dns(1, 8, "slow", dnsmessage.RCodeSuccess)
+		tr.dns(2, 9, "slow", dnsmessage.RCodeSuccess)
+		tr.want("dns AAAA slow -> ok NOERROR", "dns AAAA slow -> ok NOERROR")
+
 		for range maxAttempts {
 			tr.dns(7, 7, "never")
 			tr.wait(5 * time.Second)
@@ -198,7 +206,7 @@ func TestHostileCgroup(t *testing.T) {
 func TestTotalLimit(t *testing.T) {
 	tr := newTrace(t, Server)
 	tr.request(get("/innocent"))
-	innocent := tr.event
+	innocent, offsets := tr.event, tr.offsets
 	line := "GET /" + strings.Repeat("a", 60000)
 	for i := range uint64(2 * totalLimit / len(line)) {
 		tr.event.Conn, tr.event.Cgroup = 100+i, 100+i%8
@@ -207,7 +215,7 @@ func TestTotalLimit(t *testing.T) {
 	if tr.tracker.size > totalLimit {
 		t.Errorf("the Tracker holds %d bytes, want at most %d", tr.tracker.size, totalLimit)
 	}
-	tr.event = innocent
+	tr.event, tr.offsets = innocent, offsets
 	tr.response(reply("200"))
 	tr.want("http GET /innocent -> ok 200")
 }
