@@ -95,9 +95,11 @@ static __always_inline void emit_within(struct event *e, u64 data, u64 length, c
 
 	if (!out)
 		return;
-	barrier_var(length);
-	if (length && length <= capacity && !bpf_probe_read_user(out + 1, length, (void *)data))
-		out->captured = length;
+	if (length) {
+		barrier_var(length); /* Linux 6.1 cannot follow the two tests if clang merges them */
+		if (length <= capacity && !bpf_probe_read_user(out + 1, length, (void *)data))
+			out->captured = length;
+	}
 	trivet_end(&events, out);
 }
 
