@@ -31,6 +31,9 @@ const (
 	metricTarCPU     = "CPU time"
 	subjectProxy     = "nginx as a proxy"
 	subjectUntraced  = "without the module"
+	// loadCPU runs wrk and nginx. If they had all CPUs, the node, which yields to applications,
+	// would sample the requests.
+	loadCPU = "0"
 	// tarRuns is the number of archives of which a round takes the median.
 	tarRuns = 7
 )
@@ -49,7 +52,7 @@ type requestsRun struct {
 // Requests measures the cost of the built-in module requests. It requires root, nginx,
 // wrk, tar and Go, whose sources it archives.
 func Requests(ctx context.Context, o RequestsOptions) (_ *Result, err error) {
-	if name := missingProgram("nginx", "wrk", "tar", "go"); name != "" {
+	if name := missingProgram("nginx", "wrk", "tar", "go", "taskset"); name != "" {
 		return nil, fmt.Errorf("%s is not installed", name)
 	}
 	res := NewResult("requests")
@@ -109,9 +112,10 @@ func (r *requestsRun) startNginx(ctx context.Context, name string, config func(a
 		return "", 0, err
 	}
 	address, file := l.Addr().String(), filepath.Join(r.dir, name+".conf")
-	p := r.addProcess(name, "-p", r.dir, "-e", "stderr", "-c", file)
-	p.Path, err = lookPath("nginx")
-	if err := errors.Join(err, l.Close(), os.WriteFile(file, []byte(config(address)), 0o600)); err != nil {
+	nginx, nginxErr := lookPath("nginx")
+	p := r.addProcess(name, "-c", loadCPU, nginx, "-p", r.dir, "-e", "stderr", "-c", file)
+	p.Path, err = lookPath("taskset")
+	if err := errors.Join(err, nginxErr, l.Close(), os.WriteFile(file, []byte(config(address)), 0o600)); err != nil {
 		return "", 0, err
 	}
 	err = host.startServer(ctx, p, address)
@@ -158,7 +162,7 @@ type serving struct {
 func (s serving) perRequest(cpu time.Duration) float64 { return cpu.Seconds() * 1e6 / s.requests }
 
 func (r *requestsRun) serve(ctx context.Context, address string) (serving, error) {
-	wrk := exec.CommandContext(ctx, "wrk", "-t1", "-c64", "-d", wrkDuration.String(), "http://"+address+"/")
+	wrk := exec.CommandContext(ctx, "taskset", "-c", loadCPU, "wrk", "-t1", "-c64", "-d", wrkDuration.String(), "http://"+address+"/")
 	var out []byte
 	cpu, err := measureCPU(func() (err error) {
 		out, err = wrk.CombinedOutput()

@@ -49,7 +49,7 @@ struct event {
 	u8 error; /* an errno */
 };
 
-TRIVET_EVENTS(events, 16 << 20);
+TRIVET_EVENTS(events, 32 << 20);
 
 /* overflow holds the time of each cgroup's last event that did not fit. If no other event of its
  * connection follows, no offset reveals the loss. */
@@ -111,8 +111,10 @@ __noinline int emit(struct event *e, u64 data, u64 length)
 		return 0;
 	if (length <= 96)
 		emit_within(e, data, length, 96);
-	else if (length <= 288)
-		emit_within(e, data, length, 288);
+	else if (length <= 224)
+		emit_within(e, data, length, 224);
+	else if (length <= 480)
+		emit_within(e, data, length, 480);
 	else if (length <= 1024)
 		emit_within(e, data, length, 1024);
 	else if (length <= 4096)

@@ -85,10 +85,11 @@ func openPollable(fd int) (*os.File, error) {
 }
 
 // Wait lets events accumulate after the first, because a wakeup costs more than a
-// hundred. At two million events a second, the pause fills a quarter of the ring.
+// hundred. At two million events or a gigabyte a second, whichever is less, the pause
+// fills a quarter of the ring.
 // Programs that use trivet.h delay the wakeup themselves.
 func (r *ringReader) Wait(timeout time.Duration) error {
-	const pausePerSlot, maxPause = 125 * time.Nanosecond, 25 * time.Millisecond
+	const maxSlot, pausePerSlot, maxPause = 512, 125 * time.Nanosecond, 25 * time.Millisecond
 	deadline := time.Now().Add(timeout)
 	raw, err := r.file.SyscallConn()
 	if err = errors.Join(err, r.file.SetReadDeadline(deadline)); err == nil {
@@ -103,7 +104,7 @@ func (r *ringReader) Wait(timeout time.Duration) error {
 	if used, size := r.Backlog(); r.largest == 0 || used >= size/8 {
 		return nil
 	}
-	return waitReadable(nil, min(time.Duration(r.size/r.largest)*pausePerSlot, maxPause, time.Until(deadline)))
+	return waitReadable(nil, min(time.Duration(r.size/min(r.largest, maxSlot))*pausePerSlot, maxPause, time.Until(deadline)))
 }
 
 func waitReadable(fds []unix.PollFd, timeout time.Duration) error {

@@ -55,8 +55,8 @@ func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup]
 // adjust ends an interval and returns the cgroups whose shift has changed.
 func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	defer clear(s.costs)
-	// A backlog that shrinks shows that the previous decision has sufficed.
-	congested := l.backlog > 0.9 || (l.backlog > 0.25 && l.backlog >= s.backlog)
+	// A worker that was merely kept from the CPU catches up, and its backlog shrinks.
+	congested := l.backlog > 0.9 || (s.backlog > 0.25 && l.backlog >= s.backlog)
 	s.backlog = l.backlog
 	s.excess = max(s.excess+time.Duration((l.budget-highBudget)*float64(l.elapsed)), 0)
 	switch {

@@ -38,14 +38,14 @@ func TestConnectionSampler(t *testing.T) {
 	run(12, map[uint64]int{busy: 100, medium: 100, quiet: 100})
 	want("afterwards", nil)
 
-	for _, backlog := range []float64{0.5, 0.4} {
+	for _, backlog := range []float64{0.6, 0.3, 0.5, 0.4} {
 		for range 10_000 {
 			s.charge(busy, 0, 0)
 		}
 		s.charge(quiet, 0, 0)
 		s.adjust(load{elapsed: time.Second, backlog: backlog})
 	}
-	want("while a backlog shrinks", map[uint64]uint8{busy: 1})
+	want("after a backlog has grown once", map[uint64]uint8{busy: 1})
 	s.charge(quiet, 0, 0)
 	s.adjust(load{elapsed: time.Second, backlog: 1})
 	want("when a quiet cgroup is the largest", map[uint64]uint8{busy: 1})
