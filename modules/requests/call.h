@@ -111,14 +111,17 @@ static __always_inline bool read_call(struct call *c, void *regs)
 }
 
 /* read_message points c at the contents of the struct msghdr at the given address. */
-static __always_inline void read_message(struct call *c, u64 address)
+__noinline int read_message(struct call *c, u64 address)
 {
 	struct msghdr m;
 
+	if (!c)
+		return 0;
 	bpf_probe_read_user(&m, sizeof(m), (void *)address);
 	c->address = m.name_length ? m.name : 0;
 	c->data = m.iov;
 	c->buffers = m.iov_length;
+	return 0;
 }
 
 /* read_buffer returns buffer i of c. Its length is 0 if it cannot be read. */

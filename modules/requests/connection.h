@@ -271,18 +271,19 @@ static __always_inline bool describe_process(struct event *e, struct process *p)
 	return p->traced;
 }
 
-static __always_inline void refresh_connection(struct connection *c)
+__noinline int refresh_connection(struct connection *c, u32 epoch)
 {
-	u32 epoch = bpf_jiffies64() >> EPOCH_SHIFT;
-	u64 id = c->id;
 	u8 *advice;
+	u64 id;
 
-	if (c->epoch == epoch && c->process.pid == bpf_get_current_task_btf()->tgid)
-		return;
+	if (!c)
+		return 0;
+	id = c->id;
 	advice = bpf_map_lookup_elem(&ignored, &id);
 	c->ignored = advice ? *advice : 0;
 	c->process = find_process();
 	c->epoch = epoch;
+	return 0;
 }
 
 static __always_inline void describe_connection(struct event *e, struct connection *c)
@@ -306,7 +307,10 @@ static __always_inline bool is_sampled_out(struct event *e, u32 random)
 /* admit completes e, which belongs to the current process, and reports whether to emit it. */
 static __always_inline bool admit(struct event *e, struct connection *c)
 {
-	refresh_connection(c);
+	u32 epoch = bpf_jiffies64() >> EPOCH_SHIFT;
+
+	if (c->epoch != epoch || c->process.pid != bpf_get_current_task_btf()->tgid)
+		refresh_connection(c, epoch);
 	if (!describe_process(e, &c->process))
 		return false;
 	describe_connection(e, c);

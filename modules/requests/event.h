@@ -60,12 +60,7 @@ struct {
 	__type(value, u64);
 } overflow SEC(".maps");
 
-/*
- * The functions without "static" are verified once instead of at every call and on every
- * path. Their arguments are integers, or pointers that they must compare with NULL.
- */
-
-__noinline int note_overflow(u64 cgroup, u64 time)
+static __always_inline void note_overflow(u64 cgroup, u64 time)
 {
 	u64 *last = bpf_map_lookup_elem(&overflow, &cgroup);
 
@@ -73,7 +68,6 @@ __noinline int note_overflow(u64 cgroup, u64 time)
 		*last = time;
 	else
 		bpf_map_update_elem(&overflow, &cgroup, &time, BPF_ANY);
-	return 0;
 }
 
 /* begin_event reserves a copy of e that has room for capacity bytes, which is a constant. */
@@ -102,6 +96,12 @@ static __always_inline void emit_within(struct event *e, u64 data, u64 length, c
 	}
 	trivet_end(&events, out);
 }
+
+/*
+ * The functions without "static" are verified once instead of at every call and on every
+ * path. Their arguments are integers, or pointers that they must compare with NULL. All
+ * frames of a chain of calls must fit in 512 bytes; see TestStackSize.
+ */
 
 /* emit emits e and up to MAX_CHUNK bytes of user memory. A reservation must have a constant
  * size. It saves a copy, and per-CPU memory would be unsafe in programs that can be preempted. */

@@ -33,13 +33,13 @@ __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 	return t->left && t->allowance && i + 1 < call->buffers;
 }
 
-/* report_stream reports the data of a call on a stream socket. */
+/* report_stream reports the data of a call on a stream socket, and whether it may be TLS. */
 __noinline int report_stream(struct call *call)
 {
 	struct transfer t = {};
 	struct connection *c;
 	u64 *offset, end;
-	bool received;
+	bool received, may_be_tls;
 
 	if (!call)
 		return 0;
@@ -47,8 +47,7 @@ __noinline int report_stream(struct call *call)
 	c = find_stream(call);
 	if (!c)
 		return 0;
-	if (c->records || (u32)c->offset[SENT] < MAX_PRELUDE)
-		note_record(call);
+	may_be_tls = c->records || (u32)c->offset[SENT] < MAX_PRELUDE;
 	offset = received ? &c->offset[RECEIVED] : &c->offset[SENT];
 	end = find_position(c, call, *offset + call->size + call->following) - call->following;
 	t.event.kind = received ? RECEIVED : SENT;
@@ -66,33 +65,41 @@ __noinline int report_stream(struct call *call)
 		end_transfer(&t);
 	}
 	*offset = end; /* last, so that no event of the other direction reports it early */
-	return 0;
+	return may_be_tls;
+}
+
+static __always_inline bool is_payload(struct call *call)
+{
+	return call->size && !(call->received && call->flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE));
 }
 
 /* report_message reports a call, or one of its messages if header is a struct msghdr. */
 static __always_inline int report_message(struct call *call, u64 header, u64 protocol)
 {
-	if (!call->size || (call->received && call->flags & (MSG_PEEK | MSG_OOB | MSG_ERRQUEUE)))
+	if (!is_payload(call))
 		return 0;
 	if (header)
 		read_message(call, header);
-	return protocol == IPPROTO_UDP ? report_datagram(call) : report_stream(call);
+	if (protocol == IPPROTO_UDP)
+		return report_datagram(call);
+	return report_stream(call) ? note_record(call) : 0;
 }
 
 /* report_unseen reports the size of the data that has moved in one direction since the last
- * event, for the ways of using a socket whose data is not in the process's buffers. */
-__noinline int report_unseen(u64 sk, bool received)
+ * event, for the ways of using a socket whose data is not in the process's buffers. It
+ * overwrites call, because a second one would not fit on the stack. */
+__noinline int report_unseen(struct call *call, u64 sk, bool received)
 {
 	struct connection *c = find_connection(sk, 0, 0);
-	struct call call = {.sk = sk, .received = received};
 	u64 offset;
 
-	if (!c)
+	if (!c || !call)
 		return 0;
+	*call = (struct call){.sk = sk, .received = received};
 	offset = received ? c->offset[RECEIVED] : c->offset[SENT];
-	probe_progress(&call);
-	call.size = find_position(c, &call, offset) - offset;
-	return call.size ? report_stream(&call) : 0;
+	probe_progress(call);
+	call->size = find_position(c, call, offset) - offset;
+	return call->size ? report_stream(call) : 0;
 }
 
 /* A batch is the progress of a thread in sendmmsg or recvmmsg. */
@@ -175,8 +182,8 @@ int BPF_PROG(on_transfer, struct sock *sk, int result)
 	if (!known || find_file(call.fd) != file) {
 		/* io_uring or a 32-bit program */
 		if (protocol == IPPROTO_TCP) {
-			report_unseen(call.sk, false);
-			report_unseen(call.sk, true);
+			report_unseen(&call, call.sk, false);
+			report_unseen(&call, call.sk, true);
 		}
 	} else if (call.form == MESSAGES) {
 		report_next_message(&call, result, protocol);
@@ -196,7 +203,10 @@ __noinline int report_batched(struct call *call, u64 header, u64 protocol)
 	bpf_probe_read_user(&size, sizeof(size), (void *)header + offsetof(struct mmsghdr, length));
 	call->size = size;
 	call->following -= size;
-	return report_message(call, header, protocol);
+	if (!is_payload(call))
+		return 0;
+	read_message(call, header);
+	return protocol == IPPROTO_UDP ? report_datagram(call) : report_stream(call);
 }
 
 /* sum_batch returns the bytes in count messages. */
@@ -242,13 +252,14 @@ int BPF_PROG(on_splice, struct sock *sk)
 {
 	void *regs = current_registers();
 	struct syscall_args a;
+	struct call call = {};
 	bool received;
 
 	if (identify_call(syscall_number(regs), &received) != SPLICE)
 		return 0;
 	read_syscall_args(&a, regs);
 	if (find_socket(a.arg[0]) == (u64)sk)
-		report_unseen(address_of(sk), true);
+		report_unseen(&call, address_of(sk), true);
 	return 0;
 }
 

@@ -273,8 +273,7 @@ static __always_inline bool fits_record(u64 size, u64 plaintext)
 	return size > plaintext && size - plaintext <= MAX_OVERHEAD * (1 + plaintext / MAX_RECORD);
 }
 
-/* note_record must see each transfer on a stream socket before it is reported. It may give the
- * socket a session. */
+/* note_record looks at a transfer on a stream socket, and may give the socket a session. */
 __noinline int note_record(struct call *call)
 {
 	struct clue next = {}, *last;
