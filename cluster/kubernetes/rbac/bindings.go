@@ -22,10 +22,12 @@ import (
 )
 
 const (
-	bySubject = "subject"
 	// maxNames bounds the workloads of a namespace that Rules returns. Each costs a review, and
 	// whoever administers a namespace can bind any user.
 	maxNames = 100
+	// maxRuleItems bounds the verbs and names that are read of a role's rules on workloads, and
+	// maxNameBytes each name. No workload has a longer one.
+	maxRuleItems, maxNameBytes = 1024, 253
 )
 
 // bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
@@ -35,29 +37,19 @@ type bindings struct {
 	generation atomic.Uint64 // counts changes
 }
 
-// A store has the entries of one resource. Its methods cannot fail for an *entry.
-type store struct {
-	cache.Indexer
-	resource string
-	synced   atomic.Bool
-}
-
 // An entry is a role or a binding, reduced to the fields in use.
 type entry struct {
-	metav1.ObjectMeta
+	types.NamespacedName
 	// names has, for each verb on workloads, a name that it applies to, or "" for all. A role's
 	// rules are read once, however many bindings refer to it.
 	names    map[string]string
 	rules    []rbacv1.PolicyRule // those on workloads
 	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
-	subjects []rbacv1.Subject
+	subjects []string // as "KIND/NAME"
 }
 
 func newBindings() *bindings {
-	newStore := func(resource string) *store {
-		return &store{Indexer: cache.NewIndexer(cache.MetaNamespaceKeyFunc, cache.Indexers{bySubject: subjectKeys}), resource: resource}
-	}
 	return &bindings{roles: newStore("roles"), clusterRoles: newStore("clusterroles"), local: newStore("rolebindings"), clusterWide: newStore("clusterrolebindings")}
 }
 
@@ -71,31 +63,25 @@ func (b *bindings) newFeed(s *store) feed.Feed[entry] {
 		Resource: rbacv1.SchemeGroupVersion.WithResource(s.resource),
 		Trim: func(obj runtime.Object) (*entry, int) {
 			e := toEntry(obj)
-			return e, 1 + len(e.subjects) + len(e.rules)
+			if len(e.role.Name) > feed.MaxNameBytes {
+				return nil, 0 // no such role is kept
+			}
+			return e, 1 + 2*len(e.subjects)
 		},
 		Update: func(name types.NamespacedName, e *entry) {
-			defer b.generation.Add(1)
-			if e == nil {
-				_ = s.Delete(&entry{ObjectMeta: metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}})
-				return
-			}
-			_ = s.Update(e)
+			s.set(name, e)
+			b.generation.Add(1)
 		},
 		Replace: func(entries []*entry) {
-			defer b.generation.Add(1)
-			items := make([]any, len(entries))
-			for i, e := range entries {
-				items[i] = e
-			}
-			_ = s.Replace(items, "")
-			s.synced.Store(true)
+			s.replace(entries)
+			b.generation.Add(1)
 		},
 	}
 }
 
 func toEntry(obj runtime.Object) *entry {
 	m := obj.(metav1.Object)
-	e := entry{ObjectMeta: metav1.ObjectMeta{Namespace: m.GetNamespace(), Name: m.GetName()}}
+	e := entry{NamespacedName: types.NamespacedName{Namespace: m.GetNamespace(), Name: m.GetName()}}
 	var rules []rbacv1.PolicyRule
 	switch o := obj.(type) {
 	case *rbacv1.Role:
@@ -103,41 +89,62 @@ func toEntry(obj runtime.Object) *entry {
 	case *rbacv1.ClusterRole:
 		rules = o.Rules
 	case *rbacv1.RoleBinding:
-		e.role, e.subjects = o.RoleRef, o.Subjects
+		e.role, e.subjects = o.RoleRef, subjectKeys(o.Subjects, e.Namespace)
 	case *rbacv1.ClusterRoleBinding:
-		e.role, e.subjects = o.RoleRef, o.Subjects
+		e.role, e.subjects = o.RoleRef, subjectKeys(o.Subjects, e.Namespace)
 	}
 	use := kube.RoleRule("")
 	e.usesRole = slices.ContainsFunc(rules, func(r rbacv1.PolicyRule) bool {
 		return covers(r.APIGroups, use.Group) && covers(r.Resources, use.Resource) && covers(r.Verbs, use.Verb)
 	})
-	want := kube.WorkloadRule("", "", "")
-	e.names = make(map[string]string)
-	for _, r := range slices.Backward(rules) { // the first rule wins
-		if covers(r.APIGroups, want.Group) && covers(r.Resources, want.Resource) {
-			name := cmp.Or(r.ResourceNames...)
-			for _, verb := range r.Verbs {
-				e.names[verb] = name
-			}
-			e.rules = append(e.rules, rbacv1.PolicyRule{Verbs: r.Verbs, ResourceNames: r.ResourceNames})
+	e.rules, e.names = selectRules(rules), make(map[string]string)
+	for _, r := range slices.Backward(e.rules) { // the first rule wins
+		name := cmp.Or(r.ResourceNames...)
+		for _, verb := range r.Verbs {
+			e.names[verb] = name
 		}
 	}
 	return &e
+}
+
+// selectRules returns the verbs and names of the rules on workloads, up to maxRuleItems.
+func selectRules(rules []rbacv1.PolicyRule) (selected []rbacv1.PolicyRule) {
+	want, room := kube.WorkloadRule("", "", ""), maxRuleItems
+	take := func(items []string) (taken []string) {
+		for _, item := range items {
+			if room > 0 && len(item) <= maxNameBytes {
+				taken = append(taken, item)
+				room--
+			}
+		}
+		return taken
+	}
+	for _, r := range rules {
+		if !covers(r.APIGroups, want.Group) || !covers(r.Resources, want.Resource) {
+			continue
+		}
+		kept := rbacv1.PolicyRule{Verbs: take(r.Verbs), ResourceNames: take(r.ResourceNames)}
+		// A rule that has lost all its names would stand for every workload.
+		widened := len(r.ResourceNames) > 0 && len(kept.ResourceNames) == 0
+		if len(kept.Verbs) > 0 && !widened {
+			selected = append(selected, kept)
+		}
+	}
+	return selected
 }
 
 func covers(list []string, item string) bool {
 	return slices.Contains(list, item) || slices.Contains(list, "*")
 }
 
-func subjectKeys(obj any) (keys []string, _ error) {
-	binding := obj.(*entry)
-	for _, s := range binding.subjects {
+func subjectKeys(subjects []rbacv1.Subject, namespace string) (keys []string) {
+	for _, s := range subjects {
 		if s.Kind == rbacv1.ServiceAccountKind {
-			s.Kind, s.Name = rbacv1.UserKind, "system:serviceaccount:"+cmp.Or(s.Namespace, binding.Namespace)+":"+s.Name
+			s.Kind, s.Name = rbacv1.UserKind, "system:serviceaccount:"+cmp.Or(s.Namespace, namespace)+":"+s.Name
 		}
 		keys = append(keys, s.Kind+"/"+s.Name)
 	}
-	return keys, nil
+	return keys
 }
 
 // Run watches roles and bindings until ctx is done.
@@ -234,15 +241,7 @@ func (b *bindings) listFor(ctx context.Context, user kube.User) (bound []*entry,
 		subjects = append(subjects, rbacv1.GroupKind+"/"+group)
 	}
 	for _, subject := range subjects {
-		for _, s := range []*store{b.local, b.clusterWide} {
-			found, err := s.ByIndex(bySubject, subject)
-			if err != nil {
-				return nil, err
-			}
-			for _, binding := range found {
-				bound = append(bound, binding.(*entry))
-			}
-		}
+		bound = b.clusterWide.appendBound(b.local.appendBound(bound, subject), subject)
 	}
 	return bound, nil
 }
@@ -264,13 +263,10 @@ func (b *bindings) hasSynced() bool {
 
 // findRole returns the role of binding, or nil if it does not exist.
 func (b *bindings) findRole(binding *entry) *entry {
-	roles, key := b.clusterRoles, binding.role.Name
 	if binding.role.Kind == "Role" {
-		roles, key = b.roles, binding.Namespace+"/"+key
+		return b.roles.get(types.NamespacedName{Namespace: binding.Namespace, Name: binding.role.Name})
 	}
-	obj, _, _ := roles.GetByKey(key)
-	role, _ := obj.(*entry)
-	return role
+	return b.clusterRoles.get(types.NamespacedName{Name: binding.role.Name})
 }
 
 // findRule returns a rule with one of verbs that binding grants.

@@ -3,11 +3,13 @@ package rbac
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	authenticationv1 "k8s.io/api/authentication/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/internal/kube"
 )
@@ -20,10 +22,10 @@ func TestRules(t *testing.T) {
 	grant := func(namespace, role, verb string, names ...string) {
 		rule := rbacv1.PolicyRule{APIGroups: []string{kube.Group}, Resources: []string{"workloads"}, Verbs: []string{verb}, ResourceNames: names}
 		meta := metav1.ObjectMeta{Namespace: namespace, Name: role}
-		_ = r.bindings.roles.Add(toEntry(&rbacv1.Role{ObjectMeta: meta, Rules: []rbacv1.PolicyRule{rule}}))
-		_ = r.bindings.local.Add(toEntry(&rbacv1.RoleBinding{
+		add(r.bindings.roles, &rbacv1.Role{ObjectMeta: meta, Rules: []rbacv1.PolicyRule{rule}})
+		add(r.bindings.local, &rbacv1.RoleBinding{
 			ObjectMeta: meta, RoleRef: rbacv1.RoleRef{Kind: "Role", Name: role}, Subjects: []rbacv1.Subject{{Kind: rbacv1.GroupKind, Name: "team"}},
-		}))
+		})
 	}
 	grant("data", "some", "observe", "db", "cache")
 	grant("data", "more", "*", "queue", "db", "")
@@ -40,5 +42,38 @@ func TestRules(t *testing.T) {
 	}
 	if want := []string{"data/cache", "data/db", "data/queue", "shop/"}; len(got) != len(want)+maxNames || !slices.Equal(got[:len(want)], want) {
 		t.Errorf("Rules() = %q, %v; want %q and %d of zoo", got, err, want, maxNames)
+	}
+}
+
+func add(s *store, obj runtime.Object) {
+	e := toEntry(obj)
+	s.set(e.NamespacedName, e)
+}
+
+// TestOneNamespaceCannotBurdenAllUsers binds every user to huge roles, many times.
+func TestOneNamespaceCannotBurdenAllUsers(t *testing.T) {
+	b := newBindings()
+	everyone := []rbacv1.Subject{{Kind: rbacv1.GroupKind, Name: "system:authenticated"}}
+	for i := range 10 * maxBindings {
+		add(b.local, &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "flood", Name: fmt.Sprint(i)}, Subjects: everyone})
+	}
+	add(b.local, &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "team"}, Subjects: everyone})
+	bound := b.local.appendBound(nil, "Group/system:authenticated")
+	if len(bound) != maxBindings+1 || !slices.ContainsFunc(bound, func(e *entry) bool { return e.Namespace == "shop" }) {
+		t.Errorf("read %d bindings, want %d and that of shop", len(bound), maxBindings)
+	}
+	for _, e := range b.local.list() {
+		b.local.set(e.NamespacedName, nil)
+	}
+	if len(b.local.bySubject) > 0 {
+		t.Errorf("the index still has %v", b.local.bySubject)
+	}
+
+	rule := func(names ...string) rbacv1.PolicyRule {
+		return rbacv1.PolicyRule{APIGroups: []string{"*"}, Resources: []string{"*"}, Verbs: []string{"*"}, ResourceNames: names}
+	}
+	kept := selectRules([]rbacv1.PolicyRule{rule(strings.Repeat("x", 1<<20)), rule(slices.Repeat([]string{"web"}, 1<<16)...), rule("late")})
+	if len(kept) != 1 || len(kept[0].ResourceNames) > maxRuleItems || kept[0].ResourceNames[0] != "web" {
+		t.Errorf("kept %d rules, want only the start of the second", len(kept))
 	}
 }

@@ -137,11 +137,9 @@ func (r *Reviewer) setLoginSubjects(ctx context.Context, namespace string, subje
 // bindings of one cannot displace those of another.
 func (b *bindings) listGrantees(verbs []string) (subjects []rbacv1.Subject, omitted int) {
 	byNamespace := map[string][]string{}
-	for _, obj := range append(b.local.List(), b.clusterWide.List()...) {
-		binding := obj.(*entry)
+	for _, binding := range append(b.local.list(), b.clusterWide.list()...) {
 		if _, ok := b.findRule(binding, verbs); ok || b.grantsRole(binding) {
-			keys, _ := subjectKeys(binding)
-			byNamespace[binding.Namespace] = append(byNamespace[binding.Namespace], keys...)
+			byNamespace[binding.Namespace] = append(byNamespace[binding.Namespace], binding.subjects...)
 		}
 	}
 	// A subject's rank is the number of bytes that its namespace needs to include it.

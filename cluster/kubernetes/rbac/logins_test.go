@@ -11,18 +11,12 @@ import (
 	"golang.org/x/time/rate"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/internal/kube"
 )
 
 func TestOnlyGranteesMayLogIn(t *testing.T) {
 	b := newBindings()
-	add := func(s *store, obj runtime.Object) {
-		if err := s.Add(toEntry(obj)); err != nil {
-			t.Fatal(err)
-		}
-	}
 	for name, rule := range map[string][3]string{
 		"developer": {kube.Group, "workloads", "steal"}, "viewer": {kube.Group, "roles", "use"},
 		"everything": {"*", "*", "*"}, "reader": {"*", "*", "list"}, "pods": {"", "pods", "*"},
