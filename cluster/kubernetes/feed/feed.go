@@ -30,6 +30,12 @@ const (
 	pageTimeout = time.Minute
 	// indexBytes is the memory of a key in an index, with a set of one object.
 	indexBytes = 256
+	// maxStubBytes bounds what no namespace pays for.
+	maxStubBytes = 4 << 10
+
+	// MaxNameBytes is the length of the longest name that a Feed keeps. Most kinds allow 253 bytes,
+	// but roles and bindings have no limit.
+	MaxNameBytes = 1 << 10
 )
 
 // restoreInterval is the least time between the lists that replace stubs, which a tenant can
@@ -45,8 +51,8 @@ type Feed[T any] struct {
 	// Trim converts an object, or returns nil to ignore it. It also returns the number of keys
 	// under which the owner will index the result.
 	Trim func(runtime.Object) (trimmed *T, keys int)
-	// Stub reduces an object for which there is no room to a small, fixed size. If Stub is nil,
-	// such an object is left out.
+	// Stub reduces an object for which there is no room to at most 4 KiB. If Stub is nil or
+	// its result is larger, the object is left out.
 	Stub func(*T) *T
 
 	// Update stores an object, or deletes it if o is nil.
@@ -111,7 +117,9 @@ func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runti
 	page, err := s.fetchPage(ctx, opts.Continue)
 	if err != nil {
 		s.report("list", err)
-		return nil, err
+		// The pager answers an expired token with one more call, whose result it takes for the
+		// whole list. Hiding the cause makes the reflector start over instead.
+		return nil, errors.New(err.Error())
 	}
 	m, err := meta.ListAccessor(page)
 	if err != nil {
@@ -119,7 +127,9 @@ func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runti
 	}
 	out := &internalversion.List{ListMeta: metav1.ListMeta{ResourceVersion: m.GetResourceVersion(), Continue: m.GetContinue()}}
 	return out, meta.EachListItem(page, func(item runtime.Object) error {
-		out.Items = append(out.Items, &listed[T]{name: nameOf(item), trimmed: s.admit(item)})
+		if name := nameOf(item); len(name.Name) <= MaxNameBytes {
+			out.Items = append(out.Items, &listed[T]{name: name, trimmed: s.admit(item)})
+		}
 		return nil
 	})
 }
@@ -155,6 +165,9 @@ func (s *store[T]) report(verb string, err error) {
 
 // admit trims an object and charges it. It returns a stub, or nil, if there is no room.
 func (s *store[T]) admit(item runtime.Object) *T {
+	if len(nameOf(item).Name) > MaxNameBytes {
+		return nil
+	}
 	o, keys := s.feed.Trim(item)
 	switch {
 	case o == nil:
@@ -165,7 +178,10 @@ func (s *store[T]) admit(item runtime.Object) *T {
 	case s.feed.Stub == nil:
 		return nil
 	}
-	return s.feed.Stub(o)
+	if stub := s.feed.Stub(o); sizeOf(stub) <= maxStubBytes {
+		return stub
+	}
+	return nil
 }
 
 // Add implements [cache.ReflectorStore].

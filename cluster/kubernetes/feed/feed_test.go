@@ -29,6 +29,7 @@ type fakeAPI struct {
 
 	mu      sync.Mutex
 	objects []corev1.ConfigMap
+	expired bool // a continue token has expired, which happens once
 }
 
 func (a *fakeAPI) add(namespace string, count, size int) {
@@ -67,6 +68,12 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	limit, _ := strconv.Atoi(r.FormValue("limit"))
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if from > 0 && !a.expired {
+		a.expired = true
+		w.WriteHeader(http.StatusGone)
+		_, _ = fmt.Fprint(w, `{"apiVersion": "v1", "kind": "Status", "status": "Failure", "reason": "Expired", "code": 410}`)
+		return
+	}
 	page := corev1.ConfigMapList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "ConfigMapList"}, Items: a.objects[from:min(from+limit, len(a.objects))]}
 	if from+limit < len(a.objects) {
 		page.Continue = strconv.Itoa(from + limit)
@@ -114,6 +121,9 @@ func TestFloodCostsOnlyItsNamespace(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			clear(objects)
+			if len(all) < 100 {
+				t.Errorf("a list of %d objects was taken for complete", len(all))
+			}
 			for _, o := range all {
 				objects[o.name] = o
 			}

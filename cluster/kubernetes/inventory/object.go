@@ -129,7 +129,8 @@ func trim(kind string, from runtime.Object) *object {
 // ownerOf returns the controller of an object, or nil if the object is a workload itself.
 func ownerOf(kind string, m metav1.Object) *owner {
 	ref := metav1.GetControllerOfNoCopy(m)
-	if ref == nil {
+	// The API server accepts any text in an owner reference.
+	if ref == nil || max(len(ref.Name), len(ref.UID), len(ref.Kind)) > validation.DNS1123SubdomainMaxLength {
 		return nil
 	}
 	group, _, _ := strings.Cut(ref.APIVersion, "/")
@@ -146,7 +147,6 @@ func ownerOf(kind string, m metav1.Object) *owner {
 	if _, taken := catalog.LookupKind(ref.Kind); taken || ref.Kind == kindIngress {
 		o.kind += "." + group // such as StatefulSet.apps.kruise.io
 	}
-	// The API server accepts any text in an owner reference.
 	if len(validation.IsDNS1123Subdomain(o.name+"."+strings.ToLower(o.kind))) > 0 {
 		return nil
 	}
