@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -114,4 +115,38 @@ func TestCatchAndReplay(t *testing.T) {
 	if left := want("intercept list", true, "bob"); strings.Contains(left, "catch") {
 		t.Errorf("a catch has outlived its command:\n%s", left)
 	}
+}
+
+// TestCatchOnEveryPod has only the verb copy and no port flag. Each pod is on a node of its own.
+func TestCatchOnEveryPod(t *testing.T) {
+	needs.Long(t)
+	t.Parallel()
+	c := harness.StartServers(t)
+	app := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		<-r.Context().Done()
+	}))
+	t.Cleanup(app.Close)
+	ports := []int{harness.FreePort(t), harness.FreePort(t)}
+	for i, port := range ports {
+		c.AddNode(t, fmt.Sprint("node-", i+2), fmt.Appendf(nil, `workloads: [{namespace: %s, name: stock, pods: [{name: stock-%d, ip: 127.0.0.1, containers: [{name: app, ports: [
+  {name: metrics, port: 90, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}, {name: http, port: 80, listen: "127.0.0.1:%d", app: %q}]}]}]}]`,
+			harness.Namespace, i, harness.FreePort(t), port, app.Listener.Addr()))
+	}
+	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
+	wait.Until(t, "both pods are listed", func() bool {
+		return strings.Count(c.MustRun(t, "workload", "list", "-o", "json").Out, `"node-`) >= len(ports)
+	})
+	p := startCLI(t, "catch", c.Env(harness.ClientContext), "requests", "catch", "-w", "stock", "--slower-than", "1ms", "--count", "2")
+	p.await(t, `stock:80 \(2 of 2 pods\): slower than 1ms`)
+	for i, size := range []int{1, 2 << 20} {
+		conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", ports[i]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		fmt.Fprintf(conn, "PUT /hang HTTP/1.1\r\nHost: stock\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
+	}
+	p.wantExit(t, 0, `in pod stock-0: PUT /hang: unfinished after .*\n  To replay it`)
+	p.await(t, `in pod stock-1: PUT /hang: unfinished after .*\n  It cannot be replayed: the request body was truncated`)
 }
