@@ -31,12 +31,16 @@ const (
 )
 
 // setCatch must precede the first request. No exchange is sent before its end.
-func (f *fixture) setCatch(slowerThan time.Duration, statuses ...string) *fixture {
-	condition, err := httpcatch.Parse(&nodev1.Catch{Statuses: statuses, SlowerThan: int64(slowerThan)})
+func (f *fixture) setCatch(status string) *fixture {
+	return f.setCatchWithGrace(time.Hour, &nodev1.Catch{Statuses: []string{status}})
+}
+
+func (f *fixture) setCatchWithGrace(grace time.Duration, catch *nodev1.Catch) *fixture {
+	condition, err := httpcatch.Parse(catch)
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	f.catch.Store(&Tap{Account: f.tap.Account, OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, grace: time.Hour}})
+	f.catch.Store(&Tap{Account: f.tap.Account, OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, grace: grace}})
 	return f
 }
 
@@ -71,7 +75,7 @@ func (f *fixture) wantNoMoreCaught() {
 
 func TestCatchHTTP1(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t).setCatch(0, "5xx")
+	f := newFixture(t).setCatch("5xx")
 	const (
 		head     = "POST /a?b HTTP/1.1\r\nX-Catch: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
 		body     = "2\r\nhe\r\n3;x\r\nllo\r\n0\r\nSum: 1\r\n\r\n"
@@ -125,7 +129,7 @@ func TestCatchHTTP1WithoutResponse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFixture(t).setCatch(0, c.status)
+			f := newFixture(t).setCatch(c.status)
 			caller := f.call(catchHead)
 			c.end(caller, f.accept(f.app, catchHead))
 			if c.want != 0 {
@@ -138,8 +142,7 @@ func TestCatchHTTP1WithoutResponse(t *testing.T) {
 
 func TestCatchSendsRequestThatHangs(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t).setCatch(time.Millisecond)
-	f.catch.Load().Catch.grace = time.Millisecond
+	f := newFixture(t).setCatchWithGrace(time.Millisecond, &nodev1.Catch{SlowerThan: int64(time.Millisecond)})
 	caller := f.call(catchHead)
 	app := f.accept(f.app, catchHead)
 	if c := f.wantCaught(unfinished); !strings.HasPrefix(string(c.Parts[requestHead]), "GET / ") || len(c.Parts[responseHead]) > 0 {
@@ -151,7 +154,7 @@ func TestCatchSendsRequestThatHangs(t *testing.T) {
 
 func TestCatchCutsLargeBodies(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t).setCatch(0, "500")
+	f := newFixture(t).setCatch("500")
 	body := strings.Repeat("x", 3*httpcatch.MaxBody)
 	serveH2C(t, f.app, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -173,7 +176,7 @@ func TestCatchCutsLargeBodies(t *testing.T) {
 func TestCatchDropsCopiesInsteadOfWaiting(t *testing.T) {
 	t.Parallel()
 	const extra = 5
-	f := newFixture(t).setCatch(0, "500")
+	f := newFixture(t).setCatch("500")
 	caller := f.call(catchHead)
 	app := f.accept(f.app, catchHead)
 	for range MaxTapCopies + extra {
@@ -185,7 +188,7 @@ func TestCatchDropsCopiesInsteadOfWaiting(t *testing.T) {
 
 func TestCatchWithoutMemoryCountsOnlyMatches(t *testing.T) {
 	t.Parallel()
-	f := newLimitedFixture(t, 4<<20, 0).setCatch(0, "500")
+	f := newLimitedFixture(t, 4<<20, 0).setCatch("500")
 	request := fmt.Sprintf("PUT / HTTP/1.1\r\nX-Catch: 1\r\nContent-Length: %d\r\n\r\n%s", httpcatch.MaxBody, strings.Repeat("x", httpcatch.MaxBody))
 	caller := f.call(catchHead)
 	app := f.accept(f.app, catchHead)
@@ -203,7 +206,7 @@ func TestCatchWithoutMemoryCountsOnlyMatches(t *testing.T) {
 
 func TestCatchHTTP2(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t).setCatch(0, "failed")
+	f := newFixture(t).setCatch("failed")
 	hanging := make(chan struct{})
 	serveH2C(t, f.app, func(w http.ResponseWriter, r *http.Request) {
 		w.Header()["Date"], w.Header()["Content-Type"], w.Header()["Content-Length"] = nil, nil, nil
@@ -242,7 +245,7 @@ func TestCatchHTTP2(t *testing.T) {
 
 func TestCatchGRPCStatusInHead(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t).setCatch(0, "NOT_FOUND")
+	f := newFixture(t).setCatch("NOT_FOUND")
 	serveGRPC(t, f.app, "known")
 	client, ctx := dialGRPC(t, f.front), metadata.AppendToOutgoingContext(t.Context(), "x-catch", "1")
 	for _, service := range []string{"known", "unknown", "known"} {
