@@ -42,7 +42,7 @@ var (
 		"requests catch":   developerRoles,
 		"run":              developerRoles,
 		"port-forward":     developerRoles,
-		"top":              {client.RoleDebug, client.RoleOperator, client.RoleClient},
+		"top":              rowRoles,
 	}
 )
 
