@@ -30,7 +30,7 @@ import (
 	"trivet/internal/rpc/serverpool"
 	"trivet/internal/sys/netns"
 	"trivet/node/module/deploy"
-	"trivet/node/module/peers"
+	"trivet/node/module/peernames"
 	"trivet/node/module/pods"
 	"trivet/node/module/rowapi"
 	"trivet/node/module/worker"
@@ -167,8 +167,8 @@ func newResolver(cfg Config) *pods.Resolver {
 
 // startPeers returns a resolver that runs until stop is called, which should be after the
 // modules have delivered their last rows.
-func startPeers(pool *serverpool.Pool) (_ *peers.Resolver, stop func()) {
-	resolver := peers.New(func(ctx context.Context, req *nodev1.ResolvePeersRequest) (resp *nodev1.ResolvePeersResponse, err error) {
+func startPeers(pool *serverpool.Pool) (_ *peernames.Resolver, stop func()) {
+	resolver := peernames.New(func(ctx context.Context, req *nodev1.ResolvePeersRequest) (resp *nodev1.ResolvePeersResponse, err error) {
 		err = pool.Do(ctx, func(ctx context.Context, conn *serverpool.Conn) (err error) {
 			resp, err = nodesvc.NewNodeControlClient(conn).ResolvePeers(ctx, req)
 			return err

@@ -9,7 +9,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
-	"trivet/node/module/peers"
+	"trivet/node/module/peernames"
 	"trivet/node/module/pods"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
@@ -24,7 +24,7 @@ const lossInterval = 500 * time.Millisecond
 type runner struct {
 	workers *worker.Host
 	pods    *pods.Resolver
-	peers   *peers.Resolver
+	peers   *peernames.Resolver
 	router  *sink.Router
 	store   *sqlite.Store
 	// exiting is closed when the process begins to shut down.
@@ -35,7 +35,7 @@ type runner struct {
 type run struct {
 	*worker.Worker
 	lookup    *pods.Lookup
-	peers     *peers.Lookup
+	peers     *peernames.Lookup
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
 }

@@ -1,4 +1,4 @@
-package peers
+package peernames
 
 import (
 	"cmp"

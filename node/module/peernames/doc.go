@@ -1,4 +1,4 @@
-// Package peers adds to module rows the names of the pod or the Service at a peer's address.
+// Package peernames adds to module rows the names of the pod or the Service at a peer's address.
 //
 // Only the servers know the pods of other nodes. A node asks them about the addresses in its
 // rows, in batches, and keeps an answer for two seconds. It renews one that is in use before
@@ -9,4 +9,4 @@
 // A block with a new address waits for the answer, for half a second at most. Each namespace
 // has a rate of addresses and a share of that waiting, so a pod that scans the network costs
 // only its own namespace its names.
-package peers
+package peernames
