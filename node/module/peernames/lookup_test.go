@@ -183,12 +183,12 @@ func TestScanCostsOnlyItsNamespace(t *testing.T) {
 			before := time.Now()
 			f.name("evil/scanner", 0, scanned...)
 			waited += time.Since(before)
-			if step%100 == 0 {
-				addr := fmt.Sprint("10.0.0.", step/100)
+			if step%20 == 0 {
+				addr := fmt.Sprint("10.0.0.", step/20)
 				f.set(addr, &nodev1.PeerOwner{Namespace: "data", Workload: "db"})
 				f.want("shop/web", 0, addr+":80", "data/db/")
 			}
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(50 * time.Millisecond)
 		}
 		f.change(func() {
 			if limit := unknownRate*(burstSeconds+61) + 100; f.queries > limit || waited > length/waitDivisor+waitBurst+maxWait {
