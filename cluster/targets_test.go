@@ -241,6 +241,10 @@ func TestInterceptOfWholeService(t *testing.T) {
 	if all := listed.GetWorkloads(); len(all) != 2 || len(all[0].GetInterceptedBy()) != 1 || len(all[1].GetInterceptedBy()) != 1 {
 		t.Errorf("workloads = %v, %v; want both marked as intercepted", all, err)
 	}
+	one, err := k.operator().ListWorkloads(k.ctx, &operatorv1.ListWorkloadsRequest{Name: "canary"})
+	if all := one.GetWorkloads(); len(all) != 1 || len(all[0].GetPodDetails()) != 1 || all[0].GetPodDetails()[0].GetName() != "canary-0" {
+		t.Errorf("workloads named canary = %v, %v; want one with its pod", all, err)
+	}
 	must(t, errOf(s.api.DeleteIntercept(k.ctx, &sessionv1.DeleteInterceptRequest{SessionId: s.id, Name: "web"})))
 	k.awaitDesired(func(all []*nodev1.Intercept) bool { return len(all) == 0 })
 	must(t, k.Servers[0].Server.Root().Verify())

@@ -134,6 +134,9 @@ func (c *Cluster) readPodConfig() (*rest.Config, error) {
 	return config, nil
 }
 
+// Client returns the client that calls the API server as the user.
+func (c *Cluster) Client() *kube.Client { return c.client.Load() }
+
 // reload picks up credentials that were written to the kubeconfig since Load. It stays
 // with the same context and API server.
 func (c *Cluster) reload() {
