@@ -11,7 +11,7 @@
 // Dot is the [Request], whose Data field holds the result of [Page.Load]. The shared
 // functions are in funcs.go, the shared templates in templates/components.html and the
 // styles in static/components.css. The content security policy forbids inline styles and
-// scripts, so charts use SVG attributes.
+// scripts, so scripts set positions and sizes. The "chart" template draws a [Chart].
 //
 // # Behavior
 //

@@ -19,18 +19,26 @@ import (
 // funcs returns the functions that every template can call.
 func (s *Server) funcs() template.FuncMap {
 	return template.FuncMap{
-		"url":      s.link,
-		"dict":     makeDict,
-		"join":     strings.Join,
-		"lower":    strings.ToLower,
-		"quote":    errs.ShellQuote,
-		"problem":  describeError,
-		"age":      formatAge,
-		"datetime": formatTime,
-		"duration": formatDuration,
-		"number":   formatNumber,
-		"bytes":    formatBytes,
+		"url":        s.link,
+		"dict":       makeDict,
+		"join":       strings.Join,
+		"lower":      strings.ToLower,
+		"quote":      errs.ShellQuote,
+		"problem":    describeError,
+		"age":        formatAge,
+		"datetime":   formatTime,
+		"duration":   formatDuration,
+		"number":     formatNumber,
+		"bytes":      formatBytes,
+		"decimal":    FormatDecimal,
+		"objectName": ObjectName,
 	}
+}
+
+// ObjectName returns the name in a reference to a workload, which is NAME, KIND/NAME or NAME:KIND.
+func ObjectName(ref string) string {
+	name, _, _ := strings.Cut(ref[strings.Index(ref, "/")+1:], ":")
+	return name
 }
 
 func (s *Server) link(segments ...any) string {
@@ -75,11 +83,16 @@ func formatTime(v any) string {
 
 var zeroUnits = strings.NewReplacer("h0m0s", "h", "m0s", "m")
 
-// formatDuration rounds a Go or protobuf duration to three digits or whole seconds.
+// formatDuration rounds a Go or protobuf duration, or nanoseconds, to three digits or whole seconds.
 func formatDuration(v any) string {
-	d, _ := v.(time.Duration)
-	if message, ok := v.(*durationpb.Duration); ok {
-		d = message.AsDuration()
+	var d time.Duration
+	switch v := v.(type) {
+	case time.Duration:
+		d = v
+	case *durationpb.Duration:
+		d = v.AsDuration()
+	case int64:
+		d = time.Duration(v)
 	}
 	unit := time.Nanosecond
 	for d/unit >= 1000 && unit < time.Second {

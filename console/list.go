@@ -17,17 +17,23 @@ type List[T any] struct {
 	Previous, Next string // URLs, empty at either end
 }
 
-// Paginate selects the items whose text contains every word of the query parameter "q",
-// ignoring case, and returns those on the page that the parameter "page" numbers from 1.
-// A nil text function disables the search. Paginate does not modify items.
+// Search returns the items whose text contains every word of the query parameter "q", ignoring
+// case. A nil text function selects all. Search does not modify items, but may return them.
+func Search[T any](r *Request, items []T, text func(T) string) []T {
+	words := strings.Fields(strings.ToLower(r.Param("q")))
+	if len(words) == 0 || text == nil {
+		return items
+	}
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool {
+		have := strings.ToLower(text(item))
+		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(have, word) })
+	})
+}
+
+// Paginate returns the results of [Search] on the page that the parameter "page" numbers from 1.
 func Paginate[T any](r *Request, items []T, text func(T) string) List[T] {
 	list := List[T]{Total: len(items)}
-	if words := strings.Fields(strings.ToLower(r.Param("q"))); len(words) > 0 && text != nil {
-		items = slices.DeleteFunc(slices.Clone(items), func(item T) bool {
-			have := strings.ToLower(text(item))
-			return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(have, word) })
-		})
-	}
+	items = Search(r, items, text)
 	if len(items) == 0 {
 		return list
 	}

@@ -60,9 +60,19 @@ type Page struct {
 
 // Nav places a page in the navigation.
 type Nav struct {
-	Group string // the heading: Develop, Observe or Cluster
+	Group Group
 	Key   string // the letter that opens the page after "g"
 }
+
+// A Group is a heading of the navigation.
+type Group string
+
+// The groups, in the order of the navigation.
+const (
+	Application Group = "Application"
+	Observe     Group = "Observe"
+	Cluster     Group = "Cluster"
+)
 
 // An Action handles a POST form. Its fields are like those of a [Page].
 type Action struct {
@@ -101,6 +111,8 @@ type Request struct {
 	// Pool calls the cluster as Identity. It stays open until after [Section.Close].
 	Pool     *client.Pool
 	Identity pki.ID
+	// Kubernetes calls the API server as the user. It is nil outside Kubernetes.
+	Kubernetes *client.Kubernetes
 	// Title and Refresh start as those of the page. Load may change them.
 	Title   string
 	Refresh time.Duration
@@ -110,9 +122,26 @@ type Request struct {
 	server *Server
 }
 
-// DebugPool returns the pool for calls to nodes, such as reading module rows. On
-// Kubernetes, it has the debug role if the user does. The caller must not close it.
-func (r *Request) DebugPool() (*client.Pool, error) { return r.server.cfg.DebugPool(r.Context()) }
+// PoolWith returns a pool with the first of roles that the user has, because a certificate has
+// one role and a Kubernetes user can have several. Outside Kubernetes, it returns r.Pool. The
+// caller must not close the pool.
+func (r *Request) PoolWith(roles ...client.Role) (*client.Pool, error) {
+	if r.Kubernetes == nil || r.Can(roles[0]) {
+		return r.Pool, nil
+	}
+	return r.server.cfg.Login(r.Context(), roles)
+}
+
+// RowPool returns the pool that may read the most rows of modules. A client reads those of the
+// namespaces in which it has the verb observe.
+func (r *Request) RowPool() (*client.Pool, error) {
+	if r.Kubernetes == nil && r.Can(client.RoleViewer) {
+		return nil, r.requireRole(rowRoles)
+	}
+	return r.PoolWith(rowRoles...)
+}
+
+var rowRoles = []client.Role{client.RoleOperator, client.RoleDebug, client.RoleClient}
 
 // Can reports whether the user has one of roles, or roles is empty.
 func (r *Request) Can(roles ...client.Role) bool {

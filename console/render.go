@@ -38,12 +38,14 @@ func describeError(err error) problem {
 		p.Kind, p.Title, p.status = "denied", "Access denied", http.StatusForbidden
 	case codes.NotFound:
 		p.Kind, p.Title, p.status = "missing", "Not found", http.StatusNotFound
-	case codes.InvalidArgument, codes.FailedPrecondition, codes.AlreadyExists, codes.OutOfRange:
-		p.Kind, p.Title, p.status = "invalid", "Request refused", http.StatusBadRequest
+	case codes.InvalidArgument, codes.OutOfRange:
+		p.Kind, p.Title, p.status = "invalid", "Invalid input", http.StatusBadRequest
+	case codes.FailedPrecondition, codes.AlreadyExists:
+		p.Kind, p.Title, p.status = "invalid", "Not possible now", http.StatusBadRequest
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.ResourceExhausted:
 		p.Kind, p.Title, p.status = "unavailable", "Unavailable", http.StatusServiceUnavailable
 	default:
-		p.Kind, p.Title, p.status = "failed", "Request failed", http.StatusInternalServerError
+		p.Kind, p.Title, p.status = "failed", "Failed", http.StatusInternalServerError
 	}
 	return p
 }
@@ -59,7 +61,7 @@ type layoutView struct {
 }
 
 type navGroup struct {
-	Name  string
+	Name  Group
 	Items []navItem
 }
 
@@ -69,7 +71,7 @@ type navItem struct {
 }
 
 func (s *Server) newRequest(r *http.Request) *Request {
-	return &Request{Request: r, Pool: s.cfg.Pool, Identity: s.cfg.Identity, server: s}
+	return &Request{Request: r, Pool: s.cfg.Pool, Identity: s.cfg.Identity, Kubernetes: s.cfg.Kubernetes, server: s}
 }
 
 // callHandler calls a function of a section if the user has one of roles.
@@ -133,15 +135,12 @@ func (s *Server) serveDownload(download Download) http.HandlerFunc {
 }
 
 func (s *Server) buildNavigation(r *Request) []navGroup {
-	var groups []navGroup
+	groups := []navGroup{{Name: Application}, {Name: Observe}, {Name: Cluster}}
 	for _, section := range s.cfg.Sections {
 		for _, page := range section.Pages {
-			if page.Nav.Group == "" {
-				continue
-			}
 			i := slices.IndexFunc(groups, func(g navGroup) bool { return g.Name == page.Nav.Group })
 			if i < 0 {
-				i, groups = len(groups), append(groups, navGroup{Name: page.Nav.Group})
+				continue
 			}
 			link := s.prefix + page.Path
 			groups[i].Items = append(groups[i].Items, navItem{

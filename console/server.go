@@ -39,11 +39,13 @@ type Config struct {
 	Port int
 	// Context is the name under which the user knows the cluster.
 	Context string
-	// Identity, Pool and DebugPool are passed on in each [Request].
-	Identity  pki.ID
-	Pool      *client.Pool
-	DebugPool func(context.Context) (*client.Pool, error)
-	// Sections are in the order of the navigation.
+	// Identity, Pool and Kubernetes are passed on in each [Request].
+	Identity   pki.ID
+	Pool       *client.Pool
+	Kubernetes *client.Kubernetes
+	// Login implements [Request.PoolWith] on Kubernetes.
+	Login func(context.Context, []client.Role) (*client.Pool, error)
+	// Sections are in the order in which each group of the navigation lists them.
 	Sections []Section
 	// PrintLink shows a new login link in the user's terminal.
 	PrintLink func(link string)

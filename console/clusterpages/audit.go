@@ -49,10 +49,20 @@ type auditView struct {
 // An auditReader returns the records of one class after a number, and the chain's head.
 type auditReader func(after uint64) ([]*auditRecord, *operatorv1.AuditHead, error)
 
-var digestPattern = regexp.MustCompile(`(sha256:[0-9a-f]{12})[0-9a-f]{52}`)
+const uuid = `([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}`
 
-// shortenDigests abbreviates the digests in s, each of which would fill a line.
-func shortenDigests(s string) string { return digestPattern.ReplaceAllString(s, "$1…") }
+var (
+	digestPattern    = regexp.MustCompile(`(sha256:[0-9a-f]{12})[0-9a-f]{52}`)
+	interceptPattern = regexp.MustCompile(uuid + `:(\S+)`)
+	uuidPattern      = regexp.MustCompile(uuid)
+)
+
+// shortenIDs abbreviates the digests and UUIDs in s, and puts the name of an intercept before
+// its session.
+func shortenIDs(s string) string {
+	s = interceptPattern.ReplaceAllString(s, "$2 (session $1…)")
+	return uuidPattern.ReplaceAllString(digestPattern.ReplaceAllString(s, "$1…"), "$1…")
+}
 
 func newAuditLog() *auditLog { return &auditLog{chains: map[string][]*auditRecord{}} }
 

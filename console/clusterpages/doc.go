@@ -1,3 +1,3 @@
 // Package clusterpages provides the console's pages about servers, nodes, findings, actors,
-// the audit log, workloads and intercepts.
+// access, the audit log, workloads, pods and intercepts.
 package clusterpages

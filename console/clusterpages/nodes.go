@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/client"
 	"trivet/console"
 	"trivet/console/nodeview"
 	"trivet/internal/errs"
@@ -117,7 +118,7 @@ func loadNodeActors(r *console.Request) (any, error) {
 }
 
 func listProcesses(r *console.Request, name string) ([]*operatorv1.NodeProcess, error) {
-	pool, err := r.DebugPool()
+	pool, err := r.PoolWith(client.RoleDebug, client.RoleOperator)
 	if err != nil {
 		return nil, err
 	}

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/console"
+	"trivet/console/workloadview"
 	"trivet/internal/auth/pki"
-	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
@@ -24,9 +24,7 @@ const concurrentCalls = 8
 type scope string
 
 type workload struct {
-	*operatorv1.Workload
-	// Ref is the name, or KIND/NAME if the name is ambiguous in the namespace.
-	Ref string
+	*workloadview.Workload
 	// Routes holds the intercepts of all users, one per port.
 	Routes    []*operatorv1.Intercept
 	RoutesErr error
@@ -51,36 +49,18 @@ func (s scope) loadWorkloads(r *console.Request) (any, error) {
 }
 
 func loadWorkload(r *console.Request) (any, error) {
-	namespace, ref := r.PathValue("namespace"), r.PathValue("name")
-	r.Title = ref
-	workloads, err := listWorkloads(r, namespace)
+	found, err := workloadview.Find(r)
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range workloads {
-		// An intercept names an ambiguous workload as NAME:KIND.
-		if ref == w.GetName() || ref == w.qualifyName() || ref == w.GetName()+":"+strings.ToLower(w.GetKind()) {
-			w.loadRoutes(r)
-			return w, nil
-		}
-	}
-	return nil, console.NotFoundf("namespace %q has no workload %q", namespace, ref).WithHint("it may have been deleted; see the Workloads page")
+	w := &workload{Workload: found}
+	w.loadRoutes(r)
+	return w, nil
 }
 
 func listWorkloads(r *console.Request, namespace string) ([]*workload, error) {
-	all, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := newAPI(r).ListWorkloads(r.Context(), &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p})
-		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
-	})
-	byName := map[[2]string]*workload{}
-	return render.Map(all, func(m *operatorv1.Workload) *workload {
-		w, key := &workload{Workload: m, Ref: m.GetName()}, [2]string{m.GetNamespace(), m.GetName()}
-		if other := byName[key]; other != nil {
-			w.Ref, other.Ref = w.qualifyName(), other.qualifyName()
-		}
-		byName[key] = w
-		return w
-	}), err
+	all, err := workloadview.List(r, namespace)
+	return render.Map(all, func(w *workloadview.Workload) *workload { return &workload{Workload: w} }), err
 }
 
 // paginateWorkloads lists intercepted workloads first, and loads the routes on the page.
@@ -105,21 +85,10 @@ func paginateWorkloads(r *console.Request, workloads []*workload) console.List[*
 	return list
 }
 
-func (w *workload) qualifyName() string { return strings.ToLower(w.GetKind()) + "/" + w.GetName() }
-
 func (w *workload) loadRoutes(r *console.Request) {
 	resp, err := newAPI(r).ListIntercepts(r.Context(), &operatorv1.ListInterceptsRequest{Namespace: w.GetNamespace(), Workload: w.Ref, Traffic: true})
 	w.Routes, w.RoutesErr = resp.GetIntercepts(), err
 	sortIntercepts(w.Routes)
-}
-
-// SuggestCommand returns a command that intercepts the workload's first port.
-func (w *workload) SuggestCommand() string {
-	port := "8080"
-	if ports := w.GetPorts(); len(ports) > 0 {
-		port += ":" + cmp.Or(ports[0].GetName(), fmt.Sprint(ports[0].GetPort()))
-	}
-	return fmt.Sprintf("trivet intercept create mine -n %s --workload %s --port %s", errs.ShellQuote(w.GetNamespace()), errs.ShellQuote(w.Ref), errs.ShellQuote(port))
 }
 
 type interceptsView struct {

@@ -39,6 +39,9 @@ func changeModule(r *console.Request) (console.Result, error) {
 			_, err = api.Deploy(r.Context(), req)
 		}
 		return console.Result{Message: "Rollback started"}, err
+	case "undeploy":
+		_, err := api.Undeploy(r.Context(), &modulev1.UndeployRequest{Name: m.GetName()})
+		return console.Result{Message: "The nodes are stopping " + m.GetName()}, err
 	case "retry":
 		_, err := api.Retry(r.Context(), &modulev1.RetryRequest{Name: m.GetName()})
 		return console.Result{Message: "Retry started"}, err

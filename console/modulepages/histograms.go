@@ -45,7 +45,7 @@ func loadHistograms(r *console.Request) (any, error) {
 	default:
 		set.By = splitList(by)
 	}
-	err := v.scan(r, "histograms", func(b rows.Block) error { return explainHistogramError(set.Add(b), b.Columns) })
+	err := v.scan(r, r.PathValue("name"), "histograms", func(b rows.Block) error { return explainHistogramError(set.Add(b), b.Columns) })
 	switch {
 	case errors.Is(err, histogram.ErrNoBuckets):
 		v.Unsupported = true

@@ -17,12 +17,19 @@ import (
 // pprofViews omits the views that run programs or use local files.
 var pprofViews = []string{"flamegraph", "top", "peek"}
 
-// pprofStyle hides the links to other views, and follows the theme of the embedding page.
+// pprofStyle hides the links to other views, and follows the fonts and the theme of the embedding
+// page. pprof's scripts choose light colors, so the dark theme inverts them.
 const pprofStyle = `<style>
-#graphbtn, #list, #disasm, #config, #download, #action-source, #action-source-tab, .header .title { display: none }
-.not-inlined { border-top-color: #eee }
-html { background: #fff }
-@media (prefers-color-scheme: dark) { html { filter: invert(0.93) hue-rotate(180deg) } }
+#graphbtn, #list, #disasm, #config, #download, #action-source, #action-source-tab, .header :is(.title, .description) { display: none }
+html { color-scheme: light dark }
+body { color-scheme: light; color: #18222d; font: 13px Inter, system-ui, sans-serif }
+html, body, .header, #stack-holder { background: none }
+.header { box-shadow: none }
+.header .menu-name { font-family: inherit; text-transform: none }
+#search { border-radius: 6px }
+#current-details, .boxtext { font-size: 12px !important }
+.not-inlined { border-top-color: #fff }
+@media (prefers-color-scheme: dark) { body { filter: invert(0.9) hue-rotate(180deg) } }
 </style>`
 
 // pprofMu serializes uses of the driver, which has global state.

@@ -9,8 +9,11 @@ import (
 	"slices"
 	"sync"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/client/rows"
 	"trivet/console"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
 )
@@ -38,13 +41,25 @@ type savedProfile struct {
 type profileView struct {
 	Outcome
 	Unsupported bool
+	Undeployed  bool   // only on the page of a workload
 	ID          string // empty without samples
 	Samples     int64
 }
 
 func (c *profileCache) loadProfile(r *console.Request) (any, error) {
+	return c.read(r, r.PathValue("name")), nil
+}
+
+func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
+	r.Title = r.PathValue("name")
+	v := c.read(r, "cpu-profile")
+	v.Undeployed = errs.Code(v.Err) == codes.NotFound
+	return v, nil
+}
+
+func (c *profileCache) read(r *console.Request, module string) *profileView {
 	v, p := new(profileView), new(stackprof.Profile)
-	err := v.scan(r, "profile", func(b rows.Block) error {
+	err := v.scan(r, module, "profile", func(b rows.Block) error {
 		if len(p.Samples()) > maxStacks {
 			return stackprof.ErrTooLarge
 		}
@@ -62,19 +77,19 @@ func (c *profileCache) loadProfile(r *console.Request) (any, error) {
 			v.Samples += s.Count
 		}
 		p.Comments = v.Warnings
-		v.ID, v.Err = c.add(r.PathValue("name"), p)
+		v.ID, v.Err = c.add(console.ObjectName(r.PathValue("name")), p)
 	}
-	return v, nil
+	return v
 }
 
-func (c *profileCache) add(module string, p *stackprof.Profile) (id string, err error) {
+func (c *profileCache) add(name string, p *stackprof.Profile) (id string, err error) {
 	var pprof, folded bytes.Buffer
 	if err := cmp.Or(p.WritePprof(&pprof), p.WriteFolded(&folded)); err != nil {
 		return "", err
 	}
 	saved := &savedProfile{id: rand.Text(), files: map[string]console.File{
-		"pprof":  {Name: module + ".pb.gz", Content: pprof.Bytes()},
-		"folded": {Name: module + ".folded", Content: folded.Bytes()},
+		"pprof":  {Name: name + ".pb.gz", Content: pprof.Bytes()},
+		"folded": {Name: name + ".folded", Content: folded.Bytes()},
 	}}
 	c.mu.Lock()
 	defer c.mu.Unlock()

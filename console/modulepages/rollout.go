@@ -21,14 +21,6 @@ const updated, waiting = "updated", "waiting"
 // stateOrder sorts the nodes that need attention first.
 var stateOrder = []string{modview.Failed, modview.Absent, modview.Starting, modview.Stopping, modview.Pending, updated, modview.Running, waiting, modview.Skipped}
 
-func loadModules(r *console.Request) (any, error) {
-	res, err := modulesvc.NewModulesClient(r.Pool).List(r.Context(), new(modulev1.ListRequest))
-	if err != nil {
-		return nil, err
-	}
-	return console.Paginate(r, modview.List(res), func(m modview.Module) string { return m.Name + " " + m.State + " " + m.Rollout }), nil
-}
-
 // getModule returns the module that the path names.
 func getModule(r *console.Request) (*modulev1.Module, error) {
 	res, err := modulesvc.NewModulesClient(r.Pool).Get(r.Context(), &modulev1.GetRequest{Name: r.PathValue("name")})

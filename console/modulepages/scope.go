@@ -37,8 +37,13 @@ func newReader(r *console.Request, purpose string) *rows.Reader {
 	return modview.NewReader(r.Pool, splitList(r.Param("node")), "trivet ui: "+purpose)
 }
 
+// parseConditions reads the fields of the "conditions" template. On the page of a workload, the
+// path selects it.
 func parseConditions(r *console.Request) ([]rows.Condition, error) {
 	filters := slices.DeleteFunc(r.URL.Query()["filter"], func(text string) bool { return text == "" })
+	if namespace := r.PathValue("namespace"); namespace != "" {
+		return modview.ParseConditions(namespace, console.ObjectName(r.PathValue("name")), filters)
+	}
 	return modview.ParseConditions(strings.TrimSpace(r.Param("namespace")), strings.TrimSpace(r.Param("workload")), filters)
 }
 
@@ -71,15 +76,15 @@ func parseBound(text string) (at time.Time, err error) {
 	return at, nil
 }
 
-// scan passes the selected rows of the module to add, with the node as their first column.
+// scan passes the selected rows of a module to add, with the node as their first column.
 // add must not retain a block.
-func (o *Outcome) scan(r *console.Request, purpose string, add func(rows.Block) error) error {
+func (o *Outcome) scan(r *console.Request, module, purpose string, add func(rows.Block) error) error {
 	scope, err := parseScope(r, defaultSince)
 	if err != nil {
 		return err
 	}
 	var scratch rows.Block
-	req := rows.ScanRequest{Module: r.PathValue("name"), Scope: scope}
+	req := rows.ScanRequest{Module: module, Scope: scope}
 	warnings, err := newReader(r, purpose+" "+req.Module).Scan(r.Context(), req, func(node string, b rows.Block) error {
 		scratch = rowprint.PrependNode(scratch.Data, node, b)
 		return add(scratch)

@@ -7,12 +7,9 @@ import (
 	"path"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/client"
 	"trivet/console"
 	"trivet/console/modview"
-	"trivet/internal/errs"
 )
 
 //go:embed files
@@ -35,30 +32,39 @@ var tones = map[string]string{
 
 // New returns the module pages.
 func New() console.Section {
-	versions, tails, profiles := new(versionCache), new(tailSet), new(profileCache)
-	sql := newSnapshotPage("/sql", "SQL", "sql.html", loadSQL)
-	sql.Nav = console.Nav{Group: "Observe", Key: "s"}
-	status := newSnapshotPage("/modules/{name}/counters", "Counters", "counters.html", loadCounters)
+	versions, profiles, hints := new(versionCache), new(profileCache), new(hintCache)
+	tails := &tailSet{hints: hints}
+	sql := hints.newSnapshotPage("/sql", "SQL", "sql.html", hints.loadSQL)
+	sql.Nav = console.Nav{Group: console.Observe, Key: "s"}
+	status := hints.newSnapshotPage("/modules/{name}/counters", "Counters", "counters.html", loadCounters)
 	status.Roles = changeRoles // it both lists modules and reads from nodes
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
 			"tone":         func(state string) string { return tones[state] },
+			"suggest":      hints.suggest,
+			"tabs":         hints.chooseTabs,
+			"examples":     func(module string) []example { return examples[module] },
 			"base":         path.Base,
 			"defaultSince": func() string { return defaultSince },
 		},
 		Pages: []console.Page{
 			{
-				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Group: "Observe", Key: "m"},
+				Path: "/modules", Title: "Modules", Template: "modules.html", Nav: console.Nav{Group: console.Observe, Key: "m"},
 				Roles: listRoles, Refresh: 2 * time.Second, Load: loadModules,
 			},
 			{Path: "/modules/{name}", Title: "Module", Template: "rollout.html", Roles: listRoles, Load: versions.loadRollout},
-			{Path: "/modules/{name}/rows", Title: "Live rows", Template: "rows.html", Load: withRowAccess(tails.loadRows)},
-			newSnapshotPage("/modules/{name}/histograms", "Histograms", "histograms.html", loadHistograms),
-			newSnapshotPage("/modules/{name}/profile", "Profile", "profile.html", profiles.loadProfile),
+			{Path: "/modules/{name}/rows", Title: "Live rows", Template: "rows.html", Load: hints.withNames(tails.loadRows)},
+			hints.newSnapshotPage("/modules/{name}/histograms", "Histograms", "histograms.html", loadHistograms),
+			hints.newSnapshotPage("/modules/{name}/profile", "Profile", "profile.html", profiles.loadProfile),
+			hints.newSnapshotPage("/modules/{name}/chart", "Chart", "timeline.html", loadTimeline),
+			hints.newSnapshotPage("/workloads/{namespace}/{name}/profile", "Profile", "workload-profile.html", profiles.loadWorkloadProfile),
 			status, sql,
 		},
-		Actions: []console.Action{{Path: "/modules/{name}/{action}", Roles: changeRoles, Do: changeModule}},
+		Actions: []console.Action{
+			{Path: "/modules/{name}/{action}", Roles: changeRoles, Do: changeModule},
+			{Path: "/builtins/{name}/deploy", Roles: changeRoles, Timeout: time.Minute, Do: deployBuiltin},
+		},
 		Downloads: []console.Download{
 			{Path: "/sql/result", Timeout: modview.ScanTimeout, Load: withRowAccess(downloadResult)},
 			{Path: "/profiles/{id}/files/{format}", Load: profiles.download},
@@ -68,26 +74,25 @@ func New() console.Section {
 	}
 }
 
-func newSnapshotPage(pattern, title, file string, load func(*console.Request) (any, error)) console.Page {
-	return console.Page{Path: pattern, Title: title, Template: file, Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: withRowAccess(load)}
+func (c *hintCache) newSnapshotPage(pattern, title, file string, load func(*console.Request) (any, error)) console.Page {
+	return console.Page{Path: pattern, Title: title, Template: file, Refresh: console.NoRefresh, Timeout: modview.ScanTimeout, Load: c.withNames(load)}
 }
 
-// withRowAccess calls load with a pool that may read rows. The main role does not decide
-// that, because a Kubernetes user can have the debug role too.
+// withNames is like withRowAccess, for a page whose fields suggest names.
+func (c *hintCache) withNames(load func(*console.Request) (any, error)) func(*console.Request) (any, error) {
+	return func(r *console.Request) (any, error) {
+		c.updateNames(r)
+		return withRowAccess(load)(r)
+	}
+}
+
+// withRowAccess calls load with a pool that may read rows.
 func withRowAccess[T any](load func(*console.Request) (T, error)) func(*console.Request) (T, error) {
 	return func(r *console.Request) (none T, err error) {
-		if r.Can(client.RoleOperator, client.RoleDebug) {
-			return load(r)
-		}
-		pool, err := r.DebugPool()
+		r.Pool, err = r.RowPool()
 		if err != nil {
 			return none, err
 		}
-		if pool == r.Pool && !r.Can(client.RoleClient) {
-			return none, errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "reading rows requires the operator or debug role, or the client role with the verb observe, and you have the %s role", r.Identity.Role).
-				WithHint("ask an administrator for one of them")
-		}
-		r.Pool = pool
 		return load(r)
 	}
 }

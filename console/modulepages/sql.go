@@ -32,22 +32,23 @@ type sqlView struct {
 	Elapsed  time.Duration
 }
 
-func loadSQL(r *console.Request) (any, error) {
+func (c *hintCache) loadSQL(r *console.Request) (any, error) {
 	v := new(sqlView)
 	if strings.TrimSpace(r.Param("sql")) == "" {
-		v.Err = v.listTables(r)
+		v.Err = v.listTables(r, c)
 	} else {
 		v.Err = v.loadResult(r)
 	}
 	return v, nil
 }
 
-func (v *sqlView) listTables(r *console.Request) error {
+func (v *sqlView) listTables(r *console.Request, hints *hintCache) error {
 	snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true})
 	if err != nil {
 		return err
 	}
 	defer snapshot.Close()
+	hints.learnColumns(snapshot)
 	v.Tables = make(map[string][]column)
 	for _, module := range snapshot.Modules() {
 		columns, err := snapshot.Columns(module)

@@ -22,6 +22,8 @@ const (
 // A table is the argument of the "rows" template. Its values are text, so JavaScript
 // never rounds a 64-bit number.
 type table struct {
+	// Prefix tells the IDs of a page's tables apart.
+	Prefix  string
 	Columns []column
 	Rows    []tableRow
 }

@@ -28,7 +28,8 @@ const (
 
 // A tailSet runs one watch for each URL that a browser shows.
 type tailSet struct {
-	wg sync.WaitGroup
+	hints *hintCache
+	wg    sync.WaitGroup
 
 	mu     sync.Mutex
 	open   []*tail // least recently read first
@@ -48,6 +49,13 @@ type tail struct {
 	bytes   int             // in events
 	running map[string]bool // whether each node is connected and runs the module
 	err     error
+	earlier earlierRows
+}
+
+// earlierRows are the stored rows from before a watch began.
+type earlierRows struct {
+	Table table
+	Err   error
 }
 
 type tailSummary struct {
@@ -63,6 +71,7 @@ type rowsView struct {
 	Summary        tailSummary
 	Nodes, Running int
 	Table          table
+	Earlier        earlierRows // empty once the new rows fill the page
 }
 
 func (s *tailSet) loadRows(r *console.Request) (any, error) {
@@ -74,7 +83,11 @@ func (s *tailSet) loadRows(r *console.Request) (any, error) {
 	req := rows.WatchRequest{Module: r.PathValue("name"), Conditions: conditions}
 	req.Columns = slices.DeleteFunc(splitList(r.Param("columns")), func(name string) bool { return name == rowset.ColumnNode }) // always shown
 	reader := newReader(r, "watch "+req.Module)
-	t := s.get(r.With(), req.Module, func(ctx context.Context, handle func(rows.Event) error) error { return reader.Watch(ctx, req, handle) })
+	t := s.get(r.With(), req.Module,
+		func(ctx context.Context, handle func(rows.Event) error) error { return reader.Watch(ctx, req, handle) },
+		func(ctx context.Context, until time.Time) (table, error) {
+			return s.hints.readEarlier(ctx, reader, req, until)
+		})
 	v := t.view()
 	if v.Err != nil {
 		r.Refresh = console.NoRefresh // the next request starts another watch
@@ -83,8 +96,8 @@ func (s *tailSet) loadRows(r *console.Request) (any, error) {
 	return v, nil
 }
 
-// get returns the tail for key. If there is none, it starts one that runs watch.
-func (s *tailSet) get(key, module string, watch func(context.Context, func(rows.Event) error) error) *tail {
+// get returns the tail for key. If there is none, it starts one that runs watch and readEarlier.
+func (s *tailSet) get(key, module string, watch func(context.Context, func(rows.Event) error) error, readEarlier func(context.Context, time.Time) (table, error)) *tail {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -100,9 +113,16 @@ func (s *tailSet) get(key, module string, watch func(context.Context, func(rows.
 		s.stopLocked(0)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	t := &tail{key: key, cancel: cancel, summary: tailSummary{Started: time.Now()}, running: make(map[string]bool)}
+	started := time.Now()
+	t := &tail{key: key, cancel: cancel, summary: tailSummary{Started: started}, running: make(map[string]bool)}
 	t.idle = time.AfterFunc(tailIdle, func() { s.remove(t) })
 	s.open = append(s.open, t)
+	s.wg.Go(func() {
+		stored, err := readEarlier(ctx, started)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.earlier = earlierRows{stored, err}
+	})
 	s.wg.Go(func() {
 		notices := modview.NewNotices(module, t.addNoticef)
 		err := watch(ctx, func(e rows.Event) error {
@@ -171,6 +191,9 @@ func (t *tail) add(e rows.Event) {
 func (t *tail) view() rowsView {
 	t.mu.Lock()
 	v, events, running := rowsView{Outcome: Outcome{Err: t.err}, Summary: t.summary}, slices.Clone(t.events), maps.Clone(t.running)
+	if v.Summary.Received < maxTailRows {
+		v.Earlier = t.earlier
+	}
 	t.mu.Unlock()
 	v.Nodes, v.Table = len(running), tabulateNewest(events, v.Summary.Received)
 	silent := slices.DeleteFunc(slices.Sorted(maps.Keys(running)), func(node string) bool { return running[node] })

@@ -61,7 +61,7 @@ func TestUnreadWatchesEnd(t *testing.T) {
 				defer open.Add(-1)
 				<-ctx.Done()
 				return ctx.Err()
-			})
+			}, func(context.Context, time.Time) (table, error) { return table{}, nil })
 		}
 		wantOpen := func(want int32) {
 			t.Helper()

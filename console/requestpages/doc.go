@@ -1,3 +1,3 @@
 // Package requestpages is the console's request inspector. It reads the requests that the
-// user has captured on this machine, and never calls the cluster.
+// user has captured on this machine. It calls the cluster only to catch requests.
 package requestpages

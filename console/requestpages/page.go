@@ -14,6 +14,8 @@ type page struct {
 	Capturing []string
 	Bytes     int64
 	Evicted   uint64
+	// Catch is nil unless the user has started one in the console.
+	Catch *catchState
 	// List has the newest request first.
 	List console.List[inspector.Summary]
 	// Selected is nil if there is nothing to select.
@@ -27,8 +29,8 @@ type selection struct {
 	Err      error
 }
 
-func loadPage(r *console.Request, h *inspector.History) (any, error) {
-	p := page{History: h}
+func (c *catcher) loadPage(r *console.Request, h *inspector.History) (any, error) {
+	p := page{History: h, Catch: c.state()}
 	for _, process := range h.Processes {
 		p.Evicted += process.Evicted
 		if process.Run != "" {

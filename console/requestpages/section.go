@@ -6,9 +6,12 @@ import (
 	"errors"
 	"html/template"
 	"net/url"
+	"strconv"
 	"time"
 
 	"trivet/console"
+	"trivet/internal/render"
+	"trivet/local/catch"
 	"trivet/local/inspector"
 )
 
@@ -18,22 +21,27 @@ var files embed.FS
 // exportTimeout allows for masking a full capture.
 const exportTimeout = 2 * time.Minute
 
-// New returns the section. stateDir returns the CLI's state directory.
-func New(stateDir func() (string, error)) console.Section {
+// New returns the section. stateDir returns the CLI's state directory, and configure the
+// settings of a catch, without its pool.
+func New(stateDir func() (string, error), configure func() (catch.Config, error)) console.Section {
+	c := &catcher{configure: configure}
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{"highlight": highlightJSON, "status": describeStatus, "phases": layOutPhases},
 		Pages: []console.Page{{
-			Path: "/requests", Title: "Requests", Template: "requests.html", Nav: console.Nav{Group: "Develop", Key: "r"}, Load: bind(stateDir, loadPage),
+			Path: "/requests", Title: "Requests", Template: "requests.html", Nav: console.Nav{Group: console.Application, Key: "r"}, Load: bind(stateDir, c.loadPage),
 		}},
 		Actions: []console.Action{
 			{Path: "/requests/replay", Do: bind(stateDir, replayRequest)},
 			{Path: "/requests/clear", Do: bind(stateDir, clearRequests)},
+			{Path: "/requests/catch", Timeout: catchTimeout, Do: c.start},
+			{Path: "/requests/catch/stop", Do: c.stop},
 		},
 		Downloads: []console.Download{
 			{Path: "/requests/curl", Load: bind(stateDir, exportCurl)},
 			{Path: "/requests/har", Load: bind(stateDir, exportHAR), Timeout: exportTimeout},
 		},
+		Close: c.close,
 	}
 }
 
@@ -50,16 +58,30 @@ func bind[T any](stateDir func() (string, error), f func(*console.Request, *insp
 
 func replayRequest(r *console.Request, h *inspector.History) (console.Result, error) {
 	form := r.PostForm
-	var edit *inspector.Draft
-	if form.Has("header") {
-		edit = &inspector.Draft{Method: form.Get("method"), Target: form.Get("target"), Header: form.Get("header"), Body: form.Get("body"), KeepBody: !form.Has("body")}
-	}
-	id, err := h.Replay(r.Context(), form.Get("ref"), edit)
+	id, err := sendReplay(r, h)
 	query := url.Values{"id": {id}}
 	if q := form.Get("q"); q != "" {
 		query.Set("q", q)
 	}
 	return console.Result{Location: r.Link("requests") + "?" + query.Encode()}, err
+}
+
+// sendReplay sends a request to the port in the form, or else to its intercept. Unlike the CLI, the
+// browser cannot name another host for the request's credentials.
+func sendReplay(r *console.Request, h *inspector.History) (id string, _ error) {
+	form := r.PostForm
+	if port := form.Get("port"); form.Has("port") {
+		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+			return "", render.Usagef("invalid port %q", port).WithHint("give the number of a port on this machine")
+		}
+		replay, err := h.ReplayTo(r.Context(), form.Get("ref"), port)
+		return replay.ID, err
+	}
+	var edit *inspector.Draft
+	if form.Has("header") {
+		edit = &inspector.Draft{Method: form.Get("method"), Target: form.Get("target"), Header: form.Get("header"), Body: form.Get("body"), KeepBody: !form.Has("body")}
+	}
+	return h.Replay(r.Context(), form.Get("ref"), edit)
 }
 
 func clearRequests(r *console.Request, h *inspector.History) (console.Result, error) {

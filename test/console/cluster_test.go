@@ -19,12 +19,17 @@ import (
 )
 
 func (f *fixture) testClusterPages(t *testing.T) {
+	f.MustRun(t, "policy", "set", "shop-team", "--namespaces", "shop", "--allow", "steal,observe", "--max-duration", "8h")
+	defer f.MustRun(t, "policy", "delete", "shop-team")
 	b := f.open(t, harness.OperatorContext, "")
 	for _, c := range []struct{ name, page, text string }{
 		{"overview", "cluster", "3 of 3"},
 		{"doctor", "doctor", "certificate"},
 		{"actors", "actors", "running"},
 		{"audit", "audit", "token.create"},
+		{"policies", "access", "steal observe"},
+		{"tokens", "access/tokens", viewerContext},
+		{"pods", "workloads/default/web/pods", harness.Workload + "-0"},
 		{"node", "nodes/node-1", harness.Workload},
 		{"node-actors", "nodes/node-1/actors", "forwarder"},
 	} {
@@ -68,6 +73,8 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	viewer.awaitText(".routes", hostile)
 	viewer.screenshot("workloads")
 	viewer.click("tbody td:last-child")
+	viewer.awaitText("#intercept", "trivet intercept create")
+	viewer.click("#workload-tabs [href$=intercepts]")
 	viewer.await(`parseFloat(document.querySelector('tr[id$="/reads"] .rate').innerText) > 0`)
 	viewer.screenshot("workload")
 
@@ -75,6 +82,11 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	b.screenshot("confirm")
 	b.confirm()
 	b.await(`document.querySelectorAll("tbody tr").length === 2`)
+	for _, page := range []string{"actors", "audit?q=intercept"} {
+		b.follow(page)
+		b.awaitText("main", "reads (session ")
+		b.screenshot("names-" + page[:5])
+	}
 }
 
 // sendRequests sends a light load until the test ends.

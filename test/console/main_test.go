@@ -13,8 +13,8 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// viewerContext is the CLI context with the viewer role.
-const viewerContext = "vera"
+// The CLI contexts with the viewer role and the debug role.
+const viewerContext, debugContext = "vera", "dana"
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
@@ -22,15 +22,18 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 type fixture struct {
 	*harness.Cluster
 	browser  context.Context
-	consoles int // the number started
+	consoles int    // the number started
+	logDir   string // holds the logs of containers
 }
 
 func TestConsole(t *testing.T) {
 	needs.Long(t)
 	harness.Require(t, harness.NGINX, chromium)
 	f := &fixture{Cluster: harness.StartServers(t), browser: startBrowser(t)}
-	f.Modules, f.Debug = true, true
+	f.Modules, f.Debug, f.logDir = true, true, t.TempDir()
+	f.DebugSettings = map[string]any{"allowOperators": true, "containerLogs": f.logDir}
 	f.StartAppAndNode(t)
+	f.addUser(t, debugContext, "debug")
 	f.addUser(t, viewerContext, "viewer")
 
 	// Cluster and workloads.
@@ -41,6 +44,8 @@ func TestConsole(t *testing.T) {
 	t.Run("Roles", f.testRoles)
 	t.Run("Intercepts", f.testIntercepts)
 	t.Run("ClusterPages", f.testClusterPages)
+
+	t.Run("Debug", f.testDebug)
 
 	t.Run("Requests", f.testRequests)
 

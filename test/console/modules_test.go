@@ -47,12 +47,27 @@ func packExecSnoop(t *testing.T, version string) string {
 func (f *fixture) testModuleAggregates(t *testing.T) {
 	b := f.open(t, harness.OperatorContext, "modules")
 	b.awaitText(".empty", "trivet module deploy")
-	f.MustRun(t, "module", "deploy", "runq-latency", "--skip-preflight")
+	b.screenshot("modules-empty")
+	b.click("#builtin-runq-latency button")
+	b.confirm()
+	b.awaitText("#running", "1 of 1")
+	if tabs := b.text("#module-tabs"); !strings.Contains(tabs, "Histograms") || strings.Contains(tabs, "Profile") {
+		t.Errorf("tabs = %q, want histograms and no profile", tabs)
+	}
+	if status, body := b.fetch("POST", "builtins/runq-latency/deploy", ""); !strings.Contains(body, "already deploy") {
+		t.Errorf("a second deployment, which would reset the parameters: %d %s", status, body)
+	}
+	b.follow("workloads/default/web/profile")
+	b.awaitText("#deploy button", "cpu-profile")
+	b.screenshot("workload-profile-undeployed")
 	f.MustRun(t, "module", "deploy", "cpu-profile", "--skip-preflight")
 	checkProfile(t, b, runHostileSymbol(t))
 	f.MustRun(t, "module", "undeploy", "cpu-profile")
 	checkHistograms(t, b)
-	f.MustRun(t, "module", "undeploy", "runq-latency")
+	b.follow("modules/runq-latency")
+	b.click("#undeploy")
+	b.confirm()
+	b.awaitText("h1", "undeployed")
 }
 
 func (f *fixture) testModules(t *testing.T) {
@@ -137,10 +152,10 @@ func (f *fixture) checkViewerCannotAct(t *testing.T, form string) {
 			t.Errorf("%s %s: status %d, want 403", method, page, status)
 		}
 	}
-	for _, action := range []string{"pause", "resume", "abort", "rollback", "retry"} {
+	for _, action := range []string{"pause", "resume", "abort", "rollback", "retry", "undeploy"} {
 		wantDenied("POST", "modules/exec-snoop/"+action, form)
 	}
-	for _, page := range []string{"rows", "counters", "histograms", "profile"} {
+	for _, page := range []string{"rows", "counters", "chart", "histograms", "profile"} {
 		wantDenied("GET", "modules/exec-snoop/"+page, "")
 	}
 	wantDenied("GET", "sql/result?sql=SELECT+1", "")
@@ -202,9 +217,13 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.click("#nav [data-go=s]")
 	b.awaitText("#tables", "arguments")
 	b.screenshot("module-tables")
+	b.await(`document.querySelector("#field-namespace").list.options[0].value === "default"`)
+	b.click("#tables .example[href*=exec-snoop]")
+	b.awaitText("#rows th", "runs")
 	b.fill("#sql", "SELEKT 1")
 	b.click("#run")
 	b.awaitText("[data-problem=invalid]", "SELE")
+	b.screenshot("module-sql-mistake")
 
 	const large = "9223372036854775807"
 	b.fill("#sql", fmt.Sprintf(`SELECT %s AS %q, arguments FROM "exec-snoop" WHERE arguments LIKE '%%%s <%%'`, large, rowScript, marker))
@@ -218,6 +237,11 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.fill("#field-namespace", "elsewhere")
 	b.click("#run")
 	b.awaitText("#result", "No rows")
+
+	// The query has shown that the row is stored.
+	b.visit("modules/exec-snoop/rows?filter=arguments~" + marker + ".*onerror")
+	b.awaitText("#earlier td", rowScript)
+	b.screenshot("module-rows-earlier")
 }
 
 func checkHistograms(t *testing.T, b *tab) {

@@ -122,7 +122,7 @@ func (f *fixture) testRequests(t *testing.T) {
 	b.press("j")
 	b.await(`location.search.includes("id=")`)
 	intercept.Interrupt(t)
-	b.awaitText("#capture-summary", "start an intercept to replay them")
+	b.awaitText("#capture-summary", "no intercept is running")
 	b.awaitText("#exchange", "GET /api/products/")
 	b.click("#replay")
 	b.awaitText(".toast", "nothing on this machine intercepts")

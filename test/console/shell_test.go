@@ -72,6 +72,8 @@ func (f *fixture) testDev(t *testing.T) {
 		Args: []string{"dev", "--dir", filepath.Join(harness.Dir(t), "dev"), "--servers", "1", "--nodes", "0"},
 	})
 	b := openTab(t, f.browser, awaitLink(t, dev, 0))
+	b.awaitText("#no-report", "no node runs modules")
+	b.press("gc")
 	b.awaitText(".stats", "1 of 1")
 	b.press("gn")
 	b.awaitText("main", "No nodes")
@@ -129,12 +131,13 @@ func (b *tab) follow(page string) {
 }
 
 func (f *fixture) testRoles(t *testing.T) {
-	f.addUser(t, "dana", "debug")
-	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors audit workloads workloads/default/web intercepts")
+	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors audit access access/tokens logs map " +
+		"workloads workloads/default/web workloads/default/web/pods workloads/default/web/logs workloads/default/web/intercepts intercepts")
 	for context, denied := range map[string]string{
-		viewerContext:         "nodes/node-1/actors actors audit",
-		harness.ClientContext: "nodes/node-1/actors actors audit",
-		"dana":                "cluster doctor actors audit workloads workloads/default/web intercepts",
+		viewerContext:         "nodes/node-1/actors actors audit access/tokens logs workloads/default/web/logs",
+		harness.ClientContext: "nodes/node-1/actors actors audit access access/tokens logs workloads/default/web/logs",
+		debugContext: "cluster doctor actors audit access access/tokens intercepts " +
+			"workloads workloads/default/web/pods workloads/default/web/logs workloads/default/web/intercepts",
 	} {
 		t.Run(context, func(t *testing.T) {
 			b := f.open(t, context, "")
@@ -144,13 +147,13 @@ func (f *fixture) testRoles(t *testing.T) {
 				if slices.Contains(strings.Fields(denied), page) {
 					b.awaitText("[data-problem=denied]", "role")
 				} else {
-					b.await(`!document.querySelector("[data-problem], main form[method=post]")`)
+					b.await(`!document.querySelector("[data-problem], main form[method=post]:not(#catch-form)")`)
 				}
 				if page == "audit" && context == viewerContext {
 					b.screenshot("denied")
 				}
 			}
-			for _, action := range []string{"nodes/node-1/drain", "nodes/node-1/undrain", "cluster/transfer"} {
+			for _, action := range []string{"nodes/node-1/drain", "nodes/node-1/undrain", "cluster/transfer", "builtins/exec-snoop/deploy"} {
 				if status, body := b.fetch("POST", action, ""); status != http.StatusForbidden {
 					t.Errorf("POST %s: status %d: %s", action, status, body)
 				}

@@ -66,9 +66,13 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	ann.intercept(t, "mine", "-w", "checkout", "-p", ann.startLocal(t, "ann").port+":http", "--http-header=x-dev=ann")
 
 	bob := shop.newDeveloper(t, "bob").openConsole(t)
-	bob.await(t, "", ">leader<")
+	bob.await(t, "", "<h1>Service map</h1>")
+	bob.await(t, "cluster", ">leader<")
 	bob.await(t, "nodes", "/nodes/node-")
-	bob.await(t, "workloads/"+shop.name+"/checkout", "0 req/s")
+	checkout := "workloads/" + shop.name + "/checkout"
+	bob.await(t, checkout+"/intercepts", "0 req/s")
+	bob.await(t, checkout+"/pods", "1 of 1 ready")
+	bob.await(t, checkout+"/logs", "pods/log") // trivet's role grants no logs
 	if page := bob.await(t, "workloads", "x-dev"); strings.Contains(page, "kube-system") {
 		t.Error("a developer sees another namespace")
 	}
@@ -80,4 +84,8 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	admin := newAdmin(t).openConsole(t)
 	admin.await(t, "audit?q="+shop.name, "intercept.create")
 	admin.await(t, "nodes/node-1/actors", "forwarder")
+	admin.await(t, checkout+"/pods", "<h2>Events</h2>")
+	if page := admin.await(t, checkout+"/logs", "logs-form"); strings.Contains(page, "data-problem") {
+		t.Errorf("an administrator cannot read the logs: %s", page)
+	}
 }

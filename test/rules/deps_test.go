@@ -78,7 +78,7 @@ var allowed = map[string][]string{
 	"node":             {"tunnel", "modules", "proto", "internal"},
 	"client":           {"tunnel", "proto", "internal"},
 	"local":            {"client", "tunnel", "proto", "internal"},
-	"console":          {"client", "local", "proto", "internal"},
+	"console":          {"client", "local", "modules", "proto", "internal"},
 	"internal":         {"proto", "internal"},
 	"modules":          {"internal"},
 	"bench":            {"fsm", "cluster", "tunnel", "node", "client", "proto", "internal", "internal/devenv", "test"},

@@ -86,7 +86,8 @@ func (o *operatorService) ListWorkloads(
 	defer o.m.mu.Unlock()
 	out := &operatorv1.ListWorkloadsResponse{Revision: o.m.Status.GetRevision()}
 	for _, w := range o.m.Workloads {
-		if r.GetNamespace() == "" || r.GetNamespace() == w.GetNamespace() {
+		named := r.GetName() == "" || r.GetName() == w.GetName()
+		if named && (r.GetNamespace() == "" || r.GetNamespace() == w.GetNamespace()) {
 			out.Workloads = append(out.Workloads, w)
 		}
 	}

@@ -64,6 +64,8 @@ type Cluster struct {
 	Started time.Time
 	// Debug enables the node's debug service. It takes effect at the next StartNode.
 	Debug bool
+	// DebugSettings adds to the configuration of the debug service.
+	DebugSettings map[string]any
 	// Modules lets the node run unsigned modules. It takes effect at the next
 	// StartNode.
 	Modules bool
@@ -294,7 +296,9 @@ func (c *Cluster) NodeConfig(t testing.TB, first int) map[string]any {
 		conf["modules"] = settings
 	}
 	if c.Debug {
-		conf["debug"] = map[string]any{"enabled": true}
+		settings := map[string]any{"enabled": true}
+		maps.Copy(settings, c.DebugSettings)
+		conf["debug"] = settings
 	}
 	if c.Containerd != "" {
 		delete(conf, "workloadsFile")

@@ -1,21 +1,17 @@
 package module
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"io"
 	"os"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/console/modview"
 	"trivet/internal/module/modbundle"
-	"trivet/internal/rpc/chunks"
-	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
@@ -85,24 +81,5 @@ func push(ctx context.Context, api modulesAPI, loader *Loader, name string) (*mo
 	if err != nil {
 		return nil, digest, err
 	}
-	err = api.pool.Do(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		return pushOnce(ctx, modulesvc.NewModulesClient(conn), raw, signature)
-	})
-	return b, digest, err
-}
-
-func pushOnce(ctx context.Context, api modulesvc.ModulesClient, raw, signature []byte) error {
-	stream, err := api.Push(ctx)
-	if err != nil {
-		return err
-	}
-	err = stream.Send(&modulev1.PushRequest{Signature: signature})
-	if err == nil {
-		err = chunks.Copy(func(p []byte) error { return stream.Send(&modulev1.PushRequest{Data: p}) }, bytes.NewReader(raw))
-	}
-	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, CloseAndRecv returns the status
-		return err
-	}
-	_, err = stream.CloseAndRecv()
-	return err
+	return b, digest, modview.Push(ctx, api.pool, raw, signature)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 
@@ -12,23 +13,30 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/console"
+	"trivet/console/apppages"
 	"trivet/console/clusterpages"
+	"trivet/console/debugpages"
 	"trivet/console/modulepages"
 	"trivet/console/requestpages"
 	"trivet/internal/errs"
+	"trivet/local/catch"
 )
 
 // newSections returns the console's sections in the order of the navigation.
 func newSections(a *cli.App) []console.Section {
 	return []console.Section{
+		apppages.New(a.Flags.Namespace),
 		clusterpages.New(a.Flags.Namespace),
-
-		// Develop
-		requestpages.New(a.StateDir),
-
-		// Observe
+		requestpages.New(a.StateDir, func() (catch.Config, error) { return configureCatch(a) }),
 		modulepages.New(),
+		debugpages.New(),
 	}
+}
+
+func configureCatch(a *cli.App) (catch.Config, error) {
+	c, contextErr := a.Context()
+	dir, dirErr := a.StateDir()
+	return catch.Config{Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID()}, cmp.Or(contextErr, dirErr)
 }
 
 // Serve connects to the selected cluster and serves the console on a loopback port, or a
@@ -39,9 +47,9 @@ func Serve(ctx context.Context, a *cli.App, port int, ready func(*console.Server
 		return err
 	}
 	defer cfg.Pool.Close()
-	debug := debugPool{app: a, main: cfg.Pool}
-	defer debug.close()
-	cfg.Port, cfg.DebugPool, cfg.Sections = port, debug.get, newSections(a)
+	pools := &poolSet{app: a, byRoles: make(map[string]*client.Pool)}
+	defer pools.close()
+	cfg.Port, cfg.Login, cfg.Sections = port, pools.get, newSections(a)
 	cfg.PrintLink = func(link string) { printLink(a, link) }
 	server, err := console.Listen(cfg)
 	if _, ok := errors.AsType[*net.OpError](err); ok {
@@ -62,7 +70,7 @@ func connect(ctx context.Context, a *cli.App) (cfg console.Config, err error) {
 	if err != nil {
 		return cfg, err
 	}
-	cfg.Context = c.Name
+	cfg.Context, cfg.Kubernetes = c.Name, c.Kubernetes
 	if c.Kubernetes != nil {
 		cfg.Context = cmp.Or(c.Kubernetes.Context, c.Name)
 	}
@@ -74,33 +82,36 @@ func connect(ctx context.Context, a *cli.App) (cfg console.Config, err error) {
 	return cfg, err
 }
 
-// A debugPool logs in a second time on first use, because a certificate has one role and
-// a Kubernetes user can have several.
-type debugPool struct {
-	app  *cli.App
-	main *client.Pool
+// A poolSet logs in to Kubernetes with further roles, each time on first use.
+type poolSet struct {
+	app *cli.App
 
-	mu   sync.Mutex
-	pool *client.Pool
+	mu      sync.Mutex
+	byRoles map[string]*client.Pool
 }
 
-func (d *debugPool) get(ctx context.Context) (*client.Pool, error) {
-	c, err := d.app.Context()
-	if err != nil || c.Kubernetes == nil {
-		return d.main, err
+func (s *poolSet) get(ctx context.Context, roles []client.Role) (*client.Pool, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	key := fmt.Sprint(roles)
+	if pool := s.byRoles[key]; pool != nil {
+		return pool, nil
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.pool == nil {
-		d.pool, err = client.Dial(ctx, c.WithRoles(client.RoleDebug, client.RoleOperator, client.RoleClient), client.Options{})
+	c, err := s.app.Context()
+	if err != nil {
+		return nil, err
 	}
-	return d.pool, err
+	pool, err := client.Dial(ctx, c.WithRoles(roles...), client.Options{})
+	if err == nil {
+		s.byRoles[key] = pool
+	}
+	return pool, err
 }
 
-func (d *debugPool) close() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.pool != nil {
-		d.pool.Close()
+func (s *poolSet) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, pool := range s.byRoles {
+		pool.Close()
 	}
 }

@@ -21,16 +21,19 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Open the web console",
 		Long: `Serve the web console on 127.0.0.1 until interrupted, and open it in a browser.
 
-The console shows the cluster, workloads, intercepted requests and modules. It
-uses your credentials and can do only what your role allows.
+The console shows a map of your services, their requests, logs and profiles,
+intercepts, modules and the cluster. It uses your credentials and can do only
+what your role allows.
 
 The printed link logs in one browser within 10 minutes. After that, its page
 has a button that prints a new link.`,
 		Example: `  trivet ui
-  trivet ui nodes/node-1
+  trivet ui workloads/shop/checkout
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
-		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: cli.CompleteValues("cluster", "nodes", "doctor", "actors", "audit", "workloads", "intercepts", "requests", "modules"),
+		Args: cobra.MaximumNArgs(1),
+		ValidArgsFunction: cli.CompleteValues(
+			"map", "workloads", "intercepts", "requests", "modules", "sql", "logs", "traces", "cluster", "nodes", "doctor", "access", "audit", "actors",
+		),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			page, err := parsePage(args)
 			if err != nil {

@@ -1,0 +1,175 @@
+package apppages
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"trivet/client/rows/requeststats"
+)
+
+// A larger graph cannot be read on one screen.
+const maxNodes, maxEdges = 24, 36
+
+// The kinds of nodes.
+const (
+	kindWorkload  = "workload"
+	kindNamespace = "namespace"
+	kindService   = "service"
+	kindAddress   = "address"
+	// kindCallers stands for all callers that have only an address.
+	kindCallers = "callers"
+)
+
+type nodeKey struct{ Kind, Namespace, Name string }
+
+// ID returns the ID of the node's element, which holds no text from the network.
+func (k nodeKey) ID() string {
+	return fmt.Sprintf("node-%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", k)))
+}
+
+func (k nodeKey) compare(other nodeKey) int {
+	return cmp.Or(cmp.Compare(k.Namespace, other.Namespace), cmp.Compare(k.Name, other.Name), cmp.Compare(k.Kind, other.Kind))
+}
+
+type node struct {
+	nodeKey
+	// Served is what the node has recorded, or else what its callers have.
+	Served, Calls measurement
+	// Workloads counts the selected workloads that the node stands for, and Failing those with
+	// failures. A node without any is only a neighbor.
+	Workloads, Failing int
+
+	called measurement
+}
+
+type edge struct {
+	From, To *node
+	measurement
+	Protocols []string
+}
+
+// A graph is the argument of the "graph" template.
+type graph struct {
+	// Nodes and Edges are sorted by name, so that the layout is steady.
+	Nodes []*node
+	Edges []*edge
+	// ByNamespace is set if each node is a namespace.
+	ByNamespace bool
+	// AllNodes and AllEdges include those that are not drawn.
+	AllNodes, AllEdges int
+}
+
+// newGraph draws the selected workloads and their neighbors. If these are too many, it draws
+// their namespaces if mayGroup is set, and then keeps the most urgent nodes.
+func newGraph(report *requeststats.Report, selected []requeststats.Workload, mayGroup bool) *graph {
+	inOtherNamespace := func(w requeststats.Workload) bool { return w.Namespace != selected[0].Namespace }
+	g := &graph{ByNamespace: mayGroup && len(selected) > maxNodes && slices.ContainsFunc(selected, inOtherNamespace)}
+	g.build(report, selected)
+	g.trim()
+	slices.SortFunc(g.Nodes, func(a, b *node) int { return a.compare(b.nodeKey) })
+	slices.SortFunc(g.Edges, compareEnds)
+	return g
+}
+
+func compareEnds(a, b *edge) int {
+	return cmp.Or(a.From.compare(b.From.nodeKey), a.To.compare(b.To.nodeKey))
+}
+
+func (g *graph) keyOf(e requeststats.Endpoint, isCaller bool) nodeKey {
+	switch {
+	case e.Namespace != "" && g.ByNamespace:
+		return nodeKey{kindNamespace, e.Namespace, e.Namespace}
+	case e.Workload != "":
+		return nodeKey{kindWorkload, e.Namespace, e.Workload}
+	case e.Service != "":
+		return nodeKey{kindService, e.Namespace, e.Service}
+	case isCaller:
+		return nodeKey{kindCallers, "", "Other callers"}
+	}
+	return nodeKey{kindAddress, "", e.Name()}
+}
+
+// isDrawn omits the edges that would make every workload a neighbor of the same node.
+func isDrawn(e requeststats.Edge) bool {
+	to, _ := netip.ParseAddrPort(e.To.Address)
+	from, _ := netip.ParseAddr(e.From.Address)
+	isHealthyDNS := slices.Equal(e.Protocols, []string{"dns"}) && measure(e.Stats).Failed == 0
+	return !isHealthyDNS && !to.Addr().IsLoopback() && !from.IsLoopback()
+}
+
+func (g *graph) build(report *requeststats.Report, selected []requeststats.Workload) {
+	nodes, isSelected := make(map[nodeKey]*node), make(map[requeststats.Endpoint]bool)
+	get := func(k nodeKey) *node {
+		nodes[k] = cmp.Or(nodes[k], &node{nodeKey: k})
+		return nodes[k]
+	}
+	for _, w := range selected {
+		n := get(g.keyOf(w.Endpoint, false))
+		isSelected[w.Endpoint] = true
+		n.Workloads++
+		if measure(w.Served).Failed+measure(w.Calls).Failed > 0 {
+			n.Failing++
+		}
+	}
+	edges := make(map[[2]nodeKey]*edge)
+	for _, e := range report.Edges {
+		ends := [2]nodeKey{g.keyOf(e.From, true), g.keyOf(e.To, false)}
+		if ends[0] == ends[1] || !isDrawn(e) || (!isSelected[e.From] && !isSelected[e.To]) {
+			continue
+		}
+		sum := cmp.Or(edges[ends], &edge{From: get(ends[0]), To: get(ends[1])})
+		sum.add(measure(e.Stats))
+		sum.Protocols = slices.Compact(slices.Sorted(slices.Values(append(sum.Protocols, e.Protocols...))))
+		sum.To.called.add(measure(e.Stats))
+		edges[ends] = sum
+	}
+	for _, w := range report.Workloads {
+		if n := nodes[g.keyOf(w.Endpoint, false)]; n != nil && w.Workload != "" {
+			n.Served.add(measure(w.Served))
+			n.Calls.add(measure(w.Calls))
+		}
+	}
+	for _, n := range nodes {
+		if n.Served.Requests == 0 && n.called.Requests+n.called.Undecoded > 0 {
+			n.Served = n.called
+		}
+	}
+	g.Nodes, g.Edges = slices.Collect(maps.Values(nodes)), slices.Collect(maps.Values(edges))
+}
+
+// trim keeps what fails, and then the busiest connections.
+func (g *graph) trim() {
+	slices.SortFunc(g.Nodes, func(a, b *node) int { return cmp.Or(compareUrgency(a.Served, b.Served), a.compare(b.nodeKey)) })
+	slices.SortFunc(g.Edges, func(a, b *edge) int { return cmp.Or(compareUrgency(a.measurement, b.measurement), compareEnds(a, b)) })
+	kept := make(map[*node]bool)
+	// keep adds all of nodes, or none if that would exceed limit.
+	keep := func(limit int, nodes ...*node) {
+		if nodes = slices.DeleteFunc(nodes, func(n *node) bool { return kept[n] }); len(kept)+len(nodes) <= limit {
+			for _, n := range nodes {
+				kept[n] = true
+			}
+		}
+	}
+	selected := slices.DeleteFunc(slices.Clone(g.Nodes), func(n *node) bool { return n.Workloads == 0 })
+	for _, n := range selected {
+		if len(selected) <= maxNodes {
+			keep(maxNodes, n)
+		} else if n.Served.Failed > 0 {
+			keep(maxNodes/2, n) // the rest is for their neighbors, which may be the cause
+		}
+	}
+	for _, e := range g.Edges {
+		keep(maxNodes, e.From, e.To)
+	}
+	for _, n := range selected {
+		keep(maxNodes, n)
+	}
+	g.AllNodes, g.AllEdges = len(g.Nodes), len(g.Edges)
+	g.Nodes = slices.DeleteFunc(g.Nodes, func(n *node) bool { return !kept[n] })
+	g.Edges = slices.DeleteFunc(g.Edges, func(e *edge) bool { return !kept[e.From] || !kept[e.To] })
+	g.Edges = g.Edges[:min(len(g.Edges), maxEdges)]
+}

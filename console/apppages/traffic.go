@@ -1,0 +1,134 @@
+package apppages
+
+import (
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/client/rows/requeststats"
+	"trivet/console"
+	"trivet/console/workloadview"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+)
+
+const (
+	// chartPoints divides each of the periods into whole seconds.
+	chartPoints = 60
+	// maxRows limits each table of a workload's page.
+	maxRows = 25
+)
+
+// A trafficView is the data of traffic.html.
+type trafficView struct {
+	reading
+	Self requeststats.Endpoint
+	// Workload is nil if it was deleted, or the user's role cannot list workloads.
+	Workload *workloadview.Workload
+	// CanCatch shapes the page. The cluster checks the verb copy.
+	CanCatch bool
+	Total    requeststats.Traffic
+	Charts   []console.Chart
+
+	Urgent             excerpt[requeststats.Problem]
+	Served, Calls      excerpt[requeststats.Route]
+	Outgoing, Incoming excerpt[requeststats.Edge]
+	PodTraffic         excerpt[requeststats.Pod]
+}
+
+func (s *section) loadTraffic(r *console.Request) (_ any, err error) {
+	r.Title = r.PathValue("name")
+	v := &trafficView{Self: requeststats.Endpoint{Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name"))}}
+	var missing error
+	if !r.Can(client.RoleDebug) {
+		v.Workload, missing = workloadview.Find(r)
+	}
+	if missing != nil && errs.Code(missing) != codes.NotFound {
+		return nil, missing
+	}
+	// On Kubernetes, every user also has the client role.
+	v.CanCatch = v.Workload != nil && (r.Kubernetes != nil || r.Can(client.RoleOperator, client.RoleClient))
+	v.reading, err = s.read(r, requeststats.Query{Namespace: v.Self.Namespace, Workload: v.Self.Workload, Buckets: chartPoints})
+	if err != nil {
+		return nil, err
+	}
+	// The requests of a deleted workload remain.
+	if v.Report == nil || len(v.Workloads)+len(v.Edges) == 0 {
+		return v, missing
+	}
+	if len(v.Workloads) > 0 {
+		v.Total = v.Workloads[0].Traffic
+	}
+	v.Charts = drawCharts(v.Buckets, v.Total)
+	v.Urgent = takeFirst(v.Problems, maxProblems)
+	routeStats := func(r requeststats.Route) requeststats.Stats { return r.Stats }
+	edgeStats := func(e requeststats.Edge) requeststats.Stats { return e.Stats }
+	v.Served = takeUrgent(selectItems(v.Routes, requeststats.Route.Served), routeStats)
+	v.Calls = takeUrgent(slices.DeleteFunc(slices.Clone(v.Routes), requeststats.Route.Served), routeStats)
+	v.Outgoing, v.Incoming = takeUrgent(v.Dependencies(v.Self), edgeStats), takeUrgent(v.Callers(v.Self), edgeStats)
+	v.PodTraffic = takeUrgent(slices.Clone(v.Pods), func(p requeststats.Pod) requeststats.Stats { return p.Served })
+	return v, nil
+}
+
+// CatchPorts returns the workload's TCP ports, if there is a choice.
+func (v *trafficView) CatchPorts() []*operatorv1.Port {
+	ports := selectItems(v.Workload.GetPorts(), func(p *operatorv1.Port) bool { return p.GetProtocol() == "TCP" })
+	if len(ports) < 2 {
+		return nil
+	}
+	return ports
+}
+
+// takeUrgent sorts items and returns the first.
+func takeUrgent[T any](items []T, stats func(T) requeststats.Stats) excerpt[T] {
+	slices.SortStableFunc(items, func(a, b T) int { return compareUrgency(measure(stats(a)), measure(stats(b))) })
+	return takeFirst(items, maxRows)
+}
+
+// drawCharts returns the rates of each side that has requests, and the latency of the first.
+func drawCharts(buckets []requeststats.Bucket, total requeststats.Traffic) (charts []console.Chart) {
+	buckets = buckets[:len(buckets)-1] // the requests of the last have not all ended
+	times := render.Map(buckets, func(b requeststats.Bucket) int64 { return b.Start.Unix() })
+	for _, side := range []struct {
+		id, rateTitle, latencyTitle string
+		of                          func(requeststats.Traffic) requeststats.Stats
+	}{
+		{"served", "Requests served", "Latency", func(t requeststats.Traffic) requeststats.Stats { return t.Served }},
+		{"calls", "Calls to dependencies", "Latency of calls", func(t requeststats.Traffic) requeststats.Stats { return t.Calls }},
+	} {
+		if side.of(total).Requests == 0 {
+			continue
+		}
+		rate := func(name, color string, count func(measurement) uint64) console.Series {
+			return console.Series{Name: name, Color: color, Values: render.Map(buckets, func(b requeststats.Bucket) *float64 {
+				if b.Duration == 0 {
+					return nil // the module was not running
+				}
+				return new(float64(count(measure(side.of(b.Traffic)))) / b.Duration.Seconds())
+			})}
+		}
+		latency := func(name, color string, percentile func(requeststats.Stats) time.Duration) console.Series {
+			return console.Series{Name: name, Color: color, Values: render.Map(buckets, func(b requeststats.Bucket) *float64 {
+				if d := percentile(side.of(b.Traffic)); d > 0 {
+					return new(d.Seconds())
+				}
+				return nil
+			})}
+		}
+		charts = append(charts, console.Chart{ID: "chart-" + side.id, Title: side.rateTitle, Unit: console.PerSecond, Times: times, Series: []console.Series{
+			rate("all", "accent", func(m measurement) uint64 { return m.Requests }),
+			rate("failed", "bad", func(m measurement) uint64 { return m.Failed }),
+		}})
+		if len(charts) == 1 {
+			charts = append(charts, console.Chart{ID: "chart-latency", Title: side.latencyTitle, Unit: console.Seconds, Times: times, Series: []console.Series{
+				latency("p50", "accent", func(s requeststats.Stats) time.Duration { return s.P50 }),
+				latency("p90", "info", func(s requeststats.Stats) time.Duration { return s.P90 }),
+				latency("p99", "warn", func(s requeststats.Stats) time.Duration { return s.P99 }),
+			}})
+		}
+	}
+	return charts
+}

@@ -1,0 +1,62 @@
+package apppages
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"trivet/client/rows/requeststats"
+)
+
+// A slowSource takes a minute for each update.
+type slowSource struct{ open, updates atomic.Int32 }
+
+func (s *slowSource) Update(ctx context.Context) (*requeststats.Report, error) {
+	select {
+	case <-time.After(time.Minute):
+		s.updates.Add(1)
+		return new(requeststats.Report), nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (s *slowSource) Close() { s.open.Add(-1) }
+
+func TestViews(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var set viewSet
+		var src slowSource
+		read := func(buckets int, patience time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			_, err := set.update(ctx, requeststats.Query{Buckets: buckets}, func() source {
+				src.open.Add(1)
+				return &src
+			})
+			return err
+		}
+		wantOpen := func(want int32) {
+			t.Helper()
+			synctest.Wait()
+			if got := src.open.Load(); got != want {
+				t.Errorf("%d views are open, want %d", got, want)
+			}
+		}
+		if read(0, 40*time.Second) == nil || read(0, 40*time.Second) != nil || src.updates.Load() != 1 {
+			t.Errorf("%d updates; want a second request to get the result that the first gave up on", src.updates.Load())
+		}
+		for i := range 2 * maxViews {
+			_ = read(i, time.Second)
+		}
+		wantOpen(maxViews)
+		time.Sleep(time.Minute + viewIdle)
+		wantOpen(0)
+		_ = read(0, time.Second)
+		set.close()
+		_ = read(0, time.Second)
+		wantOpen(0)
+	})
+}

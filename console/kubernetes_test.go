@@ -1,0 +1,124 @@
+package console_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"html"
+	"io"
+	"net/http"
+	"net/http/cookiejar"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"trivet/client"
+	"trivet/console"
+	"trivet/console/clusterpages"
+	"trivet/console/debugpages"
+	"trivet/internal/auth/pki"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/fakemanager"
+)
+
+const kubeconfig = `
+current-context: test
+contexts: [{name: test, context: {cluster: test, user: ann}}]
+clusters: [{name: test, cluster: {server: %q, insecure-skip-tls-verify: true}}]
+users: [{name: ann, user: {token: ann}}]`
+
+// serveKubernetes is an API server that lets ann read the logs and events of the namespace shop.
+func serveKubernetes(w http.ResponseWriter, r *http.Request) {
+	fail := func(code int, reason, message string) {
+		w.WriteHeader(code)
+		fmt.Fprintf(w, `{"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": %d, "reason": %q, "message": %q}`, code, reason, message)
+	}
+	w.Header().Set("Content-Type", "application/json")
+	path, allowed := strings.CutPrefix(r.URL.Path, "/api/v1/namespaces/shop/")
+	switch {
+	case !allowed || r.Header.Get("Authorization") != "Bearer ann":
+		fail(http.StatusForbidden, "Forbidden", "not for ann")
+	case path == "events":
+		fmt.Fprint(w, `{"apiVersion": "v1", "kind": "EventList", "items": [
+			{"involvedObject": {"kind": "Pod", "name": "web-1"}, "type": "Warning", "reason": "BackOff", "message": "<b>restarting", "count": 3, "lastTimestamp": "2026-01-02T15:04:05Z"},
+			{"involvedObject": {"kind": "ReplicaSet", "name": "web-5d4f"}, "reason": "FailedCreate", "lastTimestamp": "2026-01-02T15:05:05Z"},
+			{"involvedObject": {"kind": "ReplicaSet", "name": "web-admin-5d4f"}, "reason": "Unrelated"}]}`)
+	case r.FormValue("previous") == "true":
+		fmt.Fprint(w, "2026-01-02T15:00:00Z panic\n")
+	case path == "pods/web-0/log":
+		fmt.Fprint(w, "2026-01-02T15:04:01.5Z first\n2026-01-02T15:04:03Z <b>third\x1b[0m\n")
+	case path == "pods/web-1/log":
+		fmt.Fprint(w, "2026-01-02T15:04:02Z second\n")
+	default:
+		fail(http.StatusBadRequest, "BadRequest", "container is waiting to start")
+	}
+}
+
+// startConsole returns a function that loads a page of a Kubernetes user's console.
+func startConsole(t *testing.T) (load func(page string) string) {
+	api := httptest.NewTLSServer(http.HandlerFunc(serveKubernetes))
+	t.Cleanup(api.Close)
+	path := filepath.Join(t.TempDir(), "kubeconfig")
+	writeErr := os.WriteFile(path, fmt.Appendf(nil, kubeconfig, api.URL), 0o600)
+	c, loadErr := client.LoadContext(client.LoadOptions{Kubeconfig: path, Getenv: func(name string) string { return map[string]string{"HOME": filepath.Dir(path)}[name] }})
+	manager := fakemanager.New(t, 1)
+	for _, namespace := range []string{"shop", "bank"} {
+		w := &operatorv1.Workload{Namespace: namespace, Name: "web", Kind: "Deployment", Ready: 2, Desired: 3}
+		for i, state := range []string{"ready", "ready", "pending"} {
+			w.PodDetails = append(w.PodDetails, &operatorv1.Pod{Name: fmt.Sprint("web-", i), State: state, Containers: []string{"app"}})
+		}
+		manager.Change(func() { manager.Workloads = append(manager.Workloads, w) })
+	}
+	pool, dialErr := client.Dial(t.Context(), client.Context{Servers: manager.Addresses(), Credentials: manager.ClientDir}, client.Options{})
+	server, err := console.Listen(console.Config{
+		Identity: pki.ID{Role: pki.RoleClient}, Pool: pool, Kubernetes: c.Kubernetes, Sections: []console.Section{clusterpages.New(""), debugpages.New()},
+	})
+	if err := cmp.Or(writeErr, loadErr, dialErr, err); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	done := make(chan error)
+	go func() { done <- server.Serve(ctx) }()
+	t.Cleanup(func() {
+		stop()
+		<-done
+		pool.Close()
+	})
+	jar, _ := cookiejar.New(nil)
+	get := func(url string) string {
+		resp, err := (&http.Client{Jar: jar}).Get(url)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return string(body)
+	}
+	return func(page string) string {
+		link := server.NewLink(page)
+		origin, _, _ := strings.Cut(link, "/login")
+		next := regexp.MustCompile(`id="next" href="([^"]+)`).FindStringSubmatch(get(link))[1]
+		_, content, _ := strings.Cut(get(origin+html.UnescapeString(next)), "<main")
+		return content
+	}
+}
+
+func TestKubernetesPages(t *testing.T) {
+	load := startConsole(t)
+	for _, c := range []struct{ page, want, unwanted string }{
+		{"shop/web/logs", `web-2/app is missing: .*waiting to start.*web-0/app</span> first.*web-1/app</span> second.*&lt;b&gt;third\?`, "panic"},
+		{"shop/web/logs?pod=web-1", "second", "first"},
+		{"shop/web/logs?q=THIRD", "third", "second"},
+		{"shop/web/logs?previous=true", "panic", "second"},
+		{"bank/web/logs", `Access denied.*resources: \[pods/log\].*namespace bank`, "first"},
+		{"shop/web/pods", "2 of 3 ready.*pending.*FailedCreate.*3 times.*&lt;b&gt;restarting", "Unrelated"},
+		{"bank/web/pods", `web-0.*Access denied.*resources: \[events\]`, "BackOff"},
+	} {
+		if got := load("workloads/" + c.page); !regexp.MustCompile("(?s)"+c.want).MatchString(got) || strings.Contains(got, c.unwanted) {
+			t.Errorf("%s: want %q without %q:\n%s", c.page, c.want, c.unwanted, got)
+		}
+	}
+}

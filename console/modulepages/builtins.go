@@ -1,0 +1,86 @@
+package modulepages
+
+import (
+	"sync"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/console"
+	"trivet/console/modview"
+	"trivet/internal/errs"
+	"trivet/internal/module/modbundle"
+	"trivet/modules"
+	modulev1 "trivet/proto/trivet/module/v1"
+	"trivet/proto/trivet/module/v1/modulesvc"
+)
+
+// loadBuiltins returns the built-in modules, sorted by name.
+var loadBuiltins = sync.OnceValues(func() (all []*modbundle.Bundle, _ error) {
+	for _, name := range modules.Names() {
+		b, err := modules.Bundle(name)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, b)
+	}
+	return all, nil
+})
+
+// A modulesView is the data of modules.html.
+type modulesView struct {
+	List     console.List[modview.Module]
+	Builtins []builtin
+}
+
+type builtin struct {
+	Name, Description string
+	// State is that of the cluster's module with this name, or "undeployed".
+	State string
+}
+
+func loadModules(r *console.Request) (any, error) {
+	res, err := modulesvc.NewModulesClient(r.Pool).List(r.Context(), new(modulev1.ListRequest))
+	if err != nil {
+		return nil, err
+	}
+	all := modview.List(res)
+	v := modulesView{List: console.Paginate(r, all, func(m modview.Module) string { return m.Name + " " + m.State + " " + m.Rollout })}
+	bundles, err := loadBuiltins()
+	for _, b := range bundles {
+		entry := builtin{b.Manifest.Name, b.Manifest.Description, "undeployed"}
+		for _, m := range all {
+			if m.Name == entry.Name {
+				entry.State = m.State
+			}
+		}
+		v.Builtins = append(v.Builtins, entry)
+	}
+	return v, err
+}
+
+// deployBuiltin starts the rollout of a built-in module with its default parameters. It does
+// not replace a deployed module, which may have other parameters or nodes.
+func deployBuiltin(r *console.Request) (console.Result, error) {
+	name := r.PathValue("name")
+	b, err := modules.Bundle(name)
+	if err != nil {
+		return console.Result{}, err
+	}
+	switch m, err := getModule(r); {
+	case err != nil && errs.Code(err) != codes.NotFound:
+		return console.Result{}, err
+	case m.GetDeployed() || modview.InProgress(m.GetRollout()):
+		return console.Result{}, errs.Errorf(codes.AlreadyExists, "module %s is already %s", name, modview.NewModule(m).State).
+			WithHint("see its page under Modules, or replace it with: trivet module deploy %s", name)
+	}
+	raw, err := b.Pack()
+	if err != nil {
+		return console.Result{}, err
+	}
+	if err := modview.Push(r.Context(), r.Pool, raw, nil); err != nil {
+		return console.Result{}, err
+	}
+	_, err = modulesvc.NewModulesClient(r.Pool).Deploy(r.Context(), &modulev1.DeployRequest{Name: name, Digest: modbundle.DigestOf(raw).String()})
+	// The rollout's page shows whether it succeeds.
+	return console.Result{Message: "Started the rollout of " + name, Location: r.Link("modules", name)}, err
+}

@@ -1,0 +1,93 @@
+package modulepages
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"trivet/client/rows"
+	"trivet/console"
+	"trivet/console/workloadview"
+	"trivet/internal/render"
+	"trivet/internal/rows/histogram"
+	"trivet/internal/rows/stackprof"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+const (
+	// namesLifetime is how long the suggested names are reused.
+	namesLifetime = time.Minute
+	// maxNames limits the suggestions of one field.
+	maxNames = 300
+)
+
+// A hintCache holds what the pages offer the user: names for the filter fields, and the tabs
+// that suit a module. A missing hint takes nothing away, so failures are not reported.
+type hintCache struct {
+	mu      sync.Mutex
+	names   map[string][]string // by field; replaced, never modified
+	updated time.Time
+	columns map[string]rows.Columns // by module
+}
+
+// updateNames lists the namespaces, workloads and nodes, unless it has done so recently.
+func (c *hintCache) updateNames(r *console.Request) {
+	c.mu.Lock()
+	fresh := time.Since(c.updated) < namesLifetime
+	c.mu.Unlock()
+	if fresh {
+		return
+	}
+	nodes, _, _ := listing.Nodes(r.Context(), operatorsvc.NewOperatorClient(r.Pool))
+	names := map[string][]string{"node": render.Map(nodes, (*operatorv1.Node).GetName)}
+	if !r.Can("debug") { // the cluster would log a denial
+		workloads, _ := workloadview.List(r, "")
+		names["namespace"] = render.Map(workloads, (*workloadview.Workload).GetNamespace)
+		names["workload"] = render.Map(workloads, (*workloadview.Workload).GetName)
+	}
+	for field, list := range names {
+		list = slices.Compact(slices.Sorted(slices.Values(list)))
+		names[field] = list[:min(len(list), maxNames)]
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.names, c.updated = names, time.Now()
+}
+
+// suggest returns the values to offer for a field.
+func (c *hintCache) suggest(field string) []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.names[field]
+}
+
+// learnColumns records the columns of the modules in a snapshot.
+func (c *hintCache) learnColumns(s *rows.Snapshot) {
+	columns := make(map[string]rows.Columns)
+	for _, module := range s.Modules() {
+		columns[module], _ = s.Columns(module)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.columns = columns
+}
+
+// moduleTabs says which views can show a module's rows.
+type moduleTabs struct{ Histograms, Profile bool }
+
+// chooseTabs offers all views until the module's columns are known. Only the nodes have those
+// of a module that is not built in.
+func (c *hintCache) chooseTabs(module string) moduleTabs {
+	c.mu.Lock()
+	columns := c.columns[module]
+	c.mu.Unlock()
+	bundles, _ := loadBuiltins()
+	for _, b := range bundles {
+		if columns == nil && b.Manifest.Name == module {
+			columns = b.Manifest.Schema()
+		}
+	}
+	return moduleTabs{columns == nil || histogram.Supports(columns), columns == nil || stackprof.Supports(columns)}
+}

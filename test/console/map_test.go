@@ -1,0 +1,222 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+
+	"trivet/client"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/test/kit/fakemanager"
+	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/rowtest"
+)
+
+// A simulation is a console whose node serves made-up requests.
+type simulation struct {
+	*tab
+	manager *fakemanager.Manager
+	module  *rowtest.Module
+	random  *rand.Rand
+}
+
+func TestServiceMap(t *testing.T) {
+	needs.Long(t)
+	harness.Require(t, chromium)
+	browser := startBrowser(t)
+	t.Run("Small", func(t *testing.T) {
+		s := startSimulation(t, browser)
+		s.addShop()
+		s.checkSmallMap()
+		s.checkWorkload()
+		s.checkHostileRows()
+	})
+	t.Run("Large", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(10) })
+	t.Run("LargeNamespace", func(t *testing.T) { startSimulation(t, browser).checkLargeMap(1) })
+}
+
+func startSimulation(t *testing.T, browser context.Context) *simulation {
+	s := &simulation{manager: fakemanager.New(t, 1), random: rand.New(rand.NewPCG(1, 2))}
+	s.module = rowtest.AddNode(t, s.manager, "node-1").StartRequests()
+	config := filepath.Join(t.TempDir(), "context.yaml")
+	file := client.NewFile(config)
+	file.Put(client.Context{Name: "staging", Servers: s.manager.Addresses(), Credentials: s.manager.OperatorDir})
+	if err := file.Save(); err != nil {
+		t.Fatal(err)
+	}
+	ui := harness.Launch(t, harness.Command{Name: "ui", Path: harness.Binary(t), Args: []string{"ui", "--no-open"}, Env: []string{"TRIVET_CONFIG=" + config}})
+	s.tab = openTab(t, browser, awaitLink(t, ui, 0))
+	return s
+}
+
+// record adds the rows of a request at those of its two workloads that are named.
+func (s *simulation) record(from, to string, r rowtest.Request) {
+	add := func(self, peer string, client bool) {
+		if _, name, ok := strings.Cut(self, "/"); ok {
+			r.Workload, r.PeerWorkload, r.Client, r.Pod = self, peer, client, fmt.Sprint(name, "-", s.random.IntN(2))
+			s.module.AddRequests(1, r)
+		}
+	}
+	add(from, to, true)
+	add(to, from, false)
+}
+
+// call records n requests, spread over the last minutes. n is at most 200 or a multiple of that.
+func (s *simulation) call(from, to string, n int, r rowtest.Request) {
+	rows, latency := min(n, 200), cmp.Or(r.Latency, 4*time.Millisecond)
+	for i := range rows {
+		r.Time, r.Weight = time.Now().Add(-time.Duration(i)*time.Second), n/rows
+		r.Latency = latency + time.Duration(s.random.ExpFloat64()*float64(latency)/3)
+		s.record(from, to, r)
+	}
+}
+
+func (s *simulation) addShop() {
+	const web, checkout, postgres = "shop/web", "shop/checkout", "shop/postgres"
+	s.manager.Change(func() {
+		s.manager.Workloads = []*operatorv1.Workload{{
+			Namespace: "shop", Name: "checkout", Kind: "Deployment", Ready: 2, Desired: 2, Ports: []*operatorv1.Port{{Name: "http", Port: 8080, Protocol: "TCP"}},
+		}}
+	})
+	type request = rowtest.Request
+	const insert = "INSERT INTO orders (id, cart, total) VALUES (?, ?, ?)"
+	s.call("", web, 24000, request{Operation: "GET", Route: "/", Status: "200", Latency: 12 * time.Millisecond})
+	s.call(web, checkout, 7000, request{Operation: "GET", Route: "/cart/{id}", Status: "200"})
+	s.call(web, checkout, 2600, request{Operation: "POST", Route: "/order", Status: "201", Latency: 21 * time.Millisecond})
+	s.call(web, checkout, 400, request{Operation: "POST", Route: "/order", Status: "500", Outcome: "error", Latency: 9 * time.Millisecond})
+	s.call(checkout, postgres, 7000, request{Protocol: "postgres", Operation: "SELECT", Statement: "SELECT * FROM carts WHERE id = ?", Latency: 700 * time.Microsecond})
+	s.call(checkout, postgres, 2600, request{Protocol: "postgres", Operation: "INSERT", Statement: insert})
+	s.call(checkout, postgres, 400, request{Protocol: "postgres", Operation: "INSERT", Statement: insert, Status: "23505", Outcome: "error"})
+	s.call(checkout, "", 30, request{Protocol: "tls", Status: "TLS of an unknown library", Outcome: "undecoded", PeerAddress: "203.0.113.7:443"})
+	s.call(checkout, "", 600, request{Protocol: "dns", Operation: "A", Route: "postgres.shop.svc", PeerService: "kube-system/kube-dns", Latency: 300 * time.Microsecond})
+}
+
+// wantReadableMap checks that no box is hidden or covers another, and that every arrow is drawn.
+func (b *tab) wantReadableMap() {
+	b.t.Helper()
+	b.await(`(boxes => boxes.every(a => a.width >= 120 && boxes.every(b => a === b || a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top)))(
+		[...document.querySelectorAll(".map-node")].map(node => node.getBoundingClientRect()))`)
+	b.await(`(frame => frame.scrollWidth <= frame.clientWidth)(document.querySelector("#map-frame"))`)
+	b.await(`[...document.querySelectorAll(".edge path")].every(path => path.getTotalLength() > 20)`)
+	if n := b.count("main *"); n > 2000 {
+		b.t.Errorf("the page has %d elements", n)
+	}
+}
+
+func (s *simulation) checkSmallMap() {
+	s.awaitText("#map", "203.0.113.7:443")
+	s.awaitText(".map-node.bad[title=checkout]", "4% failed")
+	s.awaitText("#urgent", "POST /order")
+	s.awaitText("#urgent", "23505")
+	s.wantReadableMap()
+	s.screenshot("map")
+	if text := s.text("#map"); strings.Contains(text, "kube-dns") || s.count(".edge.bad") != 2 || s.count("#map-text tbody tr") != s.count(".edge") {
+		s.t.Errorf("want two failing arrows, a table row for each arrow and no DNS:\n%s", text)
+	}
+
+	// A refresh keeps the focus, and draws what is new.
+	s.await(`(document.querySelector("#search").focus(), true)`)
+	s.press(kb.Tab + kb.Tab)
+	s.await(`document.activeElement.matches(".map-node[title=checkout]") && document.querySelector(".faded")`)
+	s.call("shop/web", "shop/search", 100, rowtest.Request{Operation: "GET", Route: "/"})
+	s.awaitText("#map", "search")
+	s.wantReadableMap()
+	s.press(kb.Enter)
+	s.awaitText("h1", "checkout")
+}
+
+func (s *simulation) checkWorkload() {
+	for selector, text := range map[string]string{
+		"#served": "10,000 requests", "#served .bad": "4%", "#served-routes tr:first-child": "POST /order", "#callers": "web",
+		"#dependencies": "30 not decoded", "#calls": "INSERT INTO orders", "#pod-traffic": "checkout-1", "#intercept": "-n shop --workload checkout --port 8080:http",
+	} {
+		s.awaitText(selector, text)
+	}
+	s.await(`document.querySelectorAll("#charts canvas").length === 3`)
+	s.screenshot("workload-requests")
+	s.await(`window.canvas = document.querySelector("#chart-served canvas")`)
+	s.call("shop/web", "shop/checkout", 1, rowtest.Request{Operation: "GET", Route: "/late"})
+	s.awaitText("#served-routes", "/late")
+	s.await(`canvas.isConnected`)
+	s.click("#dependencies a")
+	s.awaitText("h1", "postgres") // the catalog lacks it
+	s.await(`document.querySelectorAll("#charts canvas").length === 2`)
+
+	s.follow("workloads/shop/checkout")
+	s.do(chromedp.EmulateViewport(390, 800))
+	s.await(`document.documentElement.scrollWidth <= 390`)
+	s.screenshot("workload-narrow")
+	s.do(chromedp.EmulateViewport(1440, 900))
+	s.follow("workloads/shop/typo")
+	s.awaitText("[data-problem=missing]", "no workload")
+}
+
+// checkHostileRows relies on the tab to report scripts that run or are blocked.
+func (s *simulation) checkHostileRows() {
+	const name = `"><img src=x onerror=alert(1)>`
+	long := strings.Repeat("W", 900)
+	s.call("shop/"+name, "shop/checkout", 1, rowtest.Request{Protocol: name, Operation: "\u202eGET", Route: rowScript + long, Status: name + long, Outcome: "error"})
+	for page, selector := range map[string]string{"map": "#map", "workloads/shop/checkout": "#callers"} {
+		s.follow(page)
+		s.awaitText(selector, name)
+		s.awaitText("#urgent", "?GET "+rowScript)
+		s.await(`!document.querySelector("main :is(img, script)") && document.documentElement.scrollWidth <= 1440`)
+	}
+	s.screenshot("workload-hostile")
+	s.follow("modules/requests/chart?by=route&filter=route~onerror")
+	s.awaitText("#timeline .u-legend", rowScript)
+	s.follow("modules/requests/chart?by=status&since=3m")
+	s.awaitText("#timeline .u-legend", "all others")
+	s.screenshot("module-chart")
+}
+
+// checkLargeMap spreads 200 workloads over namespaces. Each group of 20 is a tree of calls.
+func (s *simulation) checkLargeMap(namespaces int) {
+	teams := strings.Fields("accounts billing catalog delivery identity media orders payments search support")
+	parts := strings.Fields("gateway api web admin auth cart pricing inventory ledger mailer scheduler importer exporter ranker indexer cache postgres redis queue archive")
+	name := func(i int) string { return fmt.Sprintf("%s/%s-%s", teams[i/20%namespaces], teams[i/20], parts[i%20]) }
+	for i := range 200 {
+		from := name(i/20*20 + (i%20-1)/3)
+		if i == 0 {
+			from = ""
+		} else if i%20 == 0 {
+			from = name((i/20-1)/3*20 + 1)
+		}
+		get := rowtest.Request{Operation: "GET", Route: "/v1/items/{id}", Status: "200", Weight: 100 + s.random.IntN(30000)/(1+i%20)}
+		s.record(from, name(i), get)
+		if i%20 >= 17 {
+			s.record(name(i-10), name(i), get)
+		}
+		if i == 148 || i == 36 {
+			s.record(from, name(i), rowtest.Request{Operation: "POST", Route: "/v1/entries", Status: "503", Outcome: "error", Weight: i})
+		}
+	}
+	s.awaitText("#traffic .pager", "of 200")
+	s.awaitText("#urgent", "payments-ledger")
+	s.wantReadableMap()
+	s.screenshot(fmt.Sprint("map-200-in-", namespaces))
+	if namespaces > 1 {
+		s.awaitText(".map-node[title=payments]", "20 workloads, 2 failing")
+		s.click(".map-node[title=payments]")
+		s.awaitText("#traffic .pager", "of 20")
+		s.wantReadableMap()
+		s.screenshot("map-200-namespace")
+	} else {
+		s.awaitText("#map-note", "24 of 201 boxes")
+	}
+	s.awaitText(".map-node.bad", "payments-ledger")
+	s.fill("#search", "payments-pricing")
+	s.awaitText("#traffic .pager", "1–1 of 1 ")
+	s.awaitText(".map-node.neighbor", "payments-api")
+	s.wantReadableMap()
+	s.screenshot(fmt.Sprint("map-200-search-", namespaces))
+}
