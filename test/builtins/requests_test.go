@@ -204,7 +204,54 @@ func writeAsync(fd int, b []byte) (int, error) {
 	return len(b), nil
 }
 
-func TestRequestsCalls(t *testing.T) {
+// The cases share a module, because an emulated CPU needs 20 seconds to load it.
+func TestRequests(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		client, server := newSandbox(t).connect("::1", 70, 1)
+		exchange(client, server, "/before")
+		module := traceSelf(t, b)
+		t.Run("old connection", func(t *testing.T) {
+			rows := since(t, module)
+			client.t, server.t = t, t
+			exchange(client, server, "/old")
+			client.close()
+			server.close()
+			wantRows(t, rows(), requestColumns, onBothSides("/old")...)
+		})
+		t.Run("calls", func(t *testing.T) { testCalls(t, module) })
+		t.Run("large transfers", func(t *testing.T) { testLargeTransfers(t, module) })
+		t.Run("life cycle", func(t *testing.T) { testLifeCycle(t, module) })
+		t.Run("unconnected DNS", func(t *testing.T) { testUnconnectedDNS(t, module) })
+	})
+}
+
+// since returns a function that returns the rows of all events between the two calls.
+func since(t *testing.T, module recording) func() []row {
+	t.Helper()
+	client, server := newSandbox(t).connect("127.0.0.1", 80, 1)
+	// Events are decoded in order, so a marker's rows follow those of all earlier events.
+	catchUp := func() []row {
+		count := func() int { return len(where(module.rows(), "route", "/marker")) }
+		want := count() + 2
+		exchange(client, server, "/marker")
+		wait.Until(t, "the marker has its rows", func() bool { return count() == want })
+		return module.rows()
+	}
+	first := len(catchUp())
+	return func() []row {
+		return slices.DeleteFunc(slices.Clone(catchUp()[first:]), func(r row) bool { return r["route"] == "/marker" })
+	}
+}
+
+// skipInVM skips a test that is slow under emulation and does not depend on the kernel's version.
+func skipInVM(t *testing.T) {
+	t.Helper()
+	if os.Getenv("TRIVET_VM") != "" {
+		t.Skip("SKIP reason: too slow for an emulated CPU")
+	}
+}
+
+func testCalls(t *testing.T, module recording) {
 	calls := map[string]struct{ send, receive mover }{
 		"write": {unix.Write, unix.Read},
 		"split": {
@@ -233,123 +280,114 @@ func TestRequestsCalls(t *testing.T) {
 		},
 		"sendmmsg": {moveBatch(unix.SYS_SENDMMSG), moveBatch(unix.SYS_RECVMMSG)},
 	}
-	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
-		s := newSandbox(t)
-		rows, start := traceSelf(t, b).stop, time.Now()
-		var want []string
-		for _, ip := range []string{"127.0.0.2", "::1"} {
-			// Without a backlog, only the handshake tells which side is the server.
-			client, server := s.connect(ip, 80, 0)
-			for name, c := range calls {
-				request := get("/" + name)
-				client.move(c.send, []byte(request))
-				server.move(c.receive, make([]byte, len(request)))
-				server.move(c.send, []byte(okResponse))
-				client.move(c.receive, make([]byte, len(okResponse)))
-				common := fmt.Sprint("/", name, " 200 ok ", len(request), len(okResponse), " ", ip)
-				want = append(want, "client "+common+" 80", "server "+common+" 81")
-			}
+	s := newSandbox(t)
+	rows, start := since(t, module), time.Now()
+	var want []string
+	for _, ip := range []string{"127.0.0.2", "::1"} {
+		// Without a backlog, only the handshake tells which side is the server.
+		client, server := s.connect(ip, 80, 0)
+		for name, c := range calls {
+			request := get("/" + name)
+			client.move(c.send, []byte(request))
+			server.move(c.receive, make([]byte, len(request)))
+			server.move(c.send, []byte(okResponse))
+			client.move(c.receive, make([]byte, len(okResponse)))
+			common := fmt.Sprint("/", name, " 200 ok ", len(request), len(okResponse), " ", ip)
+			want = append(want, "client "+common+" 80", "server "+common+" 81")
 		}
-		wantRows(t, rows(), requestColumns+" request_bytes response_bytes peer_address peer_port", want...)
-		wantDistinct(t, rows(), "protocol operation tls weight", "http GET false 1")
-		wantLatencies(t, rows(), start)
-	})
+	}
+	wantRows(t, rows(), requestColumns+" request_bytes response_bytes peer_address peer_port", want...)
+	wantDistinct(t, rows(), "protocol operation tls weight", "http GET false 1")
+	wantLatencies(t, rows(), start)
 }
 
-func TestRequestsLargeTransfers(t *testing.T) {
+func testLargeTransfers(t *testing.T, module recording) {
 	const size = 1 << 20
 	header, body := fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size), make([]byte, size)
-	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
-		s := newSandbox(t)
-		name := filepath.Join(s.dir, "body")
-		must(t, os.WriteFile(name, body, 0o600))
-		file, err := os.Open(name)
-		must(t, err)
-		defer file.Close()
-		var pipe [2]int
-		must(t, unix.Pipe2(pipe[:], unix.O_CLOEXEC))
-		defer unix.Close(pipe[0])
-		defer unix.Close(pipe[1])
-		// splice moves data from one descriptor to another through the pipe.
-		splice := func(from int, offset *int64, to, limit int) (int, error) {
-			n, err := unix.Splice(from, offset, pipe[1], nil, min(limit, 32<<10), 0)
-			if err == nil {
-				_, err = unix.Splice(pipe[0], nil, to, nil, int(n), 0)
-			}
-			return int(n), err
+	s := newSandbox(t)
+	name := filepath.Join(s.dir, "body")
+	must(t, os.WriteFile(name, body, 0o600))
+	file, err := os.Open(name)
+	must(t, err)
+	defer file.Close()
+	var pipe [2]int
+	must(t, unix.Pipe2(pipe[:], unix.O_CLOEXEC))
+	defer unix.Close(pipe[0])
+	defer unix.Close(pipe[1])
+	// splice moves data from one descriptor to another through the pipe.
+	splice := func(from int, offset *int64, to, limit int) (int, error) {
+		n, err := unix.Splice(from, offset, pipe[1], nil, min(limit, 32<<10), 0)
+		if err == nil {
+			_, err = unix.Splice(pipe[0], nil, to, nil, int(n), 0)
 		}
-		null, err := os.OpenFile(filepath.Join(s.dir, "sink"), os.O_WRONLY|os.O_CREATE, 0o600)
-		must(t, err)
-		defer null.Close()
+		return int(n), err
+	}
+	null, err := os.OpenFile(filepath.Join(s.dir, "sink"), os.O_WRONLY|os.O_CREATE, 0o600)
+	must(t, err)
+	defer null.Close()
 
-		rows := traceSelf(t, b).stop
-		var want []string
-		port := 80
-		for name, c := range map[string]struct{ send, receive mover }{
-			"write":    {unix.Write, unix.Read},
-			"discard":  {unix.Write, receiveWith(unix.MSG_TRUNC)},
-			"sendfile": {func(fd int, b []byte) (int, error) { return unix.Sendfile(fd, int(file.Fd()), new(int64), len(b)) }, unix.Read},
-			"splice": {
-				func(fd int, b []byte) (int, error) { return splice(int(file.Fd()), new(int64), fd, len(b)) },
-				func(fd int, b []byte) (int, error) { return splice(fd, nil, int(null.Fd()), len(b)) },
-			},
-		} {
-			// No later event on the connection helps to find the end of the body.
-			client, server := s.connect("127.0.0.1", port, 1)
-			port += 2
-			client.pass(server, get("/"+name))
-			server.pass(client, header)
-			server.move(c.send, body)
-			client.move(c.receive, body)
-			for _, row := range onBothSides("/" + name) {
-				want = append(want, fmt.Sprint(row, " ", len(header)+size))
-			}
-		}
-		const pipelined = 1000
+	rows := since(t, module)
+	var want []string
+	port := 80
+	for name, c := range map[string]struct{ send, receive mover }{
+		"write":    {unix.Write, unix.Read},
+		"discard":  {unix.Write, receiveWith(unix.MSG_TRUNC)},
+		"sendfile": {func(fd int, b []byte) (int, error) { return unix.Sendfile(fd, int(file.Fd()), new(int64), len(b)) }, unix.Read},
+		"splice": {
+			func(fd int, b []byte) (int, error) { return splice(int(file.Fd()), new(int64), fd, len(b)) },
+			func(fd int, b []byte) (int, error) { return splice(fd, nil, int(null.Fd()), len(b)) },
+		},
+	} {
+		// No later event on the connection helps to find the end of the body.
 		client, server := s.connect("127.0.0.1", port, 1)
-		client.pass(server, strings.Repeat(get("/many"), pipelined))
-		server.pass(client, strings.Repeat(okResponse, pipelined))
-		for _, row := range slices.Repeat(onBothSides("/many"), pipelined) {
-			want = append(want, fmt.Sprint(row, " ", len(okResponse)))
+		port += 2
+		client.pass(server, get("/"+name))
+		server.pass(client, header)
+		server.move(c.send, body)
+		client.move(c.receive, body)
+		for _, row := range onBothSides("/" + name) {
+			want = append(want, fmt.Sprint(row, " ", len(header)+size))
 		}
-		wantRows(t, rows(), requestColumns+" response_bytes", want...)
-	})
+	}
+	const pipelined = 1000
+	client, server := s.connect("127.0.0.1", port, 1)
+	client.pass(server, strings.Repeat(get("/many"), pipelined))
+	server.pass(client, strings.Repeat(okResponse, pipelined))
+	for _, row := range slices.Repeat(onBothSides("/many"), pipelined) {
+		want = append(want, fmt.Sprint(row, " ", len(okResponse)))
+	}
+	wantRows(t, rows(), requestColumns+" response_bytes", want...)
 }
 
-func TestRequestsLifeCycle(t *testing.T) {
-	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
-		s := newSandbox(t)
-		oldClient, oldServer := s.connect("::1", 70, 1)
-		exchange(oldClient, oldServer, "/before")
-		rows := traceSelf(t, b).stop
-		exchange(oldClient, oldServer, "/old")
-		want := onBothSides("/old")
+func testLifeCycle(t *testing.T, module recording) {
+	s := newSandbox(t)
+	rows := since(t, module)
+	var want []string
 
-		// The same ports, and soon the same kernel memory, serve one connection after another.
-		for name, end := range map[string]func(client, server *socket){
-			"/client-resets": func(client, server *socket) { client.reset(); server.close() },
-			"/server-resets": func(client, server *socket) { server.reset(); client.close() },
-			"/client-closes": func(client, server *socket) { client.close(); server.reset() },
-			"/server-closes": func(client, server *socket) { server.close(); client.reset() },
-		} {
-			client, server := s.connect("127.0.0.1", 80, 1)
-			exchange(client, server, "/first")
-			client.pass(server, get(name))
-			end(client, server)
-			want = append(append(want, onBothSides("/first")...), "client "+name+" - unanswered", "server "+name+" - unanswered")
-		}
+	// The same ports, and soon the same kernel memory, serve one connection after another.
+	for name, end := range map[string]func(client, server *socket){
+		"/client-resets": func(client, server *socket) { client.reset(); server.close() },
+		"/server-resets": func(client, server *socket) { server.reset(); client.close() },
+		"/client-closes": func(client, server *socket) { client.close(); server.reset() },
+		"/server-closes": func(client, server *socket) { server.close(); client.reset() },
+	} {
+		client, server := s.connect("127.0.0.1", 80, 1)
+		exchange(client, server, "/first")
+		client.pass(server, get(name))
+		end(client, server)
+		want = append(append(want, onBothSides("/first")...), "client "+name+" - unanswered", "server "+name+" - unanswered")
+	}
 
-		// The connection is over before the client reads a response that has no length.
-		client, server := s.connect("127.0.0.1", 90, 1)
-		client.pass(server, get("/half-closed"))
-		must(t, unix.Shutdown(client.fd, unix.SHUT_WR))
-		const response = "HTTP/1.0 200 OK\r\n\r\nok"
-		server.move(unix.Write, []byte(response))
-		server.close()
-		client.move(unix.Read, make([]byte, len(response)))
-		client.close()
-		wantRows(t, rows(), requestColumns, append(want, onBothSides("/half-closed")...)...)
-	})
+	// The connection is over before the client reads a response that has no length.
+	client, server := s.connect("127.0.0.1", 90, 1)
+	client.pass(server, get("/half-closed"))
+	must(t, unix.Shutdown(client.fd, unix.SHUT_WR))
+	const response = "HTTP/1.0 200 OK\r\n\r\nok"
+	server.move(unix.Write, []byte(response))
+	server.close()
+	client.move(unix.Read, make([]byte, len(response)))
+	client.close()
+	wantRows(t, rows(), requestColumns, append(want, onBothSides("/half-closed")...)...)
 }
 
 func TestRequestsProcesses(t *testing.T) {
@@ -370,37 +408,35 @@ func TestRequestsProcesses(t *testing.T) {
 		"tcp connect 127.0.0.3 81 ECONNREFUSED", "tcp connect ::1 80 ECANCELED", "tcp connect ::1 80 ETIMEDOUT", "tcp connect 127.0.0.1 80 EADDRNOTAVAIL")
 }
 
-func TestRequestsUnconnectedDNS(t *testing.T) {
-	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
-		s := newSandbox(t)
-		s.serveDNS()
-		module := traceSelf(t, b)
-		var conn *net.UDPConn
-		must(t, s.net.NS.Do(func() (err error) {
-			conn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: 1000})
-			return err
-		}))
-		defer conn.Close()
-		var batch []ipv4.Message
-		for _, name := range []string{"shop.test.", "missing.test."} {
-			query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
-			must(t, err)
-			for _, port := range []int{53, 54} {
-				batch = append(batch, ipv4.Message{Buffers: [][]byte{query[:14], query[14:]}, Addr: &net.UDPAddr{IP: net.IP{127, 0, 0, 1}, Port: port}})
-			}
-		}
-		_, err := ipv4.NewPacketConn(conn).WriteBatch(batch, 0)
+func testUnconnectedDNS(t *testing.T, module recording) {
+	s := newSandbox(t)
+	s.serveDNS()
+	rows := since(t, module)
+	var conn *net.UDPConn
+	must(t, s.net.NS.Do(func() (err error) {
+		conn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: 1000})
+		return err
+	}))
+	defer conn.Close()
+	var batch []ipv4.Message
+	for _, name := range []string{"shop.test.", "missing.test."} {
+		query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
 		must(t, err)
-		for _, flags := range []int{unix.MSG_PEEK, 0, 0} {
-			_, err = ipv4.NewPacketConn(conn).ReadBatch([]ipv4.Message{{Buffers: [][]byte{make([]byte, 512)}}}, flags)
-			must(t, err)
+		for _, port := range []int{53, 54} {
+			batch = append(batch, ipv4.Message{Buffers: [][]byte{query[:14], query[14:]}, Addr: &net.UDPAddr{IP: net.IP{127, 0, 0, 1}, Port: port}})
 		}
-		// The server's send may still be under way.
-		wait.Until(t, "both sides have their rows", func() bool { return len(module.rows()) >= 4 })
-		wantRows(t, module.stop(), "side route status peer_address peer_port",
-			"client shop.test NOERROR 127.0.0.1 53", "client missing.test NXDOMAIN 127.0.0.1 53",
-			"server shop.test NOERROR 127.0.0.1 1000", "server missing.test NXDOMAIN 127.0.0.1 1000")
-	})
+	}
+	_, err := ipv4.NewPacketConn(conn).WriteBatch(batch, 0)
+	must(t, err)
+	for _, flags := range []int{unix.MSG_PEEK, 0, 0} {
+		_, err = ipv4.NewPacketConn(conn).ReadBatch([]ipv4.Message{{Buffers: [][]byte{make([]byte, 512)}}}, flags)
+		must(t, err)
+	}
+	// The server's send may still be under way.
+	wait.Until(t, "both sides have their rows", func() bool { return len(rows()) >= 4 })
+	wantRows(t, rows(), "side route status peer_address peer_port",
+		"client shop.test NOERROR 127.0.0.1 53", "client missing.test NXDOMAIN 127.0.0.1 53",
+		"server shop.test NOERROR 127.0.0.1 1000", "server missing.test NXDOMAIN 127.0.0.1 1000")
 }
 
 // A response that the module misses must not be taken for that of another request, or for none.
@@ -439,6 +475,7 @@ func TestRequestsLoss(t *testing.T) {
 }
 
 func TestRequestsUndecoded(t *testing.T) {
+	skipInVM(t)
 	s := newSandbox(t)
 	module := traceSelf(t, loadRequests(t))
 	client, server := s.connect("127.0.0.1", 80, 1)
@@ -467,9 +504,7 @@ func TestRequestsUndecoded(t *testing.T) {
 
 // A flood beyond the CPU budget is sampled, and a quiet cgroup is not.
 func TestRequestsOverload(t *testing.T) {
-	if os.Getenv("TRIVET_VM") != "" {
-		t.Skip("SKIP reason: an emulated CPU exceeds any budget")
-	}
+	skipInVM(t)
 	busy, quiet := newSandbox(t), newSandbox(t)
 	loader.Limits.MaxCPUPercent = 4
 	defer func() { loader.Limits.MaxCPUPercent = 0 }()
@@ -524,6 +559,7 @@ func TestRequestsOverload(t *testing.T) {
 
 // Only the request whose response cannot have been lost is called unanswered.
 func TestRequestsDeadline(t *testing.T) {
+	skipInVM(t)
 	needs.Long(t)
 	s := newSandbox(t)
 	b := loadRequests(t)

@@ -19,7 +19,7 @@ const (
 	emulator = "qemu-system-x86_64"
 	// timeout is several times the usual run time on an idle host. It is scaled by
 	// host load.
-	timeout = 120 * time.Second
+	timeout = 360 * time.Second
 )
 
 // boot runs the VM until it powers off and returns the console output. The test
