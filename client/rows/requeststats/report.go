@@ -2,6 +2,7 @@ package requeststats
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"trivet/client/rows"
@@ -137,10 +138,13 @@ func (r Route) HTTP() bool {
 
 // Title returns the operation and the name, as in "GET /orders/{id}" or "SELECT ?".
 func (r Route) Title() string {
+	sql := r.Protocol == "postgres" || r.Protocol == "mysql"
 	switch {
+	case sql && r.Name == "" && !slices.Contains([]string{"", "connect", "PING"}, r.Operation):
+		return r.Operation + " (text not seen)" // it was prepared before the recording began
 	case r.Name == "":
 		return cmp.Or(r.Operation, r.Protocol)
-	case r.Operation == "", r.Protocol == "grpc", r.Protocol == "postgres", r.Protocol == "mysql":
+	case r.Operation == "", r.Protocol == "grpc", sql:
 		return r.Name // it includes the operation
 	}
 	return r.Operation + " " + r.Name

@@ -140,7 +140,8 @@ func (q Query) check() error {
 
 func (v *View) advanceSnapshot(ctx context.Context) (err error) {
 	if v.snapshot == nil {
-		v.snapshot, err = v.reader.Snapshot(ctx, rows.Scope{Partial: true})
+		// The namespace also selects the nodes, and is refused if the reader may not observe it.
+		v.snapshot, err = v.reader.Snapshot(ctx, rows.Scope{Conditions: equal("namespace", v.query.Namespace), Partial: true})
 		return err
 	}
 	continued, err := v.snapshot.Advance(ctx)
@@ -152,21 +153,24 @@ func (v *View) advanceSnapshot(ctx context.Context) (err error) {
 
 func (v *View) readRows(ctx context.Context) error {
 	q := v.query
-	err := v.scan(ctx, v.window.add, equal("namespace", q.Namespace), equal("workload", q.Workload))
+	err := v.scan(ctx, v.window.add, equal("workload", q.Workload))
 	if err != nil || q.Workload == "" {
 		return err
 	}
-	// A workload that hangs records nothing. Only its callers know.
-	return v.scan(ctx, v.window.addCallers, equal("side", "client"), equal("peer_namespace", q.Namespace), equal("peer_workload", q.Workload))
+	// A workload that hangs records nothing. Only its callers in the namespace know.
+	return v.scan(ctx, v.window.addCallers, slices.Concat(equal("side", "client"), equal("peer_namespace", q.Namespace), equal("peer_workload", q.Workload)))
 }
 
-func equal(column, value string) rows.Condition {
-	return rows.Condition{Column: column, Operator: rowfilter.Equal, Values: []string{value}}
+// equal returns the condition that a column has a value, or none if the value is empty.
+func equal(column, value string) []rows.Condition {
+	if value == "" {
+		return nil
+	}
+	return []rows.Condition{{Column: column, Operator: rowfilter.Equal, Values: []string{value}}}
 }
 
-// scan visits the new rows that satisfy the conditions, except those with an empty value.
-func (v *View) scan(ctx context.Context, visit func(rows.Block), conditions ...rows.Condition) error {
-	conditions = filter(conditions, func(c rows.Condition) bool { return c.Values[0] != "" })
+// scan visits the new rows that satisfy the conditions.
+func (v *View) scan(ctx context.Context, visit func(rows.Block), conditions []rows.Condition) error {
 	stream, err := v.snapshot.Scan(ctx, rows.ScanRequest{
 		Module: Module, Columns: columns[:], Scope: rows.Scope{Since: v.window.start, Conditions: conditions},
 	})

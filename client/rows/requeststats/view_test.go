@@ -170,9 +170,10 @@ func TestProblemsAreNotHiddenByOtherTraffic(t *testing.T) {
 	add(480, 20, row{Client: true, Protocol: "postgres", Operation: "INSERT", Statement: "INSERT ?"}, "23505", "error", 0)
 	add(495, 5, row{Client: true, Protocol: "dns", Operation: "A", Route: "ship.example"}, "retried", "error", 5*time.Second)
 	add(490, 10, row{Client: true, Operation: "GET", Route: "/stock"}, "", "unanswered", 30*time.Second)
+	add(1, 1, row{Client: true, Protocol: "mysql", Operation: "UPDATE"}, "1062", "error", 0)
 	add(1, 10, row{Client: true, Protocol: "redis", Operation: "BLPOP"}, "", "ok", 5*time.Second)
 	wantLines(t, f.read(Query{}).Problems, func(p Problem) string { return fmt.Sprint(p.Kind, " ", p.Count, " ", p.Route.Title()) },
-		"errors 20 INSERT ?", "unanswered 10 GET /stock", "errors 5 A ship.example", "slow 10 SELECT ?", "slow 10 GET /price")
+		"errors 20 INSERT ?", "unanswered 10 GET /stock", "errors 5 A ship.example", "errors 1 UPDATE (text not seen)", "slow 10 SELECT ?", "slow 10 GET /price")
 }
 
 func TestViewReadsEachRowOnce(t *testing.T) {

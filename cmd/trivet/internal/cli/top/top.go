@@ -149,9 +149,14 @@ func (c *command) print(p *page, limit int) error {
 // explainEmpty returns advice for a report without requests, or an error if the command
 // line selects nothing.
 func (c *command) explainEmpty(ctx context.Context) (string, error) {
-	q := c.query
+	q, api := c.query, operatorsvc.NewOperatorClient(c.pool)
+	// A policy can hide single workloads, whose rows the nodes leave out silently.
+	_, err := api.ListNodes(ctx, &operatorv1.ListNodesRequest{Rows: &operatorv1.RowSelection{Namespace: q.Namespace, Workload: q.Workload}})
+	if err != nil {
+		return "", err
+	}
 	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := operatorsvc.NewOperatorClient(c.pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: q.Namespace, Page: p})
+		resp, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: q.Namespace, Page: p})
 		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
 	})
 	names := render.Map(workloads, (*operatorv1.Workload).GetName)
