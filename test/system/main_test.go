@@ -16,5 +16,8 @@ func TestMain(m *testing.M) {
 	if os.Getenv(pooledAppEnv) != "" {
 		servePooledApp()
 	}
+	if os.Getenv(faultyShopEnv) != "" {
+		runFaultyShop(os.Args[1:])
+	}
 	os.Exit(harness.Main(m))
 }

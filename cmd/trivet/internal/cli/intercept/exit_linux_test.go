@@ -3,7 +3,6 @@ package intercept
 import (
 	"bufio"
 	"cmp"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -12,10 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/ptytest"
 	"trivet/test/kit/wait"
 )
 
@@ -34,7 +32,7 @@ func startProcess(t *testing.T, terminal bool, args ...string) *process {
 	needs.Signals(t)
 	fx, open := clitest.New(t, 1, NewCommand), os.Pipe
 	if terminal {
-		open = openTerminal
+		open = ptytest.Open
 	}
 	near, far, err := open()
 	if err != nil {
@@ -49,18 +47,6 @@ func startProcess(t *testing.T, terminal bool, args ...string) *process {
 	}
 	t.Cleanup(func() { _, _, _ = cmd.Process.Kill(), cmd.Wait(), near.Close() })
 	return &process{cmd, t, fx, near, bufio.NewScanner(near)}
-}
-
-func openTerminal() (master, slave *os.File, err error) {
-	fd, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, nil, err
-	}
-	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
-	if err = cmp.Or(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err == nil {
-		slave, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	}
-	return os.NewFile(uintptr(fd), "terminal"), slave, err
 }
 
 func (p *process) awaitLine(text string) {
