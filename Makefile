@@ -22,7 +22,7 @@ trivet: ## Build only bin/trivet
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' Makefile
 
-demo: trivet ## Intercept a workload, roll out a module and trace a node while servers fail
+demo: trivet ## Find, catch and replay a failing request while servers fail
 	bin/trivet demo
 
 demo-kubernetes: trivet deps ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root)

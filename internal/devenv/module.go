@@ -8,8 +8,8 @@ import (
 	"trivet/node/module/ebpf"
 )
 
-// SampleModule is a built-in module that produces rows on any machine.
-const SampleModule = "exec-snoop"
+// SampleModule is the built-in module that records the sample's requests.
+const SampleModule = "requests"
 
 // probeModules returns an error if SampleModule cannot be loaded into the kernel.
 func probeModules() error {

@@ -30,7 +30,7 @@ const SampleAnswer = "sample app"
 
 // RunSample runs the sample HTTP/1 and h2c server until ctx is done. It describes each
 // request in its response, echoes the body of POST /echo and serves the gRPC health
-// service. If set, nsPath is the network namespace to listen in and group is the cgroup
+// service. POST /order has a bug to find. If set, nsPath is the network namespace to listen in and group is the cgroup
 // to join.
 func RunSample(ctx context.Context, nsPath, group, address string) error {
 	if group != "" {
@@ -50,6 +50,7 @@ func RunSample(ctx context.Context, nsPath, group, address string) error {
 		// The caller can detect a truncated response.
 		_, _ = io.Copy(w, http.MaxBytesReader(w, r.Body, sampleMaxBody))
 	})
+	mux.HandleFunc("POST /order", serveOrder)
 	rpc := grpc.NewServer()
 	healthpb.RegisterHealthServer(rpc, health.NewServer())
 	mux.Handle("/grpc.health.v1.Health/", rpc)
@@ -68,6 +69,15 @@ func RunSample(ctx context.Context, nsPath, group, address string) error {
 		return fmt.Errorf("sample: %w", err)
 	}
 	return nil
+}
+
+// serveOrder fails for a quantity of 0, as a handler that divides by it would.
+func serveOrder(w http.ResponseWriter, r *http.Request) {
+	if r.FormValue("quantity") == "0" {
+		http.Error(w, "internal error", http.StatusInternalServerError)
+		return
+	}
+	fmt.Fprintf(w, "%s, order accepted\n", SampleAnswer)
 }
 
 func sampleListener(ctx context.Context, nsPath, address string) (net.Listener, error) {

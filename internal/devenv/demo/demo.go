@@ -42,6 +42,7 @@ type demo struct {
 
 	local     string
 	marker    string // the name of the program that runMarker executes
+	caught    string // the ID of the request to replay
 	intercept *intercept
 	ops       *devenv.Operators
 }
@@ -108,27 +109,25 @@ func (d *demo) listSteps() []plannedStep {
 	return []plannedStep{
 		{heading: "Start a local cluster (trivet dev)"},
 		{name: "Start three servers and a node", run: d.start},
-		{name: "Call the sample workload", run: d.checkApplication},
 
-		{heading: "Intercept the workload (trivet intercept create)"},
+		{heading: "Find what is failing (trivet top, trivet requests catch)"},
+		{name: "Record requests", run: d.deployModule},
+		{name: "Find the failing route", run: d.findFailingRoute},
+		{name: "Catch a failing request", run: d.catchRequest},
+
+		{heading: "Serve the workload locally while things fail (trivet intercept create)"},
 		{name: "Share it between two developers", run: d.shareWorkload},
 		{name: "Take all of its traffic", run: d.createIntercept},
 		{name: "Freeze the node's traffic process", run: signalTraffic(syscall.SIGSTOP)},
 		{name: "Kill the node's traffic process", run: signalTraffic(syscall.SIGKILL)},
 		{name: "Kill the relay during a download", run: d.download},
 		{name: "Kill the leader under load", run: d.killLeader},
+
+		{heading: "Go on with that server dead (trivet requests replay, trivet debug trace)"},
 		{name: "Check the intercept", run: d.checkIntercept},
-
-		{heading: "Roll out an eBPF module, with that server still down (trivet module)"},
-		{name: "Deploy " + devenv.SampleModule, run: d.deployModule},
-		{name: "Query its rows with SQL", run: d.queryModule},
-
-		{heading: "Trace the node's kernel (trivet debug trace)"},
-		{name: "Trace program executions", run: d.traceNode},
-
-		{heading: "Return to normal"},
-		{name: "Restart the killed server", run: d.restartServer},
+		{name: "Replay the caught request", run: d.replayRequest},
 		{name: "End the intercept with Ctrl-C", run: d.removeIntercept},
+		{name: "Trace program executions", run: d.traceNode},
 	}
 }
 
@@ -198,10 +197,6 @@ func (d *demo) checkBackend(ctx context.Context, want string) (string, error) {
 	return fmt.Sprintf("%d of %d requests served by %s, mean latency %s", sampleRequests, sampleRequests, name, formatMillis(millis(sum/sampleRequests))), nil
 }
 
-func (d *demo) checkApplication(ctx context.Context) (string, error) {
-	return d.checkBackend(ctx, backendApp)
-}
-
 func (d *demo) checkIntercepted(ctx context.Context) (string, error) {
 	if err := d.waitForBackend(ctx, backendLocal); err != nil {
 		return "", err
@@ -246,7 +241,7 @@ func (d *demo) removeIntercept(ctx context.Context) (string, error) {
 	if err := i.interrupt(); err != nil {
 		return "", err
 	}
-	return d.checkApplication(ctx)
+	return d.checkBackend(ctx, backendApp)
 }
 
 // stopTraffic sends sig to the node's traffic process. New connections must reach

@@ -1,7 +1,8 @@
 //go:build linux
 
-// Package demo implements "trivet demo". It starts a cluster, intercepts a sample
-// workload, injects failures, rolls out a module and traces the node.
+// Package demo implements "trivet demo". It starts a cluster, finds the failing route of a
+// sample workload, catches a request, and replays it on a local process. On the way, it
+// kills the node's traffic process and servers.
 //
 // Every result comes from real traffic or from the servers' API. The demo stops at
 // the first failed step.

@@ -83,7 +83,7 @@ func (d *demo) recordRequests(all []request, killed, acked time.Time) (late int)
 	return late
 }
 
-// checkIntercept verifies that the surviving servers have the same active
+// checkIntercept verifies that the surviving servers have the same state, with an active
 // intercept.
 func (d *demo) checkIntercept(ctx context.Context) (string, error) {
 	id, n := "", 0
@@ -105,28 +105,11 @@ func (d *demo) checkIntercept(ctx context.Context) (string, error) {
 		id = got
 		n++
 	}
+	if _, err := d.ops.SameState(ctx); err != nil {
+		return "", err
+	}
 	if _, err := d.checkBackend(ctx, backendLocal); err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("active on the %d surviving servers, and receiving every request", n), nil
-}
-
-// restartServer restarts the killed server and waits until all state digests match.
-func (d *demo) restartServer(ctx context.Context) (string, error) {
-	for i, p := range d.env.Servers {
-		if p.Running() {
-			continue
-		}
-		if err := p.Start(); err != nil {
-			return "", err
-		}
-		if err := d.env.WaitReady(ctx, i); err != nil {
-			return "", err
-		}
-	}
-	rev, err := d.ops.SameState(ctx)
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("state digests match on all three servers at revision %d", rev), nil
 }

@@ -5,7 +5,6 @@ package demo
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -18,13 +17,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"trivet/internal/devenv"
 	"trivet/internal/retry"
 	"trivet/node/debug/ftrace"
 )
 
 const (
-	markerRuns   = 3
 	pollInterval = 200 * time.Millisecond
 	traceEvent   = "sched:sched_process_exec"
 )
@@ -42,15 +39,15 @@ func (d *demo) command(ctx context.Context, args ...string) *exec.Cmd {
 }
 
 // runCLI runs a CLI command and returns its standard output.
-func (d *demo) runCLI(ctx context.Context, args ...string) ([]byte, error) {
+func (d *demo) runCLI(ctx context.Context, args ...string) (string, error) {
 	var stderr strings.Builder
 	cmd := d.command(ctx, args...)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("trivet %s: %w: %s", strings.Join(args, " "), err, stderr.String())
+		return "", fmt.Errorf("trivet %s: %w: %s", strings.Join(args, " "), err, stderr.String())
 	}
-	return out, nil
+	return string(out), nil
 }
 
 // runMarker executes a program whose name identifies this run among the machine's events.
@@ -65,45 +62,6 @@ func (d *demo) runMarker(ctx context.Context) error {
 		return fmt.Errorf("run %s: %w", path, err)
 	}
 	return nil
-}
-
-func (d *demo) deployModule(ctx context.Context) (string, error) {
-	if d.env.ModulesReason != "" {
-		return d.env.ModulesReason, errSkipped
-	}
-	if _, err := d.runCLI(ctx, "module", "deploy", devenv.SampleModule); err != nil {
-		return "", err
-	}
-	return "passed the pre-flight check and runs on " + d.env.Node.Name, nil
-}
-
-// queryModule checks that the module stores one row for each execution of a program.
-func (d *demo) queryModule(ctx context.Context) (string, error) {
-	if d.env.ModulesReason != "" {
-		return "requires the module", errSkipped
-	}
-	for range markerRuns {
-		if err := d.runMarker(ctx); err != nil {
-			return "", err
-		}
-	}
-	query := fmt.Sprintf(`SELECT count(*) AS runs FROM %q WHERE command = '%s'`, devenv.SampleModule, d.marker)
-	for {
-		out, err := d.runCLI(ctx, "module", "query", query, "-o", "jsonl")
-		if err != nil {
-			return "", err
-		}
-		var row struct{ Runs int }
-		if err := json.Unmarshal(out, &row); err != nil {
-			return "", fmt.Errorf("decode the query result %q: %w", out, err)
-		}
-		if row.Runs == markerRuns {
-			return fmt.Sprintf("ran %s %d times; SELECT count(*) returns %d", d.marker, markerRuns, row.Runs), nil
-		}
-		if row.Runs > markerRuns || retry.Sleep(ctx, pollInterval) != nil {
-			return "", fmt.Errorf("the module recorded %d executions, want %d", row.Runs, markerRuns)
-		}
-	}
 }
 
 // traceNode runs a program until it appears in a kernel trace of the node.

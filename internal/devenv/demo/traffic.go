@@ -134,7 +134,8 @@ func serveLocal(name string) (addr string, stop func(), err error) {
 			serveDownload(w)
 			return
 		}
-		fmt.Fprintf(w, "%s, %s %s\n", name, r.Method, r.URL.Path)
+		body, _ := io.ReadAll(io.LimitReader(r.Body, 1<<16)) // the caller checks the echo
+		fmt.Fprintf(w, "%s, %s %s %s\n", name, r.Method, r.URL.Path, body)
 	})}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()

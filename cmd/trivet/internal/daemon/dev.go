@@ -81,8 +81,8 @@ func runDev(ctx context.Context, app *cli.App, o devenv.Options) (err error) {
 		fmt.Fprintf(app.Out, "  trivet workload list\n  trivet intercept create %s --port 9090:%s   # forward to local port 9090\n  curl %s\n",
 			devenv.SampleName, devenv.SamplePort, env.URLs[0])
 		if env.ModulesReason == "" {
-			fmt.Fprintf(app.Out, "  trivet module deploy %[1]s\n  trivet module watch %[1]s   # show process executions\n",
-				devenv.SampleModule)
+			fmt.Fprintf(app.Out, "  trivet module deploy %s\n  curl -d quantity=0 %sorder\n  trivet top   # find that failing request\n",
+				devenv.SampleModule, env.URLs[0])
 		} else {
 			fmt.Fprintf(app.Err, "\nModules are unavailable: %s\n", env.ModulesReason)
 		}
@@ -138,12 +138,13 @@ func newDemoCmd(app *cli.App) *cobra.Command {
 	o := demo.Options{}
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Demonstrate intercepts, modules and traces while servers fail",
-		Long: `Demonstrate intercepts, modules and traces while servers fail.
+		Short: "Find, catch and replay a failing request while servers fail",
+		Long: `Find, catch and replay a failing request while servers fail.
 
-Starts a local cluster, intercepts a sample workload, and kills servers and the
-node's traffic process. With one server down, it then rolls out an eBPF module,
-queries its rows and traces the node's kernel.
+Starts a local cluster, finds the failing route of a sample workload with top,
+and catches a request. It then intercepts the workload, and kills servers and the
+node's traffic process. With one server dead, it replays the request on the local
+process and traces the node's kernel.
 
 Exits with code 1 if a step fails. Steps that need root or a missing kernel
 feature are skipped, with the reason.`,
