@@ -285,7 +285,8 @@ func wantLiveTop(t *testing.T, c *harness.Cluster, line *regexp.Regexp) {
 	}
 	readUntil("\x1b[?1049l")
 	last, _ := io.ReadAll(output) // a terminal ends with EIO
-	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != render.ExitInterrupt || !line.Match(last) {
+	err = cmd.Wait()
+	if cmd.ProcessState.ExitCode() != render.ExitInterrupt || !line.Match(last) {
 		t.Errorf("after Ctrl-C: %v:\n%s", err, last)
 	}
 }
