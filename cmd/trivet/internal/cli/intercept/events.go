@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"trivet/client"
@@ -81,9 +82,11 @@ type reporter struct {
 	onRenewed func()
 	// observe, if set, also receives each event.
 	observe func(client.Event)
-	// broken is closed when the output has lost its reader.
-	broken  chan struct{}
-	printer sync.WaitGroup
+	// broken is closed when the output has lost its reader. brokenBy is then the signal
+	// that stands for the cause.
+	broken   chan struct{}
+	brokenBy syscall.Signal
+	printer  sync.WaitGroup
 	// requestReady, which start sets, has the printer report the end of the start.
 	requestReady func()
 	closing      atomic.Bool
@@ -269,6 +272,10 @@ func (r *reporter) write(p []byte) {
 	defer r.mu.Unlock()
 	if _, err := r.out.Write(p); isBrokenPipe(err) {
 		r.out = io.Discard
+		r.brokenBy = syscall.SIGPIPE
+		if errors.Is(err, syscall.EIO) {
+			r.brokenBy = syscall.SIGHUP // the write can fail before that signal arrives
+		}
 		close(r.broken)
 	}
 }

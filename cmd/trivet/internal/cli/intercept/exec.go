@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -75,7 +74,7 @@ func (rt *Runtime) watchCommand(ctx context.Context) error {
 		case <-rt.ended:
 			return cmp.Or[error](rt.err, cli.ExitStatus(0))
 		case <-rt.report.broken:
-			return cli.ExitStatus(128 + int(syscall.SIGPIPE))
+			return cli.ExitStatus(128 + int(rt.report.brokenBy))
 		case <-listenDue:
 			for _, i := range rt.Intercepts {
 				rt.checkListeners(i)

@@ -179,6 +179,7 @@ func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
 		select {
 		case sig = <-signals:
 		case <-rt.report.broken:
+			sig = rt.report.brokenBy
 		case <-ctx.Done():
 		}
 		cancel(cli.ExitStatus(128 + int(sig.(syscall.Signal))))
