@@ -32,7 +32,7 @@ func TestBundles(t *testing.T) {
 				}
 			}
 			for _, p := range m.Programs {
-				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint || p.Attach == modbundle.Perf
+				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint || p.Attach == modbundle.Perf || p.IsUprobe()
 				if !portable || p.Optional {
 					t.Errorf("got %+v, want a required program that needs neither kprobes nor tracefs", p)
 				}

@@ -81,7 +81,8 @@ func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
 	c := &requestConverter{instance: i, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
 	c.tracker = requests.NewTracker(c.appendRow)
 	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
-		if *m, err = i.probe.Map(name); err != nil {
+		*m, err = i.probe.Map(name)
+		if err != nil {
 			return nil, err
 		}
 	}
