@@ -25,4 +25,6 @@
 //
 // The Redis of cart and worker is outside the cluster, at [RedisHost]. Like a managed database, it
 // has a name that the laptop can resolve and a private address that only the cluster can reach.
+//
+// [Mixed] is a variant for comparing traced requests with the logs.
 package shop

@@ -3,7 +3,7 @@ package shop
 import (
 	"bytes"
 	"context"
-	_ "embed"
+	"embed"
 	"net"
 	"net/http"
 	"os"
@@ -38,15 +38,15 @@ const (
 // Pooled lists the Services behind the ingress.
 var Pooled = []string{"checkout", "orders", "cart", "catalog", "web"}
 
-//go:embed shop.yaml.tmpl
-var manifestText string
+//go:embed *.yaml.tmpl
+var manifestFiles embed.FS
 
 var manifests = template.Must(template.New("").Funcs(template.FuncMap{
 	"image":        func() string { return image },
 	"redisHost":    func() string { return RedisHost },
 	"redisAddress": func() string { return RedisAddress },
 	"pooled":       func() []string { return Pooled },
-}).Parse(manifestText))
+}).ParseFS(manifestFiles, "*"))
 
 // A Shop is the running application. It is safe for concurrent use.
 type Shop struct {
@@ -70,17 +70,10 @@ func Start(t testing.TB, c *kubetest.Cluster, namespace string) *Shop {
 		direct:  &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}},
 	}
 	t.Cleanup(s.pooling.CloseIdleConnections)
-	if out, err := exec.CommandContext(t.Context(), "bash", s.script(), "check").CombinedOutput(); err != nil {
-		t.Skipf("cannot run the shop: %s", bytes.TrimSpace(out))
-	}
 	s.loadImage(t)
 	s.startRedis(t)
 
-	s.apply(t, "base", nil)
-	s.run(t, kubetest.Laptop, "kubectl", "-n", namespace, "wait", "--for=condition=Ready", "pod/postgres", "--timeout", timeout.String())
-	var postgres corev1.Pod
-	must(t, c.Admin.Get(t.Context(), kube.Pods, namespace, "postgres", &postgres))
-	s.apply(t, "workloads", &postgres)
+	s.apply(t, "workloads", s.startPostgres(t))
 	for _, name := range append([]string{"ingress", "payments"}, Pooled...) {
 		var service corev1.Service
 		must(t, c.Admin.Get(t.Context(), kube.Services, namespace, name, &service))
@@ -101,12 +94,25 @@ func (s *Shop) script() string { return filepath.Join(s.cluster.Source(), "test/
 
 func (s *Shop) loadImage(t testing.TB) {
 	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), "bash", s.script(), "check").CombinedOutput(); err != nil {
+		t.Skipf("cannot run the shop: %s", bytes.TrimSpace(out))
+	}
 	tree := t.TempDir()
 	if out, err := exec.CommandContext(t.Context(), "bash", s.script(), "tree", tree).CombinedOutput(); err != nil {
 		t.Fatalf("build the shop's image: %v\n%s", err, out)
 	}
 	must(t, s.cluster.LoadPrograms(t.Context(), image, tree, s.cluster.Sample(), "nginx"))
 	must(t, os.RemoveAll(tree))
+}
+
+// startPostgres also creates the settings and the Services.
+func (s *Shop) startPostgres(t testing.TB) *corev1.Pod {
+	t.Helper()
+	s.apply(t, "base", nil)
+	s.run(t, kubetest.Laptop, "kubectl", "-n", s.namespace, "wait", "--for=condition=Ready", "pod/postgres", "--timeout", timeout.String())
+	pod := new(corev1.Pod)
+	must(t, s.cluster.Admin.Get(t.Context(), kube.Pods, s.namespace, "postgres", pod))
+	return pod
 }
 
 // startRedis uses the control host, which is the default route of both the nodes and the laptop.

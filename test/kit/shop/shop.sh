@@ -13,6 +13,7 @@ packages=(gradle=9.3.1 delve=1.26.0)
 version=$(echo "${packages[@]}" | cat - "$here/testdata/cart/package-lock.json" | sha256sum | cut -c-8)
 tools=${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/trivet/tools/shop-$version
 jdbc=/usr/share/java/postgresql.jar
+mariadb_jdbc=/usr/share/java/mariadb-java-client.jar
 
 die() { echo "$*" >&2; exit 1; }
 
@@ -31,7 +32,7 @@ install_tools() {
 check() {
 	local file
 	for file in /usr/bin/{javac,jlink,jdb,node,npm,redis-server} /usr/lib/postgresql/*/bin/initdb \
-		/usr/lib/python3/dist-packages/{debugpy,psycopg2} "$jdbc" "$tools/.complete"; do
+		/usr/lib/python3/dist-packages/{debugpy,psycopg2,pymysql} /usr/sbin/mariadbd "$jdbc" "$mariadb_jdbc" "$tools/.complete"; do
 		[[ -e $file ]] || die "$file is missing; run 'TRIVET_PROOF=1 make deps' and '$0 install'"
 	done
 }
@@ -43,7 +44,7 @@ tree() {
 	mkdir -p "$root"/{app,usr/local/bin}
 	CGO_ENABLED=0 go build -C "$here" -o "$root/app/checkout" ./checkout
 
-	"$jdk/jlink" --add-modules java.management,java.naming,java.sql,jdk.httpserver --output "$root/opt/java"
+	"$jdk/jlink" --add-modules java.management,java.naming,java.sql.rowset,jdk.httpserver --output "$root/opt/java"
 	"$jdk/javac" -g -d "$root/app/orders" "$here/testdata/orders/src/main/java/Orders.java"
 	cp "$jdbc" "$root/app/orders"
 
@@ -52,12 +53,20 @@ tree() {
 	cp -L --parents /usr/bin/{node,python3,redis-cli,redis-server} "$root"
 	# Debian's Node loads some of its built-in modules from files.
 	[[ ! -d /usr/share/nodejs ]] || cp -dR --parents /usr/share/nodejs "$root"
-	cp -dR --parents "/usr/lib/$(basename "$(readlink -f /usr/bin/python3)")" /usr/lib/python3/dist-packages/psycopg2 "$root"
+	cp -dR --parents "/usr/lib/$(basename "$(readlink -f /usr/bin/python3)")" /usr/lib/python3/dist-packages/{psycopg2,pymysql} "$root"
 	rm -rf "$root"/usr/lib/python3.*/{config-*,test}
 
 	cp -dR --parents "$postgres"/{initdb,postgres} "${postgres%/bin}"/lib/{dict_snowball,plpgsql}.so "$root"
 	cp -dR --parents "/usr/share/postgresql/$(basename "${postgres%/bin}")" /usr/share/zoneinfo "$root"
 	ln -s "$postgres"/{initdb,postgres} "$root/usr/local/bin"
+
+	cp -r "$here/testdata/mixed" "$root/app"
+	CGO_ENABLED=0 go build -C "$here" -ldflags='-s -w' -o "$root/app/mixed/checkout" ./mixed
+	"$jdk/javac" "$root/app/mixed/Mixed.java"
+	cp "$mariadb_jdbc" "$root/app/mixed"
+	cp /usr/sbin/mariadbd "$root/usr/local/bin"
+	cp -dR --parents /usr/share/mysql/{charsets,english} "$root"
+	openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout - 2>/dev/null >"$root/app/tls.pem"
 }
 
 workspace() {

@@ -1,0 +1,50 @@
+// Command mixed is the Go service of [trivet/test/kit/shop.Mixed], which says what it serves.
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net/http"
+	"os"
+	"strconv"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+var statements = map[string]string{
+	"read":     "SELECT name FROM products WHERE id = $1",
+	"conflict": "INSERT INTO products VALUES ($1, 'secret')",
+}
+
+func main() {
+	ctx := context.Background()
+	db, err := pgconn.Connect(ctx, os.Getenv("DATABASE_URL"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	var mu sync.Mutex // guards db
+	http.HandleFunc("/{action}/{id}", func(w http.ResponseWriter, r *http.Request) {
+		action, status, call := r.PathValue("action"), http.StatusOK, ""
+		if sql, ok := statements[action]; ok {
+			mu.Lock()
+			result := db.ExecParams(ctx, sql, [][]byte{[]byte("1")}, nil, nil, nil).Read()
+			mu.Unlock()
+			call = "postgres " + sql[:6]
+			if failure, ok := errors.AsType[*pgconn.PgError](result.Err); ok {
+				status, call = http.StatusInternalServerError, call+" "+failure.Code
+			}
+		} else if action == "missing" {
+			status = http.StatusNotFound
+		}
+		fmt.Println(r.PathValue("id"), status, call)
+		size, _ := strconv.Atoi(r.URL.Query().Get("size"))
+		w.WriteHeader(status)
+		_, _ = w.Write(bytes.Repeat([]byte("x"), size))
+	})
+	go func() { log.Fatal(http.ListenAndServeTLS(":8443", "/app/tls.pem", "/app/tls.pem", nil)) }()
+	log.Fatal(http.ListenAndServe(":8080", nil))
+}
