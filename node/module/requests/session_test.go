@@ -2,6 +2,7 @@ package requests
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -246,6 +247,34 @@ func TestShortCapture(t *testing.T) {
 			if t.Failed() {
 				return
 			}
+		}
+	})
+}
+
+// TestDamagedSessions changes bytes and cuts events anywhere, which gets deeper into the decoders
+// than a few seconds of fuzzing do.
+func TestDamagedSessions(t *testing.T) {
+	eachSession(t, func(t *testing.T, side Side, segments []segment, _ []string) {
+		for seed := range uint64(200) {
+			random, tr := rand.New(rand.NewPCG(seed, 0)), newTrace(t, side)
+			for _, s := range segments {
+				data, cut := []byte(s.data), random.IntN(len(s.data))
+				switch random.IntN(12) {
+				case 0:
+					data[cut] = byte(random.Uint32())
+				case 1:
+					data[cut%10] = []byte{0, 1, 5, 0xfb, 0xfe, 0xff}[random.IntN(6)]
+				case 2:
+					tr.move(s.dir, s.data[:cut], len(data)-cut)
+					continue
+				case 3:
+					other := segments[random.IntN(len(segments))]
+					tr.move(other.dir, other.data, 0)
+				}
+				tr.move(s.dir, string(data[:cut]), 0)
+				tr.move(s.dir, string(data[cut:]), 0)
+			}
+			tr.end()
 		}
 	})
 }
