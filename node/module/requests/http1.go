@@ -41,6 +41,8 @@ func startsHTTP1(data []byte) bool {
 	return target[0] == '/' || bytes.HasPrefix(target, []byte("http://"))
 }
 
+func startsHTTP1Response(data []byte) bool { return bytes.HasPrefix(data, []byte("HTTP/1.")) }
+
 // httpCodec decodes HTTP/1 (RFC 9112).
 type httpCodec struct {
 	pipeline

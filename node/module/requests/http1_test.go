@@ -176,6 +176,16 @@ func TestResponseBeforeItsRequest(t *testing.T) {
 	tr.want("http GET /c -> ok 200")
 }
 
+func TestResponseWithoutRequest(t *testing.T) {
+	bothSides(t, func(t *testing.T, tr *trace) {
+		tr.response(reply("500"))
+		tr.request(get("/a"))
+		tr.response(reply("200"))
+		tr.end()
+		tr.want("http -> undecoded lost", "http GET /a -> ok 200")
+	})
+}
+
 func TestUpgrade(t *testing.T) {
 	bothSides(t, func(t *testing.T, tr *trace) {
 		tr.request("CONNECT secret.example:80 HTTP/1.1\r\n\r\n")

@@ -56,6 +56,13 @@ func (c *conn) detect(e *Event, in *input) bool {
 	if e.Sent {
 		side = Client
 	}
+	if c.side != side && c.advice != CaptureNothing && startsHTTP1Response(in.data) {
+		// The request came before the first event, or in a read that began before the probes.
+		c.side, *o = Client+Server-side, opaque{}
+		c.decoder = newHTTP1(c)
+		c.decoder.lose(toServer)
+		return true
+	}
 	var open func(*conn) decoder
 	match := func(data []byte) bool {
 		if startsTLS(data) {

@@ -1,9 +1,6 @@
 package requests
 
-import (
-	"bytes"
-	"time"
-)
+import "time"
 
 // A codec parses a protocol whose responses come in the order of the requests.
 type codec interface {
@@ -137,7 +134,7 @@ func (p *pipeline) extend(n uint64) {
 }
 
 func (p *pipeline) decodeResponses(in *input) {
-	if p.blind && p.protocol == "http" && bytes.HasPrefix(in.data, []byte("HTTP/1.")) {
+	if p.blind && p.protocol == "http" && startsHTTP1Response(in.data) {
 		p.endBlind(false) // the next response is ahead of its request
 	}
 	for in.len() > 0 {
