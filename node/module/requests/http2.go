@@ -3,6 +3,8 @@ package requests
 import (
 	"bytes"
 	"encoding/binary"
+	"maps"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -91,8 +93,8 @@ var frameFormat = format{frameHeaderSize, func(header []byte) (length, keep int,
 	switch h.kind() {
 	case http2.FrameHeaders, http2.FrameContinuation, http2.FramePushPromise:
 		keep = maxHeaderBlock
-	case http2.FrameRSTStream:
-		keep = 4
+	case http2.FrameRSTStream, http2.FrameGoAway:
+		keep = 8
 	}
 	return h.length(), keep, h.stream() < 1<<31
 }}
@@ -208,6 +210,8 @@ type http2Decoder struct {
 	streams map[uint32]*exchange
 	// lastStream is the highest ID that has been counted.
 	lastStream uint32
+	// lastAccepted is the highest ID that the server will process.
+	lastAccepted uint32
 	// skips is set if requests may have been missed since then.
 	skips   bool
 	started bool
@@ -215,7 +219,7 @@ type http2Decoder struct {
 
 func newHTTP2(c *conn) decoder {
 	c.advice = CaptureAll
-	return &http2Decoder{conn: c, streams: make(map[uint32]*exchange)}
+	return &http2Decoder{conn: c, streams: make(map[uint32]*exchange), lastAccepted: math.MaxUint32}
 }
 
 func (d *http2Decoder) acceptsEarly() bool { return true }
@@ -312,6 +316,13 @@ func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool 
 			d.reset(x, dir, http2.ErrCode(binary.BigEndian.Uint32(m.body)), now)
 			delete(d.streams, h.stream())
 		}
+	case http2.FrameGoAway:
+		if dir == toClient && len(m.body) == 8 && http2.ErrCode(binary.BigEndian.Uint32(m.body[4:])) == http2.ErrCodeNo {
+			// The server ignores later streams, and the client repeats them on another connection.
+			// nginx ends each connection so after 1,000 requests.
+			d.lastAccepted = binary.BigEndian.Uint32(m.body)
+			maps.DeleteFunc(d.streams, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
+		}
 	}
 	return true
 }
@@ -336,7 +347,9 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 	case id > d.lastStream && dir == toServer:
 		d.countSkipped(id - 2)
 		d.lastStream, d.skips = id, false
-		d.open(id, &fields, m.start)
+		if id <= d.lastAccepted {
+			d.open(id, &fields, m.start)
+		}
 	case id > d.lastStream:
 		d.skips = true
 		d.countSkipped(id)
