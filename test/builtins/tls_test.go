@@ -198,6 +198,7 @@ func TestTLS(t *testing.T) {
 
 // What the probes miss counts as undecoded: the start of a connection, or a whole program.
 func TestTLSUndecoded(t *testing.T) {
+	needs.Programs(t, "strip") // the virtual machine runs only TestTLS
 	s := newTLSSandbox(t)
 	server, client := s.startServer("go server", 443), s.startPeer("go client", 443)
 	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
@@ -233,6 +234,7 @@ func TestTLSUndecoded(t *testing.T) {
 }
 
 func TestTLSLaterPrograms(t *testing.T) {
+	needs.Programs(t, "curl")
 	s := newTLSSandbox(t)
 	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
 	module.attachUprobes()
@@ -244,11 +246,8 @@ func TestTLSLaterPrograms(t *testing.T) {
 	})
 	client.run("later")
 	want := append(phaseRows("client", "http", "later"), phaseRows("server", "http", "later")...)
-	if os.Getenv("TRIVET_VM") == "" {
-		needs.Programs(t, "curl")
-		s.run("curl", "-sSko", "/dev/null", "--http2", "--interface", "127.0.1.1", "https://127.0.2.1/later/curl")
-		want = append(want, "client http2 true /later/curl 200 ok 127.0.2.1", "server http2 true /later/curl 200 ok 127.0.1.1")
-	}
+	s.run("curl", "-sSko", "/dev/null", "--http2", "--interface", "127.0.1.1", "https://127.0.2.1/later/curl")
+	want = append(want, "client http2 true /later/curl 200 ok 127.0.2.1", "server http2 true /later/curl 200 ok 127.0.1.1")
 	later := func() []row {
 		return slices.DeleteFunc(slices.Clone(module.rows()), func(r row) bool { return !strings.HasPrefix(fmt.Sprint(r["route"]), "/later") })
 	}

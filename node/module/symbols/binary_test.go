@@ -20,7 +20,8 @@ func TestFindStringsAcrossPieces(t *testing.T) {
 	}
 	table := strings.Repeat("f\x00", 2*maxSpellings)
 	f := &elfFile{r: strings.NewReader(table)}
-	if got := f.findStrings(extent{size: uint64(len(table))}, []string{"f"}); f.err == nil {
+	got := f.findStrings(extent{size: uint64(len(table))}, []string{"f"})
+	if f.err == nil {
 		t.Errorf("%d copies of a name are accepted", len(got))
 	}
 }

@@ -180,7 +180,7 @@ func (f *file) close() {
 	f.once.Do(func() {
 		f.detach()
 		// A child between fork and exec shares the descriptor, and would keep the lease.
-		_, _ = unix.FcntlInt(f.source.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+		_ = control(f.source, func(fd int) { _, _ = unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_UNLCK) })
 		f.source.Close()
 	})
 }
@@ -217,8 +217,10 @@ func sameInode(a, b *file) (bool, error) {
 func readFrame(f *os.File) (uint64, error) {
 	const present, frameMask = 1 << 63, 1<<55 - 1
 	size := os.Getpagesize()
-	page, err := unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE)
-	if err != nil {
+	var page []byte
+	var err error
+	closed := control(f, func(fd int) { page, err = unix.Mmap(fd, 0, size, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE) })
+	if err := cmp.Or(closed, err); err != nil {
 		return 0, err
 	}
 	defer func() { _ = unix.Munmap(page) }()

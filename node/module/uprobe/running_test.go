@@ -1,6 +1,7 @@
 package uprobe
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
@@ -9,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/needs"
@@ -140,11 +143,20 @@ func TestWriterWaitsForDetachment(t *testing.T) {
 	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: path, Symbol: "traced", Program: prog}})
 	check(t, err)
 	defer s.Close()
-	probed := s.listFiles()[0]
+	content, err := os.ReadFile(path)
+	check(t, err)
+	source, err := os.Open(path)
+	check(t, err)
+	code, err := unix.Mmap(int(source.Fd()), 0, len(content), unix.PROT_READ|unix.PROT_EXEC, unix.MAP_PRIVATE)
+	check(t, err, source.Close())
+	defer func() { check(t, unix.Munmap(code)) }()
+	if bytes.Equal(code, content) {
+		t.Fatal("a mapping of the file has no breakpoint")
+	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	check(t, err)
 	defer f.Close()
-	if _, err := probed.links[0].Info(); err == nil {
+	if !bytes.Equal(code, content) {
 		t.Error("the file is open for writing while it is probed")
 	}
 	wait.Until(t, "the writer is reported", func() bool { return strings.Contains(fmt.Sprint(s.Warnings()), errWriting.Error()) })
