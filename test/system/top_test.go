@@ -164,7 +164,12 @@ func startFaultyShop(t *testing.T, c *harness.Cluster) (call func() error) {
 	c.AddNode(t, harness.NodeName, []byte(workloads))
 	c.MustRun(t, "policy", "set", "dev", "--namespaces", "shop", "--allow", "observe")
 
-	c.Trivet(t, harness.ClientContext, "top", "-n", "shop").WantFailure(t, render.ExitNotFound, "not being recorded", "trivet module deploy requests")
+	var r harness.Result
+	wait.Until(t, "the node serves rows", func() bool {
+		r = c.Trivet(t, harness.ClientContext, "top", "-n", "shop")
+		return r.Code != render.ExitUnavailable
+	})
+	r.WantFailure(t, render.ExitNotFound, "not being recorded", "trivet module deploy requests")
 	c.MustRun(t, "module", "deploy", "requests", "--param", fmt.Sprint("dns_port=", netip.MustParseAddrPort(nameServer).Port()))
 	return func() error {
 		_, err := db.Query(t.Context(), "TRUNCATE orders")
