@@ -59,7 +59,7 @@ type reading struct {
 	*requeststats.Report
 	Warnings   []string
 	Undeployed bool
-	// Refusal is set if the user may not read requests, or no node runs modules.
+	// Refusal is set if the user may not read requests, or there is no node to read them from.
 	Refusal error
 }
 
@@ -84,10 +84,10 @@ func (s *section) read(r *console.Request, q requeststats.Query) (v reading, err
 			v.Warnings = append(v.Warnings, strings.TrimPrefix(fmt.Sprintf(format, args...), "Warning: "))
 		}, v.Report.Warnings)
 		return v, nil
-	case code == codes.PermissionDenied || errs.Reason(err) == modview.ReasonNoModules:
-		v.Refusal = err
-	case code == codes.NotFound:
+	case errs.Reason(err) == modview.ReasonModuleNotFound:
 		v.Undeployed = true
+	case code == codes.PermissionDenied || code == codes.NotFound:
+		v.Refusal = err
 	default:
 		return v, err
 	}

@@ -23,7 +23,7 @@ const pprofStyle = `<style>
 #graphbtn, #list, #disasm, #config, #download, #action-source, #action-source-tab, .header :is(.title, .description) { display: none }
 html { color-scheme: light dark }
 body { color-scheme: light; color: #18222d; font: 13px Inter, system-ui, sans-serif }
-html, body, .header, #stack-holder { background: none }
+html, body, .header, #stack-holder, #current-details { background: none }
 .header { box-shadow: none }
 .header .menu-name { font-family: inherit; text-transform: none }
 #search { border-radius: 6px }

@@ -9,10 +9,9 @@ import (
 	"slices"
 	"sync"
 
-	"google.golang.org/grpc/codes"
-
 	"trivet/client/rows"
 	"trivet/console"
+	"trivet/console/modview"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
@@ -53,7 +52,7 @@ func (c *profileCache) loadProfile(r *console.Request) (any, error) {
 func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	r.Title = r.PathValue("name")
 	v := c.read(r, "cpu-profile")
-	v.Undeployed = errs.Code(v.Err) == codes.NotFound
+	v.Undeployed = errs.Reason(v.Err) == modview.ReasonModuleNotFound
 	return v, nil
 }
 

@@ -29,6 +29,9 @@ const storeSink, exportSink = "sqlite", "postgres"
 // ReasonNoModules is the error of a [rows.Reader] if no node has modules enabled.
 const ReasonNoModules = "NO_MODULES"
 
+// ReasonModuleNotFound is the error of a [rows.Reader] if its nodes do not have a module.
+const ReasonModuleNotFound = "MODULE_NOT_FOUND"
+
 // Sink is one sink's progress, in rows.
 type Sink struct {
 	Name       string  `json:"name"`

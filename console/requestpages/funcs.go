@@ -86,3 +86,14 @@ func layOutPhases(p inspector.Phases) []phase {
 	}
 	return phases
 }
+
+// hasIntercept reports whether an intercept delivered the request to a local process.
+func hasIntercept(d inspector.Detail) bool { return d.Pod == "" && d.Intercept != "" }
+
+// suggestPort returns the local port to which the request was replayed, or a common one.
+func suggestPort(d inspector.Detail) string {
+	if port, ok := strings.CutPrefix(d.To, "localhost:"); ok {
+		return port
+	}
+	return "8080"
+}

@@ -27,7 +27,9 @@ func New(stateDir func() (string, error), configure func() (catch.Config, error)
 	c := &catcher{configure: configure}
 	return console.Section{
 		Files: files,
-		Funcs: template.FuncMap{"highlight": highlightJSON, "status": describeStatus, "phases": layOutPhases},
+		Funcs: template.FuncMap{
+			"highlight": highlightJSON, "status": describeStatus, "phases": layOutPhases, "hasIntercept": hasIntercept, "suggestPort": suggestPort,
+		},
 		Pages: []console.Page{{
 			Path: "/requests", Title: "Requests", Template: "requests.html", Nav: console.Nav{Group: console.Application, Key: "r"}, Load: bind(stateDir, c.loadPage),
 		}},

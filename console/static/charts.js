@@ -1,6 +1,7 @@
 // Draws each [data-chart] element with uPlot. The attribute holds a console.Chart as JSON.
 
 const height = 150;
+const minutesFrom = 240; // an axis of so many seconds labels only whole minutes
 const plots = new Map(); // by element
 
 const digits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notation: "compact" });
@@ -23,6 +24,11 @@ function formatTime(seconds, step) {
   return new Date(seconds * 1000).toLocaleString(undefined, options);
 }
 
+function formatTicks({ scales: { x } }, ticks, _axis, _space, step) {
+  if (x.max - x.min >= minutesFrom) step = Math.max(step, 60);
+  return ticks.map((tick) => (step === 60 && tick % 60 ? "" : formatTime(tick, step)));
+}
+
 function createPlot(element, chart, data) {
   const color = (name) => () => resolveColor(element, name);
   const format = formats[chart.unit];
@@ -35,7 +41,7 @@ function createPlot(element, chart, data) {
     legend: { markers: { stroke: (_, i) => `var(--${chart.series[i - 1].color})` } },
     scales: { y: { range: (_, __, max) => [0, max * 1.1 || 1] } },
     axes: [
-      { ...axis, size: 24, space: (_, __, min, max) => (max - min < 240 ? 70 : 44), values: (_, ticks, __, ___, step) => ticks.map((tick) => formatTime(tick, step)) },
+      { ...axis, size: 24, space: (_, __, min, max) => (max - min < minutesFrom ? 70 : 44), values: formatTicks },
       { ...axis, size: 52, values: (_, ticks) => ticks.map(format) },
     ],
     series: [

@@ -52,6 +52,7 @@ func TestConsole(t *testing.T) {
 	// Modules.
 	t.Run("ModuleAggregates", f.testModuleAggregates)
 	t.Run("Modules", f.testModules)
+	t.Run("Application", f.testApplication)
 
 	// These come last because they change the cluster for good.
 	t.Run("OperatorActions", f.testOperatorActions)
