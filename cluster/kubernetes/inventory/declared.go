@@ -55,6 +55,11 @@ func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, cr
 		o.declared, o.tooLarge = nil, fmt.Sprintf("its variables and mounted files take more than %d MiB", maxDeclaredBytes>>20)
 		return
 	}
+	o.tooLarge = checkCount(countSpecEntries(spec), maxSpecEntries, "mounts and arguments or headers of probes")
+	if o.tooLarge != "" {
+		o.declared = nil
+		return
+	}
 	o.containers = toContainers(spec)
 }
 

@@ -21,6 +21,9 @@ const (
 	// maxContainers and maxPorts apply to a pod or a template, and to all of a workload together.
 	maxContainers = 256
 	maxPorts      = 2048
+	// maxSpecEntries bounds the mounts of a pod, and the arguments and headers of its probes. Servers
+	// and nodes decode them, and each then takes many times its encoded size.
+	maxSpecEntries = 4096
 	// maxServices bounds the Services of a workload, which may have one for each pod. Together they
 	// may also have maxPorts.
 	maxServices = 1024
@@ -61,6 +64,22 @@ func checkCounts(spec *corev1.PodSpec) string {
 		ports += len(c.Ports)
 	}
 	return cmp.Or(checkCount(len(containers), maxContainers, "containers"), checkCount(ports, maxPorts, "ports"))
+}
+
+// countSpecEntries returns the number that maxSpecEntries limits.
+func countSpecEntries(spec *corev1.PodSpec) (n int) {
+	for _, c := range servingContainers(spec) {
+		n += len(c.VolumeMounts)
+		for _, p := range []*corev1.Probe{c.StartupProbe, c.LivenessProbe, c.ReadinessProbe} {
+			if p != nil && p.Exec != nil {
+				n += len(p.Exec.Command)
+			}
+			if p != nil && p.HTTPGet != nil {
+				n += len(p.HTTPGet.HTTPHeaders)
+			}
+		}
+	}
+	return n
 }
 
 // checkParts is like checkCounts for the merged containers of a workload and its Services.

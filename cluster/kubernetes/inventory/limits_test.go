@@ -107,6 +107,9 @@ func TestObjectsCostInProportionToTheirSize(t *testing.T) {
 		{"containers", func(p *corev1.Pod) {
 			p.Spec.Containers = repeat(1000, func(i int) corev1.Container { return corev1.Container{Name: fmt.Sprint("c", i)} })
 		}, "1000 containers"},
+		{"arguments of a probe", func(p *corev1.Pod) {
+			p.Spec.Containers[0].LivenessProbe = &corev1.Probe{ProbeHandler: corev1.ProbeHandler{Exec: &corev1.ExecAction{Command: make([]string, 700_000)}}}
+		}, "700000 mounts and arguments"},
 		{"many mounts", withMounts(200), ""},
 		{"many variables", withFields(1000, 1000), ""},
 		{"many ports", withPorts(maxPorts / 2), ""},

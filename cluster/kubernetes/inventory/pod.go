@@ -72,6 +72,9 @@ func (o *object) setPod(p *corev1.Pod) {
 		c.Id = running[c.GetName()]
 	}
 	o.size = proto.Size(o.pod) + len(strings.Join(o.labels, ","))
+	if o.tooLarge == "" {
+		o.size += entryBytes * countSpecEntries(&p.Spec) // for those who decode the spec
+	}
 }
 
 func wasCreated(s corev1.ContainerStatus) bool {
