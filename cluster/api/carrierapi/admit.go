@@ -14,6 +14,7 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/egress"
@@ -38,7 +39,18 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 	if err != nil || g.Node != node || !keys.VerifySeal(g, req.GetUser()) || !slices.Contains(g.Verbs, verb) {
 		return nil, errs.Errorf(codes.PermissionDenied, "invalid pod grant")
 	}
-	sub := grants.Subject{Identity: g.Client, User: kube.User(req.GetUser())}
+	var resp *carrierv1.AdmitPodStreamResponse
+	err = limits.Delegate(ctx, g.Client, "", func(ctx context.Context) (err error) {
+		resp, err = s.admit(ctx, g, req)
+		return err
+	})
+	return resp, err
+}
+
+// admit decides a stream whose grant is valid.
+func (s *Service) admit(ctx context.Context, g ticket.PodGrant, req *carrierv1.AdmitPodStreamRequest) (*carrierv1.AdmitPodStreamResponse, error) {
+	stream, sub := req.GetStream(), grants.Subject{Identity: g.Client, User: kube.User(req.GetUser())}
+	verb := carrier.VerbOf(stream)
 	if err := s.cfg.Access.Require(ctx, sub, grants.Request{Namespace: g.Namespace, Workload: g.Workload, Verb: grants.Verb(verb)}); err != nil {
 		return nil, err
 	}
@@ -48,7 +60,7 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 	case stream.GetLookup() != nil:
 		return s.admitLookup(ctx, sub, g, stream.GetLookup(), req.GetNames())
 	}
-	return s.admitContainer(ctx, sub, g, verb)
+	return s.admitContainer(ctx, sub, g, stream)
 }
 
 func (s *Service) admitDial(ctx context.Context, sub grants.Subject, g ticket.PodGrant, dial *carrierv1.PodDial) (*carrierv1.AdmitPodStreamResponse, error) {
@@ -135,7 +147,7 @@ func (s *Service) admitLookup(ctx context.Context, sub grants.Subject, g ticket.
 }
 
 // admitContainer audits access to the environment or the files of a container.
-func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g ticket.PodGrant, verb string) (*carrierv1.AdmitPodStreamResponse, error) {
+func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g ticket.PodGrant, stream *carrierv1.PodStream) (*carrierv1.AdmitPodStreamResponse, error) {
 	placements := s.cfg.Catalog.PodsOn(g.Node)
 	i := slices.IndexFunc(placements, func(p catalog.Placement) bool { return p.Pod.GetUid() == g.PodUID })
 	if i < 0 {
@@ -143,17 +155,34 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 	}
 	pod, resp := placements[i].Pod, new(carrierv1.AdmitPodStreamResponse)
 	if len(pod.GetSpec()) > 0 {
+		if err := limits.Keep(ctx, len(pod.GetSpec())); err != nil {
+			return nil, err
+		}
 		resp.Spec = new(nodev1.PodSpec)
 		if err := proto.Unmarshal(pod.GetSpec(), resp.GetSpec()); err != nil {
 			return nil, fmt.Errorf("decode the specification of pod %s: %w", pod.GetName(), err)
 		}
+		trimSpec(resp.GetSpec(), stream)
 	}
 	root := s.cfg.Core.Root()
 	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
 	resp.ExcludedVariables = settings.Excluded(excluded.GetValue())
 	resp.WithheldVariables = root.PolicyFor(sub.Identity, g.Namespace, g.Workload).GetWithheldEnvironment()
-	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload." + verb, Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
+	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload." + carrier.VerbOf(stream), Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
 	return resp, nil
+}
+
+// trimSpec leaves what the node needs for stream: the names of the containers and, for files, the
+// volumes of the selected one.
+func trimSpec(spec *nodev1.PodSpec, stream *carrierv1.PodStream) {
+	name := cmp.Or(stream.GetVolumes(), stream.GetFiles(), stream.GetSnapshot().GetContainer()).GetName()
+	for i, c := range spec.GetContainers() {
+		c.Probes = nil
+		selected := c.GetName() == name || (name == "" && i == 0)
+		if !selected || carrier.VerbOf(stream) != carrier.VerbFiles {
+			c.Volumes = nil
+		}
+	}
 }
 
 func toStrings[T fmt.Stringer](values []T) (out []string) {

@@ -36,10 +36,14 @@ func Work(ctx context.Context, f func() error) error {
 		a = l.accountOf(c.party) // closing the connection must not make work free
 	}
 	l.mu.Unlock()
+	return l.work(ctx, a, a.turns, f)
+}
 
+// work runs f in one of turns, once a is out of debt, and charges its CPU time.
+func (l *Limiter) work(ctx context.Context, a *account, turns chan struct{}, f func() error) error {
 	select {
-	case a.turns <- struct{}{}:
-		defer func() { <-a.turns }()
+	case turns <- struct{}{}:
+		defer func() { <-turns }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -96,3 +96,32 @@ func TestKeptMemoryIsCharged(t *testing.T) {
 		t.Errorf("after a call has ended: %v", err)
 	}
 }
+
+func TestDelegatedCallsCostTheUser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const mallory, alice = "spiffe://c/client/mallory", "spiffe://c/client/alice"
+		l := New(Config{MemoryMiB: 96, CallsPerSecond: 10}, Callers{})
+		node := newCall(&conn{Holding: l.newHolding(party{System, "node a"})})
+		ctx := context.WithValue(t.Context(), callKey{}, node)
+		callsInASecond := func(subject string) (n int) {
+			for start := time.Now(); time.Since(start) < time.Second && n < 10_000; n++ {
+				_ = Delegate(ctx, subject, "", func(context.Context) error { return nil })
+			}
+			return n
+		}
+		first, second := callsInASecond(mallory), callsInASecond(mallory)
+		if limit := int(10/delegatedCost) + 2; second > limit {
+			t.Errorf("a user made %d calls in a second, want at most %d", second, limit)
+		}
+		if other := callsInASecond(alice); other < first/2 {
+			t.Errorf("another user of the node made %d calls, and the first one %d", other, first)
+		}
+		err := Delegate(ctx, mallory, "", func(ctx context.Context) error { return Keep(ctx, 13<<20) })
+		if errs.Code(err) != codes.ResourceExhausted {
+			t.Errorf("13 MiB in an account of 12: %v", err)
+		}
+		if held := l.Stats().Bytes["granted"]; held != 0 {
+			t.Errorf("%d bytes leaked", held)
+		}
+	})
+}
