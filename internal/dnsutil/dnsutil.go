@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -19,7 +21,24 @@ const (
 	attemptTimeout = 1500 * time.Millisecond
 	// udpSize is the EDNS buffer size that avoids fragmentation (DNS Flag Day 2020).
 	udpSize = 1232
+	// maxStrays is the number of responses to other queries after which an attempt fails.
+	maxStrays = 8
+	// attemptWork is the CPU time for a socket in another network namespace, and a query on it.
+	attemptWork = 100 * time.Microsecond
+
+	// A compression pointer of two bytes decodes to a name of up to 1 KiB, so a response is limited
+	// in pointers and in its bytes without compression. Both allow about 4,000 A records.
+	maxPointers, maxExpanded = 8192, 512 << 10
+	// pointerMark is the smallest first byte of a pointer (RFC 1035, section 4.1.4).
+	pointerMark = 0xc0
+	// decodedFactor is the most memory for one byte without compression: an empty string.
+	decodedFactor = 16
 )
+
+var errTooLarge = errors.New("the response of the name server is too large")
+
+// Memory returns an upper bound for the bytes that a response of Exchange occupies.
+func Memory(resp *dns.Msg) int { return decodedFactor * resp.Len() }
 
 // NameError returns an NXDOMAIN response.
 func NameError() *dns.Msg { return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}} }
@@ -67,6 +86,7 @@ type DialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 
 // Exchange returns the first response with the code NOERROR or NXDOMAIN from servers,
 // which are IP addresses. It tries each twice, and repeats a truncated query over TCP.
+// The servers need not be trusted. The [fairshare.Account] of ctx, if any, pays for the CPU time.
 func Exchange(ctx context.Context, dial DialFunc, servers []string, name string, qtype uint16) (*dns.Msg, error) {
 	if _, ok := dns.IsDomainName(name); !ok {
 		return NameError(), nil // a search domain made it too long
@@ -91,13 +111,55 @@ func Exchange(ctx context.Context, dial DialFunc, servers []string, name string,
 }
 
 func exchangeOnce(ctx context.Context, dial DialFunc, network, server string, query *dns.Msg) (*dns.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	if err := fairshare.FromContext(ctx).Pace(ctx, attemptWork); err != nil {
+		return nil, err
+	}
+	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	conn, err := dial(ctx, network, net.JoinHostPort(server, "53"))
+	conn, err := dial(attempt, network, net.JoinHostPort(server, "53"))
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	resp, _, err := new(dns.Client).ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: conn})
+	deadline, _ := attempt.Deadline()
+	_ = conn.SetDeadline(deadline) // if it fails, so does the write
+	framed := &dns.Conn{Conn: conn, UDPSize: udpSize}
+	if err := framed.WriteMsg(query); err != nil {
+		return nil, err
+	}
+	for range maxStrays {
+		var header dns.Header
+		wire, err := framed.ReadMsgHeader(&header)
+		if err != nil {
+			return nil, err
+		}
+		if header.Id == query.Id {
+			return unpack(ctx, wire)
+		}
+	}
+	return nil, dns.ErrId
+}
+
+// unpack decodes a response. Like [dns.Msg.Unpack], it may return a part along with an error.
+func unpack(ctx context.Context, wire []byte) (*dns.Msg, error) {
+	done, err := fairshare.FromContext(ctx).StartWork(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	pointers := 0 // at most, since data has such bytes too
+	for _, b := range wire {
+		if b >= pointerMark {
+			pointers++
+		}
+	}
+	if pointers > maxPointers {
+		return nil, errTooLarge
+	}
+	resp := new(dns.Msg)
+	err = resp.Unpack(wire)
+	if resp.Len() > maxExpanded {
+		return nil, errTooLarge
+	}
 	return resp, err
 }

@@ -7,5 +7,8 @@
 // and always leave room for light ones. Packet switches share their buffers in this way
 // (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
 //
+// The traffic of pods pays for CPU time with [Account.Spend]. What a client asks for waits its
+// turn instead: see [Account.Pace], [Account.StartWork] and [Account.StartCall].
+//
 // All methods are safe for concurrent use. A nil Pool or Account has no limits.
 package fairshare

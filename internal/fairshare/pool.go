@@ -53,7 +53,7 @@ type Pool struct {
 	latest, previous activity
 }
 
-// NewPool returns a Pool of the given size. See [Account.Spend] for cpus.
+// NewPool returns a Pool of the given size. See [Account.Spend] and [Account.Pace] for cpus.
 func NewPool(total Cost, cpus float64) *Pool {
 	return &Pool{total: total, cpus: cpus, started: time.Now(), tenants: map[string]weak.Pointer[Account]{}}
 }
@@ -75,7 +75,7 @@ func (p *Pool) Open(tenant string) *Account {
 	parent := p.tenants[tenant].Value()
 	if parent == nil {
 		maps.DeleteFunc(p.tenants, func(_ string, a weak.Pointer[Account]) bool { return a.Value() == nil })
-		parent = &Account{pool: p}
+		parent = &Account{pool: p, requests: newRequests()}
 		p.tenants[tenant] = weak.Make(parent)
 	}
 	return parent.Child()
@@ -86,6 +86,8 @@ type Account struct {
 	pool   *Pool
 	parent *Account // nil for a tenant
 	depth  int
+	// requests is shared by all accounts of a tenant.
+	requests *requests
 
 	// The pool's mutex guards the remaining fields.
 	used   Cost // including that of the children
@@ -98,7 +100,16 @@ func (a *Account) Child() *Account {
 	if a == nil {
 		return nil
 	}
-	return &Account{pool: a.pool, parent: a, depth: a.depth + 1}
+	return &Account{pool: a.pool, parent: a, depth: a.depth + 1, requests: a.requests}
+}
+
+// Scope returns a new account next to one that [Pool.Open] returned, for what one request holds
+// until [Account.Close].
+func (a *Account) Scope() *Account {
+	if a == nil {
+		return nil
+	}
+	return a.parent.Child()
 }
 
 // Take adds c to the account and reports whether its share allowed that.

@@ -304,3 +304,27 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 		t.Errorf("error = %v, want code %v", err, want)
 	}
 }
+
+func TestFloodOfFramesIsPaced(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		// At this rate, the burst is 10 ms of CPU time, and the flood is worth 200 ms.
+		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 0.01)
+		f.start()
+		l, err := f.dialRaw(f.clientTLS("mallory"), newHello(1))
+		check(t, err)
+		const pairs = 2000
+		var flood []byte
+		for id := range uint64(pairs) {
+			flood = slices.Concat(flood, frame(kindOpen, 2*id+1, 0xff), frame(kindReset, 2*id+1))
+		}
+		f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
+		f.wg.Go(func() { _ = l.write(flood) })
+		time.Sleep(time.Second) // on the bubble's clock
+		if n := f.node.Stats().Opened; n == 0 || n > pairs/4 {
+			t.Errorf("the node has handled %d of %d streams", n, pairs)
+		}
+		opener := f.own(f.client.Open(t.Context(), &carrierv1.Open{}))
+		f.accept().Accept()
+		check(t, opener.WaitAccepted(t.Context()))
+	})
+}

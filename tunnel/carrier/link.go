@@ -33,6 +33,9 @@ const maxWriteBlocks = batchSize/(16<<10) - 1
 // buffer, so that writing them does not block.
 const maxInlineWrite = 4 << 10
 
+// workBatch is the CPU time of frames that a peer pays for at once. A handshake takes about as much.
+const workBatch = time.Millisecond
+
 var errPaused = errs.Errorf(codes.Unavailable, "process was paused")
 
 // A link is one carrier: a TLS connection that has completed its handshake.
@@ -139,7 +142,13 @@ func (s *session) confirmCloseLocked(l *link) {
 func (s *session) readLoop(l *link) error {
 	var header [flow.HeaderSize]byte
 	var body []byte
+	unpaid := workBatch // for the handshake
 	for {
+		if unpaid >= workBatch {
+			// A tenant in debt is not read. If the endpoint closes, reading goes on until the peer confirms.
+			_ = s.account.Pace(s.endpoint.ctx, unpaid)
+			unpaid = 0
+		}
 		if _, err := io.ReadFull(l.tls, header[:]); err != nil {
 			return err
 		}
@@ -147,6 +156,7 @@ func (s *session) readLoop(l *link) error {
 		if err != nil {
 			return err
 		}
+		unpaid += h.Work()
 		body = slices.Grow(body[:0], h.Size)[:h.Size]
 		if _, err := io.ReadFull(l.tls, body); err != nil {
 			return err

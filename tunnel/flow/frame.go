@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // Frame size limits, in bytes.
@@ -86,3 +87,14 @@ func (h Header) encode() (b [HeaderSize]byte) {
 // IsAck reports whether the frame can change the results of [Session.CanOpen] and
 // [Session.Flushed] to true.
 func (h Header) IsAck() bool { return h.kind == kindAck }
+
+// Work estimates the CPU time that a frame costs its receiver, apart from copying its body.
+func (h Header) Work() time.Duration {
+	switch h.kind {
+	case kindOpen, kindWithdrawn:
+		return 100 * time.Microsecond // a handler, a grant to verify, and usually a socket
+	case kindPing:
+		return 20 * time.Microsecond // a write
+	}
+	return time.Microsecond
+}

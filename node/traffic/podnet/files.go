@@ -2,6 +2,7 @@ package podnet
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/sys/fsutil"
 	"trivet/node/workload"
 )
@@ -79,8 +81,13 @@ func (p location) open() (*os.File, error) {
 	return os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
 }
 
-// readFirst calls parse on each readable location until it succeeds.
-func readFirst(locations []location, parse func(io.Reader) error) error {
+// readFirst calls parse on each readable location until it succeeds. The account of ctx pays.
+func readFirst(ctx context.Context, locations []location, parse func(io.Reader) error) error {
+	done, err := fairshare.FromContext(ctx).StartWork(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
 	var errs []error
 	for _, p := range locations {
 		f, err := p.open()

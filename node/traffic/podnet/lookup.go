@@ -19,18 +19,22 @@ import (
 // maxSearch is the limit of Kubernetes for a search list.
 const maxSearch = 32
 
+// LookupMemory is what a lookup holds while it waits, in bytes: the resolver configuration, the
+// candidates, the addresses so far, and one response before it is decoded.
+const LookupMemory = 256 << 10
+
 // Candidates returns the full names that a process in the pod tries for name, in the order
 // of the search list and ndots. The trailing dot of name does not make it absolute, because
 // every DNS question has one.
-func (n Network) Candidates(name string) []string {
-	return n.ReadResolvConf().NameList(strings.TrimSuffix(name, "."))
+func (n Network) Candidates(ctx context.Context, name string) []string {
+	return n.ReadResolvConf(ctx).NameList(strings.TrimSuffix(name, "."))
 }
 
 // Lookup returns the addresses of a name with a trailing dot in the pod's hosts file, or
 // else those of the first of its candidates that the pod's name servers know. An unknown
 // name yields no addresses and no error.
 func (n Network) Lookup(ctx context.Context, name string, candidates []string) ([]netip.Addr, error) {
-	ips, servers := n.LookupHosts(name), n.ReadResolvConf().Servers
+	ips, servers := n.LookupHosts(ctx, name), n.ReadResolvConf(ctx).Servers
 	var firstErr error
 	for _, candidate := range candidates {
 		if len(ips) > 0 {
@@ -42,7 +46,7 @@ func (n Network) Lookup(ctx context.Context, name string, candidates []string) (
 		firstErr = cmp.Or(firstErr, err)
 	}
 	if len(ips) == 0 {
-		return nil, firstErr
+		return nil, cmp.Or(firstErr, ctx.Err()) // the files may not have been read
 	}
 	slices.SortFunc(ips, netip.Addr.Compare)
 	return slices.Compact(ips), nil
@@ -50,8 +54,8 @@ func (n Network) Lookup(ctx context.Context, name string, candidates []string) (
 
 // LookupHosts returns the addresses of a name with a trailing dot in the pod's hosts
 // file, which need not exist.
-func (n Network) LookupHosts(name string) (ips []netip.Addr) {
-	_ = readFirst(n.hosts, func(r io.Reader) error {
+func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr) {
+	_ = readFirst(ctx, n.hosts, func(r io.Reader) error {
 		ips = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
 		return nil
 	})
@@ -62,10 +66,10 @@ func (n Network) LookupHosts(name string) (ips []netip.Addr) {
 // through the search list. candidates are those of the domain itself. A name that does not
 // exist has none below it (RFC 8020).
 func (n Network) LacksDomain(ctx context.Context, domain string, candidates []string) bool {
-	if len(candidates) == 0 || n.hasHostsIn(domain) {
+	if len(candidates) == 0 || n.hasHostsIn(ctx, domain) {
 		return false
 	}
-	servers := n.ReadResolvConf().Servers
+	servers := n.ReadResolvConf(ctx).Servers
 	for _, candidate := range candidates {
 		if dns.IsSubDomain(domain, candidate) {
 			return false // it contains the cluster's own domain
@@ -77,8 +81,8 @@ func (n Network) LacksDomain(ctx context.Context, domain string, candidates []st
 	return true
 }
 
-func (n Network) hasHostsIn(domain string) (found bool) {
-	_ = readFirst(n.hosts, func(r io.Reader) error {
+func (n Network) hasHostsIn(ctx context.Context, domain string) (found bool) {
+	_ = readFirst(ctx, n.hosts, func(r io.Reader) error {
 		found = len(parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })) > 0
 		return nil
 	})
@@ -87,9 +91,9 @@ func (n Network) hasHostsIn(domain string) (found bool) {
 
 // ReadResolvConf returns the pod's first resolver configuration that has a name server. It is
 // empty if there is none.
-func (n Network) ReadResolvConf() *dns.ClientConfig {
+func (n Network) ReadResolvConf(ctx context.Context) *dns.ClientConfig {
 	conf := new(dns.ClientConfig)
-	_ = readFirst(n.resolvers, func(r io.Reader) error {
+	_ = readFirst(ctx, n.resolvers, func(r io.Reader) error {
 		parsed := parseResolvConf(r)
 		if len(parsed.Servers) == 0 {
 			return errors.New("no nameserver in resolv.conf")

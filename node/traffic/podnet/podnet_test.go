@@ -11,11 +11,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/sys/netns"
 	"trivet/node/workload"
 	"trivet/test/kit/dnstest"
@@ -135,13 +137,13 @@ func TestLookup(t *testing.T) {
 		// ndots decides whether the search list comes first.
 		"a.b.": "[10.5.5.6]", "a.b.c.": "[192.0.2.3]",
 	} {
-		if got, err := n.Lookup(ctx, name, n.Candidates(name)); err != nil || fmt.Sprint(got) != want {
+		if got, err := n.Lookup(ctx, name, n.Candidates(t.Context(), name)); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("Lookup(%s) = %v, %v; want %s", name, got, err, want)
 		}
 	}
 	// The others are a namespace, a Service, a domain in the hosts file and the cluster's own.
 	for domain, want := range map[string]bool{"com.": true, "data.": false, "db.": false, "shop.": false, "local.": false} {
-		if got := n.LacksDomain(ctx, domain, n.Candidates(domain)[:3]); got != want {
+		if got := n.LacksDomain(ctx, domain, n.Candidates(t.Context(), domain)[:3]); got != want {
 			t.Errorf("LacksDomain(%s) = %t, want %t", domain, got, want)
 		}
 	}
@@ -210,7 +212,19 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 func TestHugeFilesAreNotRetained(t *testing.T) {
 	file := []location{writeFile(t, t.TempDir(), "both", strings.Repeat("nameserver ::1\n::1 a\n", 40_000))}
 	n := Network{hosts: file, resolvers: file}
-	if hosts, servers := len(n.LookupHosts("a")), cap(n.ReadResolvConf().Servers); hosts != maxHostAddresses || servers > maxResolvConf {
+	if hosts, servers := len(n.LookupHosts(t.Context(), "a")), cap(n.ReadResolvConf(t.Context()).Servers); hosts != maxHostAddresses || servers > maxResolvConf {
 		t.Errorf("retained %d addresses and %d name servers", hosts, servers)
 	}
+}
+
+func TestReadingFilesIsCharged(t *testing.T) {
+	n := Network{hosts: []location{writeFile(t, t.TempDir(), "hosts", strings.Repeat("::1 a\n", 100_000)+"::2 b\n")}}
+	synctest.Test(t, func(t *testing.T) {
+		account := fairshare.NewPool(fairshare.Cost{}, 1e-6).Open("mallory")
+		ctx, cancel := context.WithTimeout(fairshare.NewContext(t.Context(), account), time.Minute)
+		defer cancel()
+		if first, second := n.LookupHosts(ctx, "b"), n.LookupHosts(ctx, "b"); len(first) != 1 || len(second) != 0 {
+			t.Errorf("found %v and then %v, want the second lookup to wait for the first to be paid for", first, second)
+		}
+	})
 }

@@ -8,14 +8,12 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -25,8 +23,6 @@ const (
 	// maxEnvironment is the most that Linux passes to a program, in bytes. The
 	// specification of a container that cannot start may have more.
 	maxEnvironment = 6 << 20
-	// replyTimeout frees a response that the client does not read.
-	replyTimeout = 30 * time.Second
 	// These limit the environments that are being sent, per tenant and in total.
 	maxUserReplies, maxReplies = 16, 64
 	// sftpMemory is for the buffers of an SFTP session, in bytes.
@@ -57,12 +53,12 @@ func findContainer(pod *workload.Pod, req *carrierv1.PodContainer) (workload.Con
 		"pod %s has no container %.64q, only %s", pod.Name, req.GetName(), strings.Join(names, ", "))
 }
 
-func serveEnvironment(r podRequest, req *carrierv1.PodContainer) error {
+func serveEnvironment(ctx context.Context, r podRequest, req *carrierv1.PodContainer) error {
 	c, err := findContainer(r.pod, req)
 	if err != nil {
 		return err
 	}
-	return r.reply(describeEnvironment(c, r.admission))
+	return reply(ctx, r.stream, func() ([]byte, error) { return proto.Marshal(describeEnvironment(c, r.admission)) })
 }
 
 func describeEnvironment(c workload.Container, admission *carrierv1.AdmitPodStreamResponse) *carrierv1.ContainerInfo {
@@ -98,12 +94,14 @@ func isWithheld(name string, admission *carrierv1.AdmitPodStreamResponse) bool {
 	})
 }
 
-func serveVolumes(r podRequest, req *carrierv1.PodContainer) error {
+func serveVolumes(ctx context.Context, r podRequest, req *carrierv1.PodContainer) error {
 	c, err := findContainer(r.pod, req)
 	if err != nil {
 		return err
 	}
-	return r.reply(&carrierv1.ContainerInfo{Name: c.Name, Volumes: c.Volumes()})
+	return reply(ctx, r.stream, func() ([]byte, error) {
+		return proto.Marshal(&carrierv1.ContainerInfo{Name: c.Name, Volumes: c.Volumes()})
+	})
 }
 
 func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1.PodSnapshot) error {
@@ -115,34 +113,7 @@ func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1
 	if err != nil {
 		return err
 	}
-	return r.reply(&carrierv1.ContainerInfo{Name: c.Name, Files: files})
-}
-
-// reserve charges n bytes to the user until release is called.
-func (r podRequest) reserve(n int) (release func(), err error) {
-	account := r.stream.Account()
-	if !account.Take(fairshare.Bytes(n), fairshare.Normal) {
-		return nil, errs.Errorf(codes.ResourceExhausted, "the requests of %s have used up its share of the node", r.stream.Peer().ID.Tenant())
-	}
-	return func() { account.Give(fairshare.Bytes(n)) }, nil
-}
-
-func (r podRequest) reply(info *carrierv1.ContainerInfo) error {
-	release, err := r.reserve(2 * proto.Size(info))
-	if err != nil {
-		return err
-	}
-	defer release()
-	data, err := proto.Marshal(info)
-	if err != nil {
-		return err
-	}
-	r.stream.Accept()
-	_ = r.stream.SetWriteDeadline(time.Now().Add(replyTimeout)) // if it fails, so does Write
-	if _, err := r.stream.Write(data); err != nil {
-		return err
-	}
-	return r.stream.Close()
+	return reply(ctx, r.stream, func() ([]byte, error) { return proto.Marshal(&carrierv1.ContainerInfo{Name: c.Name, Files: files}) })
 }
 
 func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.PodContainer) error {
@@ -150,11 +121,9 @@ func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.Po
 	if err != nil {
 		return err
 	}
-	release, err := r.reserve(sftpMemory)
-	if err != nil {
+	if err := reserve(ctx, sftpMemory); err != nil {
 		return err
 	}
-	defer release()
 	r.stream.Accept()
 	done, err := s.cfg.Volumes.Start(ctx, r.stream, volumes.Export{
 		Owner: r.stream.Peer().ID.Tenant(), Containers: map[string]workload.Container{"": c}, Annotate: true,

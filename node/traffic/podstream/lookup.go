@@ -16,8 +16,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
-	carrierv1 "trivet/proto/trivet/carrier/v1"
-	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 )
 
@@ -27,6 +25,10 @@ const lookupTimeout = 4 * time.Second
 // outsideTTL is how long a client need not ask about a top-level domain, in seconds.
 const outsideTTL = 60
 
+// maxTargetBytes bounds the names from one response about which the manager is asked. It fits
+// the SRV records of a full response, whose targets cannot be compressed.
+const maxTargetBytes = dns.MaxMsgSize
+
 // serveLookup answers a DNS question. The names of namespaces that the user may not list
 // do not exist.
 func (s *Server) serveLookup(ctx context.Context, st *carrier.Stream, pod *workload.Pod) error {
@@ -35,29 +37,26 @@ func (s *Server) serveLookup(ctx context.Context, st *carrier.Stream, pod *workl
 	if !dns.IsFqdn(req.GetName()) || req.GetType() > math.MaxUint16 || qtype == dns.TypeAXFR || qtype == dns.TypeIXFR {
 		return errs.Errorf(codes.InvalidArgument, "invalid DNS query: name %q, type %d", req.GetName(), req.GetType())
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
+	if err := reserve(ctx, podnet.LookupMemory); err != nil {
+		return err
+	}
 	msg, err := s.resolve(ctx, st, pod, req.GetName(), qtype)
 	if err != nil {
 		return err
 	}
 	msg.Compress = true
-	wire, err := msg.Pack()
-	if err != nil {
-		return err
-	}
-	st.Accept()
-	_ = st.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout)) // Write reports a closed stream
-	if _, err := st.Write(wire); err != nil {
-		return err
-	}
-	return st.Close()
+	return reply(ctx, st, func() ([]byte, error) {
+		wire, err := msg.Pack()
+		return slices.Clone(wire), err // Pack allocates the size without compression
+	})
 }
 
 // resolve tries the workloads, and then the pod's hosts file and name servers.
 func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.Pod, name string, qtype uint16) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
 	network, req := podnet.Of(pod), st.Request().GetPod()
-	admission, err := s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: req, User: userOf(st), Names: network.Candidates(name)})
+	admission, err := s.askManager(ctx, st, req, network.Candidates(ctx, name))
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +69,7 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 		}
 	}
 	if len(ips) == 0 && usePod {
-		ips = network.LookupHosts(name)
+		ips = network.LookupHosts(ctx, name)
 	}
 	if len(ips) > 0 {
 		return dnsutil.AddressResponse(name, qtype, ips), nil
@@ -78,11 +77,14 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 	if !usePod {
 		return dnsutil.NameError(), nil
 	}
-	servers := network.ReadResolvConf().Servers
+	servers := network.ReadResolvConf(ctx).Servers
 	for _, candidate := range admission.GetNames() {
 		resp, err := dnsutil.Exchange(ctx, network.DialContext, servers, candidate, qtype)
 		if err != nil {
 			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, pod.Name, err)
+		}
+		if err := reserve(ctx, dnsutil.Memory(resp)); err != nil {
+			return nil, err
 		}
 		// The name of a namespace exists without records, and must not end the search.
 		noAddresses := resp.Rcode == dns.RcodeNameError ||
@@ -97,6 +99,9 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 		}
 		return s.removeHidden(ctx, st, resp.Answer)
 	}
+	if err := ctx.Err(); err != nil {
+		return nil, err // the pod's files may not have been read
+	}
 	msg := dnsutil.NameError()
 	if domain := dnsutil.TopLevel(name); !req.GetLookup().GetExternal() && s.isOutside(ctx, st, network, domain) {
 		msg.Ns = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: domain, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: outsideTTL}, Ns: ".", Mbox: "."}}
@@ -107,7 +112,7 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 // isOutside reports whether the user can resolve no name of a top-level domain in the
 // cluster. No fixed list would do: "data" and "shop" are namespaces as well as domains.
 func (s *Server) isOutside(ctx context.Context, st *carrier.Stream, network podnet.Network, domain string) bool {
-	admission, err := s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: st.Request().GetPod(), User: userOf(st), Names: network.Candidates(domain)})
+	admission, err := s.askManager(ctx, st, st.Request().GetPod(), network.Candidates(ctx, domain))
 	return err == nil && network.LacksDomain(ctx, domain, admission.GetNames())
 }
 
@@ -124,20 +129,28 @@ func hasAddresses(ctx context.Context, network podnet.Network, servers []string,
 
 // removeHidden returns a response with the records that name nothing hidden from the user.
 func (s *Server) removeHidden(ctx context.Context, st *carrier.Stream, records []dns.RR) (*dns.Msg, error) {
-	req := &carrierv1.AdmitPodStreamRequest{Stream: proto.CloneOf(st.Request().GetPod()), User: userOf(st)}
-	req.GetStream().GetLookup().External = true
+	var targets []string
+	size := 0
 	for _, rr := range records {
 		if name := targetOf(rr); name != "" {
-			req.Names = append(req.Names, name)
+			targets = append(targets, name)
+			size += len(name)
 		}
 	}
-	if len(req.GetNames()) > 0 {
-		admission, err := s.cfg.Manager.AdmitPodStream(ctx, req)
+	if size > maxTargetBytes {
+		return nil, errs.Errorf(codes.ResourceExhausted, "the names in the response take more than %d bytes", maxTargetBytes)
+	}
+	if len(targets) > 0 {
+		req := proto.CloneOf(st.Request().GetPod())
+		req.GetLookup().External = true
+		admission, err := s.askManager(ctx, st, req, targets)
 		if err != nil {
 			return nil, err
 		}
+		visible := slices.Sorted(slices.Values(admission.GetNames()))
 		records = slices.DeleteFunc(records, func(rr dns.RR) bool {
-			return targetOf(rr) != "" && !slices.Contains(admission.GetNames(), targetOf(rr))
+			_, found := slices.BinarySearch(visible, targetOf(rr))
+			return targetOf(rr) != "" && !found
 		})
 		if len(records) == 0 {
 			return dnsutil.NameError(), nil

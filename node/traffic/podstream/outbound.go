@@ -18,6 +18,9 @@ import (
 	"trivet/tunnel/carrier"
 )
 
+// datagramMemory is for the largest datagram in each direction, in bytes.
+const datagramMemory = 2 * 64 << 10
+
 // serveDial connects a stream to an address from inside its pod.
 func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.PodDial) error {
 	to := r.admission.GetDestination()
@@ -36,6 +39,11 @@ func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.Pod
 		return err
 	}
 	defer release()
+	if req.GetUdp() {
+		if err := reserve(ctx, datagramMemory); err != nil {
+			return err
+		}
+	}
 	conn, err := dialFromPod(ctx, r, req)
 	if err != nil {
 		return err

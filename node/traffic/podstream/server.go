@@ -20,6 +20,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/admission"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
@@ -92,6 +93,10 @@ func New(cfg Config) *Server {
 // Serve connects st to its pod and copies data until either side closes or ctx is
 // done. It takes ownership of st.
 func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
+	// The user pays for all that is done with ctx, and gets its memory back when the stream ends.
+	account := st.Account().Scope()
+	defer account.Close()
+	ctx = fairshare.NewContext(ctx, account)
 	req := st.Request()
 	var err error
 	switch {
@@ -134,11 +139,7 @@ func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 	}
 	defer to.close()
 	if req.GetDryRun() {
-		if err := to.checkListener(); err != nil {
-			return err
-		}
-		st.Accept()
-		return st.Close()
+		return reply(ctx, st, func() ([]byte, error) { return nil, to.checkListener() })
 	}
 	conn, err := to.dial(ctx)
 	if err != nil {

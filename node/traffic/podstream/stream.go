@@ -47,9 +47,9 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	case *carrierv1.PodStream_Dial:
 		return s.serveDial(ctx, r, action.Dial)
 	case *carrierv1.PodStream_Environment:
-		return s.limitReplies(st.Peer().ID, func() error { return serveEnvironment(r, action.Environment) })
+		return s.limitReplies(st.Peer().ID, func() error { return serveEnvironment(ctx, r, action.Environment) })
 	case *carrierv1.PodStream_Volumes:
-		return serveVolumes(r, action.Volumes)
+		return serveVolumes(ctx, r, action.Volumes)
 	case *carrierv1.PodStream_Snapshot:
 		return s.limitReplies(st.Peer().ID, func() error { return s.serveSnapshot(ctx, r, action.Snapshot) })
 	case *carrierv1.PodStream_Files:
@@ -60,7 +60,7 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 
 // admit asks the manager to authorize st.
 func (s *Server) admit(ctx context.Context, st *carrier.Stream, pod *workload.Pod) (podRequest, error) {
-	resp, err := s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: st.Request().GetPod(), User: userOf(st)})
+	resp, err := s.askManager(ctx, st, st.Request().GetPod(), nil)
 	if err != nil {
 		return podRequest{}, err
 	}

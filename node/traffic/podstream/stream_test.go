@@ -4,36 +4,46 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/errs"
+	"trivet/internal/fairshare"
+	"trivet/node/lease"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/proto/trivet/carrier/v1/carriersvc"
+	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
 )
 
-func TestRequestOfNewerClientIsAnError(t *testing.T) {
+// startNode serves one pod, and returns a client with a grant for it.
+func startNode(t *testing.T, manager carriersvc.CarriersClient, resources *fairshare.Pool) (*carrier.Client, []byte) {
 	ca, key, logger := fakemanager.New(t, 0), []byte("key"), slog.New(slog.DiscardHandler)
 	set := workload.NewSet([]*workload.Workload{{Namespace: "shop", Name: "web", Pods: []*workload.Pod{{Namespace: "shop", Workload: "web", UID: "1"}}}})
 	s := New(Config{
 		Node: "a", GrantKeys: func() [][]byte { return [][]byte{key} }, Workloads: func() (*workload.Set, <-chan struct{}) { return set, nil },
-		Registry: prometheus.NewRegistry(), Logger: logger,
+		Manager: manager, Leases: lease.New(nil, logger), Registry: prometheus.NewRegistry(), Logger: logger,
 	})
 	policy := pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleNode}}
 	node := carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
-		TLS: pki.ServerConfig(ca.Credentials(pki.RoleNode, "a"), policy), Budget: new(flow.Budget), Logger: logger, Handle: s.Serve,
+		TLS: pki.ServerConfig(ca.Credentials(pki.RoleNode, "a"), policy), Budget: new(flow.Budget), Logger: logger, Handle: s.Serve, Resources: resources,
 	}})
 	var serving sync.WaitGroup
-	defer serving.Wait()
-	defer node.Close()
+	t.Cleanup(serving.Wait)
+	t.Cleanup(node.Close)
 	client := carrier.NewClient(carrier.ClientConfig{
 		Config: carrier.Config{TLS: pki.ClientConfig(ca.Credentials(pki.RoleClient, "alice"), policy), Budget: new(flow.Budget), Logger: logger},
 		Dial: func(_ context.Context, attempt int) (net.Conn, string, error) {
@@ -45,12 +55,62 @@ func TestRequestOfNewerClientIsAnError(t *testing.T) {
 			return near, "pipe", nil
 		},
 	})
-	defer client.Close()
+	t.Cleanup(client.Close)
 
-	grant := ticket.MintPodGrant(key, ticket.PodGrant{
+	return client, ticket.MintPodGrant(key, ticket.PodGrant{
 		Node: "a", Client: pki.ID{Cluster: fakemanager.Cluster, Role: pki.RoleClient, Name: "alice"}.String(),
-		Namespace: "shop", Workload: "web", PodUID: "1", Expires: time.Now().Add(time.Hour),
+		Namespace: "shop", Workload: "web", PodUID: "1", Verbs: []string{carrier.VerbFiles}, Expires: time.Now().Add(time.Hour),
 	})
+}
+
+// A slowManager admits streams with many volumes once release is closed.
+type slowManager struct {
+	carriersvc.CarriersClient
+	release chan struct{}
+	calls   atomic.Int32
+}
+
+func (m *slowManager) AdmitPodStream(context.Context, *carrierv1.AdmitPodStreamRequest, ...grpc.CallOption) (*carrierv1.AdmitPodStreamResponse, error) {
+	m.calls.Add(1)
+	<-m.release
+	volumes := slices.Repeat([]*nodev1.VolumeMount{{}}, 16384)
+	return &carrierv1.AdmitPodStreamResponse{Spec: &nodev1.PodSpec{Containers: []*nodev1.ContainerSpec{{Name: "app", Volumes: volumes}}}}, nil
+}
+
+func TestAdmissionsAreLimitedAndCharged(t *testing.T) {
+	const streams = 4 * fairshare.MaxCalls
+	// The user's share has room for the streams, but not for one of the specifications as well.
+	manager, pool := &slowManager{release: make(chan struct{})}, fairshare.NewPool(fairshare.Cost{Bytes: 15 << 20, Files: 1 << 20}, 1)
+	client, grant := startNode(t, manager, pool)
+	open := func(req *carrierv1.PodStream) *carrier.Stream {
+		st, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Pod{Pod: req}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { st.Close() })
+		return st
+	}
+	var waiting []*carrier.Stream
+	for range streams {
+		waiting = append(waiting, open(&carrierv1.PodStream{Grant: grant, Action: &carrierv1.PodStream_Volumes{Volumes: new(carrierv1.PodContainer)}}))
+	}
+	// A stream that needs no admission does not wait, and follows the others.
+	if err := open(&carrierv1.PodStream{Grant: grant}).WaitAccepted(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if n := manager.calls.Load(); n > fairshare.MaxCalls {
+		t.Errorf("%d admissions are in progress", n)
+	}
+	close(manager.release)
+	if !slices.ContainsFunc(waiting, func(st *carrier.Stream) bool {
+		return errs.Code(st.WaitAccepted(t.Context())) == codes.ResourceExhausted
+	}) {
+		t.Error("the specifications were not charged")
+	}
+}
+
+func TestRequestOfNewerClientIsAnError(t *testing.T) {
+	client, grant := startNode(t, nil, nil)
 	const unsupported = "UNIMPLEMENTED: does not support"
 	unknown := []byte{0xfa, 0x7f, 0} // an empty message in field 2047
 	for name, tt := range map[string]struct {

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
@@ -45,6 +46,8 @@ type Config struct {
 	Leases    *lease.Table
 	Forwarder *forward.Forwarder
 	Volumes   *volumes.Server
+	// Resources pays for what stock clients ask of a pod, by its namespace. It may be nil.
+	Resources *fairshare.Pool
 	Registry  prometheus.Registerer
 }
 
@@ -71,6 +74,7 @@ func New(cfg Config) *Adapter {
 type Pod struct {
 	*Adapter
 	pod     *workload.Pod
+	account *fairshare.Account
 	session func() string
 	logger  *slog.Logger
 	api     *agentapi.Service // nil if disabled
@@ -79,11 +83,11 @@ type Pod struct {
 // NewPod returns a Pod. session returns the session ID of the pod's agent, or "" while
 // it has none.
 func (a *Adapter) NewPod(pod *workload.Pod, session func() string, logger *slog.Logger) *Pod {
-	p := &Pod{Adapter: a, pod: pod, session: session, logger: logger}
+	p := &Pod{Adapter: a, pod: pod, account: a.cfg.Resources.Open(pod.Tenant()), session: session, logger: logger}
 	if p.APIPort() != 0 {
 		p.api = agentapi.New(agentapi.Config{
 			Network: podnet.Of(pod), Version: contractVersion, Clients: agentapi.NewAdmitter(a.cfg.Pool, a.cfg.Leases, pod.UID),
-			Dial: p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), OnEvict: a.evictions.Inc, Logger: logger,
+			Dial: p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Account: p.account, OnEvict: a.evictions.Inc, Logger: logger,
 		})
 	}
 	return p

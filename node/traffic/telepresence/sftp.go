@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/podnet"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
@@ -43,7 +44,7 @@ func (p *Pod) dialFromPod(ctx context.Context, network, address string) (net.Con
 	}
 	near, far := tunnel.Pipe()
 	// The session ends when the tunnel closes near.
-	if _, err := p.cfg.Volumes.Start(context.WithoutCancel(ctx), far, export); err != nil {
+	if _, err := p.cfg.Volumes.Start(fairshare.NewContext(context.WithoutCancel(ctx), p.account), far, export); err != nil {
 		return nil, err
 	}
 	return near, nil

@@ -55,6 +55,7 @@ func NewServer(reg prometheus.Registerer) *Server {
 
 // Start speaks SFTP version 3 on conn until the peer closes it, ctx is done or a volume
 // stops responding. It then closes conn and done. After an error, conn is untouched.
+// The fairshare account of ctx, if any, pays for CPU time and open files.
 func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (done <-chan struct{}, err error) {
 	if err := s.sessions.acquire(e.Owner); err != nil {
 		return nil, err
@@ -65,7 +66,7 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 		_ = conn.Close()
 		close(closed)
 	})
-	h := &session{Export: e, handles: s.handles, abort: cancel}
+	h := &session{Export: e, handles: s.handles, ctx: ctx, abort: cancel}
 	// A system call on a dead network volume cannot be interrupted, so this goroutine may
 	// outlive done. It keeps its share of the quota meanwhile.
 	go func() {

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/fairshare"
 	"trivet/node/workload"
 )
 
@@ -25,24 +27,38 @@ const requestTimeout = 20 * time.Second
 // CLI copies.
 const maxAnnotated = 16384
 
+// The memory of a handle with its paths and directory buffer, and of an entry of a virtual
+// directory besides the directory's path, in bytes.
+const handleMemory, entryMemory = 24 << 10, 512
+
+var errNoShare = errors.New("open files have used up their share of the node")
+
 // A session implements the handlers of an sftp.RequestServer, which cleans all paths.
 type session struct {
 	Export
 	handles *quota
-	abort   func()
+	// ctx carries the account that pays, and abort cancels it.
+	ctx   context.Context
+	abort func()
 	// mu serializes requests. Responses are sent in order, so they would otherwise pile up
 	// behind a blocked one.
 	mu sync.Mutex
 }
 
-// beginRequest must precede any access to a volume.
-func (s *session) beginRequest() (end func()) {
+// beginRequest must precede any access to a volume. It fails once the session has ended.
+func (s *session) beginRequest() (end func(), err error) {
 	s.mu.Lock()
+	done, err := fairshare.FromContext(s.ctx).StartWork(s.ctx)
+	if err != nil {
+		s.mu.Unlock()
+		return nil, err
+	}
 	timer := time.AfterFunc(requestTimeout, s.abort)
 	return func() {
 		timer.Stop()
+		done()
 		s.mu.Unlock()
-	}
+	}, nil
 }
 
 func (*session) Filewrite(*sftp.Request) (io.WriterAt, error) { return nil, unix.EACCES }
@@ -55,12 +71,10 @@ func (*session) StatVFS(*sftp.Request) (*sftp.StatVFS, error) {
 }
 
 func (s *session) Fileread(req *sftp.Request) (io.ReaderAt, error) {
-	defer s.beginRequest()()
 	return s.open(req.Filepath)
 }
 
 func (s *session) Filelist(req *sftp.Request) (sftp.ListerAt, error) {
-	defer s.beginRequest()()
 	if req.Method == "List" {
 		return s.open(req.Filepath)
 	}
@@ -114,6 +128,15 @@ func resolve(c workload.Container, name string) (*ref, error) {
 }
 
 func (s *session) stat(name string) (fs.FileInfo, error) {
+	end, err := s.beginRequest()
+	if err != nil {
+		return nil, err
+	}
+	defer end()
+	return s.describePath(name)
+}
+
+func (s *session) describePath(name string) (fs.FileInfo, error) {
 	c, inside, ok := s.findContainer(name)
 	if !ok {
 		_, err := s.listVirtual(name)
@@ -128,6 +151,11 @@ func (s *session) stat(name string) (fs.FileInfo, error) {
 }
 
 func (s *session) open(name string) (*handle, error) {
+	end, err := s.beginRequest()
+	if err != nil {
+		return nil, err
+	}
+	defer end()
 	if err := s.handles.acquire(s.Owner); err != nil {
 		return nil, err
 	}
@@ -136,6 +164,12 @@ func (s *session) open(name string) (*handle, error) {
 		s.handles.release(s.Owner)
 		return nil, err
 	}
+	cost := fairshare.Cost{Bytes: int64(handleMemory + len(h.virtual)*(entryMemory+len(name))), Files: 1}
+	if !fairshare.FromContext(s.ctx).Take(cost, fairshare.Normal) {
+		_ = h.Close()
+		return nil, errNoShare
+	}
+	h.cost = cost
 	return h, nil
 }
 
@@ -146,6 +180,7 @@ type handle struct {
 	name      string   // in the container
 	file      *os.File // nil for a virtual directory
 	virtual   listing
+	cost      fairshare.Cost // held by the session's account
 }
 
 func (h *handle) open(name string) error {
@@ -154,7 +189,10 @@ func (h *handle) open(name string) error {
 	if !ok {
 		children, err := h.session.listVirtual(name)
 		for _, child := range children {
-			if info, err := h.session.stat(path.Join(name, child)); err == nil {
+			if err := h.session.ctx.Err(); err != nil {
+				return err
+			}
+			if info, err := h.session.describePath(path.Join(name, child)); err == nil {
 				h.virtual = append(h.virtual, info)
 			}
 		}
@@ -172,6 +210,7 @@ func (h *handle) open(name string) error {
 
 func (h *handle) Close() error {
 	defer h.session.handles.release(h.session.Owner)
+	defer fairshare.FromContext(h.session.ctx).Give(h.cost)
 	if h.file == nil {
 		return nil
 	}
@@ -182,7 +221,11 @@ func (h *handle) ReadAt(p []byte, offset int64) (int, error) {
 	if h.file == nil {
 		return 0, unix.EISDIR
 	}
-	defer h.session.beginRequest()()
+	end, err := h.session.beginRequest()
+	if err != nil {
+		return 0, err
+	}
+	defer end()
 	return h.file.ReadAt(p, offset)
 }
 
@@ -194,7 +237,11 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 	if h.session.Annotate && offset > maxAnnotated {
 		return 0, fmt.Errorf("the directory has more than %d entries", maxAnnotated)
 	}
-	defer h.session.beginRequest()()
+	end, err := h.session.beginRequest()
+	if err != nil {
+		return 0, err
+	}
+	defer end()
 	r, err := openTree(h.container)
 	if err != nil {
 		return 0, err
@@ -206,6 +253,9 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 			return 0, err
 		}
 		for _, entry := range entries {
+			if err := h.session.ctx.Err(); err != nil {
+				return 0, err
+			}
 			out[n] = h.describeEntry(r, entry)
 			if out[n] != nil {
 				n++

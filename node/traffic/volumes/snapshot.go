@@ -33,7 +33,7 @@ func (s *Server) Snapshot(ctx context.Context, owner string, c workload.Containe
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
 	export := Export{Owner: owner, Containers: map[string]workload.Container{"": c}, Annotate: true}
-	w := &walker{session: &session{Export: export, handles: s.handles, abort: cancel}, free: maxSnapshotBytes}
+	w := &walker{session: &session{Export: export, handles: s.handles, ctx: ctx, abort: cancel}, free: maxSnapshotBytes}
 	complete := make(chan []*carrierv1.VolumeFile, len(c.Volumes()))
 	// As in Start, this goroutine may block on a dead volume and keeps its quota meanwhile.
 	go func() {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/admission"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
@@ -59,6 +60,11 @@ func (a *Admitter) Admit(ctx context.Context, req *nodev1.AdmitClientRequest) (*
 	}
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
+	done, err := fairshare.FromContext(ctx).StartCall(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	req.PodUid = a.pod
 	resp, err := nodesvc.NewNodeControlClient(a.pool).AdmitClient(ctx, req)
 	if err == nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/admission"
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/agentsvc"
@@ -53,6 +54,8 @@ type Config struct {
 	Clients *Admitter
 	// Dialer makes outbound connections. It may be shared between pods.
 	Dialer *compat.Dialer
+	// Account pays for lookups and admissions. It may be nil.
+	Account *fairshare.Account
 	// OnEvict, if not nil, is called for each evicted connection.
 	OnEvict func()
 	Logger  *slog.Logger
@@ -86,7 +89,7 @@ func New(cfg Config) *Service {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			resp, err := next(ctx, req)
+			resp, err := next(fairshare.NewContext(ctx, cfg.Account), req)
 			return resp, errs.PlainStatus(err)
 		}),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
@@ -131,7 +134,7 @@ func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo
 // WatchDial streams dial requests to a client.
 func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DialRequest]) error {
 	id := client.GetSessionId()
-	ctx, err := s.cfg.Clients.Hold(stream.Context(), id, "")
+	ctx, err := s.cfg.Clients.Hold(fairshare.NewContext(stream.Context(), s.cfg.Account), id, "")
 	if err != nil {
 		return err
 	}
@@ -181,7 +184,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	case requested:
 		return errs.Errorf(codes.DeadlineExceeded, "dial request for connection %s expired", info.ConnID)
 	}
-	ctx, err := s.cfg.Clients.Hold(stream.Context(), info.SessionID, info.ConnID.Destination().String())
+	ctx, err := s.cfg.Clients.Hold(fairshare.NewContext(stream.Context(), s.cfg.Account), info.SessionID, info.ConnID.Destination().String())
 	if err != nil {
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
@@ -197,7 +200,13 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	if _, valid := dns.IsDomainName(name); !valid || !dns.IsFqdn(name) || name == "." {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid DNS name %.300q", name).WithHint("use a name that ends with a dot")
 	}
-	allowed, err := s.cfg.Clients.Admit(ctx, &nodev1.AdmitClientRequest{SessionId: session, Name: name, Candidates: s.cfg.Network.Candidates(name)})
+	// Callers are not known yet, and must leave room for the traffic of the pod.
+	cost := fairshare.Bytes(podnet.LookupMemory)
+	if !s.cfg.Account.Take(cost, fairshare.Optional) {
+		return nil, errs.Errorf(codes.ResourceExhausted, "too many lookups are in progress in this pod").WithRetry(time.Second)
+	}
+	defer s.cfg.Account.Give(cost)
+	allowed, err := s.cfg.Clients.Admit(ctx, &nodev1.AdmitClientRequest{SessionId: session, Name: name, Candidates: s.cfg.Network.Candidates(ctx, name)})
 	if err != nil {
 		return nil, err
 	}
