@@ -22,6 +22,9 @@ const (
 	maxStuckPerOwner, maxStuck = 4, 256
 	// maxMappings limits the executable mappings of a process.
 	maxMappings = 4096
+	// A copy of a longer mapping keeps this many bytes of its start and end, which hold the
+	// numbers and the file's base name. That limits a copy of all mappings to 2 MiB.
+	lineHead, lineTail = 128, 288
 	// maxListSize limits the bytes read from a list of mappings or mounts.
 	maxListSize = 32 << 20
 )
@@ -202,6 +205,10 @@ func copyMaps(dir string) (*os.File, error) {
 	count := 0
 	err := scanList(dir+"/maps", func(line []byte) bool {
 		if _, mode, _ := bytes.Cut(line, []byte(" ")); len(mode) > 2 && mode[2] == 'x' {
+			if len(line) > lineHead+lineTail {
+				text = append(append(text, line[:lineHead]...), "..."...)
+				line = line[len(line)-lineTail:]
+			}
 			text = append(append(text, line...), '\n')
 			count++
 		}

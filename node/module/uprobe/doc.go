@@ -15,6 +15,6 @@
 // writer until the probes are gone.
 //
 // Containers control these files. Paths cannot leave the container's root, only
-// regular files are opened, reads are limited in size and rate, and each cgroup has a
-// share of the files that a Set probes.
+// regular files are opened, reads are limited in size and rate, and each pod or service
+// has a share of the files and namespaces of a Set, and takes turns with the others.
 package uprobe

@@ -13,6 +13,7 @@ import (
 	"unsafe"
 
 	"github.com/cilium/ebpf/link"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"trivet/node/module/symbols"
@@ -168,11 +169,14 @@ func (f *file) attachProbe(p *Probe) error {
 }
 
 func (f *file) detach() {
-	var wg sync.WaitGroup // each link waits for a grace period
+	// Each link waits for a grace period. Before Linux 6.6 they do so one after the other,
+	// and the links of other files queue behind those that are being closed.
+	var group errgroup.Group
+	group.SetLimit(4)
 	for _, l := range f.links {
-		wg.Go(func() { _ = l.Close() })
+		group.Go(l.Close)
 	}
-	wg.Wait()
+	_ = group.Wait() // fails only if a link is closed
 }
 
 // close detaches the probes. All callers wait until that is complete.

@@ -22,6 +22,9 @@ const (
 	maxFileReads = 1 << 30
 	// maxFunctionSize limits the code that is decoded.
 	maxFunctionSize = 1 << 20
+	// maxFileSites limits the probes of one file. Kernels before 6.6 remove about ten a
+	// second, and a lease holds back a writer for only 45 seconds.
+	maxFileSites = 64
 )
 
 var (
@@ -74,12 +77,17 @@ func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error)
 		functions, err = b.Find(names...)
 	}
 	found, results := make(map[*Probe]sites), make(map[*Probe]error)
+	total := 0
 	for _, p := range probes {
 		results[p] = err
 		if err == nil {
 			var offsets []uint64
 			offsets, results[p] = locateProbe(r, b, p, functions[p.Symbol])
 			found[p] = sites{offsets, p.Return && !b.HasGo}
+		}
+		total += len(found[p].offsets)
+		if results[p] == nil && total > maxFileSites {
+			results[p] = fmt.Errorf("the file needs more than %d probes", maxFileSites)
 		}
 	}
 	return found, results
@@ -91,6 +99,11 @@ func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols
 	}
 	if p.Return && (p.Offset != 0 || slices.Contains(irregularFunctions, p.Symbol)) {
 		return nil, fmt.Errorf("%w: %s+%d is not the start of an ordinary function", errUnsafe, p.Symbol, p.Offset)
+	}
+	if p.Return && !b.HasGo {
+		if err := checkReturnProbes(); err != nil {
+			return nil, fmt.Errorf("%w: %w", errUnsafe, err)
+		}
 	}
 	for _, fn := range functions {
 		switch {

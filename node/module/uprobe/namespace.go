@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -53,31 +54,36 @@ type namespace struct {
 	listings listings
 	held     map[key]*file // found by name
 	running  map[key]*use
+	uncharge func() // nil until the namespace is admitted
 
 	// These are guarded by Set.mu.
 	lastScan                  time.Time // when scans last had room
 	problems, runningProblems []problem
 	started                   map[int]bool // the processes that have mapped new code
 	missed                    bool         // started is incomplete
+	refused                   bool         // its owner has too many namespaces
 }
 
 // run keeps the namespace's files attached until scans is closed.
 func (n *namespace) run(ctx context.Context) {
 	defer n.releaseAll()
+	markSearched := sync.OnceFunc(func() { close(n.searched) })
 	for count := 0; ; {
 		select {
 		case <-n.wake:
-			n.readProcesses(ctx, n.takeStarted())
+			if pids := n.takeStarted(); len(pids) > 0 && n.admit(pids[0]) {
+				n.readProcesses(ctx, pids)
+			}
 		case members, ok := <-n.scans:
 			if !ok {
 				return
 			}
-			n.update(ctx, members[0], count%searchEvery == 0)
-			n.updateRunning(ctx, members, count)
-			count++
-			if count == 1 {
-				close(n.searched)
+			if n.admit(members[0]) {
+				n.update(ctx, members[0], count%searchEvery == 0)
+				n.updateRunning(ctx, members, count)
+				count++
 			}
+			markSearched()
 		}
 	}
 }
@@ -90,6 +96,9 @@ func (n *namespace) releaseAll() {
 		if u.file != nil {
 			n.set.release(u.file)
 		}
+	}
+	if n.uncharge != nil {
+		n.uncharge()
 	}
 }
 
@@ -120,10 +129,13 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 	found, previous := make(map[key]*file), n.listings
 	n.listings = make(listings)
 	var problems []problem
+	owner := ownerOf(pid)
+	endTurn := n.set.takeTurn(owner)
 	for binary := range n.set.binaries {
 		names := listCandidates(root, binary, previous, n.listings)
-		problems = append(problems, n.search(ctx, pid, root, binary, names, found)...)
+		problems = append(problems, n.search(ctx, owner, root, binary, names, found)...)
 	}
+	endTurn()
 	// Running processes keep using a library after an upgrade has replaced it.
 	limit := len(found) + maxMatches
 	for k, f := range n.held {
@@ -142,11 +154,11 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 	n.problems = problems
 }
 
-// search attaches the named files below the root of a process, and adds them to found.
-func (n *namespace) search(ctx context.Context, pid int, root *os.File, binary string, names []string, found map[key]*file) (problems []problem) {
+// search attaches the named files below root, and adds them to found.
+func (n *namespace) search(ctx context.Context, owner string, root *os.File, binary string, names []string, found map[key]*file) (problems []problem) {
 	limit := len(found) + maxMatches
 	for _, name := range names {
-		f, err := n.hold(ctx, pid, root, name, binary, found, limit)
+		f, err := n.hold(ctx, owner, root, name, binary, found, limit)
 		if !errors.Is(err, fs.ErrNotExist) && len(problems) < maxMatches*len(n.set.probes) {
 			problems = append(problems, n.set.explain(binary, name, f, err)...)
 		}
@@ -173,7 +185,7 @@ func (s *Set) explain(binary, name string, f *file, openErr error) (problems []p
 
 // hold adds the named file to found, which may grow to limit entries. It returns nil
 // if the file was already found under another name, or is not meant.
-func (n *namespace) hold(ctx context.Context, pid int, root *os.File, name, binary string, found map[key]*file, limit int) (*file, error) {
+func (n *namespace) hold(ctx context.Context, owner string, root *os.File, name, binary string, found map[key]*file, limit int) (*file, error) {
 	source, err := openRegular(root, name)
 	if err != nil {
 		return nil, err
@@ -191,7 +203,7 @@ func (n *namespace) hold(ctx context.Context, pid int, root *os.File, name, bina
 		source.Close()
 		f = n.held[k]
 	default:
-		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: ownerOf(pid)})
+		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: owner})
 	}
 	if f != nil {
 		found[k] = f

@@ -198,6 +198,9 @@ func (n *namespace) readProcesses(ctx context.Context, pids []int) {
 }
 
 func (n *namespace) readProcess(ctx context.Context, pid int) {
+	owner := ownerOf(pid)
+	endTurn := n.set.takeTurn(owner)
+	defer endTurn()
 	list, err := n.set.opener.Open(symbols.Request{Kind: symbols.KindMaps, PID: uint32(pid)})
 	if err != nil {
 		n.remember(key{binary: n.set.wildcards[0]}, &use{name: fmt.Sprint("process ", pid), pid: pid, err: err})
@@ -224,7 +227,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 			}
 			u := &use{name: strings.TrimSpace(fields[5]), link: link, pid: pid, err: err}
 			if err == nil {
-				u.file, u.err = n.holdMapped(ctx, k, r)
+				u.file, u.err = n.holdMapped(ctx, owner, k, r)
 			}
 			n.remember(k, u)
 		}
@@ -232,7 +235,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 }
 
 // holdMapped returns a reference to a mapped file, which must have the stamp in k.
-func (n *namespace) holdMapped(ctx context.Context, k key, r symbols.Request) (*file, error) {
+func (n *namespace) holdMapped(ctx context.Context, owner string, k key, r symbols.Request) (*file, error) {
 	source, err := n.set.opener.Open(r)
 	if errors.Is(err, symbols.ErrNotELF) {
 		n.set.ignored.add(k)
@@ -245,7 +248,7 @@ func (n *namespace) holdMapped(ctx context.Context, k key, r symbols.Request) (*
 		source.Close()
 		return nil, fs.ErrNotExist // the process has replaced the mapping, and is announced again
 	}
-	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, owner: ownerOf(int(r.PID))})
+	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, owner: owner})
 }
 
 // remember keeps u if it holds a file, or a problem that there is room for.
@@ -270,10 +273,4 @@ func (n *namespace) remember(k key, u *use) {
 	if failures < maxMatches {
 		n.running[k] = u
 	}
-}
-
-// ownerOf identifies the container or service of a process by its cgroups.
-func ownerOf(pid int) string {
-	cgroups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid)) // those that have exited share an owner
-	return string(cgroups)
 }

@@ -13,7 +13,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/sys/cgroup"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
@@ -164,21 +163,16 @@ func TestWriterWaitsForDetachment(t *testing.T) {
 	waitForFiles(t, s, 1)
 }
 
-func TestOneCgroupCannotTakeAllFiles(t *testing.T) {
+func TestOnePodCannotTakeAllFiles(t *testing.T) {
 	prog, takeCount := newCounter(t)
-	group, err := cgroup.Make(uniqueName(t))
-	check(t, err)
-	t.Cleanup(func() {
-		group.Close()
-		wait.Until(t, "the cgroup is removed", func() bool { return cgroup.Remove(uniqueName(t)) == nil })
-	})
+	inPod := makePod(t)
 	dir := t.TempDir()
 	compileEcho(t, dir+"/app")
 	for i := range maxOwnedFiles + 1 {
 		copied := fmt.Sprint(dir, "/copy", i)
 		check(t, exec.Command("cp", dir+"/app", copied).Run())
 		cmd := exec.Command(copied)
-		cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(group.Fd())}
+		cmd.SysProcAttr = inPod(i)
 		startEcho(t, cmd)
 	}
 	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: Running, Symbol: uniqueName(t), Program: prog}})

@@ -26,8 +26,12 @@ import (
 const (
 	// maxFiles limits the files of a Set. Further files are reported as warnings.
 	maxFiles = 512
-	// One cgroup may add maxOwnedFiles of them, but only minOwnedFiles once half are taken.
+	// One owner may add maxOwnedFiles of them, but only minOwnedFiles once half are taken.
 	maxOwnedFiles, minOwnedFiles = 32, 4
+	// maxOwnedNamespaces limits the mount namespaces of one owner that are searched.
+	maxOwnedNamespaces = 64
+	// maxReaders limits the owners whose processes and files are read at one time.
+	maxReaders = 16
 	// stallTimeout is the longest wait for a container's file system.
 	stallTimeout = 10 * time.Second
 )
@@ -67,13 +71,17 @@ type Set struct {
 	cancel    context.CancelFunc
 	watchers  sync.WaitGroup
 	done      chan struct{}
-	// changing serializes the comparison, attachment and release of files. Unlike mu,
+	// changing serializes the comparison, attachment and removal of files. Unlike mu,
 	// it is held during I/O.
 	changing sync.Mutex
+	// An owner reads one process or root at a time, and detaches one file at a time.
+	reading, detaching ownerLock
+	readers            chan struct{} // a semaphore
 
 	mu                sync.Mutex
 	namespaces        map[string]*namespace // guarded by mu
 	files             map[*file]int         // guarded by mu; reference counts
+	charged           map[string]int        // guarded by mu; the number of namespaces by owner
 	scanErr, watchErr error                 // guarded by mu
 }
 
@@ -88,6 +96,7 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	s := &Set{
 		probes: probes, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
 		cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int),
+		readers: make(chan struct{}, maxReaders), charged: make(map[string]int),
 	}
 	for _, p := range probes {
 		s.binaries[p.Binary] = append(s.binaries[p.Binary], p)
@@ -279,7 +288,7 @@ func (s *Set) shareFile(candidate *file) (*file, error) {
 			continue
 		}
 		same, err := sameInode(f, candidate)
-		if err != nil {
+		if err != nil && !f.stale() { // f may have been closed meanwhile
 			return nil, err
 		}
 		if same {
@@ -305,7 +314,7 @@ func (s *Set) checkRoom(owner string) error {
 	case len(files) >= maxFiles:
 		return fmt.Errorf("module has reached its limit of %d files", maxFiles)
 	case owned >= share:
-		return fmt.Errorf("its container or service has reached its share of %d files", share)
+		return fmt.Errorf("its pod or service has reached its share of %d files", share)
 	}
 	return nil
 }
@@ -315,26 +324,25 @@ func (s *Set) addReferences(f *file, n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.files[f] += n
-	if s.files[f] <= 0 {
-		delete(s.files, f)
-	}
 	return s.files[f] > 0
 }
 
 // release drops a reference to f and detaches it after the last one.
 func (s *Set) release(f *file) {
-	s.changing.Lock()
-	defer s.changing.Unlock()
 	if !s.addReferences(f, -1) {
-		f.close()
+		s.discard(f)
 	}
 }
 
-// discard detaches f at once. Other namespaces then find it stale.
+// discard detaches f without waiting for other owners, because a writer may be waiting for
+// it. Until then f stays listed, so that it counts against its owner's share and its inode
+// is not probed twice. Namespaces that have a reference then find it stale.
 func (s *Set) discard(f *file) {
+	unlock := s.detaching.lock(f.owner)
+	f.close()
+	unlock()
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	f.close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.files, f)
@@ -377,13 +385,16 @@ func (s *Set) checkHost() error {
 func (s *Set) Warnings() (warnings []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	skipped, stalled := make(map[*Probe][]string), 0
+	skipped, stalled, refused := make(map[*Probe][]string), 0, 0
 	for _, n := range s.namespaces {
 		for _, p := range slices.Concat(n.problems, n.runningProblems) {
 			skipped[p.probe] = append(skipped[p.probe], p.err.Error())
 		}
 		if time.Since(n.lastScan) > stallTimeout {
 			stalled++
+		}
+		if n.refused {
+			refused++
 		}
 	}
 	programs := make(map[string][]string) // by the reason that they share
@@ -406,13 +417,16 @@ func (s *Set) Warnings() (warnings []string) {
 		}
 		warnings = append(warnings, fmt.Sprintf(format, strings.Join(programs[reason], ", "), reason))
 	}
+	if refused > 0 {
+		warnings = append(warnings, fmt.Sprintf("uprobes skip %d mount namespaces because their pod or service has more than %d", refused, maxOwnedNamespaces))
+	}
 	if s.watchErr != nil {
 		warnings = append(warnings, fmt.Sprintf("uprobes miss the programs that start later: %v", s.watchErr))
 	}
 	if s.scanErr != nil {
 		warnings = append(warnings, fmt.Sprintf("uprobes may miss new containers: %v", s.scanErr))
 	} else if stalled > 0 {
-		warnings = append(warnings, fmt.Sprintf("uprobes may miss %d containers because a file system does not respond", stalled))
+		warnings = append(warnings, fmt.Sprintf("uprobes may miss %d containers because their files are slow to read or a file system does not respond", stalled))
 	}
 	return warnings
 }
