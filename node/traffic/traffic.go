@@ -169,7 +169,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	}
 	adapter := telepresence.New(telepresence.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
-		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Registry: p.cfg.Registry,
+		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Resources: p.cfg.Resources, Registry: p.cfg.Registry,
 	})
 	attached, listening := ipc.SplitAttachments(p.cfg.AttachedPods)
 	p.podAPI = podapi.New(podapi.Config{
