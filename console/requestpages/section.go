@@ -72,7 +72,8 @@ func replayRequest(r *console.Request, h *inspector.History) (console.Result, er
 // browser cannot name another host for the request's credentials.
 func sendReplay(r *console.Request, h *inspector.History) (id string, _ error) {
 	form := r.PostForm
-	if port := form.Get("port"); form.Has("port") {
+	if form.Has("port") {
+		port := form.Get("port")
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 			return "", render.Usagef("invalid port %q", port).WithHint("give the number of a port on this machine")
 		}
