@@ -78,6 +78,9 @@ func startVirtualNode(t *testing.T) *virtualNode {
 		must(t, err)
 		return strings.TrimSpace(out)
 	}}
+	// Emulated, containerd and the kubelet need a minute of the only CPU to start a pod. With
+	// their usual weight, the node pod would get too little to hold its connections meanwhile.
+	v.run(t, "systemctl set-property system.slice CPUWeight=20")
 	about := v.run(t, `echo Linux $(uname -r), $(stat -fc %T /sys/fs/cgroup), $(systemctl --version | head -n 1), $(containerd --version | cut -d' ' -f1,3)`)
 	t.Log(about)
 	if !strings.Contains(about, "cgroup2fs") || !strings.Contains(about, "containerd 2.") {
