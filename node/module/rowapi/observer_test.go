@@ -150,6 +150,10 @@ func TestObserverCannotCountOtherRows(t *testing.T) {
 	if got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstToken: table.GetEndToken()}); !slices.Equal(got, []string{"4"}) {
 		t.Errorf("rows after the token = %q, %v", got, err)
 	}
+	swapped := &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstToken: describe().GetEndToken(), EndToken: table.GetEndToken()}
+	if got, _, err := f.scan(t, swapped); len(got) > 0 || err != nil {
+		t.Errorf("rows between swapped tokens = %q, %v; want none, as if the table had not grown", got, err)
+	}
 	table.EndToken[15] ^= 1
 	if _, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", EndToken: table.GetEndToken()}); errs.Code(err) != codes.Aborted {
 		t.Errorf("scan with a forged token: %v", err)

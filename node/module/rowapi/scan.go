@@ -130,10 +130,8 @@ func (s *scan) findRange() (first, end uint64, err error) {
 	if token := s.req.GetEndToken(); len(token) > 0 && err == nil {
 		end, err = s.observer.ids.openEnd(token)
 	}
-	if err == nil && first > end {
-		err = errStaleToken // the store has been replaced
-	}
-	return first, end, err
+	// An error for swapped tokens would show that the table has grown between them.
+	return min(first, end), end, err
 }
 
 // readRows visits the non-empty blocks that the filter selects from the store.
