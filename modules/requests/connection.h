@@ -9,6 +9,7 @@
 #include "event.h"
 
 #define IPPROTO_MPTCP 262
+#define CAP_SYS_ADMIN 21
 
 /* IGNORED_INTERVAL is the time between events of a connection that is not decoded. */
 #define IGNORED_INTERVAL 1000000000ULL
@@ -57,6 +58,21 @@ struct tcp_sock {
 	u64 tcp_wstamp_ns; /* when the last segment left */
 } KERNEL;
 
+struct user_namespace {
+	int level; /* 0 for the host's */
+} KERNEL;
+
+struct cred {
+	struct {
+		u64 bits;
+	} cap_effective;
+	struct user_namespace *user_ns;
+} KERNEL;
+
+struct task_struct___cred {
+	const struct cred *cred;
+} KERNEL;
+
 /* A process describes the caller of a system call. */
 struct process {
 	u64 cgroup;
@@ -91,6 +107,7 @@ struct connection {
 	bool records;   /* a TLS record was seen */
 	bool hello;     /* its ClientHello was seen */
 	u32 session_pid; /* the process whose TLS session is known to use the socket, or 0 */
+	u64 session;     /* the address of that session */
 };
 
 /* connections has the address of a struct sock as its key, because uprobes cannot use socket
@@ -244,10 +261,20 @@ static __always_inline struct connection *find_stream(struct call *call)
 	return find_connection(call->sk, call->received ? 0 : moved, call->received ? moved : 0);
 }
 
+/* is_admin reports whether the task has CAP_SYS_ADMIN on the host. */
+static __always_inline bool is_admin(struct task_struct *task)
+{
+	const struct cred *cred = ((struct task_struct___cred *)task)->cred;
+	u32 capabilities;
+
+	bpf_core_read(&capabilities, sizeof(capabilities), &cred->cap_effective);
+	return capabilities & 1 << CAP_SYS_ADMIN && !cred->user_ns->level;
+}
+
 static __always_inline struct process find_process(void)
 {
 	/* The node's proxy has this name; see node/traffic.ProcessName. The requests that it
-	 * passes on are reported at their two ends. */
+	 * passes on are reported at their two ends. Any process can take the name, but not the privilege. */
 	const struct process proxy = {.command = "trivet-traffic"};
 	struct task_struct *task = bpf_get_current_task_btf();
 	struct process p = {.pid = task->tgid, .cgroup = bpf_get_current_cgroup_id()};
@@ -256,7 +283,7 @@ static __always_inline struct process find_process(void)
 
 	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
 	is_proxy = p.command_words[0] == proxy.command_words[0] && p.command_words[1] == proxy.command_words[1];
-	p.traced = !is_proxy && (!pid || pid == p.pid);
+	p.traced = !(is_proxy && is_admin(task)) && (!pid || pid == p.pid);
 	p.shift = shift ? *shift : 0;
 	return p;
 }
@@ -333,6 +360,36 @@ static __always_inline bool admit(struct event *e, struct connection *c)
 	}
 	c->last_event = e->time;
 	return true;
+}
+
+/* report_state reports a change of a connection that the decoder knows. It may run in the
+ * context of any task. */
+static __always_inline void report_state(struct connection *c, enum kind kind)
+{
+	struct event e = {.time = bpf_ktime_get_ns(), .cgroup = c->process.cgroup, .kind = kind, .error = c->error};
+
+	if (!c->last_event)
+		return;
+	describe_connection(&e, c);
+	if (c->tls) {
+		e.flags |= PLAINTEXT;
+		e.offset = c->plaintext_offset[RECEIVED];
+		e.reverse = c->plaintext_offset[SENT];
+	} else {
+		e.offset = c->offset[RECEIVED];
+		e.reverse = c->offset[SENT];
+	}
+	emit(&e, 0, 0);
+}
+
+static __always_inline void end_connection(u64 sk, enum kind kind)
+{
+	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
+
+	if (!c)
+		return;
+	report_state(c, kind);
+	bpf_map_delete_elem(&connections, &sk);
 }
 
 /* report_plaintext reports size bytes of user memory that the current process has passed to or

@@ -19,6 +19,7 @@ enum kind {
 	CONNECT_FAILED,
 	CLOSED,
 	SAMPLED_OUT, /* no more events of the connection follow */
+	LOST,        /* likewise, and its last ones may have been missed */
 };
 
 enum flag {

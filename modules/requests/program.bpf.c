@@ -142,7 +142,8 @@ static __always_inline void report_next_message(struct call *call, int result, u
 		new.next = old->next;
 	report_message(call, new.headers + new.next * sizeof(struct mmsghdr), protocol);
 	last = ++new.next >= min(call->messages, UIO_MAXIOV) || result < 0;
-	if (last || (result > 0 && !call->received && is_partial(call)))
+	/* A datagram is sent whole or not at all. */
+	if (last || (result > 0 && !call->received && protocol != IPPROTO_UDP && is_partial(call)))
 		bpf_map_delete_elem(&batches, &thread);
 	else
 		bpf_map_update_elem(&batches, &thread, &new, BPF_ANY);
@@ -263,26 +264,6 @@ int BPF_PROG(on_splice, struct sock *sk)
 	return 0;
 }
 
-/* report_state reports a change of a connection that the decoder knows. It may run in the
- * context of any task. */
-static __always_inline void report_state(struct connection *c, enum kind kind)
-{
-	struct event e = {.time = bpf_ktime_get_ns(), .cgroup = c->process.cgroup, .kind = kind, .error = c->error};
-
-	if (!c->last_event)
-		return;
-	describe_connection(&e, c);
-	if (c->tls) {
-		e.flags |= PLAINTEXT;
-		e.offset = c->plaintext_offset[RECEIVED];
-		e.reverse = c->plaintext_offset[SENT];
-	} else {
-		e.offset = c->offset[RECEIVED];
-		e.reverse = c->offset[SENT];
-	}
-	emit(&e, 0, 0);
-}
-
 /* open_connection also replaces the entry of an earlier socket whose end was missed. */
 __noinline int open_connection(u64 sk, bool accepted)
 {
@@ -296,16 +277,6 @@ __noinline int open_connection(u64 sk, bool accepted)
 		emit(&e, 0, 0);
 	bpf_map_update_elem(&connections, &sk, &c, BPF_ANY);
 	return 0;
-}
-
-static __always_inline void end_connection(u64 sk, enum kind kind)
-{
-	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
-
-	if (!c)
-		return;
-	report_state(c, kind);
-	bpf_map_delete_elem(&connections, &sk);
 }
 
 /* is_closing reports whether the process has released a socket that is now sending its FIN.

@@ -209,6 +209,7 @@ __noinline int pair(u64 address, u64 sk, u32 id)
 		return 0;
 	if (!c->session_pid && !s.fresh)
 		c->plaintext_offset[SENT] = c->plaintext_offset[RECEIVED] = MIDSTREAM;
+	c->session = address;
 	c->session_pid = current_pid();
 	/* An empty event keeps the handshake of an idle connection from counting as undecoded. */
 	e.offset = c->plaintext_offset[SENT];
@@ -273,6 +274,19 @@ static __always_inline bool fits_record(u64 size, u64 plaintext)
 	return size > plaintext && size - plaintext <= MAX_OVERHEAD * (1 + plaintext / MAX_RECORD);
 }
 
+/* drop_orphan forgets a connection whose session was evicted, which any process can cause, and
+ * reports whether it did. Neither its plaintext nor its ciphertext would be reported again.
+ * It returns as one that is older than the module. */
+__noinline int drop_orphan(struct connection *c, u64 sk)
+{
+	if (!c || !c->session_pid || bpf_map_lookup_elem(&sessions, (&(struct local){c->session_pid, c->session})))
+		return false;
+	if (c->last_event)
+		trivet_lost();
+	end_connection(sk, LOST);
+	return true;
+}
+
 /* note_record looks at a transfer on a stream socket, and may give the socket a session. */
 __noinline int note_record(struct call *call)
 {
@@ -294,6 +308,8 @@ __noinline int note_record(struct call *call)
 	if (call->size < 2 || head[0] < CHANGE_CIPHER_SPEC || head[0] > APPLICATION_DATA || head[1] != TLS_MAJOR)
 		return 0;
 	c = find_stream(call);
+	if (drop_orphan(c, call->sk))
+		c = find_stream(call);
 	if (!c)
 		return 0;
 	c->records = true;

@@ -141,6 +141,9 @@ func loadModule(t *testing.T, name string, params ...string) *modbundle.Bundle {
 	t.Helper()
 	b, err := modules.Bundle(name)
 	must(t, err)
+	if b.Manifest.Decoder != "" && os.Getenv("TRIVET_VM") != "" {
+		b.Manifest.Budget.CPU = 100_000 // or else the slowness of an emulated CPU causes sampling
+	}
 	b.Manifest.Params = make(map[string]modbundle.Literal)
 	for _, p := range params {
 		name, value, _ := strings.Cut(p, "=")

@@ -157,16 +157,18 @@ func scatter(b []byte) [][]byte {
 	return slices.Insert(slices.Collect(slices.Chunk(b, 1)), 1, []byte{})
 }
 
+// A batchMessage is a struct mmsghdr.
+type batchMessage struct {
+	header unix.Msghdr
+	length uint32
+}
+
 // moveBatch returns a mover for sendmmsg or recvmmsg with messages of ten bytes.
 func moveBatch(number uintptr) mover {
-	type message struct {
-		header unix.Msghdr
-		length uint32
-	}
 	return func(fd int, b []byte) (total int, err error) {
-		var batch []message
+		var batch []batchMessage
 		for part := range slices.Chunk(b, 10) {
-			batch = append(batch, message{header: unix.Msghdr{Iov: &unix.Iovec{Base: &part[0], Len: uint64(len(part))}, Iovlen: 1}})
+			batch = append(batch, batchMessage{header: unix.Msghdr{Iov: &unix.Iovec{Base: &part[0], Len: uint64(len(part))}, Iovlen: 1}})
 		}
 		n, _, errno := unix.Syscall6(number, uintptr(fd), uintptr(unsafe.Pointer(&batch[0])), uintptr(len(batch)), 0, 0, 0)
 		if errno != 0 {
@@ -398,10 +400,18 @@ func TestRequestsProcesses(t *testing.T) {
 	parent, resolver := s.run(activity, "http", "activity"), s.run(activity, "resolve", "shop.test.")
 	connects := s.run(activity, "connect")
 	s.run(activity, "http", "trivet-traffic")
+	impostors := []int{s.run(activity, "impostor", "user"), s.run(activity, "impostor", "namespace")}
 
-	wantRows(t, where(rows(), "pid", parent), requestColumns, "client /forked 200 ok", "server /exit - unanswered")
-	wantRows(t, where(rows(), "protocol", "http"), "command "+requestColumns,
-		"activity client /forked 200 ok", "activity server /forked 200 ok", "activity client /exit - unanswered", "activity server /exit - unanswered")
+	for _, pid := range append(impostors, parent) {
+		wantRows(t, where(rows(), "pid", pid), requestColumns, "client /forked 200 ok", "server /exit - unanswered")
+	}
+	var want []string
+	for _, command := range []string{"activity", "trivet-traffic", "trivet-traffic"} {
+		for _, row := range append(onBothSides("/forked"), "client /exit - unanswered", "server /exit - unanswered") {
+			want = append(want, command+" "+row)
+		}
+	}
+	wantRows(t, where(rows(), "protocol", "http"), "command "+requestColumns, want...)
 	wantRows(t, where(rows(), "pid", resolver), "protocol operation peer_address peer_port "+requestColumns,
 		"dns A 127.0.0.1 53 client shop.test NOERROR ok", "dns AAAA 127.0.0.1 53 client shop.test NOERROR ok")
 	wantRows(t, where(rows(), "pid", connects), "protocol operation peer_address peer_port status",
@@ -555,6 +565,27 @@ func TestRequestsOverload(t *testing.T) {
 	if c := module.Counters(); c.Dropped == 0 || !strings.Contains(fmt.Sprint(warnings), "sum(weight)") {
 		t.Errorf("got counters %+v and warnings %q, want both to tell of the sampling", c, warnings)
 	}
+}
+
+// Time that sampling cannot save must not let one process end the module for all.
+func TestRequestsOutlastCostlyCalls(t *testing.T) {
+	skipInVM(t)
+	client, server := newSandbox(t).connect("127.0.0.1", 80, 1)
+	loader.Limits.MaxCPUPercent = 1
+	defer func() { loader.Limits.MaxCPUPercent = 0 }()
+	module := traceSelf(t, loadRequests(t))
+	// The programs read 10 million buffers, which takes several times the budget's 100 ms.
+	buffers := make([]unix.Iovec, 1024)
+	buffers[len(buffers)-1] = unix.Iovec{Base: new(byte), Len: 1}
+	batch := slices.Repeat([]batchMessage{{header: unix.Msghdr{Iov: &buffers[0], Iovlen: uint64(len(buffers))}}}, 1000)
+	for range 10 {
+		n, _, errno := unix.Syscall6(unix.SYS_SENDMMSG, uintptr(client.fd), uintptr(unsafe.Pointer(&batch[0])), uintptr(len(batch)), 0, 0, 0)
+		if errno != 0 {
+			t.Fatal(errno)
+		}
+		server.move(unix.Read, make([]byte, n))
+	}
+	must(t, module.Stop())
 }
 
 // Only the request whose response cannot have been lost is called unanswered.

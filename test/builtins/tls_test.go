@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cilium/ebpf"
+
 	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/wait"
@@ -151,6 +153,30 @@ func awaitRows(t *testing.T, rows func() []row, n int) {
 	})
 }
 
+// evictSessions empties the map sessions of the module that this process has loaded.
+func evictSessions(t *testing.T) {
+	files, err := filepath.Glob("/proc/self/fdinfo/*")
+	must(t, err)
+	for _, file := range files {
+		text, _ := os.ReadFile(file) // the descriptor may have been closed
+		_, field, isMap := strings.Cut(string(text), "map_id:")
+		if !isMap {
+			continue
+		}
+		var id ebpf.MapID
+		_, err := fmt.Sscan(field, &id)
+		must(t, err)
+		m, err := ebpf.NewMapFromID(id)
+		must(t, err)
+		info, err := m.Info()
+		must(t, err)
+		for key := make([]byte, m.KeySize()); info.Name == "sessions" && m.NextKey(nil, key) == nil; {
+			must(t, m.Delete(key))
+		}
+		must(t, m.Close())
+	}
+}
+
 func TestTLS(t *testing.T) {
 	pairs := [][2]string{{"go client", "go server"}, {"go http2-client", "go server"}}
 	if os.Getenv("TRIVET_VM") == "" {
@@ -173,20 +199,36 @@ func TestTLS(t *testing.T) {
 	module.attachUprobes()
 
 	want, total := make(map[*peer][]string), 0
+	run := func(i int, protocol, phase string) {
+		clients[i].run(phase)
+		want[clients[i]] = append(want[clients[i]], phaseRows("client", protocol, phase)...)
+		want[servers[i]] = append(want[servers[i]], phaseRows("server", protocol, phase)...)
+		total += 2 * connections * requestsPerPhase
+	}
 	for i, pair := range pairs {
 		protocol, phases := "http", []string{"old", "new", "again"}
 		if strings.Contains(pair[0], "http2") {
 			protocol, phases = "http2", phases[1:] // an old connection's header table was missed
 		}
 		for _, phase := range phases {
-			clients[i].run(phase)
-			want[clients[i]] = append(want[clients[i]], phaseRows("client", protocol, phase)...)
-			want[servers[i]] = append(want[servers[i]], phaseRows("server", protocol, phase)...)
-			total += 2 * connections * requestsPerPhase
+			run(i, protocol, phase)
+		}
+	}
+	awaitRows(t, module.rows, total)
+
+	// Any process can evict the sessions of the others.
+	dropped := module.Counters().Dropped
+	evictSessions(t)
+	for i, pair := range pairs {
+		if !strings.Contains(pair[0], "http2") {
+			run(i, "http", "old")
 		}
 	}
 	awaitRows(t, module.rows, total)
 	rows := module.stop()
+	if module.Counters().Dropped == dropped {
+		t.Error("the eviction does not count as a loss")
+	}
 	for i, pair := range pairs {
 		t.Run(pair[0]+" to "+pair[1], func(t *testing.T) {
 			for _, p := range []*peer{clients[i], servers[i]} {

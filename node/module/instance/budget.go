@@ -34,8 +34,7 @@ const checksPerWindow = 40
 var defaultCPUPercent = max(25, 2*runtime.NumCPU())
 
 // skipAllowance is the time that is not charged to a module with a decoder for a run of its
-// programs that emits nothing. Sampling cannot save that time, so a single process that makes
-// calls in a tight loop could otherwise end the module for all. That process pays for it.
+// programs that emits nothing. Sampling cannot save that time.
 const skipAllowance = 500 * time.Nanosecond
 
 // budget returns the module's budget with defaults.
@@ -89,7 +88,14 @@ func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
 		if err != nil {
 			return err
 		}
-		if err := checkBudget(budget, start, now); err != nil {
+		// A decoder meets the CPU budget by sampling. What that cannot save is spent in the calls
+		// of a workload, whose cgroup pays for it, and which must not end the module for all.
+		if i.cfg.Bundle.Manifest.Decoder == "" {
+			if err := checkCPU(budget, start, now); err != nil {
+				return err
+			}
+		}
+		if err := checkLoss(budget, start, now); err != nil {
 			return err
 		}
 		if now.time.Sub(start.time) >= budgetWindow {
@@ -98,9 +104,8 @@ func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
 	}
 }
 
-// checkBudget returns an error if the usage since the start of the window exceeds
-// budget. The loss rate is evaluated only for a complete window.
-func checkBudget(budget modbundle.Budget, start, now usage) error {
+// checkCPU returns an error if the CPU time since the start of the window exceeds budget.
+func checkCPU(budget modbundle.Budget, start, now usage) error {
 	elapsed, cpu := now.time.Sub(start.time), now.cpu-start.cpu
 	limit := cmp.Or(budget.CPU, defaultCPUPercent)
 	if 100*cpu.Seconds() > float64(limit)*max(elapsed, budgetWindow).Seconds() {
@@ -108,6 +113,12 @@ func checkBudget(budget modbundle.Budget, start, now usage) error {
 			cpu.Round(time.Millisecond), elapsed.Round(time.Millisecond), limit, budgetWindow).
 			WithHint("do less work per event, or raise budget.cpu in module.yaml")
 	}
+	return nil
+}
+
+// checkLoss returns an error if the window is complete and its loss rate exceeds budget.
+func checkLoss(budget modbundle.Budget, start, now usage) error {
+	elapsed := now.time.Sub(start.time)
 	produced, lost := now.produced-start.produced, now.lost-start.lost
 	if budget.Lost == 0 || produced == 0 || elapsed < budgetWindow {
 		return nil

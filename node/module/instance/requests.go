@@ -69,6 +69,8 @@ const (
 	causeSampling
 	// causeTime means that the event of its answer may have been lost.
 	causeTime
+	// causeLoss means that the programs have lost track of its connection.
+	causeLoss
 )
 
 func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
@@ -104,9 +106,13 @@ func (c *requestConverter) put(raw []byte) bool {
 		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
 	}
 	e.decode(&c.event)
-	c.cause = causeEvent
-	if e.kind() == eventSampledOut {
+	switch e.kind() {
+	case eventSampledOut:
 		c.cause = causeSampling
+	case eventLost:
+		c.cause = causeLoss
+	default:
+		c.cause = causeEvent
 	}
 	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) {
 		c.ignore(e)
@@ -138,10 +144,11 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 		if c.cause == causeSampling {
 			return
 		}
-		if c.cause == causeTime && c.mayHaveMissed(r) {
+		if c.cause == causeLoss || (c.cause == causeTime && c.mayHaveMissed(r)) {
 			r.Outcome, r.Status = requests.Undecoded, requests.StatusLost
 		}
 	}
+	c.sampler.chargeRow(r.Cgroup, uint64(r.Weight))
 	rows := &c.instance.rows
 	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
 	b = rowset.AppendNumber(b, uint64(r.PID))

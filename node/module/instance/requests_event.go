@@ -25,6 +25,7 @@ const (
 	eventConnectFailed
 	eventClosed
 	eventSampledOut
+	eventLost
 )
 
 // Values of enum flag.
@@ -52,14 +53,14 @@ func (e socketEvent) hasProcess() bool    { return e.kind() <= eventConnecting }
 
 // isValid reports whether the other methods may be called.
 func (e socketEvent) isValid() bool {
-	return len(e) >= socketEventSize && e.kind() <= eventSampledOut && e.shift() <= maxShift &&
+	return len(e) >= socketEventSize && e.kind() <= eventLost && e.shift() <= maxShift &&
 		e.captured() <= min(len(e)-socketEventSize, e.size())
 }
 
 var eventKinds = [...]requests.Kind{
 	eventSent: requests.Data, eventReceived: requests.Data,
 	eventConnecting: requests.ConnectStarted, eventConnected: requests.ConnectSucceeded, eventConnectFailed: requests.ConnectFailed,
-	eventClosed: requests.Close, eventSampledOut: requests.Close,
+	eventClosed: requests.Close, eventSampledOut: requests.Close, eventLost: requests.Close,
 }
 
 // decode overwrites out, which then refers to the memory of e.

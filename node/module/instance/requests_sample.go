@@ -13,8 +13,8 @@ const (
 	calmPeriod = 2 * time.Second
 	// An event costs as much as bytesPerEvent bytes of its data.
 	bytesPerEvent = 2048
-	// A cgroup with fewer events a second than minSampledRate is not the cause of an overload.
-	minSampledRate = 2000
+	// A cgroup with fewer events and rows a second than minSampledRate is not the cause of an overload.
+	minSampledRate = 3000
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
 )
@@ -39,6 +39,13 @@ type connectionSampler struct {
 
 // charge records an event with the given bytes of data that was emitted at the given shift.
 func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
+	s.add(cgroup, (1+float64(bytes)/bytesPerEvent)*float64(int(1)<<shift))
+}
+
+// chargeRow records a row, which costs as much as an event. One event can yield thousands.
+func (s *connectionSampler) chargeRow(cgroup, weight uint64) { s.add(cgroup, float64(weight)) }
+
+func (s *connectionSampler) add(cgroup uint64, events float64) {
 	cost := s.costs[cgroup]
 	if cost == nil {
 		if s.costs == nil {
@@ -47,7 +54,7 @@ func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
 		cost = new(float64)
 		s.costs[cgroup] = cost
 	}
-	*cost += (1 + float64(bytes)/bytesPerEvent) * float64(int(1)<<shift)
+	*cost += events
 }
 
 func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup] }

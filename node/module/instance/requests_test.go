@@ -1,9 +1,15 @@
 package instance
 
 import (
+	"encoding/binary"
 	"maps"
+	"strings"
 	"testing"
 	"time"
+
+	"trivet/internal/module/modbundle"
+	"trivet/node/module/requests"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 func TestConnectionSampler(t *testing.T) {
@@ -49,4 +55,40 @@ func TestConnectionSampler(t *testing.T) {
 	s.charge(quiet, 0, 0)
 	s.adjust(load{elapsed: time.Second, backlog: 1})
 	want("when a quiet cgroup is the largest", map[uint64]uint8{busy: 1})
+}
+
+// A few events with many pipelined requests cost more than many events with one each.
+func TestSamplerChargesRows(t *testing.T) {
+	t.Parallel()
+	i := &Instance{cfg: Config{Sink: func(rowset.Block) {}}}
+	i.prepareDecoder(new(modbundle.Manifest))
+	c := &requestConverter{instance: i}
+	c.tracker = requests.NewTracker(c.appendRow)
+	offsets := make(map[[2]uint64]uint64)
+	put := func(cgroup uint64, kind uint8, data string) {
+		e := append(make([]byte, socketEventSize), data...)
+		stream := [2]uint64{cgroup, uint64(kind)}
+		binary.LittleEndian.PutUint64(e[8:], cgroup) // each has one connection
+		binary.LittleEndian.PutUint64(e[16:], offsets[stream])
+		binary.LittleEndian.PutUint64(e[32:], cgroup)
+		binary.LittleEndian.PutUint32(e[76:], uint32(len(data)))
+		binary.LittleEndian.PutUint16(e[80:], uint16(len(data)))
+		e[84] = kind
+		offsets[stream] += uint64(len(data))
+		c.put(e)
+		i.rows.send()
+	}
+	ping := func(cgroup uint64, turns, depth int) {
+		for range turns {
+			put(cgroup, eventSent, strings.Repeat("*1\r\n$4\r\nPING\r\n", depth))
+			put(cgroup, eventReceived, strings.Repeat("+PONG\r\n", depth))
+		}
+	}
+	const pipelined, ordinary = 1, 2
+	ping(pipelined, 200, 100)
+	ping(ordinary, 2000, 1)
+	c.sampler.adjust(load{elapsed: time.Second, backlog: 1})
+	if want := map[uint64]uint8{pipelined: 1}; !maps.Equal(c.sampler.shifts, want) {
+		t.Errorf("the shifts are %v, want %v", c.sampler.shifts, want)
+	}
 }

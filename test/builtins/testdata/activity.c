@@ -202,6 +202,13 @@ static void do_http(char *command)
 	MUST(read(server, buffer, sizeof(buffer)));
 }
 
+/* do_impostor takes the name of the node's proxy, without capabilities or with those of a user namespace. */
+static void do_impostor(char *kind)
+{
+	MUST(strcmp(kind, "namespace") ? setuid(65534) : unshare(CLONE_NEWUSER));
+	do_http("trivet-traffic");
+}
+
 /* do_flood makes requests on many connections for a minute. */
 static void do_flood(char *unused)
 {
@@ -296,6 +303,7 @@ int main(int argc, char **argv)
 	SCENARIO(retransmit);
 	SCENARIO(resolve);
 	SCENARIO(http);
+	SCENARIO(impostor);
 	SCENARIO(flood);
 	SCENARIO(victim);
 	SCENARIO(allocate);
