@@ -17,8 +17,10 @@ const (
 	// maxUndecided is how long after the catch's own duration the bytes of an undecided exchange
 	// are kept. Streams would otherwise hold their memory for days.
 	maxUndecided = 5 * time.Minute
-	// recordingMemory is what a recording costs besides its parts.
+	// recordingMemory is what a recording costs besides its parts, until it is decided.
 	recordingMemory = 1 << 10
+	// deliveryMemory is what the goroutine that delivers a match costs.
+	deliveryMemory = 4 << 10
 	// Parts beyond largePart leave the last quarter of MaxTapBytes to smaller ones.
 	largePart, maxLargeBytes = 64 << 10, MaxTapBytes / 4 * 3
 )
@@ -71,8 +73,11 @@ type recording struct {
 	callerLeft bool
 	parts      [numParts][]byte
 	sizes      [numParts]int64
-	// held is the number of bytes reserved from the tap. It is 0 once the parts are lost.
+	// held is the number of bytes reserved from the tap for the parts.
 	held int
+	// lost is set once the parts are given up. The recording goes on, because only a loss that
+	// matches is worth a report.
+	lost bool
 	// skipsBody is set if only a broken connection can still make the response match.
 	skipsBody bool
 	timer     *time.Timer // nil once the exchange is decided
@@ -87,6 +92,10 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 		if tap.Catch == nil {
 			continue
 		}
+		if !tap.reserve(recordingMemory) {
+			tap.OnDrop() // it might have matched
+			continue
+		}
 		r := &recording{
 			tap: tap, start: time.Now(), http2: http2, session: s, uploading: true,
 			outcome: httpcatch.Outcome{GRPC: grpc, Ending: carrierv1.Caught_ENDING_PENDING},
@@ -99,10 +108,6 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 			if wanted && (c == nil || s.router.SendCaught(ctx, tap.To, c) != nil) {
 				tap.OnDrop()
 			}
-		}
-		// Without memory it goes on, because only a loss that matches is worth a report.
-		if tap.reserve(recordingMemory) {
-			r.held = recordingMemory
 		}
 		s.workers.Add(1)
 		r.mu.Lock()
@@ -149,7 +154,7 @@ func (all recordings) write(part int, p []byte) {
 }
 
 func (r *recording) appendLocked(part int, p []byte, limit int) {
-	if r.held == 0 {
+	if r.lost {
 		return
 	}
 	data := r.parts[part]
@@ -169,7 +174,7 @@ func (r *recording) appendLocked(part int, p []byte, limit int) {
 // loseLocked gives up the parts. If the exchange matches, it is reported as dropped.
 func (r *recording) loseLocked() {
 	r.tap.release(r.held)
-	r.held, r.parts = 0, [numParts][]byte{}
+	r.held, r.parts, r.lost = 0, [numParts][]byte{}, true
 }
 
 // finishRequest ends the request, which is incomplete if err is not nil.
@@ -247,17 +252,18 @@ func (r *recording) decideLocked(matched bool) {
 	r.timer = nil
 	tap, workers := r.tap, &r.session.workers
 	defer workers.Done()
+	tap.release(recordingMemory)
 	if !matched {
 		r.loseLocked()
 		return
 	}
-	if tap.copies.Add(1) > MaxTapCopies {
+	if tap.copies.Add(1) > MaxTapCopies || !tap.reserve(deliveryMemory) {
 		tap.copies.Add(-1)
 		r.loseLocked()
 		tap.OnDrop()
 		return
 	}
-	caught, held := r.describeLocked(), r.held
+	caught, held := r.describeLocked(), r.held+deliveryMemory
 	r.held, r.parts = 0, [numParts][]byte{}
 	workers.Go(func() {
 		defer tap.copies.Add(-1)
@@ -268,7 +274,7 @@ func (r *recording) decideLocked(matched bool) {
 
 // describeLocked returns nil if the parts are lost.
 func (r *recording) describeLocked() *Caught {
-	if r.held == 0 {
+	if r.lost {
 		return nil
 	}
 	header := &carrierv1.Caught{

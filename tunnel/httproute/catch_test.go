@@ -13,6 +13,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/httpcatch"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -202,6 +203,39 @@ func TestCatchWithoutMemoryCountsOnlyMatches(t *testing.T) {
 	app.pass(caller, emptyFail)
 	f.wantCaught(complete, catchCopy, "", "", strings.Replace(emptyFail, "\r", "", 1))
 	wait.Until(t, "one copy is dropped", func() bool { return f.dropped.Load() == 1 })
+}
+
+// The application never answers in this test.
+func TestRecordingsAreCharged(t *testing.T) {
+	t.Parallel()
+	const memory, catches, requests = 1 << 20, 16, 200
+	condition, err := httpcatch.Parse(&nodev1.Catch{Statuses: []string{"500"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pool := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1}, 1)
+	pod, drops := pool.Open("tenant"), 0
+	var d Decision
+	for range catches {
+		d.Taps = append(d.Taps, &Tap{Account: pod, OnDrop: func() { drops++ }, Catch: &Catch{Condition: condition, grace: time.Hour}})
+	}
+	var open recordings
+	s, body := new(session), make([]byte, httpcatch.MaxBody)
+	for range requests {
+		started := s.startRecordings(t.Context(), d, false, false)
+		started.write(requestBody, body) // loses the parts, but must not free the rest
+		open = append(open, started...)
+	}
+	if used, _ := pool.Usage(); len(open) == 0 || used.Bytes < int64(len(open)*recordingMemory) {
+		t.Errorf("%d recordings are charged %d bytes", len(open), used.Bytes)
+	}
+	if want := catches*requests - len(open); drops != want {
+		t.Errorf("counted %d drops, want %d", drops, want)
+	}
+	open.discard()
+	if used, _ := pool.Usage(); used.Bytes != 0 {
+		t.Errorf("%d bytes are still charged", used.Bytes)
+	}
 }
 
 func TestCatchHTTP2(t *testing.T) {

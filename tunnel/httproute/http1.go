@@ -136,7 +136,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 			d = c.router.Route(&c.req)
 			c.req.DropFields()
 		}
-		if c.opts.Account.Spend(requestWork + d.Work + time.Duration(len(c.req.Raw))*headByteWork) {
+		if c.opts.Account.Spend(requestWork + d.totalWork() + time.Duration(len(c.req.Raw))*headByteWork) {
 			c.throttled.Store(true)
 		}
 		recorded := c.startRecordings(ctx, d, false, false)

@@ -185,7 +185,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		d = c.route(r)
 	}
-	c.spend(streamWork + d.Work)
+	c.spend(streamWork + d.totalWork())
 	p := c.acquirePool(d)
 	if p == nil {
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")

@@ -23,9 +23,14 @@ const (
 	requestWork = 20 * time.Microsecond
 	streamWork  = 60 * time.Microsecond
 	frameWork   = 2 * time.Microsecond
+	// tapWork is for offering a request to one tap.
+	tapWork = 2 * time.Microsecond
 	// headByteWork is for a byte of a head. One of a compressed head can stand for many.
 	headByteWork, compressedByteWork = 5 * time.Nanosecond, 50 * time.Nanosecond
 )
+
+// totalWork returns the CPU time for making d and for starting its copies.
+func (d Decision) totalWork() time.Duration { return d.Work + time.Duration(len(d.Taps))*tapWork }
 
 // A bufferGrant implements [http1.Memory] for one Reader.
 type bufferGrant struct {

@@ -40,7 +40,7 @@ type Tap struct {
 	// Account pays for the copies. They never take the room that other traffic needs.
 	Account *fairshare.Account
 	// Catch, if set, replaces the connections with [Router.SendCaught]. OnDrop is then called
-	// only for exchanges that match.
+	// only for exchanges that match, or that there is no memory to follow.
 	Catch *Catch
 
 	copies, bytes atomic.Int64
