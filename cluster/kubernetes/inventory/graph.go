@@ -256,14 +256,22 @@ func (g *graph) addDependents(found sets.Set[id], o *object, b *budget) {
 // backendsOf returns the workloads whose pods a Service selects or, if there are none,
 // those whose templates it selects.
 func (g *graph) backendsOf(service *object) []id {
-	live, all := sets.New[id](), sets.New[id]()
 	// The answer decides about access and must be complete. One Service reads each object once.
 	unlimited := budget(math.MaxInt)
-	for _, o := range g.selected(service, &unlimited) {
-		g.addDependents(all, o, &unlimited)
+	return g.backendsWithin(service, &unlimited)
+}
+
+// backendsWithin is like backendsOf, but returns nothing if b is exceeded.
+func (g *graph) backendsWithin(service *object, b *budget) []id {
+	live, all := sets.New[id](), sets.New[id]()
+	for _, o := range g.selected(service, b) {
+		g.addDependents(all, o, b)
 		if w, ok := g.workloadOf(o); ok && o.pod != nil && o.pod.GetPhase() != commandv1.PodPhase_POD_PHASE_TERMINATING {
 			live.Insert(w)
 		}
+	}
+	if b.exceeded() {
+		return nil
 	}
 	if len(live) > 0 {
 		return live.UnsortedList()

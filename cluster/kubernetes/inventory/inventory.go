@@ -47,7 +47,7 @@ type Inventory struct {
 	catalog.Hub
 	cfg     Config
 	history catalog.History
-	peers   *lru.Cache // cachedPeer by the UID of a Service
+	peers   *lru.Cache // cachedPeer by the UID of a Service, and *peerWork by asker
 
 	mu      sync.RWMutex
 	graph   *graph                 // guarded by mu

@@ -375,7 +375,7 @@ func TestRefusedStartIsRetriedLater(t *testing.T) {
 	var proposals []int
 	now := time.Now()
 	for _, after := range []time.Duration{0, sweepInterval, startRetry} {
-		fx.mirror.refreshRouted()
+		fx.mirror.refreshRouted(now.Add(after))
 		proposals = append(proposals, len(fx.mirror.planRouted(now.Add(after))))
 	}
 	fx.expect("proposals", proposals, "[1 0 1]")

@@ -345,11 +345,44 @@ func TestRepeatedUpdatesCostOnlyTheirNamespace(t *testing.T) {
 func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {
 	fx := newFixture(t)
 	fx.store(catalog.Pod, newPod("web"))
-	fx.mirror.refreshRouted()
+	fx.mirror.refreshRouted(time.Now())
 	first := fx.mirror.routed["shop"]["web"]
 	fx.put("Pod", "other", "namespace: data", "")
-	fx.mirror.refreshRouted()
+	fx.mirror.refreshRouted(time.Now())
 	fx.expect("kept", first != nil && fx.mirror.routed["shop"]["web"] == first, "true")
+}
+
+func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) {
+	const sweeps = 24
+	fx, now, assemblies := newFixture(t), time.Now(), 0
+	// Each of these workloads is compared with each Service, and none matches.
+	for i := range 1100 {
+		fx.store(catalog.Pod, newPod(fmt.Sprint("web-", i)))
+		fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), map[string]string{"a": "none", "app": "web"}, 1))
+	}
+	var last *routedRow
+	for range sweeps {
+		fx.store(catalog.Pod, newPod("web-0"))
+		now = now.Add(sweepInterval)
+		fx.mirror.refreshRouted(now)
+		row := fx.mirror.routed["shop"]["web-0"]
+		if row == nil {
+			t.Fatal("the rows were dropped")
+		}
+		if row != last {
+			assemblies++
+		}
+		last = row
+	}
+	if assemblies > sweeps/3 {
+		t.Errorf("%d sweeps assembled the namespace %d times", sweeps, assemblies)
+	}
+	fx.store(catalog.Pod, newPod("added"))
+	fx.put("Pod", "web", `namespace: data, annotations: {trivet.dev/routed-ports: "80"}, `, running("10.0.0.1", ""))
+	fx.mirror.refreshRouted(now)
+	fx.expect("rows of another namespace", len(fx.mirror.routed["data"]), "1")
+	fx.mirror.refreshRouted(now.Add(2 * assemblyPeriod))
+	fx.expect("caught up", fx.mirror.routed["shop"]["added"] != nil, "true")
 }
 
 func TestChangingAnnotatedPodsStayWithinLimits(t *testing.T) {

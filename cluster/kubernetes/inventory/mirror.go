@@ -53,6 +53,9 @@ type Mirror struct {
 	// tells which of them are stale.
 	routed        map[string]map[string]*routedRow
 	routedChanges *catalog.Subscription
+	// overdue has the namespaces whose routed rows are stale and wait for assemblyPacer.
+	overdue       sets.Set[string]
+	assemblyPacer *pacer
 
 	// usedPacer paces the updates of workloads that sessions use, and routedPacer all that
 	// annotations cause.
@@ -65,6 +68,7 @@ func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) b
 	return &Mirror{
 		inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key](),
 		routedChanges: v.Watch(catalog.Topic{}), usedPacer: newPacer(time.Second), routedPacer: newPacer(routedPeriod),
+		assemblyPacer: newPacer(assemblyPeriod),
 	}
 }
 
@@ -219,14 +223,17 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	m.leading = m.isLeader()
 	m.usedPacer.prune(now)
 	m.routedPacer.prune(now)
+	m.assemblyPacer.prune(now)
 	if !m.leading {
 		m.idleSince, m.routed = nil, nil
 		m.routedChanges.Take()
+		// After an election, a namespace that had to wait would seem to have no routed ports.
+		clear(m.assemblyPacer.paidAt)
 		return
 	}
 	m.syncRows(ctx, now, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
-		m.refreshRouted()
+		m.refreshRouted(now)
 		m.propose(ctx, slices.Concat(m.planDrops(now), m.planRouted(now), m.planNodeRemovals(), m.planTerminations()))
 	}
 }

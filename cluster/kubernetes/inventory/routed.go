@@ -18,6 +18,9 @@ const (
 	maxRoutedBytes = 1 << 20
 	// routedPeriod gives those rows a sixteenth of a tenant's write budget.
 	routedPeriod = 16 * time.Second
+	// assemblyPeriod is the time in which a namespace earns maxAssemblyBytes for assembling those
+	// rows, which is about 1% of a CPU. As a part of the write budget, it could starve the writes.
+	assemblyPeriod = 8 * time.Second
 	// rowOverhead covers the fields that the state machine adds to a row, in bytes.
 	rowOverhead = 32
 	// startRetry keeps a namespace that is over its quota from costing log entries every second.
@@ -32,9 +35,10 @@ type routedRow struct {
 }
 
 // refreshRouted assembles the workloads with routed ports again where something has changed.
-func (m *Mirror) refreshRouted() {
+// A namespace that is over its rate keeps its old rows until a later sweep.
+func (m *Mirror) refreshRouted(now time.Time) {
 	keys, all := m.routedChanges.Take()
-	changed := sets.New[string]()
+	changed, overdue := m.overdue.Clone(), sets.New[string]()
 	for _, key := range keys {
 		changed.Insert(key.Namespace)
 	}
@@ -44,17 +48,23 @@ func (m *Mirror) refreshRouted() {
 	routed := make(map[string]map[string]*routedRow)
 	for _, namespace := range namespaces {
 		rows, known := m.routed[namespace]
-		if all || !known || changed.Has(namespace) {
-			rows = m.inventory.listRouted(namespace)
+		stale := all || !known || changed.Has(namespace)
+		switch {
+		case stale && m.assemblyPacer.allows(namespace, now):
+			var cost int
+			rows, cost = m.inventory.listRouted(namespace)
+			m.assemblyPacer.spend(namespace, now, cost, maxAssemblyBytes)
+		case stale:
+			overdue.Insert(namespace)
 		}
 		routed[namespace] = rows
 	}
-	m.routed = routed
+	m.routed, m.overdue = routed, overdue
 }
 
 // listRouted returns a namespace's workloads with routed ports by name, as far as they fit in
-// maxRoutedBytes.
-func (v *Inventory) listRouted(namespace string) map[string]*routedRow {
+// maxRoutedBytes, and the number of bytes that it processed.
+func (v *Inventory) listRouted(namespace string) (rows map[string]*routedRow, cost int) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	workloads := make(map[string]id)
@@ -73,7 +83,7 @@ func (v *Inventory) listRouted(namespace string) map[string]*routedRow {
 			rows[row.GetName()] = &routedRow{want: row}
 		}
 	}
-	return rows
+	return rows, maxAssemblyBytes - int(work) + entryBytes*len(v.graph.routed[namespace])
 }
 
 // planRouted stores the workloads with routed ports, requests their agents, and updates those
