@@ -87,7 +87,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 		return nil, err
 	}
 	spec := toSpec(sess.GetClient(), req)
-	if err := sessions.CheckFilter(spec); err != nil {
+	if err := sessions.CheckFilter(ctx, spec); err != nil {
 		return nil, err
 	}
 	workload, err := s.cfg.Sessions.Authorize(ctx, sess, spec)

@@ -51,7 +51,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *manager.CreateInterc
 	}
 	// The state machine validates the other fields in the order of the contract.
 	spec := specOf(sess, req)
-	if err := sessions.CheckFilter(spec); err != nil {
+	if err := sessions.CheckFilter(ctx, spec); err != nil {
 		return nil, err
 	}
 	workload, err := s.cfg.Sessions.Authorize(ctx, sess, spec)

@@ -52,6 +52,9 @@ func (s *Service) prepare(ctx context.Context, root *fsm.Root, sess *commandv1.S
 	if err != nil {
 		return nil, err
 	}
+	if err := sessions.CheckFilter(ctx, spec); err != nil {
+		return nil, err
+	}
 	var prepared *manager.PreparedIntercept
 	err = limits.Work(ctx, func() (err error) {
 		prepared, err = s.prepareFor(root, sess, workload, spec)
@@ -75,7 +78,7 @@ func (s *Service) prepareFor(
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(sessions.CheckFilter(resolved), checkMechanism(workload, resolved), checkOptions(workload, resolved), s.checkReplace(workload, resolved)); err != nil {
+	if err := cmp.Or(checkMechanism(workload, resolved), checkOptions(workload, resolved), s.checkReplace(workload, resolved)); err != nil {
 		return nil, err
 	}
 	if _, res := root.CheckPolicy(sess.GetIdentity(), resolved); res != nil {

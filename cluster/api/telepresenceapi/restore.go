@@ -125,7 +125,7 @@ func (s *Service) restoreIntercept(ctx context.Context, sess *commandv1.SessionR
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(sessions.CheckFilter(spec), checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
+	if err := cmp.Or(sessions.CheckFilter(ctx, spec), checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
 		return err
 	}
 	if err := s.cfg.Sessions.RequestAgents(ctx, sess, workload); err != nil {

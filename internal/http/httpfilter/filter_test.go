@@ -70,11 +70,19 @@ func TestParseErrors(t *testing.T) {
 		":path-prefix:api":               "path 1: missing / at position 14",
 		"/a?b":                           "filters do not see the query at position 3",
 		"a=.{999} b=.{999} c=.{999}":     "expression too large",
+		"a=(?i)[B-𞥂]((":                  "expression too large",
 		"a=" + strings.Repeat("(", 2000): "text is too long",
 	} {
 		if _, err := Parse(split(filter)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Parse(%.40q) = %v, want %q", filter, err, want)
 		}
+	}
+}
+
+func TestLocatingAnErrorIsCheap(t *testing.T) {
+	headers := map[string]string{"a": strings.Repeat("(", 500)}
+	if n := testing.AllocsPerRun(1, func() { _, _ = Parse(headers, nil) }); n > 20000 {
+		t.Errorf("Parse made %v allocations, want at most 20000", n)
 	}
 }
 

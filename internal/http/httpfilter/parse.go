@@ -3,17 +3,16 @@ package httpfilter
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"regexp/syntax"
 	"strings"
 	"unicode"
 
 	"trivet/internal/http/http1"
+	"trivet/internal/regexlimit"
 )
 
-// maxInstructions limits the compiled size of a filter's regular expressions. A [Budget]
-// limits their time.
-const maxInstructions = 2048
+// maxPrefixes limits how often an invalid expression is parsed again to find the mistake.
+const maxPrefixes = 16
 
 // MaxText is the size limit in bytes of a header value and of a path.
 const MaxText = 1024
@@ -73,8 +72,8 @@ func checkToken(part, text string) error {
 	return nil
 }
 
-// A compiler compiles the patterns of one filter.
-type compiler struct{ instructions int }
+// A compiler compiles the patterns of one filter. It limits their size, and a [Budget] their time.
+type compiler struct{ size regexlimit.Budget }
 
 func (c *compiler) compileHeader(h *header) error {
 	if h.name == KeyHeader {
@@ -113,43 +112,14 @@ func (c *compiler) compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
-	err := c.analyze(p, expr)
+	re, tree, err := c.size.Compile(expr)
 	if err == nil {
-		p.re, err = regexp.Compile(expr)
+		p.re, p.size, p.required = re.Regexp, re.Size, []byte(findRequired(tree))
 	}
 	if e, ok := errors.AsType[*syntax.Error](err); ok {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}
 	}
 	return err
-}
-
-// analyze sets p.size and p.required.
-func (c *compiler) analyze(p *pattern, expr string) error {
-	tree, err := syntax.Parse(expr, syntax.Perl)
-	if err != nil {
-		return err
-	}
-	p.size, p.required = estimateSize(tree), []byte(findRequired(tree))
-	c.instructions += p.size
-	if c.instructions > maxInstructions {
-		return &syntax.Error{Code: syntax.ErrLarge, Expr: expr}
-	}
-	return nil
-}
-
-// estimateSize approximates the number of instructions without expanding repetitions.
-func estimateSize(re *syntax.Regexp) int {
-	if re.Op == syntax.OpLiteral {
-		return len(re.Rune)
-	}
-	n := 0
-	for _, sub := range re.Sub {
-		n += estimateSize(sub)
-	}
-	if re.Op == syntax.OpRepeat {
-		n *= max(re.Min, re.Max)
-	}
-	return n + 1
 }
 
 // findRequired returns a literal that every match of re contains, or "".
@@ -176,10 +146,11 @@ func locateError(expr string, e *syntax.Error) int {
 	if e.Code != syntax.ErrMissingParen && e.Code != syntax.ErrUnexpectedParen && e.Code != syntax.ErrTrailingBackslash {
 		return max(strings.Index(expr, e.Expr), 0)
 	}
-	for n := len(expr) - 1; n > 0; n-- {
+	for n, tries := len(expr)-1, 0; n > 0 && tries < maxPrefixes; n-- {
 		if strings.IndexByte(`()\`, expr[n]) < 0 {
 			continue
 		}
+		tries++
 		if _, err := syntax.Parse(expr[:n], syntax.Perl); err == nil {
 			return n
 		}

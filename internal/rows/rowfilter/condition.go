@@ -4,12 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"math"
 	"net/netip"
 	"regexp"
-	"regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,12 +16,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/regexlimit"
 	"trivet/proto/trivet/row/v1/rowset"
 )
-
-// maxInstructions limits a compiled regular expression, whose size determines the
-// cost of matching each byte.
-const maxInstructions = 2000
 
 // Operators of a [Condition]. NULL satisfies only IsNull.
 const (
@@ -72,14 +67,18 @@ func badCondition(format string, args ...any) *errs.Error {
 
 // Compile returns the condition as a predicate on values of type t.
 func Compile(c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
-	test, err := compile(c, t)
+	return compileWithin(new(regexlimit.Budget), c, t)
+}
+
+func compileWithin(budget *regexlimit.Budget, c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
+	test, err := compile(budget, c, t)
 	if err != nil {
 		return nil, badCondition("invalid filter on column %s: %w", c.Column, err)
 	}
 	return test, nil
 }
 
-func compile(c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
+func compile(budget *regexlimit.Budget, c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
 	accepts, isComparison := comparisons[c.Operator]
 	switch {
 	case c.Operator == IsNull || c.Operator == IsNotNull:
@@ -92,7 +91,7 @@ func compile(c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
 	case len(c.Values) != 1:
 		return nil, fmt.Errorf("operator %s takes one value", c.Operator)
 	case c.Operator == Match:
-		return compileMatch(t, c.Values[0])
+		return compileMatch(budget, t, c.Values[0])
 	}
 	operand, err := parseValue(t, c.Values[0])
 	compare := comparator(t)
@@ -115,32 +114,14 @@ func compileSet(t rowset.Type, texts []string) (_ func(rowset.Value) bool, err e
 	}, nil
 }
 
-// CompileRegexp is like [regexp.Compile], but refuses expensive expressions.
+// CompileRegexp is like [regexp.Compile], but refuses expensive expressions and renumbers groups.
 func CompileRegexp(pattern string) (*regexp.Regexp, error) {
-	parsed, err := syntax.Parse(pattern, syntax.Perl)
-	if err != nil {
-		return nil, err
-	}
-	if len(pattern) > 2*maxInstructions || countInstructions(parsed) > maxInstructions {
-		return nil, errors.New("regular expression is too large")
-	}
-	return regexp.Compile(pattern)
+	re, _, err := new(regexlimit.Budget).Compile(pattern)
+	return re.Regexp, err
 }
 
-// countInstructions estimates the compiled size of re without expanding repetitions.
-func countInstructions(re *syntax.Regexp) int {
-	n := 1
-	if re.Op == syntax.OpLiteral {
-		n = len(re.Rune)
-	}
-	for _, sub := range re.Sub {
-		n += countInstructions(sub) * max(1, re.Min, re.Max)
-	}
-	return n
-}
-
-func compileMatch(t rowset.Type, pattern string) (func(rowset.Value) bool, error) {
-	re, err := CompileRegexp(pattern)
+func compileMatch(budget *regexlimit.Budget, t rowset.Type, pattern string) (func(rowset.Value) bool, error) {
+	re, _, err := budget.Compile(pattern)
 	if t.Numeric() || t == rowset.IP {
 		return func(v rowset.Value) bool { return v.Valid && re.MatchString(fmt.Sprint(v.Any(t))) }, err
 	}

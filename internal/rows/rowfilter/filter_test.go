@@ -46,3 +46,14 @@ func TestConditions(t *testing.T) {
 		}
 	}
 }
+
+func TestExpressionsShareOneLimit(t *testing.T) {
+	columns := rowset.Columns{{Name: "a", Type: rowset.Text}}
+	c := rowfilter.Condition{Column: "a", Operator: rowfilter.Match, Values: []string{".{999}"}}
+	if err := rowfilter.New([]rowfilter.Condition{c, c}, nil).Check(columns); err != nil {
+		t.Error(err)
+	}
+	if rowfilter.New([]rowfilter.Condition{c, c, c}, nil).Check(columns) == nil {
+		t.Error("three large expressions were accepted")
+	}
+}

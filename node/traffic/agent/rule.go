@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"trivet/internal/http/httpcatch"
-	"trivet/internal/http/httpfilter"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -57,7 +56,7 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 	if err != nil {
 		return r, err
 	}
-	r.Filter, err = httpfilter.Parse(in.GetHeaderFilters(), in.GetPathFilters())
+	r.Filter, err = compileFilter(in)
 	if err != nil {
 		return r, err
 	}
