@@ -32,8 +32,12 @@ import (
 // caller gives up before any response.
 const Failed = "failed"
 
-// MaxBody is the number of bytes kept of a body, and MaxHead of a head or a trailer.
-const MaxBody, MaxHead = 1 << 20, 64 << 10
+const (
+	// MaxBody is the number of bytes kept of a body.
+	MaxBody = 1 << 20
+	// MaxHead is the number of bytes kept of a head or a trailer.
+	MaxHead = 64 << 10
+)
 
 const (
 	maxStatuses = 32

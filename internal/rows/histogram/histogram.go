@@ -90,7 +90,7 @@ func (s *Set) Add(b rowset.Block) error {
 		return err
 	}
 	low, high, count := b.Columns.IndexRole(rowset.RoleLow), b.Columns.IndexRole(rowset.RoleHigh), b.Columns.IndexRole(rowset.RoleCount)
-	id := fmt.Appendf(nil, "%q%q", keyColumns, b.Columns[low])
+	id := fmt.Appendf(nil, "%#v%#v", keyColumns, b.Columns[low])
 	prefix := len(id)
 	for row := range b.Rows() {
 		if row[count].Number == 0 {

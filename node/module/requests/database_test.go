@@ -133,7 +133,7 @@ func resp(words ...string) string {
 }
 
 func TestRedisWaiting(t *testing.T) {
-	bothSides(t, func(t *testing.T, tr *trace) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request(resp("blpop", "jobs", "0") + "PING\r\n")
 		tr.wait(time.Minute)
 		tr.response(resp("jobs", "1") + "+PONG\r\n")

@@ -177,7 +177,7 @@ func TestResponseBeforeItsRequest(t *testing.T) {
 }
 
 func TestResponseWithoutRequest(t *testing.T) {
-	bothSides(t, func(t *testing.T, tr *trace) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.response(reply("500"))
 		tr.request(get("/a"))
 		tr.response(reply("200"))
@@ -187,7 +187,7 @@ func TestResponseWithoutRequest(t *testing.T) {
 }
 
 func TestUpgrade(t *testing.T) {
-	bothSides(t, func(t *testing.T, tr *trace) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request("CONNECT secret.example:80 HTTP/1.1\r\n\r\n")
 		tr.response("HTTP/1.1 200 OK\r\n\r\n")
 		tr.request("GET /chat HTTP/1.1\r\nUpgrade: websocket\r\n\r\n")

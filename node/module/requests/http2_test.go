@@ -78,7 +78,7 @@ func TestHTTP2Streams(t *testing.T) {
 }
 
 func TestHTTP2GoAway(t *testing.T) {
-	bothSides(t, func(t *testing.T, tr *trace) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
 		client, server := newHTTP2Peer(), newHTTP2Peer()
 		tr.request(http2.ClientPreface + client.get(1, "/accepted") + client.get(3, "/repeated"))
 		tr.response(server.take(server.WriteGoAway(1, http2.ErrCodeNo, nil)))

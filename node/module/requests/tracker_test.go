@@ -72,7 +72,7 @@ func TestUndecodable(t *testing.T) {
 }
 
 func TestCiphertextOfDecodedConnection(t *testing.T) {
-	bothSides(t, func(t *testing.T, tr *trace) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request(clientHello)
 		tr.response(serverHello)
 		tr.event.TLS, tr.offsets = true, [2]uint64{}
