@@ -18,7 +18,6 @@ import (
 	"k8s.io/klog/v2"
 
 	"trivet/internal/kube"
-	"trivet/internal/retry"
 )
 
 const (
@@ -28,6 +27,9 @@ const (
 	maxPageObjects = 500
 	// pageTimeout is the API server's default request timeout.
 	pageTimeout = time.Minute
+	// watchTimeout ends each watch. It is the least time between the lists that replace stubs,
+	// which a tenant can provoke.
+	watchTimeout = 5 * time.Minute
 	// indexBytes is the memory of a key in an index, with a set of one object.
 	indexBytes = 256
 	// maxStubBytes bounds what no namespace pays for.
@@ -38,9 +40,8 @@ const (
 	MaxNameBytes = 1 << 10
 )
 
-// restoreInterval is the least time between the lists that replace stubs, which a tenant can
-// provoke. Tests shorten it.
-var restoreInterval = 5 * time.Minute
+// errRestorable makes the reflector list again.
+var errRestorable = errors.New("a new list would replace stubs")
 
 // A Feed follows one resource. Its functions are never called concurrently.
 type Feed[T any] struct {
@@ -70,9 +71,11 @@ func (f Feed[T]) Run(ctx context.Context, c *Client) {
 	if f.Name != "" {
 		s.selector = "metadata.name=" + f.Name
 	}
-	for ctx.Err() == nil {
-		s.runUntilRestorable(ctx)
-	}
+	lw := cache.ToListWatcherWithWatchListSemantics(&cache.ListWatch{ListWithContextFunc: s.listPage, WatchFuncWithContext: s.openWatch}, s)
+	cache.NewReflectorWithOptions(lw, nil, s, cache.ReflectorOptions{
+		Name:    f.Resource.Resource,
+		Backoff: &wait.Backoff{Duration: time.Second / 2, Factor: 2, Jitter: 0.2, Steps: 8, Cap: maxRetryDelay},
+	}).RunWithContext(ctx)
 }
 
 // A store connects a reflector to a Feed.
@@ -83,24 +86,8 @@ type store[T any] struct {
 	account  *account
 	// pageObjects shrinks when a page is too large, and then grows slowly.
 	pageObjects int64
-}
-
-// runUntilRestorable lists and watches until ctx is done or a new list would replace stubs.
-func (s *store[T]) runUntilRestorable(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	var reflector wait.Group
-	defer reflector.Wait()
-	defer cancel()
-	lw := cache.ToListWatcherWithWatchListSemantics(&cache.ListWatch{ListWithContextFunc: s.listPage, WatchFuncWithContext: s.openWatch}, s)
-	reflector.StartWithContext(ctx, cache.NewReflectorWithOptions(lw, nil, s, cache.ReflectorOptions{
-		Name:    s.feed.Resource.Resource,
-		Backoff: &wait.Backoff{Duration: time.Second / 2, Factor: 2, Jitter: 0.2, Steps: 8, Cap: maxRetryDelay},
-	}).RunWithContext)
-	for retry.Sleep(ctx, restoreInterval) == nil {
-		if s.account.canRestore() {
-			return
-		}
-	}
+	// hasWatched reports whether a watch has followed the last list.
+	hasWatched bool
 }
 
 // IsWatchListSemanticsUnSupported selects paged lists, which every API server supports.
@@ -151,7 +138,11 @@ func (s *store[T]) fetchPage(ctx context.Context, next string) (runtime.Object, 
 }
 
 func (s *store[T]) openWatch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
-	opts.FieldSelector = s.selector
+	if s.hasWatched && s.account.canRestore() {
+		return nil, errRestorable
+	}
+	s.hasWatched = true
+	opts.FieldSelector, opts.TimeoutSeconds = s.selector, new(int64(watchTimeout/time.Second))
 	w, err := s.api.WatchWithContext(ctx, opts)
 	s.report("watch", err)
 	return w, err
@@ -212,6 +203,7 @@ func (s *store[T]) Replace(items []any, _ string) error {
 		}
 	}
 	s.account.keepOnly(names)
+	s.hasWatched = false
 	s.feed.Replace(objects)
 	return nil
 }

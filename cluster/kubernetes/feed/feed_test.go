@@ -23,9 +23,9 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// fakeAPI serves ConfigMaps in pages, and their deletions to a watch.
+// fakeAPI serves ConfigMaps in pages, and their deletions to a watch, which then times out.
 type fakeAPI struct {
-	deleted chan corev1.ConfigMap
+	deleted chan []corev1.ConfigMap
 
 	mu      sync.Mutex
 	objects []corev1.ConfigMap
@@ -47,22 +47,22 @@ func (a *fakeAPI) deleteFirst(n int) {
 	gone := a.objects[:n]
 	a.objects = a.objects[n:]
 	a.mu.Unlock()
-	for _, o := range gone {
-		o.Data = nil
-		a.deleted <- o
-	}
+	a.deleted <- gone
 }
 
 func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
-	for r.FormValue("watch") != "" {
+	if r.FormValue("watch") != "" {
 		w.(http.Flusher).Flush()
 		select {
-		case o := <-a.deleted:
-			_ = json.NewEncoder(w).Encode(map[string]any{"type": "DELETED", "object": o})
+		case gone := <-a.deleted:
+			for _, o := range gone {
+				o.Data = nil
+				_ = json.NewEncoder(w).Encode(map[string]any{"type": "DELETED", "object": o})
+			}
 		case <-r.Context().Done():
-			return
 		}
+		return
 	}
 	from, _ := strconv.Atoi(r.FormValue("continue"))
 	limit, _ := strconv.Atoi(r.FormValue("limit"))
@@ -88,8 +88,7 @@ type kept struct {
 
 // TestFloodCostsOnlyItsNamespace lists more large objects than fit in a page or in memory.
 func TestFloodCostsOnlyItsNamespace(t *testing.T) {
-	restoreInterval = 10 * time.Millisecond
-	api := &fakeAPI{deleted: make(chan corev1.ConfigMap)}
+	api := &fakeAPI{deleted: make(chan []corev1.ConfigMap)}
 	api.add("flood", 12, 500<<10)
 	api.add("shop", 100, 1<<10)
 	server := httptest.NewServer(api)
