@@ -47,15 +47,22 @@ type Pool struct {
 	started time.Time
 
 	mu      sync.Mutex
-	used    Cost                             // guarded by mu
-	tenants map[string]weak.Pointer[Account] // guarded by mu
+	used    Cost                   // guarded by mu
+	tenants map[string]tenantEntry // guarded by mu
 	// latest and previous are the last two tenants that spent CPU time. mu guards them.
 	latest, previous activity
 }
 
+// A tenantEntry lasts while its account is in use or in debt, so that a tenant gains nothing by
+// disconnecting.
+type tenantEntry struct {
+	account  weak.Pointer[Account]
+	requests *requests
+}
+
 // NewPool returns a Pool of the given size. See [Account.Spend] and [Account.Pace] for cpus.
 func NewPool(total Cost, cpus float64) *Pool {
-	return &Pool{total: total, cpus: cpus, started: time.Now(), tenants: map[string]weak.Pointer[Account]{}}
+	return &Pool{total: total, cpus: cpus, started: time.Now(), tenants: map[string]tenantEntry{}}
 }
 
 // Usage returns what all accounts hold, and the size of the pool.
@@ -72,11 +79,15 @@ func (p *Pool) Open(tenant string) *Account {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	parent := p.tenants[tenant].Value()
+	parent := p.tenants[tenant].account.Value()
 	if parent == nil {
-		maps.DeleteFunc(p.tenants, func(_ string, a weak.Pointer[Account]) bool { return a.Value() == nil })
-		parent = &Account{pool: p, requests: newRequests()}
-		p.tenants[tenant] = weak.Make(parent)
+		now := time.Since(p.started)
+		maps.DeleteFunc(p.tenants, func(_ string, e tenantEntry) bool { return e.account.Value() == nil && e.requests.paidAt <= now })
+		parent = &Account{pool: p, requests: p.tenants[tenant].requests}
+		if parent.requests == nil {
+			parent.requests = newRequests()
+		}
+		p.tenants[tenant] = tenantEntry{weak.Make(parent), parent.requests}
 	}
 	return parent.Child()
 }

@@ -3,6 +3,7 @@
 package fairshare
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -35,6 +36,24 @@ func TestWorkTakesTurnsUnlessBlocked(t *testing.T) {
 		}
 		close(release)
 		wg.Wait()
+	})
+}
+
+func TestDebtOutlivesAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(Cost{}, 1)
+		want := pool.Open("a").charge(time.Minute)
+		runtime.GC()
+		pool.Open("b")
+		if debt := pool.Open("a").charge(0); debt != want {
+			t.Errorf("the tenant owes %s after it reconnects, want %s", debt, want)
+		}
+		time.Sleep(time.Minute)
+		runtime.GC()
+		pool.Open("c")
+		if n := len(pool.tenants); n != 1 {
+			t.Errorf("the pool remembers %d tenants after the debt is paid, want 1", n)
+		}
 	})
 }
 
