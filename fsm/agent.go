@@ -289,13 +289,14 @@ func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
 	}
 	check := t.work.agentCheck(namespace, workload)
 	x, compared := t.work.indexPortsOf(rows[0].GetSpec()), 0
+	var steps filterSteps
 	// An intercept cannot regain a claim that another has taken since.
 	mayClaim := func(row *commandv1.InterceptRow) bool {
 		if compared >= maxRecheckedPairs {
 			return false
 		}
 		compared += len(rows)
-		return t.work.conflictOf(x, row) == nil
+		return t.work.conflictOf(x, row, &steps) == nil
 	}
 	for _, row := range rows {
 		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgent, mayClaim)

@@ -39,7 +39,9 @@ func (r *Root) Family(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
 
 // childrenOf returns an intercept's children in ID order.
 func (r *Root) childrenOf(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
-	if len(row.GetSpec().GetPodPorts()) == 0 && !row.GetSpec().GetWholeService() {
+	// The additional ports of a child belong to its parent. A search for each child would be quadratic.
+	ownsPorts := len(row.GetSpec().GetPodPorts()) > 0 && row.GetParent() == ""
+	if !ownsPorts && !row.GetSpec().GetWholeService() {
 		return nil
 	}
 	var out []*commandv1.InterceptRow

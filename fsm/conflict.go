@@ -21,12 +21,14 @@ type Conflict struct {
 
 	// parent is With or, for an additional port, the intercept that it belongs to.
 	parent *commandv1.InterceptRow
+	// undecided is set if the filters were too large to be compared.
+	undecided bool
 }
 
 // Displaceable reports whether the existing intercept's owner is away, so that
 // force can displace it.
 func (c *Conflict) Displaceable() bool {
-	return c.With.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
+	return !c.undecided && c.With.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 }
 
 // abandonedBy reports whether the existing intercept is a leftover of the same
@@ -63,6 +65,9 @@ func (c *Conflict) Message() string {
 
 // Hint suggests how to resolve the conflict.
 func (c *Conflict) Hint() string {
+	if c.undecided {
+		return "use fewer or shorter headers, paths and methods, or remove intercepts with large filters from the port"
+	}
 	if c.Displaceable() && c.With.GetCompat() {
 		return fmt.Sprintf("its owner is away: retry in %d minutes, or with `trivet intercept create --force`", compatAwayMinutes)
 	}
@@ -91,7 +96,7 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	owner := OwnerName(c.With)
 	own := session.GetIdentity() != "" && c.With.GetIdentity() == session.GetIdentity()
 	switch {
-	case c.Displaceable():
+	case c.Displaceable(), c.undecided:
 		return c.Hint()
 	case own && session.GetCompat():
 		return fmt.Sprintf("it is your own: run `telepresence leave %s` where you created it", c.parent.GetSpec().GetName())
@@ -99,7 +104,7 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 		return fmt.Sprintf("it is your own: stop the other command, or run `trivet intercept delete %s`", c.parent.GetSpec().GetName())
 	case spec.GetReplace() || c.With.GetSpec().GetReplace():
 		return fmt.Sprintf("ask %q to remove it", owner)
-	case filterOf(c.With.GetSpec()).IsEmpty():
+	case !hasFilter(c.With.GetSpec()):
 		return fmt.Sprintf("ask %q to remove it; to share the port, both intercepts need a filter such as --http-header x-dev=NAME", owner)
 	default:
 		return fmt.Sprintf("use a filter that distinguishes the two, such as --http-header x-dev=NAME, or ask %q to remove it", owner)
@@ -124,7 +129,7 @@ func (r *Root) CheckConflict(spec *commandv1.InterceptSpec, sessionID string, no
 		spec = resolved
 	}
 	session, _ := r.Session(sessionID)
-	for _, c := range r.conflicts(x, spec, InterceptID(sessionID, spec.GetName()), 0) {
+	for _, c := range r.conflicts(x, spec, InterceptID(sessionID, spec.GetName()), 0, new(filterSteps)) {
 		if !c.abandonedBy(session, spec) && !c.lapsed(session, now) {
 			return c
 		}
@@ -138,8 +143,8 @@ func (r *Root) indexPortsOf(spec *commandv1.InterceptSpec) *PortIndex {
 }
 
 // conflictOf returns row's first conflict outside its own family, or nil.
-func (r *Root) conflictOf(x *PortIndex, row *commandv1.InterceptRow) *Conflict {
-	all := r.conflicts(x, row.GetSpec(), familyID(row), 1)
+func (r *Root) conflictOf(x *PortIndex, row *commandv1.InterceptRow, steps *filterSteps) *Conflict {
+	all := r.conflicts(x, row.GetSpec(), familyID(row), 1, steps)
 	if len(all) == 0 {
 		return nil
 	}
@@ -148,20 +153,22 @@ func (r *Root) conflictOf(x *PortIndex, row *commandv1.InterceptRow) *Conflict {
 
 // conflicts returns up to limit conflicts of spec in ID order, ignoring the family
 // self. A limit of 0 returns all of them. x is the index of the workload of spec.
-func (r *Root) conflicts(x *PortIndex, spec *commandv1.InterceptSpec, self string, limit int) []*Conflict {
+// If steps run out, the last conflict is undecided.
+func (r *Root) conflicts(x *PortIndex, spec *commandv1.InterceptSpec, self string, limit int, steps *filterSteps) []*Conflict {
 	if spec.GetWiretap() {
 		return nil
 	}
 	requested := x.newClaim(spec)
+	requested.filter, requested.size = filterOf(spec), filterSizeOf(spec)
 	var out []*Conflict
 	for row := range r.InterceptsFor(spec.GetNamespace(), spec.GetWorkload()) {
 		if familyID(row) == self || !ClaimsTraffic(row.GetDisposition()) || row.GetSpec().GetWiretap() {
 			continue
 		}
-		if port, cause := requested.conflictWith(x.newClaim(row.GetSpec())); cause != "" {
+		if port, cause := requested.conflictWith(x.newClaim(row.GetSpec()), steps); cause != "" {
 			parent, _ := r.Intercept(familyID(row))
-			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent})
-			if len(out) == limit {
+			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent, undecided: cause == causeUndecided})
+			if len(out) == limit || cause == causeUndecided {
 				break
 			}
 		}
@@ -169,19 +176,48 @@ func (r *Root) conflicts(x *PortIndex, spec *commandv1.InterceptSpec, self strin
 	return out
 }
 
+// filterSteps counts the work that one command spends on comparing filters. Users choose the
+// size of both filters and the number of pairs, and no server applies anything else meanwhile.
+type filterSteps int64
+
+// maxFilterSteps takes tens of milliseconds. It suffices for several thousand pairs of filters
+// with a few conditions each, and for one pair of the largest.
+const maxFilterSteps = 1 << 24
+
+const causeUndecided = "the filters on this port are too large to compare"
+
+// take adds n steps and reports whether the limit allowed that.
+func (s *filterSteps) take(n int64) bool {
+	if int64(*s)+n > maxFilterSteps {
+		return false
+	}
+	*s += filterSteps(n)
+	return true
+}
+
 // A claim is the traffic that an intercept reserves.
 type claim struct {
-	spec   *commandv1.InterceptSpec
-	ports  []portID
+	spec  *commandv1.InterceptSpec
+	ports []portID
+	// Only the requested claim has these. Other filters are parsed once that is paid for.
 	filter httpfilter.Shape
+	size   httpfilter.Size
 }
 
 func (x *PortIndex) newClaim(spec *commandv1.InterceptSpec) claim {
-	return claim{spec: spec, ports: x.claimedPorts(spec), filter: filterOf(spec)}
+	return claim{spec: spec, ports: x.claimedPorts(spec)}
 }
 
 func filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
 	return httpfilter.ShapeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
+}
+
+func filterSizeOf(spec *commandv1.InterceptSpec) httpfilter.Size {
+	return httpfilter.SizeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
+}
+
+func hasFilter(spec *commandv1.InterceptSpec) bool {
+	return len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) > 0
 }
 
 // queueMessages is what a filter without a port claims: the messages for which the
@@ -198,7 +234,7 @@ func (x *PortIndex) claimedPorts(spec *commandv1.InterceptSpec) []portID {
 		out = append(out, portID{number: spec.GetContainerPort(), protocol: protocol})
 	case spec.GetNoDefaultPort() && spec.GetPortIdentifier() == "":
 		// The intercept has only the pod ports below, if any.
-		if len(spec.GetPodPorts()) == 0 && !filterOf(spec).IsEmpty() {
+		if len(spec.GetPodPorts()) == 0 && hasFilter(spec) {
 			out = append(out, queueMessages)
 		}
 	case err != nil:
@@ -248,7 +284,7 @@ func (id portID) overlaps(o portID) bool {
 
 // conflictWith returns the contested port and the cause of the conflict. cause is
 // empty if the claims are compatible.
-func (c claim) conflictWith(o claim) (port, cause string) {
+func (c claim) conflictWith(o claim, steps *filterSteps) (port, cause string) {
 	if pod := o.spec.GetPodName(); pod != "" && !Selects(c.spec, pod) {
 		return "", ""
 	}
@@ -263,7 +299,7 @@ func (c claim) conflictWith(o claim) (port, cause string) {
 	for _, p := range c.ports {
 		for _, q := range o.ports {
 			if p.overlaps(q) {
-				if cause := c.filterConflict(o); cause != "" {
+				if cause := c.filterConflict(o, steps); cause != "" {
 					return cmp.Or(q, p).String(), cause
 				}
 				// The filters are the same for all ports.
@@ -288,14 +324,16 @@ func (c claim) portText() string {
 }
 
 // filterConflict returns why two claims on the same port conflict, or "".
-func (c claim) filterConflict(o claim) string {
+func (c claim) filterConflict(o claim, steps *filterSteps) string {
 	switch {
-	case o.filter.IsEmpty():
+	case !hasFilter(o.spec):
 		return "it takes all traffic of the port"
 	case c.filter.IsEmpty():
 		return "it takes part of the traffic, and the new intercept has no filter"
+	case !steps.take(c.size.ConflictSteps(filterSizeOf(o.spec))):
+		return causeUndecided
 	}
-	if kind := c.filter.Conflict(o.filter); kind != "" {
+	if kind := c.filter.Conflict(filterOf(o.spec)); kind != "" {
 		return "a request can match the " + kind + " filters of both"
 	}
 	return ""

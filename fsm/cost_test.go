@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"runtime"
+	"strings"
 	"testing"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -81,6 +82,47 @@ func TestRecheckIsLinearInIntercepts(t *testing.T) {
 	if limit := 50 * intercepts; n > limit || first.GetDisposition() != commandv1.Disposition_DISPOSITION_NO_AGENT {
 		t.Errorf("the agent's departure made %d allocations and left %s, want at most %d and NO_AGENT", n, first.GetDisposition(), limit)
 	}
+}
+
+func TestFilterComparisonsAreBounded(t *testing.T) {
+	const rivals = 100
+	fx := newFixture(t, Options{})
+	fx.mustApply(cmdArriveClient("alice"))
+	fx.mustApply(cmdArriveAgent(agentInfo("web", "1")))
+	newSpec := func(name string, port int32, paths, length int) *commandv1.InterceptSpec {
+		spec := interceptSpec("alice", name, "web", port)
+		for i := range paths {
+			spec.PathFilters = append(spec.PathFilters, fmt.Sprint("/", strings.Repeat("a", length), name, "/", i))
+		}
+		return spec
+	}
+	create := func(spec *commandv1.InterceptSpec) *commandv1.Result {
+		return fx.applyEntry(fx.stamp(cmdCreate("alice", spec)))[0]
+	}
+	accept := func(spec *commandv1.InterceptSpec) {
+		t.Helper()
+		if res := create(spec); res.GetCode() != commandv1.Code_CODE_OK {
+			t.Fatalf("intercept %s: %v", spec.GetName(), res)
+		}
+	}
+
+	for i := range rivals {
+		accept(newSpec(fmt.Sprint("small", i), 80, 3, 30))
+	}
+	var steps filterSteps
+	small := newSpec("small", 80, 3, 30)
+	fx.m.Root().conflicts(fx.m.Root().indexPortsOf(small), small, "", 0, &steps)
+	if limit := filterSteps(maxFilterSteps / 1000 * rivals); steps == 0 || steps > limit {
+		t.Errorf("%d ordinary filters took %d steps, want 1 to %d, so that a full namespace fits", rivals, steps, limit)
+	}
+
+	accept(newSpec("large1", 81, maxFilters, 1000))
+	accept(newSpec("large2", 81, maxFilters, 1000))
+	if res := create(newSpec("large3", 81, maxFilters, 1000)); !strings.Contains(res.GetMessage(), causeUndecided) {
+		t.Errorf("a third large filter: %v, want %q", res, causeUndecided)
+	}
+	accept(newSpec("beside", 81, 3, 30))
+	accept(newSpec("elsewhere", 82, maxFilters, 1000))
 }
 
 func TestReportedPortsAreBounded(t *testing.T) {

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/tenant"
+	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -171,10 +173,18 @@ func checkSpec(spec *commandv1.InterceptSpec) *commandv1.Result {
 		len(spec.GetPodPorts()) > maxFilters {
 		return invalid("an intercept can have at most %d headers, paths and pod ports each", maxFilters)
 	}
+	headers := make(map[string]string, len(spec.GetHeaderFilters()))
 	for name, value := range spec.GetHeaderFilters() {
 		if len(name) > maxFilterBytes || len(value) > maxFilterBytes {
 			return invalid("a header filter must not be longer than %d bytes", maxFilterBytes)
 		}
+		headers[strings.ToLower(name)] = value
+	}
+	if len(headers) < len(spec.GetHeaderFilters()) {
+		return invalid("a filter must name each header only once; names ignore case")
+	}
+	if strings.Count(headers[httpfilter.MethodHeader], ",") >= maxFilters {
+		return invalid("an intercept can have at most %d methods", maxFilters)
 	}
 	for _, p := range spec.GetPathFilters() {
 		if len(p) > maxFilterBytes {
@@ -238,7 +248,7 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1
 func (t *tx) displaceConflicts(
 	session *commandv1.SessionRow, x *PortIndex, spec *commandv1.InterceptSpec, id string, force bool,
 ) (notice string, res *commandv1.Result) {
-	all := t.work.conflicts(x, spec, id, 0)
+	all := t.work.conflicts(x, spec, id, 0, new(filterSteps))
 	for _, c := range all {
 		mayDisplace := force || c.abandonedBy(session, spec) || c.lapsed(session, t.now())
 		if !c.Displaceable() || !mayDisplace {
@@ -345,7 +355,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	}
 	if ClaimsTraffic(row.GetDisposition()) && !ClaimsTraffic(old.GetDisposition()) {
 		// Another intercept may have claimed the port while this one was inactive.
-		if c := t.work.conflictOf(t.work.indexPortsOf(row.GetSpec()), row); c != nil {
+		if c := t.work.conflictOf(t.work.indexPortsOf(row.GetSpec()), row, new(filterSteps)); c != nil {
 			return c.result()
 		}
 	}

@@ -156,7 +156,11 @@ func TestFiltersAreBounded(t *testing.T) {
 	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
 	long := strings.Repeat("x", maxFilterBytes+1)
 	for name, set := range map[string]func(*commandv1.InterceptSpec){
-		"paths":  func(s *commandv1.InterceptSpec) { s.PathFilters = make([]string, maxFilters+1) },
+		"paths":     func(s *commandv1.InterceptSpec) { s.PathFilters = make([]string, maxFilters+1) },
+		"spellings": func(s *commandv1.InterceptSpec) { s.HeaderFilters = map[string]string{":method": "A", ":Method": "A"} },
+		"methods": func(s *commandv1.InterceptSpec) {
+			s.HeaderFilters = map[string]string{":METHOD": strings.Repeat("A,", maxFilters) + "A"}
+		},
 		"path":   func(s *commandv1.InterceptSpec) { s.PathFilters = []string{long} },
 		"header": func(s *commandv1.InterceptSpec) { s.HeaderFilters = map[string]string{"a": long} },
 	} {
