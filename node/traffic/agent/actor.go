@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"trivet/internal/actor"
@@ -72,6 +73,8 @@ func (reviewed) isMessage()     {}
 // interceptState is the actor's record of an intercept.
 type interceptState struct {
 	*nodev1.Intercept
+	// resolve remembers the result of resolveRule for Intercept.
+	resolve      resolveFunc
 	leaseLost    bool
 	releaseLease context.CancelCauseFunc
 	review       reviewState
@@ -220,10 +223,11 @@ func (a *agentActor) readInputs(ctx *actor.Ctx[message]) inputs {
 	if listed == nil {
 		return in
 	}
-	in.known = true
+	in.known, in.resolvers = true, map[string]resolveFunc{}
 	a.trackIntercepts(ctx, *listed)
 	for _, intercept := range *listed {
-		if !a.states[intercept.GetId()].leaseLost {
+		if s := a.states[intercept.GetId()]; !s.leaseLost {
+			in.resolvers[intercept.GetId()] = s.resolve
 			in.intercepts = append(in.intercepts, intercept)
 			in.present[intercept.GetSessionId()], _ = a.cfg.Forwarder.Present(intercept.GetSessionId())
 		}
@@ -239,6 +243,9 @@ func (a *agentActor) trackIntercepts(ctx *actor.Ctx[message], listed []*nodev1.I
 		s := a.states[id]
 		if s == nil {
 			s = a.newIntercept(ctx, id)
+		}
+		if s.Intercept != intercept {
+			s.resolve = sync.OnceValues(func() (forward.Rule, error) { return resolveRule(a.cfg.Pod, intercept) })
 		}
 		s.Intercept, next[id] = intercept, s
 		delete(a.states, id)

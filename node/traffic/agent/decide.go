@@ -29,10 +29,21 @@ type inputs struct {
 	// are omitted.
 	known      bool
 	intercepts []*nodev1.Intercept
+	// resolvers spare the work of resolveRule for the intercepts that have one, by ID.
+	resolvers map[string]resolveFunc
 	// present holds the client sessions that have a carrier to this process.
 	present map[string]bool
 	// activatedAt and disconnectedAt are as in agentActor.
 	now, activatedAt, disconnectedAt time.Time
+}
+
+type resolveFunc func() (forward.Rule, error)
+
+func (in *inputs) resolve(intercept *nodev1.Intercept) (forward.Rule, error) {
+	if resolve := in.resolvers[intercept.GetId()]; resolve != nil {
+		return resolve()
+	}
+	return resolveRule(in.pod, intercept)
 }
 
 // isLeaving reports whether the agent must give up its ports and its session.
@@ -164,7 +175,7 @@ func decideRoute(in inputs, intercept *nodev1.Intercept, prev route, handingOver
 	if in.phase > phaseActive || in.drained || (!wanted && !kept) {
 		return route{mode: idle}, false
 	}
-	rule, err := resolveRule(in.pod, intercept)
+	rule, err := in.resolve(intercept)
 	if err != nil {
 		return route{mode: refused, refusal: asRefusal(err)}, false
 	}

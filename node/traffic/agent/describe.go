@@ -9,6 +9,7 @@ import (
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/telepresence"
+	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -19,6 +20,7 @@ const approvalDelay = 3 * time.Second
 // describe returns a review of each intercept in p that is in effect or has failed.
 func (d *driver) describe(p plan) map[string]*nodev1.ReviewInterceptRequest {
 	reviews := map[string]*nodev1.ReviewInterceptRequest{}
+	exported := exports{}
 	for id, planned := range p.routes {
 		switch r := d.routes[id]; {
 		case planned.mode == refused:
@@ -29,7 +31,7 @@ func (d *driver) describe(p plan) map[string]*nodev1.ReviewInterceptRequest {
 		case r.Replace && d.pause.result != nil:
 			// A replacement is in effect only once the container is paused.
 		case !d.deferApproval(r):
-			reviews[id] = d.describeRoute(r)
+			reviews[id] = d.describeRoute(r, exported)
 		}
 	}
 	return reviews
@@ -52,8 +54,31 @@ func (d *driver) deferApproval(r *routeState) bool {
 	return true
 }
 
+// exports holds what the reviews of one pod say about its containers, by name. The reviews share
+// the values, which must not be modified.
+type exports map[string]export
+
+type export struct {
+	container *nodev1.ContainerExport
+	// warning describes what is omitted, if anything.
+	warning string
+}
+
+func (all exports) get(pod *workload.Pod, c workload.Container) export {
+	e, found := all[c.Name]
+	if !found {
+		var err error
+		e.container, err = exportContainer(pod, c, new(maxEnvironment))
+		if err != nil {
+			e.warning = err.Error()
+		}
+		all[c.Name] = e
+	}
+	return e
+}
+
 // describeRoute returns the review of a route that is in effect.
-func (d *driver) describeRoute(r *routeState) *nodev1.ReviewInterceptRequest {
+func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewInterceptRequest {
 	review := &nodev1.ReviewInterceptRequest{State: nodev1.PodState_POD_STATE_INTERCEPTED}
 	if m := d.movers[r.Port]; m != nil {
 		review.Bypassing = *m.bypassing.Load()
@@ -61,12 +86,12 @@ func (d *driver) describeRoute(r *routeState) *nodev1.ReviewInterceptRequest {
 	pod := d.cfg.Pod
 	container := findContainer(pod, r.target().Container)
 	if r.waiting {
-		var err error
-		review.Container, err = exportContainer(pod, container, new(maxEnvironment))
-		if err != nil {
-			d.pod.Warn(r.Target, forward.Warning{Message: err.Error(), Hint: "set the missing variables locally"})
+		e := exported.get(pod, container)
+		review.Container = e.container
+		if e.warning != "" {
+			d.pod.Warn(r.Target, forward.Warning{Message: e.warning, Hint: "set the missing variables locally"})
 			// A short command can exit before that warning arrives.
-			review.EnvironmentWarning = err.Error()
+			review.EnvironmentWarning = e.warning
 		}
 	}
 

@@ -35,6 +35,7 @@ func appEnvironment(c workload.Container, budget *int) (map[string]string, error
 	delete(env, "PATH")
 	size := func(name string) int { return len(name) + len(env[name]) + variableOverhead }
 	bySize := func(a, b string) int { return cmp.Or(size(a)-size(b), strings.Compare(a, b)) }
+	kept := map[string]string{} // deleting from env would not shrink it
 	var binary, large []string
 	for _, name := range slices.SortedFunc(maps.Keys(env), bySize) {
 		switch {
@@ -44,11 +45,10 @@ func appEnvironment(c workload.Container, budget *int) (map[string]string, error
 			large = append(large, name)
 		default:
 			*budget -= size(name)
-			continue
+			kept[name] = env[name]
 		}
-		delete(env, name)
 	}
-	env[containerVariable] = c.Name
+	kept[containerVariable] = c.Name
 
 	var problems []string
 	if err != nil {
@@ -61,9 +61,9 @@ func appEnvironment(c workload.Container, budget *int) (map[string]string, error
 		problems = append(problems, "omitted as invalid UTF-8: "+formatNames(binary))
 	}
 	if len(problems) == 0 {
-		return env, nil
+		return kept, nil
 	}
-	return env, fmt.Errorf("the environment of container %s is incomplete: %s", c.Name, strings.Join(problems, "; "))
+	return kept, fmt.Errorf("the environment of container %s is incomplete: %s", c.Name, strings.Join(problems, "; "))
 }
 
 // isText reports whether s can be sent and used unchanged. It also rejects U+FFFD, to

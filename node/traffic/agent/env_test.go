@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"trivet/node/workload"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 func TestAppEnvironment(t *testing.T) {
@@ -35,5 +36,20 @@ func TestAppEnvironment(t *testing.T) {
 		if (err == nil) != (tt.problem == "") || !strings.Contains(fmt.Sprint(err), tt.problem) {
 			t.Errorf("%s: error = %v, want %q", name, err, tt.problem)
 		}
+	}
+}
+
+func TestWaitingInterceptsShareAnEnvironment(t *testing.T) {
+	t.Parallel()
+	pod, exported := new(workload.Pod), exports{}
+	app := workload.NewContainer("app", nil, map[string]string{"X_DB": "db"}, nil)
+	first := exported.get(pod, app).container
+	sent := shallowCopy(&nodev1.ReviewInterceptRequest{Container: exported.get(pod, app).container})
+	if sent.GetContainer() != first || first.GetEnvironment()["X_DB"] != "db" {
+		t.Errorf("the second review has %p, want the first one's %p: %v", sent.GetContainer(), first, first)
+	}
+	other := exported.get(pod, workload.NewContainer("other", nil, nil, nil)).container
+	if got := other.GetEnvironment()[containerVariable]; got != "other" {
+		t.Errorf("another container got the environment of %q", got)
 	}
 }

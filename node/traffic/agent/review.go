@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
@@ -20,6 +20,9 @@ const (
 	reviewCooldown = 2 * time.Second
 	// reviewRetryDelay is the delay after the first failure.
 	reviewRetryDelay = 100 * time.Millisecond
+	// maxSending is the number of reviews in flight at which those with an environment wait,
+	// because each is encoded separately.
+	maxSending = 4
 )
 
 // reviewState tracks the reviews of an intercept. At most one is in flight, so they
@@ -51,6 +54,12 @@ func isOutdated(intercept *nodev1.Intercept, pod string, review *nodev1.ReviewIn
 
 // sendReviews sends those of the driver's reviews that the manager needs.
 func (a *agentActor) sendReviews(ctx *actor.Ctx[message]) {
+	sending := 0
+	for _, s := range a.states {
+		if s.review.sending {
+			sending++
+		}
+	}
 	for id, s := range a.states {
 		review := a.applied.reviews[id]
 		needed := needsReview(s.Intercept, a.cfg.Pod.UID, review.GetState()) || isOutdated(s.Intercept, a.cfg.Pod.UID, review)
@@ -59,10 +68,23 @@ func (a *agentActor) sendReviews(ctx *actor.Ctx[message]) {
 		case review == nil || !needed:
 			// The next difference is a new one and need not wait.
 			s.review = reviewState{}
+		case review.GetContainer() != nil && sending >= maxSending:
+			// The end of another review causes another step.
 		case review.GetState() != s.review.sent || !time.Now().Before(s.review.notBefore):
-			a.sendReview(ctx, s, proto.CloneOf(review))
+			a.sendReview(ctx, s, shallowCopy(review))
+			sending++
 		}
 	}
+}
+
+// shallowCopy returns a copy of review that shares its environment.
+func shallowCopy(review *nodev1.ReviewInterceptRequest) *nodev1.ReviewInterceptRequest {
+	c := new(nodev1.ReviewInterceptRequest)
+	review.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		c.ProtoReflect().Set(field, v)
+		return true
+	})
+	return c
 }
 
 func (a *agentActor) sendReview(ctx *actor.Ctx[message], s *interceptState, review *nodev1.ReviewInterceptRequest) {
