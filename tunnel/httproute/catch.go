@@ -58,6 +58,8 @@ type recording struct {
 	start   time.Time
 	http2   bool
 	session *session
+	// check is run by deliver, or else released.
+	check *check
 	// deliver sends a copy that has matched.
 	deliver func(*Caught)
 
@@ -92,20 +94,20 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 		if tap.Catch == nil {
 			continue
 		}
+		check := d.claimCheck(tap)
 		if !tap.reserve(recordingMemory) {
+			check.release()
 			tap.OnDrop() // it might have matched
 			continue
 		}
 		r := &recording{
-			tap: tap, start: time.Now(), http2: http2, session: s, uploading: true,
+			tap: tap, start: time.Now(), http2: http2, session: s, check: check, uploading: true,
 			outcome: httpcatch.Outcome{GRPC: grpc, Ending: carrierv1.Caught_ENDING_PENDING},
 		}
-		confirm := d.Confirm
 		r.deliver = func(c *Caught) {
 			ctx, cancel := context.WithTimeout(ctx, tapLinger)
 			defer cancel()
-			wanted := confirm == nil || confirm(ctx, tap)
-			if wanted && (c == nil || s.router.SendCaught(ctx, tap.To, c) != nil) {
+			if check.run(ctx) && (c == nil || s.router.SendCaught(ctx, tap.To, c) != nil) {
 				tap.OnDrop()
 			}
 		}
@@ -254,11 +256,13 @@ func (r *recording) decideLocked(matched bool) {
 	defer workers.Done()
 	tap.release(recordingMemory)
 	if !matched {
+		r.check.release()
 		r.loseLocked()
 		return
 	}
 	if tap.copies.Add(1) > MaxTapCopies || !tap.reserve(deliveryMemory) {
 		tap.copies.Add(-1)
+		r.check.release()
 		r.loseLocked()
 		tap.OnDrop()
 		return

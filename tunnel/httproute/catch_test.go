@@ -238,6 +238,39 @@ func TestRecordingsAreCharged(t *testing.T) {
 	}
 }
 
+func TestUndecidedTapsAreCharged(t *testing.T) {
+	t.Parallel()
+	const memory, size = 4 << 20, 50 << 10
+	condition, err := httpcatch.Parse(&nodev1.Catch{Statuses: []string{"500"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pool := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1}, 1)
+	pod, drops, prepared := pool.Open("tenant"), 0, 0
+	catch := &Tap{Account: pod, OnDrop: func() { drops++ }, Catch: &Catch{Condition: condition, grace: time.Hour}}
+	prepare := func() ConfirmFunc {
+		prepared++
+		return func(context.Context) bool { return false }
+	}
+	var d Decision
+	d.AddUndecided(catch, size, prepare)
+	open := new(session).startRecordings(t.Context(), d, false, false)
+	for range 127 {
+		d.AddUndecided(&Tap{Account: pod, OnDrop: catch.OnDrop}, size, prepare)
+	}
+	if prepared < 2 || prepared*size > memory || prepared+drops != 128 {
+		t.Errorf("%d copies were prepared and %d dropped", prepared, drops)
+	}
+	d.releaseChecks()
+	if used, _ := pool.Usage(); used.Bytes != 2*(size+recordingMemory) {
+		t.Errorf("the recording is charged %d bytes, want %d", used.Bytes, 2*(size+recordingMemory))
+	}
+	open.discard()
+	if used, _ := pool.Usage(); used.Bytes != 0 {
+		t.Errorf("%d bytes are still charged", used.Bytes)
+	}
+}
+
 func TestCatchHTTP2(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t).setCatch("failed")

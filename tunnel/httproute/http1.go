@@ -143,6 +143,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 		u := c.admit(ctx, d, recorded, early)
 		if u == nil {
 			recorded.discard()
+			d.releaseChecks()
 			return nil
 		}
 		if isLong {

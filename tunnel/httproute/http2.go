@@ -185,6 +185,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		d = c.route(r)
 	}
+	defer d.releaseChecks()
 	c.spend(streamWork + d.totalWork())
 	p := c.acquirePool(d)
 	if p == nil {

@@ -23,14 +23,13 @@ type Decision struct {
 	Diverted bool
 	// Taps receive a copy of the request.
 	Taps []*Tap
-	// Confirm, if set, has the last word on each of the Taps. It may block, because it is called
-	// off the request's path.
-	Confirm func(context.Context, *Tap) bool
 	// Work is the CPU time that the decision took.
 	Work time.Duration
 
 	// copyExtra is what each copy for the Taps costs beyond copyMemory, in bytes.
 	copyExtra int
+	// checks holds those that no copy or recording has claimed yet.
+	checks map[*Tap]*check
 }
 
 // A Router directs the traffic of one caller. Its answers may change at any time, and

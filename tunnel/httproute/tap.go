@@ -159,7 +159,9 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 		if tap.Catch != nil {
 			continue
 		}
+		check := d.claimCheck(tap)
 		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(cost, fairshare.Optional) {
+			check.release()
 			tap.copies.Add(-1)
 			tap.OnDrop()
 			continue
@@ -172,8 +174,7 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 			defer tap.copies.Add(-1)
 			defer tap.Account.Give(cost)
 			defer q.release()
-			wanted := d.Confirm == nil || d.Confirm(ctx, tap)
-			if wanted && q.deliver(ctx, dial, send) != nil {
+			if check.run(ctx) && q.deliver(ctx, dial, send) != nil {
 				tap.OnDrop()
 			}
 		})

@@ -1,7 +1,6 @@
 package httpfilter
 
 import (
-	"bytes"
 	"math"
 	"slices"
 	"time"
@@ -59,25 +58,58 @@ func (m *meter) allow(n int) bool {
 	return !m.exceeded
 }
 
-// Extract returns a copy of the parts of req that f examines, and the most steps that it takes
-// to make and to match the copy.
-func (f *Filter) Extract(req *http1.Request) (parts *http1.Request, steps int) {
-	parts = &http1.Request{Method: bytes.Clone(req.Method)}
-	if len(f.paths) > 0 {
-		parts.Target = bytes.Clone(req.Target)
-	}
+// The memory of an [http1.Request] and of an [http1.Field], without their text.
+const requestMemory, fieldMemory = 192, 48
+
+// Measure returns the bytes that [Filter.Extract] allocates for req, and the most steps that it
+// takes to make and to match the copy.
+func (f *Filter) Measure(req *http1.Request) (size, steps int) {
+	fields, text := f.countParts(req)
+	steps = text
 	for i := range f.paths {
-		steps += (f.paths[i].size + 1) * len(parts.Target)
-	}
-	for _, field := range req.Fields {
-		i := slices.IndexFunc(f.headers, func(h header) bool { return field.Is(h.name) || (h.name == KeyHeader && field.Is("baggage")) })
-		if i >= 0 {
-			parts.Fields = append(parts.Fields, http1.Field{Name: bytes.Clone(field.Name), Value: bytes.Clone(field.Value)})
-			steps += len(field.Name) + len(field.Value)
-		}
+		steps += (f.paths[i].size + 1) * len(req.Target)
 	}
 	for i := range f.headers {
-		steps += len(req.Fields) + f.headers[i].size*len(parts.Get(f.headers[i].name))
+		steps += len(req.Fields) + f.headers[i].size*len(req.Get(f.headers[i].name))
 	}
-	return parts, steps
+	return requestMemory + fields*fieldMemory + text, steps
+}
+
+// countParts returns the number of fields and the bytes of text that f examines.
+func (f *Filter) countParts(req *http1.Request) (fields, text int) {
+	text = len(req.Method)
+	if len(f.paths) > 0 {
+		text += len(req.Target)
+	}
+	for _, field := range req.Fields {
+		if f.examines(field) {
+			fields++
+			text += len(field.Name) + len(field.Value)
+		}
+	}
+	return fields, text
+}
+
+func (f *Filter) examines(field http1.Field) bool {
+	return slices.ContainsFunc(f.headers, func(h header) bool { return field.Is(h.name) || (h.name == KeyHeader && field.Is("baggage")) })
+}
+
+// Extract returns a copy of the parts of req that f examines.
+func (f *Filter) Extract(req *http1.Request) *http1.Request {
+	fields, size := f.countParts(req)
+	text := make([]byte, 0, size)
+	clone := func(b []byte) []byte {
+		text = append(text, b...)
+		return slices.Clip(text[len(text)-len(b):])
+	}
+	parts := &http1.Request{Head: http1.Head{Fields: make([]http1.Field, 0, fields)}, Method: clone(req.Method)}
+	if len(f.paths) > 0 {
+		parts.Target = clone(req.Target)
+	}
+	for _, field := range req.Fields {
+		if f.examines(field) {
+			parts.Fields = append(parts.Fields, http1.Field{Name: clone(field.Name), Value: clone(field.Value)})
+		}
+	}
+	return parts
 }

@@ -1,6 +1,7 @@
 package httpfilter
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -51,8 +52,16 @@ func TestRequiredLiteralSparesTheExpression(t *testing.T) {
 		if matched, decided := b.Match(f, req); [2]bool{matched, decided} != want {
 			t.Errorf("%s: matched and decided = %v, %v; want %v", expr, matched, decided, want)
 		}
-		if parts, _ := f.Extract(req); f.Match(parts) != want[0] {
+		if f.Match(f.Extract(req)) != want[0] {
 			t.Errorf("%s: the extracted parts give another result", expr)
 		}
+	}
+}
+
+func TestEmptyFieldsAreMeasured(t *testing.T) {
+	f, req := parseCookieFilter(t, "x"), withCookie("")
+	req.Fields = slices.Repeat(req.Fields, 4000)
+	if size, _ := f.Measure(req); size < cap(f.Extract(req).Fields)*fieldMemory {
+		t.Errorf("%d fields measure only %d bytes", len(req.Fields), size)
 	}
 }

@@ -38,9 +38,8 @@ func (r *requestRouter) matchFilters(filters []*ruleRoute, req *http1.Request) (
 }
 
 // matchTaps adds the wiretaps that may want req to d, whose destination is decided. It leaves
-// all but the cheapest decisions to d.Confirm.
+// all but the cheapest decisions until the copy is sent.
 func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *httproute.Decision) {
-	var undecided map[*httproute.Tap]*http1.Request
 	for _, rr := range taps {
 		// The response of a colleague's process is neither the workload's nor theirs to show.
 		if rr.Catch != nil && d.To != (application{}) {
@@ -58,45 +57,34 @@ func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *http
 		if decided {
 			continue
 		}
-		parts := rr.extract(req, len(taps))
-		if parts == nil {
+		size, affordable := rr.measure(req, len(taps))
+		if !affordable {
 			r.recordTooCostly(rr)
 			continue
 		}
-		if undecided == nil {
-			undecided = map[*httproute.Tap]*http1.Request{}
-			d.Confirm = r.confirmTaps(undecided)
-		}
-		undecided[rr.tap], d.Taps = parts, append(d.Taps, rr.tap)
+		d.AddUndecided(rr.tap, size, func() httproute.ConfirmFunc { return r.confirmTap(rr, rr.Filter.Extract(req)) })
 	}
 }
 
-// extract returns what the filter of a wiretap needs of req, or nil if it has used up its part
-// of portTapRate.
-func (rr *ruleRoute) extract(req *http1.Request, tapsOfPort int) *http1.Request {
+// measure returns the bytes that the filter of a wiretap needs of req, unless it has used up its
+// part of portTapRate.
+func (rr *ruleRoute) measure(req *http1.Request, tapsOfPort int) (size int, affordable bool) {
 	if rr.steps.Tokens() <= 0 {
-		return nil
+		return 0, false
 	}
-	parts, steps := rr.Filter.Extract(req)
+	size, steps := rr.Filter.Measure(req)
 	rr.steps.ReserveN(time.Now(), min(steps*tapsOfPort, maxTapSteps))
-	if steps > maxTapSteps {
-		return nil
-	}
-	return parts
+	return size, steps <= maxTapSteps
 }
 
-// confirmTaps returns a function for [httproute.Decision.Confirm].
-func (r *requestRouter) confirmTaps(undecided map[*httproute.Tap]*http1.Request) func(context.Context, *httproute.Tap) bool {
-	return func(ctx context.Context, tap *httproute.Tap) bool {
-		rr, parts := tap.To.(*ruleRoute), undecided[tap]
-		if parts == nil {
-			return true
-		}
+// confirmTap returns a function that applies the filter of rr to the parts of a request.
+func (r *requestRouter) confirmTap(rr *ruleRoute, parts *http1.Request) httproute.ConfirmFunc {
+	return func(ctx context.Context) bool {
 		select {
 		case r.forwarder.matchers <- struct{}{}:
 			defer func() { <-r.forwarder.matchers }()
 		case <-ctx.Done():
-			tap.OnDrop()
+			rr.tap.OnDrop()
 			return false
 		}
 		matched := rr.Filter.Match(parts)
