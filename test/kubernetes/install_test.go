@@ -39,7 +39,8 @@ func TestChartValues(t *testing.T) {
 		{set: "", want: "traffic-manager-2.tools.svc:7400"}, // fewer dots than a pod's ndots
 		{set: "", unwanted: "system:authenticated"},
 		{set: "login.groups={sso}", want: `kind: Group, name: "sso"`},
-		{set: "", unwanted: "kind: ConfigMap"}, // an upgrade would change it under the old pods
+		{set: "", unwanted: ".yaml: "}, // an upgrade would change a file in a ConfigMap under the old pods
+		{set: "podEgress={10.20.0.0/24,10.30.0.5/32}", want: `podEgress: "10.20.0.0/24,10.30.0.5/32"`},
 		{set: "server.replicas=1", unwanted: "traffic-manager-1"},
 		{set: "server.replicas=1", unwanted: "PodDisruptionBudget"},
 		{set: "server.disruptionBudget=false", unwanted: "PodDisruptionBudget"},
