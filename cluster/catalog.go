@@ -18,6 +18,7 @@ import (
 
 // wireCatalog selects the source of workloads: the Kubernetes API or the nodes' reports.
 func (s *Server) wireCatalog(svc *services) error {
+	s.tasks = append(s.tasks, func(ctx context.Context) { catalog.RecordHosts(ctx, s.catalog, s.engine, s.replica.IsLeader, s.log) })
 	if s.cfg.Kubernetes == nil {
 		reported := catalog.NewReported(s.engine)
 		s.catalog, s.tasks = reported, append(s.tasks, reported.Run)

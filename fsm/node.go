@@ -61,7 +61,7 @@ func (t *tx) putNode(op *commandv1.PutNode) *commandv1.Result {
 	if caller := t.cmd.GetIdentity(); caller != "" {
 		row.Identity = caller
 	}
-	row.ReportedAt, row.Drain = t.now(), old.GetDrain()
+	row.ReportedAt, row.Drain, row.Hosted = t.now(), old.GetDrain(), old.GetHosted()
 	// A restarted node gets a new grace period to open its module stream.
 	row.ModulesAbsent = old.GetModulesAbsent() && old.GetBootId() == row.GetBootId()
 	put(t, &t.work.nodes, row)
@@ -102,6 +102,11 @@ func (t *tx) setNodePresence(op *commandv1.SetNodePresence) *commandv1.Result {
 	}
 	for _, pod := range op.GetEndedPods() {
 		t.terminateStockAgent(pod)
+	}
+	if row, ok := t.work.nodes.get(op.GetHost()); ok {
+		row = edit(row)
+		row.Hosted = op.GetHosted()
+		put(t, &t.work.nodes, row)
 	}
 	return done()
 }

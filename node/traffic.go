@@ -35,6 +35,7 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		AgentPort:       cfg.Compat.AgentPort,
 		AgentNamespaces: cfg.Compat.Namespaces,
 		ModulesEnabled:  cfg.Modules.Enabled,
+		RowRetention:    cfg.Modules.Retention.Age.Duration(),
 		DebugEnabled:    cfg.Debug.Enabled,
 		DrainTimeout:    cfg.DrainTimeout.Duration(),
 		Memory:          trafficMemory(),

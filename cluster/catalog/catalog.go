@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"time"
 	"slices"
 	"strings"
 
@@ -35,8 +36,9 @@ type Catalog interface {
 	// PodsOn returns the pods of a node.
 	PodsOn(node string) []Placement
 	// NamespacesOn returns the namespaces that have a pod on a node, or had one within a day
-	// while this process ran. They may repeat.
-	NamespacesOn(node string) []string
+	// while this process ran, with the last time at which they had. The caller owns the result.
+	// [MayHaveRows] also knows the time before.
+	NamespacesOn(node string) map[string]time.Time
 	// PeersAt returns the owner of an address, as a pod of the namespace on the node sees it,
 	// and a recent one. It omits what is unknown or ambiguous.
 	PeersAt(addr netip.Addr, node, namespace string) []Tenure

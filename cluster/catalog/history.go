@@ -3,7 +3,6 @@ package catalog
 import (
 	"maps"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 )
@@ -64,12 +63,13 @@ func (h *History) RecordExit(now time.Time, node, namespace string) {
 	h.left[node][namespace] = now
 }
 
-// FormerNamespaces returns the namespaces that [History.RecordExit] has noted for a node.
-func (h *History) FormerNamespaces(now time.Time, node string) []string {
+// FormerNamespaces returns the namespaces that [History.RecordExit] has noted for a node,
+// with the time of their last exit. The caller owns the result, which is not nil.
+func (h *History) FormerNamespaces(now time.Time, node string) map[string]time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.pruneLocked(now)
-	return slices.Collect(maps.Keys(h.left[node]))
+	return maps.Collect(maps.All(h.left[node]))
 }
 
 // RecordTake notes that an address has a new owner.

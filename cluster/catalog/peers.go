@@ -10,10 +10,11 @@ import (
 )
 
 // NamespacesOn implements [Catalog].
-func (r *Reported) NamespacesOn(node string) []string {
-	namespaces := r.history.FormerNamespaces(time.Now(), node)
+func (r *Reported) NamespacesOn(node string) map[string]time.Time {
+	now := time.Now()
+	namespaces := r.history.FormerNamespaces(now, node)
 	for row := range r.state.Root().WorkloadsOn(node) {
-		namespaces = append(namespaces, row.GetNamespace())
+		namespaces[row.GetNamespace()] = now
 	}
 	return namespaces
 }

@@ -61,6 +61,7 @@ type ProcessConfig struct {
 	AgentPort        uint16
 	AgentNamespaces  []string
 	ModulesEnabled   bool
+	RowRetention     time.Duration
 	DebugEnabled     bool
 	DrainTimeout     time.Duration
 	// OwnPod is the UID of the node's Kubernetes pod, if it has one.
@@ -167,7 +168,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Hello: &nodev1.NodeHello{
 			Name: cfg.Name, BootId: welcome.BootID, Version: cfg.Version,
 			StealBackend: welcome.Backend, StealReason: welcome.Reason, Kernel: kernelRelease(),
-			CarrierAddress: address, Modules: cfg.ModulesEnabled, Debug: cfg.DebugEnabled, Labels: cfg.Labels,
+			CarrierAddress: address, Modules: cfg.ModulesEnabled, RowRetention: int64(cfg.RowRetention), Debug: cfg.DebugEnabled, Labels: cfg.Labels,
 		},
 		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: attacher.Detach, Replace: sources.replace,

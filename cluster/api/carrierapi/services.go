@@ -2,13 +2,13 @@ package carrierapi
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
+	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
@@ -95,6 +95,7 @@ func (s *Service) findReachable(ctx context.Context) (func(node string) bool, er
 	}
 	v, err := s.cfg.Access.RequireView(ctx, grants.Caller(ctx), "", "")
 	return func(node string) bool {
-		return slices.ContainsFunc(s.cfg.Catalog.NamespacesOn(node), func(namespace string) bool { return view.ShowsSome(v, namespace) })
+		row, known := s.cfg.Core.Root().Node(node)
+		return known && catalog.MayHaveRows(s.cfg.Catalog, row, func(namespace string) bool { return view.ShowsSome(v, namespace) })
 	}, err
 }

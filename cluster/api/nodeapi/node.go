@@ -104,6 +104,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 			Name: hello.GetName(), BootId: hello.GetBootId(), Version: hello.GetVersion(), StealBackend: hello.GetStealBackend(),
 			StealReason: hello.GetStealReason(), Kernel: hello.GetKernel(), Identity: caller.String(),
 			CarrierAddress: hello.GetCarrierAddress(), Modules: hello.GetModules(), Debug: hello.GetDebug(), Labels: hello.GetLabels(),
+			RowRetention: hello.GetRowRetention(),
 		},
 	}}}); err != nil {
 		return err

@@ -83,7 +83,7 @@ func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operato
 	out.Nodes, out.NextPageToken, err = paginate(ctx, root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			name := row.GetName()
-			if row.GetStockAgent() != nil || !slices.ContainsFunc(s.cfg.Catalog.NamespacesOn(name), isWanted) {
+			if row.GetStockAgent() != nil || !catalog.MayHaveRows(s.cfg.Catalog, row, isWanted) {
 				return nil, false
 			}
 			hasPods = true

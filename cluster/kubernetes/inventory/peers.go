@@ -49,12 +49,13 @@ func (v *Inventory) workFor(namespace asker) *peerWork {
 }
 
 // NamespacesOn implements [catalog.Catalog].
-func (v *Inventory) NamespacesOn(node string) []string {
+func (v *Inventory) NamespacesOn(node string) map[string]time.Time {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	namespaces := v.history.FormerNamespaces(time.Now(), node)
+	now := time.Now()
+	namespaces := v.history.FormerNamespaces(now, node)
 	for o := range v.graph.byNode[node] {
-		namespaces = append(namespaces, o.namespace)
+		namespaces[o.namespace] = now
 	}
 	return namespaces
 }

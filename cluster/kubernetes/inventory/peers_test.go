@@ -2,7 +2,10 @@ package inventory
 
 import (
 	"fmt"
+	"log/slog"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"trivet/cluster/catalog"
+	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // describePeers returns the owners of an address as a namespace sees them, with the ages of their periods.
@@ -117,7 +121,7 @@ func TestReusedAddress(t *testing.T) {
 		fx.put("Pod", "new", "", running(addr, ""))
 		fx.expect("after the reuse", fx.describePeers("shop", addr), "shop/new/, bank/old/ until 3s")
 		fx.expect("age of the new owner", time.Since(fx.inv.PeersAt(netip.MustParseAddr(addr), "", "")[0].Start), "1s")
-		fx.expect("namespaces", fx.inv.NamespacesOn("n1"), "[bank shop]")
+		fx.expect("namespaces", slices.Sorted(maps.Keys(fx.inv.NamespacesOn("n1"))), "[bank shop]")
 
 		fx.put("Pod", "early", "", running(addr, ""))
 		fx.expect("with two pods", fx.describePeers("shop", addr), "")
@@ -126,6 +130,46 @@ func TestReusedAddress(t *testing.T) {
 		fx.expect("age of the remaining owner", time.Since(fx.inv.PeersAt(netip.MustParseAddr(addr), "", "")[0].Start), "0s")
 
 		time.Sleep(25 * time.Hour)
-		fx.expect("namespaces after a day", fx.inv.NamespacesOn("n1"), "[shop]")
+		fx.expect("namespaces after a day", slices.Sorted(maps.Keys(fx.inv.NamespacesOn("n1"))), "[shop]")
+	})
+}
+
+func TestNewServerKnowsWhereRowsAre(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fx := newFixture(t)
+		node := &commandv1.NodeRow{Name: "n1", Modules: true, RowRetention: int64(72 * time.Hour)}
+		register := func() {
+			fx.propose(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: node}}})
+		}
+		register()
+		digest := "sha256:" + strings.Repeat("a", 64)
+		fx.propose(&commandv1.Command{Op: &commandv1.Command_PutBundle{PutBundle: &commandv1.PutBundle{Digest: digest, Size: 1, Module: "m", Version: "1.0.0"}}})
+		fx.propose(&commandv1.Command{Op: &commandv1.Command_StartRollout{StartRollout: &commandv1.StartRollout{Module: "m", Digest: digest}}})
+		module, _ := fx.Root().Module("m")
+		assign := &commandv1.AssignInstances{Module: "m", Generation: module.GetGeneration(), Digest: digest, Nodes: []string{"n1"}}
+		fx.propose(&commandv1.Command{Op: &commandv1.Command_AssignInstances{AssignInstances: assign}})
+		go catalog.RecordHosts(t.Context(), fx.inv, fx, func() bool { return true }, slog.New(slog.DiscardHandler))
+
+		// This catalog has never seen the pod.
+		restarted := newFixture(t).inv
+		mayHaveRows := func(namespace string) bool {
+			row, _ := fx.Root().Node("n1")
+			return catalog.MayHaveRows(restarted, row, func(s string) bool { return s == namespace })
+		}
+		fx.put("Pod", "old", "namespace: bank", running("10.0.0.1", ""))
+		before := fx.Root().Revision()
+		time.Sleep(100 * time.Hour)
+		if writes := fx.Root().Revision() - before; writes > 20 {
+			t.Errorf("one pod caused %d writes in 100 hours", writes)
+		}
+		fx.inv.update(id{"Pod", "bank", "old"}, nil)
+		time.Sleep(71 * time.Hour)
+		register()
+		fx.expect("within the retention", mayHaveRows("bank"), "true")
+		fx.expect("another namespace", mayHaveRows("shop"), "false")
+		time.Sleep(8 * time.Hour)
+		fx.expect("after the retention", mayHaveRows("bank"), "false")
+		row, _ := fx.Root().Node("n1")
+		fx.expect("record", len(row.GetHosted()), "0")
 	})
 }

@@ -1485,7 +1485,10 @@ type SetNodePresence struct {
 	Absent  []string               `protobuf:"bytes,1,rep,name=absent,proto3" json:"absent,omitempty"`
 	Present []string               `protobuf:"bytes,2,rep,name=present,proto3" json:"present,omitempty"`
 	// The stock agents to terminate.
-	EndedPods     []*EndedPod `protobuf:"bytes,3,rep,name=ended_pods,json=endedPods,proto3" json:"ended_pods,omitempty"`
+	EndedPods []*EndedPod `protobuf:"bytes,3,rep,name=ended_pods,json=endedPods,proto3" json:"ended_pods,omitempty"`
+	// If set, the node whose NodeRow.hosted is replaced with hosted.
+	Host          string             `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
+	Hosted        []*HostedNamespace `protobuf:"bytes,5,rep,name=hosted,proto3" json:"hosted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1537,6 +1540,20 @@ func (x *SetNodePresence) GetPresent() []string {
 func (x *SetNodePresence) GetEndedPods() []*EndedPod {
 	if x != nil {
 		return x.EndedPods
+	}
+	return nil
+}
+
+func (x *SetNodePresence) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *SetNodePresence) GetHosted() []*HostedNamespace {
+	if x != nil {
+		return x.Hosted
 	}
 	return nil
 }
@@ -1653,7 +1670,7 @@ var File_trivet_command_v1_modules_proto protoreflect.FileDescriptor
 
 const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/command/v1/modules.proto\x12\x11trivet.command.v1\x1a!tricorder/deployer/deployer.proto\"\xf1\x02\n" +
+	"\x1ftrivet/command/v1/modules.proto\x12\x11trivet.command.v1\x1a!tricorder/deployer/deployer.proto\x1a\x1ctrivet/command/v1/rows.proto\"\xf1\x02\n" +
 	"\tBundleRow\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
@@ -1799,12 +1816,14 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x120\n" +
 	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\x12\x1b\n" +
 	"\troll_back\x18\x03 \x01(\bR\brollBack\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\tR\amessage\"\x7f\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\"\xcf\x01\n" +
 	"\x0fSetNodePresence\x12\x16\n" +
 	"\x06absent\x18\x01 \x03(\tR\x06absent\x12\x18\n" +
 	"\apresent\x18\x02 \x03(\tR\apresent\x12:\n" +
 	"\n" +
-	"ended_pods\x18\x03 \x03(\v2\x1b.trivet.command.v1.EndedPodR\tendedPods\"0\n" +
+	"ended_pods\x18\x03 \x03(\v2\x1b.trivet.command.v1.EndedPodR\tendedPods\x12\x12\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\x12:\n" +
+	"\x06hosted\x18\x05 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\"0\n" +
 	"\bEndedPod\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid*\xd1\x01\n" +
@@ -1856,6 +1875,7 @@ var file_trivet_command_v1_modules_proto_goTypes = []any{
 	nil,                               // 21: trivet.command.v1.StartRollout.SelectorEntry
 	(deployer.ModuleState)(0),         // 22: tricorder.deployer.servicepb.ModuleState
 	(deployer.ModuleInstanceState)(0), // 23: tricorder.deployer.servicepb.ModuleInstanceState
+	(*HostedNamespace)(nil),           // 24: trivet.command.v1.HostedNamespace
 }
 var file_trivet_command_v1_modules_proto_depIdxs = []int32{
 	22, // 0: trivet.command.v1.ModuleRow.state:type_name -> tricorder.deployer.servicepb.ModuleState
@@ -1869,11 +1889,12 @@ var file_trivet_command_v1_modules_proto_depIdxs = []int32{
 	21, // 8: trivet.command.v1.StartRollout.selector:type_name -> trivet.command.v1.StartRollout.SelectorEntry
 	0,  // 9: trivet.command.v1.ControlRollout.state:type_name -> trivet.command.v1.RolloutState
 	17, // 10: trivet.command.v1.SetNodePresence.ended_pods:type_name -> trivet.command.v1.EndedPod
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	24, // 11: trivet.command.v1.SetNodePresence.hosted:type_name -> trivet.command.v1.HostedNamespace
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_modules_proto_init() }
@@ -1881,6 +1902,7 @@ func file_trivet_command_v1_modules_proto_init() {
 	if File_trivet_command_v1_modules_proto != nil {
 		return
 	}
+	file_trivet_command_v1_rows_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

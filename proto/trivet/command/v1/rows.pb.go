@@ -928,7 +928,11 @@ type NodeRow struct {
 	// Set while the node is out of service.
 	Drain *NodeDrain `protobuf:"bytes,16,opt,name=drain,proto3" json:"drain,omitempty"`
 	// Set if the node is a stock Tricorder agent.
-	StockAgent    *StockAgent `protobuf:"bytes,17,opt,name=stock_agent,json=stockAgent,proto3" json:"stock_agent,omitempty"`
+	StockAgent *StockAgent `protobuf:"bytes,17,opt,name=stock_agent,json=stockAgent,proto3" json:"stock_agent,omitempty"`
+	// How long the node keeps module rows, in nanoseconds. Zero means a day.
+	RowRetention int64 `protobuf:"varint,18,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
+	// The namespaces that the node may have module rows of, sorted by name. The leader sets it.
+	Hosted        []*HostedNamespace `protobuf:"bytes,19,rep,name=hosted,proto3" json:"hosted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1082,6 +1086,74 @@ func (x *NodeRow) GetStockAgent() *StockAgent {
 	return nil
 }
 
+func (x *NodeRow) GetRowRetention() int64 {
+	if x != nil {
+		return x.RowRetention
+	}
+	return 0
+}
+
+func (x *NodeRow) GetHosted() []*HostedNamespace {
+	if x != nil {
+		return x.Hosted
+	}
+	return nil
+}
+
+// HostedNamespace is a namespace that has had a pod on a node.
+type HostedNamespace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// A time at which it had one, in Unix nanoseconds. It lags by up to some hours.
+	SeenAt        int64 `protobuf:"varint,2,opt,name=seen_at,json=seenAt,proto3" json:"seen_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostedNamespace) Reset() {
+	*x = HostedNamespace{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostedNamespace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostedNamespace) ProtoMessage() {}
+
+func (x *HostedNamespace) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostedNamespace.ProtoReflect.Descriptor instead.
+func (*HostedNamespace) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HostedNamespace) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *HostedNamespace) GetSeenAt() int64 {
+	if x != nil {
+		return x.SeenAt
+	}
+	return 0
+}
+
 // StockAgent holds the facts about a stock Tricorder agent.
 type StockAgent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1099,7 +1171,7 @@ type StockAgent struct {
 
 func (x *StockAgent) Reset() {
 	*x = StockAgent{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1183,7 @@ func (x *StockAgent) String() string {
 func (*StockAgent) ProtoMessage() {}
 
 func (x *StockAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[3]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1196,7 @@ func (x *StockAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StockAgent.ProtoReflect.Descriptor instead.
 func (*StockAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StockAgent) GetPodUid() string {
@@ -1172,7 +1244,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1184,7 +1256,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[4]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1197,7 +1269,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Container) GetName() string {
@@ -1248,7 +1320,7 @@ type ContainerPort struct {
 
 func (x *ContainerPort) Reset() {
 	*x = ContainerPort{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1332,7 @@ func (x *ContainerPort) String() string {
 func (*ContainerPort) ProtoMessage() {}
 
 func (x *ContainerPort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[5]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1345,7 @@ func (x *ContainerPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerPort.ProtoReflect.Descriptor instead.
 func (*ContainerPort) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ContainerPort) GetName() string {
@@ -1326,7 +1398,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1410,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[6]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1423,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Pod) GetName() string {
@@ -1459,7 +1531,7 @@ type WorkloadRow struct {
 
 func (x *WorkloadRow) Reset() {
 	*x = WorkloadRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1543,7 @@ func (x *WorkloadRow) String() string {
 func (*WorkloadRow) ProtoMessage() {}
 
 func (x *WorkloadRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[7]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1556,7 @@ func (x *WorkloadRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadRow.ProtoReflect.Descriptor instead.
 func (*WorkloadRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WorkloadRow) GetNamespace() string {
@@ -1570,7 +1642,7 @@ type KubernetesWorkload struct {
 
 func (x *KubernetesWorkload) Reset() {
 	*x = KubernetesWorkload{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1582,7 +1654,7 @@ func (x *KubernetesWorkload) String() string {
 func (*KubernetesWorkload) ProtoMessage() {}
 
 func (x *KubernetesWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[8]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1595,7 +1667,7 @@ func (x *KubernetesWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesWorkload.ProtoReflect.Descriptor instead.
 func (*KubernetesWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{8}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KubernetesWorkload) GetUid() string {
@@ -1668,7 +1740,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1752,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[9]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1765,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Route) GetType() string {
@@ -1767,7 +1839,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1851,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[10]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1864,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Service) GetName() string {
@@ -1845,7 +1917,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +1929,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[11]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +1942,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ServicePort) GetName() string {
@@ -1914,7 +1986,7 @@ type ConfigRow struct {
 
 func (x *ConfigRow) Reset() {
 	*x = ConfigRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +1998,7 @@ func (x *ConfigRow) String() string {
 func (*ConfigRow) ProtoMessage() {}
 
 func (x *ConfigRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[12]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2011,7 @@ func (x *ConfigRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRow.ProtoReflect.Descriptor instead.
 func (*ConfigRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ConfigRow) GetKey() string {
@@ -1992,7 +2064,7 @@ type IdentityRow struct {
 
 func (x *IdentityRow) Reset() {
 	*x = IdentityRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2076,7 @@ func (x *IdentityRow) String() string {
 func (*IdentityRow) ProtoMessage() {}
 
 func (x *IdentityRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[13]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2089,7 @@ func (x *IdentityRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityRow.ProtoReflect.Descriptor instead.
 func (*IdentityRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *IdentityRow) GetUri() string {
@@ -2096,7 +2168,7 @@ type NodeScope struct {
 
 func (x *NodeScope) Reset() {
 	*x = NodeScope{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2180,7 @@ func (x *NodeScope) String() string {
 func (*NodeScope) ProtoMessage() {}
 
 func (x *NodeScope) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[14]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2193,7 @@ func (x *NodeScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeScope.ProtoReflect.Descriptor instead.
 func (*NodeScope) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeScope) GetNamespaces() []string {
@@ -2160,7 +2232,7 @@ type TokenRow struct {
 
 func (x *TokenRow) Reset() {
 	*x = TokenRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2244,7 @@ func (x *TokenRow) String() string {
 func (*TokenRow) ProtoMessage() {}
 
 func (x *TokenRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[15]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2257,7 @@ func (x *TokenRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRow.ProtoReflect.Descriptor instead.
 func (*TokenRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TokenRow) GetId() string {
@@ -2293,7 +2365,7 @@ type ServerRow struct {
 
 func (x *ServerRow) Reset() {
 	*x = ServerRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2377,7 @@ func (x *ServerRow) String() string {
 func (*ServerRow) ProtoMessage() {}
 
 func (x *ServerRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[16]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2390,7 @@ func (x *ServerRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerRow.ProtoReflect.Descriptor instead.
 func (*ServerRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ServerRow) GetId() string {
@@ -2399,7 +2471,7 @@ type DedupeRow struct {
 
 func (x *DedupeRow) Reset() {
 	*x = DedupeRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2483,7 @@ func (x *DedupeRow) String() string {
 func (*DedupeRow) ProtoMessage() {}
 
 func (x *DedupeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2496,7 @@ func (x *DedupeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRow.ProtoReflect.Descriptor instead.
 func (*DedupeRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DedupeRow) GetIdentity() string {
@@ -2483,7 +2555,7 @@ type DedupeResult struct {
 
 func (x *DedupeResult) Reset() {
 	*x = DedupeResult{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2567,7 @@ func (x *DedupeResult) String() string {
 func (*DedupeResult) ProtoMessage() {}
 
 func (x *DedupeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2580,7 @@ func (x *DedupeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeResult.ProtoReflect.Descriptor instead.
 func (*DedupeResult) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DedupeResult) GetNumber() uint64 {
@@ -2556,7 +2628,7 @@ type MetaRow struct {
 
 func (x *MetaRow) Reset() {
 	*x = MetaRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2640,7 @@ func (x *MetaRow) String() string {
 func (*MetaRow) ProtoMessage() {}
 
 func (x *MetaRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2653,7 @@ func (x *MetaRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRow.ProtoReflect.Descriptor instead.
 func (*MetaRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaRow) GetClusterId() string {
@@ -2666,7 +2738,7 @@ type AuditHead struct {
 
 func (x *AuditHead) Reset() {
 	*x = AuditHead{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2750,7 @@ func (x *AuditHead) String() string {
 func (*AuditHead) ProtoMessage() {}
 
 func (x *AuditHead) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2763,7 @@ func (x *AuditHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditHead.ProtoReflect.Descriptor instead.
 func (*AuditHead) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AuditHead) GetClass() AuditClass {
@@ -2781,7 +2853,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2793,7 +2865,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2806,7 +2878,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2921,7 +2993,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3005,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3018,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KeyRow) GetId() string {
@@ -3066,7 +3138,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +3150,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +3163,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -3248,7 +3320,7 @@ type AuditRow struct {
 
 func (x *AuditRow) Reset() {
 	*x = AuditRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3260,7 +3332,7 @@ func (x *AuditRow) String() string {
 func (*AuditRow) ProtoMessage() {}
 
 func (x *AuditRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3273,7 +3345,7 @@ func (x *AuditRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRow.ProtoReflect.Descriptor instead.
 func (*AuditRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AuditRow) GetClass() AuditClass {
@@ -3391,7 +3463,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3475,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3488,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -3481,7 +3553,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3565,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3578,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3544,7 +3616,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3628,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3641,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3609,7 +3681,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +3693,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +3706,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3710,7 +3782,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3794,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3807,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeDrain) GetId() uint64 {
@@ -3845,7 +3917,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xae\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x06\n" +
 	"\aNodeRow\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -3866,10 +3938,15 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05debug\x18\x0f \x01(\bR\x05debug\x122\n" +
 	"\x05drain\x18\x10 \x01(\v2\x1c.trivet.command.v1.NodeDrainR\x05drain\x12>\n" +
 	"\vstock_agent\x18\x11 \x01(\v2\x1d.trivet.command.v1.StockAgentR\n" +
-	"stockAgent\x1a9\n" +
+	"stockAgent\x12#\n" +
+	"\rrow_retention\x18\x12 \x01(\x03R\frowRetention\x12:\n" +
+	"\x06hosted\x18\x13 \x03(\v2\".trivet.command.v1.HostedNamespaceR\x06hosted\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"|\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\">\n" +
+	"\x0fHostedNamespace\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\aseen_at\x18\x02 \x01(\x03R\x06seenAt\"|\n" +
 	"\n" +
 	"StockAgent\x12\x17\n" +
 	"\apod_uid\x18\x01 \x01(\tR\x06podUid\x12\x1b\n" +
@@ -4191,7 +4268,7 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4203,88 +4280,90 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(*SessionRow)(nil),         // 7: trivet.command.v1.SessionRow
 	(*InterceptRow)(nil),       // 8: trivet.command.v1.InterceptRow
 	(*NodeRow)(nil),            // 9: trivet.command.v1.NodeRow
-	(*StockAgent)(nil),         // 10: trivet.command.v1.StockAgent
-	(*Container)(nil),          // 11: trivet.command.v1.Container
-	(*ContainerPort)(nil),      // 12: trivet.command.v1.ContainerPort
-	(*Pod)(nil),                // 13: trivet.command.v1.Pod
-	(*WorkloadRow)(nil),        // 14: trivet.command.v1.WorkloadRow
-	(*KubernetesWorkload)(nil), // 15: trivet.command.v1.KubernetesWorkload
-	(*Route)(nil),              // 16: trivet.command.v1.Route
-	(*Service)(nil),            // 17: trivet.command.v1.Service
-	(*ServicePort)(nil),        // 18: trivet.command.v1.ServicePort
-	(*ConfigRow)(nil),          // 19: trivet.command.v1.ConfigRow
-	(*IdentityRow)(nil),        // 20: trivet.command.v1.IdentityRow
-	(*NodeScope)(nil),          // 21: trivet.command.v1.NodeScope
-	(*TokenRow)(nil),           // 22: trivet.command.v1.TokenRow
-	(*ServerRow)(nil),          // 23: trivet.command.v1.ServerRow
-	(*DedupeRow)(nil),          // 24: trivet.command.v1.DedupeRow
-	(*DedupeResult)(nil),       // 25: trivet.command.v1.DedupeResult
-	(*MetaRow)(nil),            // 26: trivet.command.v1.MetaRow
-	(*AuditHead)(nil),          // 27: trivet.command.v1.AuditHead
-	(*Limits)(nil),             // 28: trivet.command.v1.Limits
-	(*KeyRow)(nil),             // 29: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),          // 30: trivet.command.v1.PolicyRow
-	(*AuditRow)(nil),           // 31: trivet.command.v1.AuditRow
-	(*SnapshotHeader)(nil),     // 32: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),     // 33: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),    // 34: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),      // 35: trivet.command.v1.SnapshotFrame
-	(*NodeDrain)(nil),          // 36: trivet.command.v1.NodeDrain
-	nil,                        // 37: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                        // 38: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                        // 39: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                        // 40: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                        // 41: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 42: trivet.command.v1.Container.EnvironmentEntry
-	(*ClientInfo)(nil),         // 43: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 44: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 45: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 46: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 47: trivet.command.v1.PodReport
+	(*HostedNamespace)(nil),    // 10: trivet.command.v1.HostedNamespace
+	(*StockAgent)(nil),         // 11: trivet.command.v1.StockAgent
+	(*Container)(nil),          // 12: trivet.command.v1.Container
+	(*ContainerPort)(nil),      // 13: trivet.command.v1.ContainerPort
+	(*Pod)(nil),                // 14: trivet.command.v1.Pod
+	(*WorkloadRow)(nil),        // 15: trivet.command.v1.WorkloadRow
+	(*KubernetesWorkload)(nil), // 16: trivet.command.v1.KubernetesWorkload
+	(*Route)(nil),              // 17: trivet.command.v1.Route
+	(*Service)(nil),            // 18: trivet.command.v1.Service
+	(*ServicePort)(nil),        // 19: trivet.command.v1.ServicePort
+	(*ConfigRow)(nil),          // 20: trivet.command.v1.ConfigRow
+	(*IdentityRow)(nil),        // 21: trivet.command.v1.IdentityRow
+	(*NodeScope)(nil),          // 22: trivet.command.v1.NodeScope
+	(*TokenRow)(nil),           // 23: trivet.command.v1.TokenRow
+	(*ServerRow)(nil),          // 24: trivet.command.v1.ServerRow
+	(*DedupeRow)(nil),          // 25: trivet.command.v1.DedupeRow
+	(*DedupeResult)(nil),       // 26: trivet.command.v1.DedupeResult
+	(*MetaRow)(nil),            // 27: trivet.command.v1.MetaRow
+	(*AuditHead)(nil),          // 28: trivet.command.v1.AuditHead
+	(*Limits)(nil),             // 29: trivet.command.v1.Limits
+	(*KeyRow)(nil),             // 30: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),          // 31: trivet.command.v1.PolicyRow
+	(*AuditRow)(nil),           // 32: trivet.command.v1.AuditRow
+	(*SnapshotHeader)(nil),     // 33: trivet.command.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),     // 34: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),    // 35: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),      // 36: trivet.command.v1.SnapshotFrame
+	(*NodeDrain)(nil),          // 37: trivet.command.v1.NodeDrain
+	nil,                        // 38: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                        // 39: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                        // 40: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                        // 41: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                        // 42: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                        // 43: trivet.command.v1.Container.EnvironmentEntry
+	(*ClientInfo)(nil),         // 44: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 45: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 46: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 47: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 48: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	43, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	44, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	44, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	45, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	45, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	46, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	46, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	47, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	37, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	38, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	39, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	40, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	47, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
-	41, // 12: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	36, // 13: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
-	10, // 14: trivet.command.v1.NodeRow.stock_agent:type_name -> trivet.command.v1.StockAgent
-	12, // 15: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	42, // 16: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
-	11, // 17: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
-	4,  // 18: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
-	13, // 19: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	15, // 20: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
-	5,  // 21: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
-	11, // 22: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
-	17, // 23: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
-	18, // 24: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	16, // 25: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
-	21, // 26: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
-	25, // 27: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	28, // 28: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	27, // 29: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
-	6,  // 30: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
-	6,  // 31: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
-	0,  // 32: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
-	26, // 33: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	32, // 34: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	33, // 35: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	34, // 36: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	38, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	39, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	40, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	41, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	48, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	42, // 12: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	37, // 13: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
+	11, // 14: trivet.command.v1.NodeRow.stock_agent:type_name -> trivet.command.v1.StockAgent
+	10, // 15: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
+	13, // 16: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
+	43, // 17: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
+	12, // 18: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	4,  // 19: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
+	14, // 20: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	16, // 21: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	5,  // 22: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
+	12, // 23: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	18, // 24: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	19, // 25: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	17, // 26: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
+	22, // 27: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	26, // 28: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	29, // 29: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	28, // 30: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
+	6,  // 31: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
+	6,  // 32: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
+	0,  // 33: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
+	27, // 34: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	33, // 35: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	34, // 36: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	35, // 37: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4293,7 +4372,7 @@ func file_trivet_command_v1_rows_proto_init() {
 		return
 	}
 	file_trivet_command_v1_sessions_proto_init()
-	file_trivet_command_v1_rows_proto_msgTypes[28].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[29].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -4304,7 +4383,7 @@ func file_trivet_command_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -429,7 +429,9 @@ type NodeHello struct {
 	// Labels for node selectors.
 	Labels map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Whether the node's debug service is enabled.
-	Debug         bool `protobuf:"varint,11,opt,name=debug,proto3" json:"debug,omitempty"`
+	Debug bool `protobuf:"varint,11,opt,name=debug,proto3" json:"debug,omitempty"`
+	// How long the node keeps module rows, in nanoseconds. Zero means a day.
+	RowRetention  int64 `protobuf:"varint,12,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -539,6 +541,13 @@ func (x *NodeHello) GetDebug() bool {
 		return x.Debug
 	}
 	return false
+}
+
+func (x *NodeHello) GetRowRetention() int64 {
+	if x != nil {
+		return x.RowRetention
+	}
+	return 0
 }
 
 // Workloads wraps a list so that an empty list differs from an absent one.
@@ -3361,7 +3370,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x05hello\x18\x01 \x01(\v2\x19.trivet.node.v1.NodeHelloR\x05hello\x127\n" +
 	"\tworkloads\x18\x02 \x01(\v2\x19.trivet.node.v1.WorkloadsR\tworkloads\x125\n" +
 	"\adrained\x18\x03 \x01(\v2\x1b.trivet.node.v1.DrainResultR\adrained\x12+\n" +
-	"\x11accepted_revision\x18\x04 \x01(\x04R\x10acceptedRevision\"\xb6\x03\n" +
+	"\x11accepted_revision\x18\x04 \x01(\x04R\x10acceptedRevision\"\xdb\x03\n" +
 	"\tNodeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -3374,7 +3383,8 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\amodules\x18\t \x01(\bR\amodules\x12=\n" +
 	"\x06labels\x18\n" +
 	" \x03(\v2%.trivet.node.v1.NodeHello.LabelsEntryR\x06labels\x12\x14\n" +
-	"\x05debug\x18\v \x01(\bR\x05debug\x1a9\n" +
+	"\x05debug\x18\v \x01(\bR\x05debug\x12#\n" +
+	"\rrow_retention\x18\f \x01(\x03R\frowRetention\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +

@@ -1353,7 +1353,7 @@ type ListNodesRequest struct {
 	// Page to return.
 	Page *Page `protobuf:"bytes,1,opt,name=page,proto3" json:"page,omitempty"`
 	// If set, a client gets the nodes that may have rows for it: those that run modules,
-	// and have run a pod of a namespace that it observes within a day. The call fails with
+	// and have run a pod of a namespace that it observes within their retention. It fails with
 	// PERMISSION_DENIED without the verb observe, and with NOT_FOUND without such a node.
 	// It has no effect for other roles.
 	Rows          *RowSelection `protobuf:"bytes,2,opt,name=rows,proto3" json:"rows,omitempty"`
