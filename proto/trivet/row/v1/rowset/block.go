@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 )
 
 // Value tags. See the package documentation.
@@ -55,8 +56,7 @@ func AppendValue(data []byte, t Type, v Value) []byte {
 // DecodeRow fills row from the start of data and returns the remaining bytes. ok is
 // false if data is malformed.
 func DecodeRow(data []byte, row []Value) (rest []byte, ok bool) {
-	// Every stage of the pipeline runs this loop. An offset is cheaper than reslicing.
-	at := 0
+	at := 0 // cheaper than reslicing
 	for i := range row {
 		if at >= len(data) {
 			return nil, false
@@ -92,6 +92,64 @@ func DecodeRow(data []byte, row []Value) (rest []byte, ok bool) {
 	return data[at:], true
 }
 
+// A shape is what the type of a column requires of a value other than NULL.
+type shape uint8
+
+const (
+	shapeNumber shape = iota
+	shapeBytes
+	shapeIP
+)
+
+func listShapes(columns Columns) []shape {
+	shapes := make([]shape, len(columns))
+	for i, c := range columns {
+		if c.Type == IP {
+			shapes[i] = shapeIP
+		} else if !c.Type.Numeric() {
+			shapes[i] = shapeBytes
+		}
+	}
+	return shapes
+}
+
+// skipValues returns what follows one value of each shape. It costs a fraction of
+// [DecodeRow]. skipped is less than len(shapes) if the next value is malformed.
+func skipValues(data []byte, shapes []shape) (rest []byte, skipped int) {
+	at := 0
+	for i, want := range shapes {
+		if at >= len(data) {
+			return nil, i
+		}
+		tag := uint64(data[at])
+		at++
+		switch {
+		case tag == tagNull:
+		case tag == tagVarint && want == shapeNumber:
+			_, n := binary.Uvarint(data[at:])
+			if n <= 0 {
+				return nil, i
+			}
+			at += n
+		case tag == tagFixed && want == shapeNumber && len(data)-at >= 8:
+			at += 8
+		default:
+			if tag >= 0x80 {
+				var n int
+				tag, n = binary.Uvarint(data[at-1:])
+				at += n - 1
+			}
+			size := tag - tagBytes
+			fits := want == shapeBytes || (want == shapeIP && (size == 4 || size == 16))
+			if !fits || tag < tagBytes || size > uint64(len(data)-at) {
+				return nil, i
+			}
+			at += int(size)
+		}
+	}
+	return data[at:], len(shapes)
+}
+
 // A Block is a sequence of encoded rows.
 type Block struct {
 	// Columns is shared between blocks and must not be modified.
@@ -107,29 +165,19 @@ func (b Block) Validate() error {
 	if b.Len < 0 {
 		return errors.New("negative row count")
 	}
-	data, row := b.Data, make([]Value, len(b.Columns))
-	for n := 0; n < b.Len && len(row) > 0; n++ {
-		var ok bool
-		if data, ok = DecodeRow(data, row); !ok {
-			return fmt.Errorf("row %d of %d is malformed", n+1, b.Len)
-		}
-		for i := range row {
-			if c := &b.Columns[i]; !row[i].fits(c.Type) {
-				return fmt.Errorf("column %s has a value that is not of type %s", c.Name, c.Type)
-			}
+	data, shapes := b.Data, listShapes(b.Columns)
+	for n := 0; n < b.Len && len(shapes) > 0; n++ {
+		var skipped int
+		data, skipped = skipValues(data, shapes)
+		if skipped < len(shapes) {
+			c := b.Columns[skipped]
+			return fmt.Errorf("row %d of %d is malformed: column %s has no value of type %s", n+1, b.Len, c.Name, c.Type)
 		}
 	}
 	if len(data) > 0 {
 		return fmt.Errorf("%d bytes follow the last row", len(data))
 	}
 	return nil
-}
-
-func (v *Value) fits(t Type) bool {
-	if v.Valid && t == IP {
-		return len(v.Bytes) == 4 || len(v.Bytes) == 16
-	}
-	return !v.Valid || t.Numeric() == (v.Bytes == nil)
 }
 
 // Rows yields the values and the encoded form of each row of a valid block. The
@@ -143,6 +191,48 @@ func (b Block) Rows() iter.Seq2[[]Value, []byte] {
 				return
 			}
 			data = rest
+		}
+	}
+}
+
+// Select is like [Block.Rows], but faster because it decodes only the columns at the given
+// positions. The other values are NULL. It ignores negative positions.
+func (b Block) Select(positions ...int) iter.Seq2[[]Value, []byte] {
+	// A step skips some values and decodes those that follow.
+	type step struct {
+		skip   []shape
+		decode []Value
+	}
+	return func(yield func([]Value, []byte) bool) {
+		shapes, row := listShapes(b.Columns), make([]Value, len(b.Columns))
+		var steps []step
+		for end := 0; end < len(row); {
+			start, first := end, end
+			for first < len(row) && !slices.Contains(positions, first) {
+				first++
+			}
+			end = first
+			for end < len(row) && slices.Contains(positions, end) {
+				end++
+			}
+			steps = append(steps, step{shapes[start:first], row[first:end]})
+		}
+		rest := b.Data
+		for range b.Len {
+			data, ok := rest, true
+			for i := 0; ok && i < len(steps); i++ {
+				s := &steps[i]
+				if len(s.skip) > 0 {
+					rest, _ = skipValues(rest, s.skip)
+					ok = rest != nil
+				}
+				if len(s.decode) > 0 {
+					rest, ok = DecodeRow(rest, s.decode)
+				}
+			}
+			if !ok || !yield(row, data[:len(data)-len(rest)]) {
+				return
+			}
 		}
 	}
 }

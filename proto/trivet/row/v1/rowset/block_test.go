@@ -1,9 +1,11 @@
 package rowset
 
 import (
+	"bytes"
 	"math"
 	"net/netip"
 	"reflect"
+	"strings"
 	"testing"
 )
 
@@ -47,4 +49,52 @@ func TestValidateRejectsMalformedBlocks(t *testing.T) {
 			t.Errorf("%s: Validate succeeded", name)
 		}
 	}
+}
+
+// FuzzSkip compares Validate and Select, which skip values, with DecodeRow.
+func FuzzSkip(f *testing.F) {
+	long := AppendNull(AppendBytes(AppendNumber(nil, 1<<20), strings.Repeat("x", 200)))
+	for selected := range uint8(8) {
+		f.Add(sampleBlock().Data, selected)
+		f.Add(append(long, long...), selected)
+	}
+	f.Add([]byte("\x00\x00\x00\x00\x80\x00\x00"), uint8(0))                                 // a NULL of two bytes
+	f.Add([]byte("\x00\x00\x00\x00\xff\xff\xff\xff\xff\xff\xff\xff\xff\x7f\x00"), uint8(0)) // a length that overflows
+	f.Fuzz(func(t *testing.T, data []byte, selected uint8) {
+		b := sampleBlock()
+		b.Data = data
+		var want [][]Value
+		var encoded [][]byte
+		valid := true
+		for row, raw := range b.Rows() {
+			number, text, ip := row[0], row[1], row[2]
+			valid = valid && number.Bytes == nil && text.Valid == (text.Bytes != nil) && (!ip.Valid || len(ip.Bytes) == 4 || len(ip.Bytes) == 16)
+			want, encoded = append(want, []Value{number, text, ip}), append(encoded, raw)
+		}
+		valid = valid && len(want) == b.Len && bytes.Equal(bytes.Join(encoded, nil), data)
+		if err := b.Validate(); (err == nil) != valid {
+			t.Fatalf("Validate = %v, but the block's validity is %t", err, valid)
+		}
+		if !valid {
+			return
+		}
+		positions := []int{-1}
+		for i := range b.Columns {
+			if selected>>i&1 != 0 {
+				positions = append(positions, i)
+			} else {
+				want[0][i], want[1][i] = Value{}, Value{}
+			}
+		}
+		n := 0
+		for row, raw := range b.Select(positions...) {
+			if !reflect.DeepEqual(row, want[n]) || !bytes.Equal(raw, encoded[n]) {
+				t.Errorf("row %d = %v from %q, want %v from %q", n, row, raw, want[n], encoded[n])
+			}
+			n++
+		}
+		if n != b.Len {
+			t.Errorf("Select yielded %d rows, want %d", n, b.Len)
+		}
+	})
 }
