@@ -68,7 +68,7 @@ func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 // entries that are worth waiting for.
 func (l *Lookup) appendNames(b rowset.Block) (awaited []*entry, missed bool) {
 	now, data := time.Now(), l.data[:0]
-	for row, raw := range b.Rows() {
+	for row, raw := range b.Select(0, l.address, l.port, l.namespace, l.pod, l.workload) {
 		data = append(data, raw...)
 		addr, ok := l.readAddress(row)
 		if !ok {

@@ -62,7 +62,7 @@ func (l *Lookup) Annotate(b rowset.Block) rowset.Block {
 		gaps = l.appendNames(w, b)
 	} else {
 		l.data = l.data[:0]
-		for _, raw := range b.Rows() {
+		for _, raw := range b.Select() {
 			l.data = append(append(l.data, raw...), host.values...)
 		}
 		if l.err != nil {
@@ -84,7 +84,7 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (gaps [gapKinds]int) {
 	// In this order, a delay between the two readings makes no row seem older than it is.
 	wall, now := time.Duration(time.Now().UnixNano()), tasks.Now()
 	data := l.data[:0]
-	for row, raw := range b.Rows() {
+	for row, raw := range b.Select(0, l.pid, l.cgroup) {
 		at := now
 		if row[0].Valid {
 			at = min(now, time.Duration(row[0].Number)-wall+now)

@@ -2,12 +2,27 @@ package sink
 
 import (
 	"slices"
+	"sync"
 
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // BlockBytes is the size up to which a [Queue] merges blocks.
 const BlockBytes = 256 << 10
+
+// spareBuffers holds empty slices of at least BlockBytes, as *[]byte. Without it, collecting
+// and faulting in the memory of a busy module's blocks costs half as much as compressing them.
+var spareBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, BlockBytes)) }}
+
+// Recycle takes back blocks from [Queue.Drain] whose data is no longer in use. It is optional.
+func Recycle(blocks []rowset.Block) {
+	for _, b := range blocks {
+		// A queue is not charged for unused capacity.
+		if size := cap(b.Data); size >= BlockBytes && size <= 2*BlockBytes {
+			spareBuffers.Put(new(b.Data[:0]))
+		}
+	}
+}
 
 // A Queue is a bounded buffer of one module's blocks. It is not safe for concurrent
 // use.
@@ -35,7 +50,7 @@ func (q *Queue) Put(b rowset.Block) bool {
 	}
 	var data []byte
 	if len(b.Data) >= BlockBytes/8 { // a busy module will fill the block
-		data = make([]byte, 0, BlockBytes)
+		data = *spareBuffers.Get().(*[]byte)
 	}
 	b.Data = append(data, b.Data...)
 	q.blocks = append(q.blocks, b)

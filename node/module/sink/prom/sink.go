@@ -136,7 +136,11 @@ func (t *table) Append(b rowset.Block) {
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.sweepLocked(now)
-	for row := range b.Rows() {
+	var used []int
+	for _, m := range t.metrics {
+		used = append(append(used, m.labels...), m.value, m.count, m.low, m.high)
+	}
+	for row := range b.Select(used...) {
 		ok := len(t.metrics) > 0
 		for _, m := range t.metrics {
 			ok = m.observe(row, now) && ok

@@ -41,7 +41,7 @@ func (b storedBlock) gap(cause Cause) Gap {
 // summarize returns the row count and the times of a non-empty block that is written now.
 func summarize(b rowset.Block, now time.Time) storedBlock {
 	s := storedBlock{count: uint64(b.Len), earliest: math.MaxInt64, latest: math.MinInt64, written: now.UnixNano()}
-	for row := range b.Rows() {
+	for row := range b.Select(0) {
 		at := s.written
 		if row[0].Valid {
 			at = int64(row[0].Number)
@@ -72,7 +72,7 @@ func newCodec() (*codec, error) {
 
 func (c *codec) pack(b rowset.Block, first uint64, now time.Time) storedBlock {
 	s := summarize(b, now)
-	s.first, s.data = first, c.encoder.EncodeAll(b.Data, make([]byte, 0, len(b.Data)/4))
+	s.first, s.data = first, c.encoder.EncodeAll(b.Data, make([]byte, 0, len(b.Data)/6))
 	s.checksum = s.computeChecksum()
 	return s
 }

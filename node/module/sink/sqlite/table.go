@@ -173,6 +173,7 @@ func (t *table) flush() {
 	if !dirty {
 		return
 	}
+	defer sink.Recycle(blocks)
 	err := t.access(func() error { return t.insert(blocks) })
 
 	t.mu.Lock()
