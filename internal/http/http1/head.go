@@ -145,16 +145,23 @@ func (r *Response) BodyLength(toHEAD bool) int64 {
 
 func (r *Response) isBodiless() bool { return r.Status < 200 || r.Status == 204 || r.Status == 304 }
 
+var lowerCase = func() (table [256]byte) {
+	for c := range table {
+		table[c] = byte(c)
+		if 'A' <= c && c <= 'Z' {
+			table[c] += 'a' - 'A'
+		}
+	}
+	return table
+}()
+
 // equalFold compares in ASCII only: Unicode folding would let U+212A spell "chunked".
 func equalFold(b []byte, lower string) bool {
 	if len(b) != len(lower) {
 		return false
 	}
 	for i, c := range b {
-		if 'A' <= c && c <= 'Z' {
-			c += 'a' - 'A'
-		}
-		if c != lower[i] {
+		if lowerCase[c] != lower[i] {
 			return false
 		}
 	}

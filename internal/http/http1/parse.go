@@ -2,6 +2,7 @@ package http1
 
 import (
 	"bytes"
+	"math"
 	"strconv"
 )
 
@@ -101,14 +102,20 @@ func (r *Request) parse(raw []byte) error {
 }
 
 func (r *Response) parseLine(line []byte) (http10 bool, err error) {
-	version, line, _ := bytes.Cut(line, []byte(" "))
-	code, _, _ := bytes.Cut(trimSpace(line), []byte(" "))
-	status, ok := parseNumber(code, 10)
-	if !isVersion(version) || !ok || status < 100 || len(code) != 3 {
+	n := len("HTTP/1.1")
+	if len(line) <= n || !isVersion(line[:n]) || line[n] != ' ' {
+		return false, errStatusLine
+	}
+	rest := trimSpace(line[n:])
+	if len(rest) < 3 || (len(rest) > 3 && rest[3] != ' ') {
+		return false, errStatusLine
+	}
+	status, ok := parseDecimal(rest[:3])
+	if !ok || status < 100 {
 		return false, errStatusLine
 	}
 	r.Status = int(status)
-	return string(version) == "HTTP/1.0", nil
+	return line[n-1] == '0', nil
 }
 
 func (r *Response) parse(raw []byte) error {
@@ -174,7 +181,7 @@ func (f *framing) closes(http10 bool) bool { return f.close || (http10 && !f.kee
 func (f *framing) add(field Field) error {
 	switch {
 	case field.Is("content-length"):
-		n, ok := parseNumber(field.Value, 10)
+		n, ok := parseDecimal(field.Value)
 		// Two parsers could each believe another length, which allows request smuggling.
 		conflicts := f.lengthText != nil && !bytes.Equal(f.lengthText, field.Value)
 		if !ok || conflicts {
@@ -190,6 +197,10 @@ func (f *framing) add(field Field) error {
 			}
 		}
 	case field.Is("connection"):
+		if string(field.Value) == "keep-alive" { // the usual value is not worth splitting
+			f.keepAlive = true
+			break
+		}
 		for option := range bytes.SplitSeq(field.Value, comma) {
 			f.close = f.close || equalFold(trimSpace(option), "close")
 			f.keepAlive = f.keepAlive || equalFold(trimSpace(option), "keep-alive")
@@ -210,13 +221,20 @@ func parseField(line []byte) (Field, bool) {
 
 func parseChunkSize(line []byte) (int64, bool) {
 	size, _, _ := bytes.Cut(line, []byte(";"))
-	n, ok := parseNumber(bytes.TrimRight(size, " \t"), 16)
-	return n, ok && bytes.IndexByte(line, '\r') < 0
+	n, err := strconv.ParseUint(string(bytes.TrimRight(size, " \t")), 16, 63)
+	return int64(n), err == nil && bytes.IndexByte(line, '\r') < 0
 }
 
-func parseNumber(b []byte, base int) (int64, bool) {
-	n, err := strconv.ParseUint(string(b), base, 63)
-	return int64(n), err == nil
+// parseDecimal accepts only digits. It is several times as fast as package strconv.
+func parseDecimal(b []byte) (n int64, ok bool) {
+	for _, c := range b {
+		digit := int64(c - '0')
+		if digit > 9 || n > math.MaxInt64/10 || 10*n > math.MaxInt64-digit {
+			return 0, false
+		}
+		n = 10*n + digit
+	}
+	return n, len(b) > 0
 }
 
 func isVersion(b []byte) bool {

@@ -45,6 +45,22 @@ const (
 // testing them for another protocol. It keeps the cost of slow input linear.
 const detectLength = 16
 
+// Initials is a set of first letters of field names, regardless of case. Most lines are
+// not worth parsing, and their first byte tells so.
+type Initials uint32
+
+// InitialsOf returns a set with at least the first letters of the given names.
+func InitialsOf(names ...string) (set Initials) {
+	for _, name := range names {
+		set |= 1 << (name[0] % 32)
+	}
+	return set
+}
+
+func (set Initials) has(c byte) bool { return set>>(c%32)&1 != 0 }
+
+var framingInitials = InitialsOf("connection", "content-length", "transfer-encoding")
+
 // A Scanner finds the boundaries of messages in bytes that pass by. Unlike a [Reader], it
 // never blocks, keeps at most one line, and is too lenient for routing. The zero value
 // scans requests.
@@ -56,8 +72,10 @@ type Scanner struct {
 	Line, Method, Target []byte
 	// Status is set at [Start].
 	Status int
-	// OnField, if set, is called for each header line. The field is valid during the call.
-	OnField func(Field)
+	// OnField, if set, is called for each header line whose initial is in Initials. The
+	// field is valid during the call.
+	OnField  func(Field)
+	Initials Initials
 
 	state            scanState
 	partial          []byte // an unfinished line
@@ -71,6 +89,9 @@ func (s *Scanner) OmitBody() { s.bodiless = true }
 
 // Closes reports, after [End], whether the message was the last on its connection.
 func (s *Scanner) Closes() bool { return s.framing.closes(s.http10) }
+
+// HasLength reports, after the header, whether the message has a Content-Length.
+func (s *Scanner) HasLength() bool { return s.framing.length != UntilClose }
 
 // IsIdle reports whether the input so far ends between two messages.
 func (s *Scanner) IsIdle() bool { return s.state == inStartLine && len(s.partial) == 0 }
@@ -107,7 +128,11 @@ func (s *Scanner) Scan(p []byte) (t Token, rest []byte) {
 			if i < 0 {
 				return s.keepPartial(p), nil
 			}
-			t, p = s.scanLine(p[:i]), p[i+1:]
+			dull := state == inFields && s.partial == nil && p[0] > ' ' && !(framingInitials | s.Initials).has(p[0])
+			if !dull {
+				t = s.scanLine(p[:i])
+			}
+			p = p[i+1:]
 		}
 	}
 	return t, p
@@ -194,16 +219,12 @@ func (s *Scanner) scanStartLine(line []byte) Token {
 }
 
 func (s *Scanner) scanField(line []byte) Token {
-	// Only Connection, Content-Length and Transfer-Encoding matter to the Scanner itself.
-	if c := line[0] | 0x20; c != 'c' && c != 't' && s.OnField == nil {
-		return NeedMore
-	}
 	i := bytes.IndexByte(line, ':')
 	if i < 0 {
 		return NeedMore
 	}
 	field := Field{line[:i], trimSpace(line[i+1:])}
-	if s.OnField != nil {
+	if s.OnField != nil && s.Initials.has(line[0]) {
 		s.OnField(field)
 	}
 	if s.framing.add(field) != nil {
