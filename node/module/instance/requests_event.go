@@ -65,16 +65,15 @@ var eventKinds = [...]requests.Kind{
 
 // decode overwrites out, which then refers to the memory of e.
 func (e socketEvent) decode(out *requests.Event) {
-	command := []byte(e[40:56])
-	if end := bytes.IndexByte(command, 0); end >= 0 {
-		command = command[:end]
-	}
-	*out = requests.Event{
-		Kind: eventKinds[e.kind()], Conn: e.connection(), Time: e.time(),
-		Sent: e.kind() == eventSent, TLS: e.has(flagPlaintext), Side: requests.Client,
-		Offset: e.offset(), Reverse: e.reverse(), HasReverse: e.kind() != eventSampledOut,
-		Size: e.size(), Data: e.data(), Errno: syscall.Errno(e[87]),
-		PID: e.pid(), Cgroup: e.cgroup(), Command: command, Weight: 1 << e.shift(),
+	// A composite literal would be built elsewhere and then copied.
+	out.Kind, out.Conn, out.Time = eventKinds[e.kind()], e.connection(), e.time()
+	out.Sent, out.TLS, out.Side = e.kind() == eventSent, e.has(flagPlaintext), requests.Client
+	out.Offset, out.Reverse, out.HasReverse = e.offset(), e.reverse(), e.kind() != eventSampledOut
+	out.Size, out.Data, out.Errno = e.size(), e.data(), syscall.Errno(e[87])
+	out.PID, out.Cgroup, out.Weight = e.pid(), e.cgroup(), 1<<e.shift()
+	out.Command, out.Peer = e[40:56], netip.AddrPort{}
+	if end := bytes.IndexByte(out.Command, 0); end >= 0 {
+		out.Command = out.Command[:end]
 	}
 	if e.has(flagServer) {
 		out.Side = requests.Server

@@ -31,6 +31,9 @@ type load struct {
 type connectionSampler struct {
 	// costs has the cost of each cgroup in the current interval, in events, as if it were not sampled.
 	costs map[uint64]*float64
+	// latestCost is the element for latestCgroup, or nil. Events tend to come in runs.
+	latestCgroup uint64
+	latestCost   *float64
 	// shifts has the cgroups of which one in 1<<shift connections is reported.
 	shifts       map[uint64]uint8
 	calm, excess time.Duration
@@ -46,6 +49,13 @@ func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
 func (s *connectionSampler) chargeRow(cgroup, weight uint64) { s.add(cgroup, float64(weight)) }
 
 func (s *connectionSampler) add(cgroup uint64, events float64) {
+	if s.latestCost == nil || s.latestCgroup != cgroup {
+		s.latestCgroup, s.latestCost = cgroup, s.findCost(cgroup)
+	}
+	*s.latestCost += events
+}
+
+func (s *connectionSampler) findCost(cgroup uint64) *float64 {
 	cost := s.costs[cgroup]
 	if cost == nil {
 		if s.costs == nil {
@@ -54,7 +64,7 @@ func (s *connectionSampler) add(cgroup uint64, events float64) {
 		cost = new(float64)
 		s.costs[cgroup] = cost
 	}
-	*cost += events
+	return cost
 }
 
 func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup] }
@@ -62,6 +72,7 @@ func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup]
 // adjust ends an interval and returns the cgroups whose shift has changed.
 func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	defer clear(s.costs)
+	s.latestCost = nil
 	// A worker that was merely kept from the CPU catches up, and its backlog shrinks.
 	congested := l.backlog > 0.9 || (s.backlog > 0.25 && l.backlog >= s.backlog)
 	s.backlog = l.backlog

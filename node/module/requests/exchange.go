@@ -29,11 +29,16 @@ func (o *origin) update(t *Tracker, e *Event) {
 	}
 }
 
-func (o *origin) newRequest(protocol string, start time.Duration) Request {
-	return Request{
-		Time: start, PID: o.pid, Cgroup: o.cgroup, Command: o.command, Side: o.side,
-		Protocol: protocol, TLS: o.tls, Outcome: OK, Peer: o.peer, Weight: o.weight,
-	}
+func (o *origin) newRequest(protocol string, start time.Duration) (r Request) {
+	o.initRequest(&r, protocol, start)
+	return r
+}
+
+// initRequest is newRequest without a copy. r must be zero.
+func (o *origin) initRequest(r *Request, protocol string, start time.Duration) {
+	r.Time, r.Protocol, r.Outcome = start, protocol, OK
+	r.PID, r.Cgroup, r.Command, r.Weight = o.pid, o.cgroup, o.command, o.weight
+	r.Side, r.TLS, r.Peer = o.side, o.tls, o.peer
 }
 
 // An exchange is a request that awaits the end of its response.

@@ -50,8 +50,6 @@ type httpCodec struct {
 	// start and lineBytes describe a request whose first line is incomplete.
 	start     time.Duration
 	lineBytes uint64
-	// sized is set if the current response has a Content-Length.
-	sized bool
 }
 
 func newHTTP1(c *conn) decoder {
@@ -61,7 +59,7 @@ func newHTTP1(c *conn) decoder {
 			setTraceID(&x.TraceID, f)
 		}
 	}
-	h.responses.OnField = func(f http1.Field) { h.sized = h.sized || f.Is("content-length") }
+	h.requests.Initials = traceInitials
 	h.responses.Responses = true
 	return h.init(c, h, "http", time.Second)
 }
@@ -78,9 +76,9 @@ func (h *httpCodec) size() int {
 
 func (h *httpCodec) reset(dir direction) {
 	if dir == toServer {
-		h.requests, h.lineBytes = http1.Scanner{OnField: h.requests.OnField}, 0
+		h.requests, h.lineBytes = http1.Scanner{OnField: h.requests.OnField, Initials: traceInitials}, 0
 	} else {
-		h.responses = http1.Scanner{OnField: h.responses.OnField, Responses: true}
+		h.responses = http1.Scanner{Responses: true}
 	}
 }
 
@@ -155,7 +153,7 @@ func (h *httpCodec) response(in *input) {
 	case interim:
 	case token == http1.Start:
 		x.setHTTPStatus(s.Status)
-		x.wait, h.sized = patient, false
+		x.wait = patient
 		if tunnel || x.Operation == "HEAD" {
 			s.OmitBody()
 		}
@@ -164,13 +162,18 @@ func (h *httpCodec) response(in *input) {
 		if tunnel {
 			h.conn.leaveProtocol(in)
 		}
-	case x.Status != "" && s.Part() != http1.Header && !h.sized:
+	case x.Status != "" && s.Part() != http1.Header && !s.HasLength():
 		x.wait = streaming
 	}
 }
 
 func (t *Tracker) method(b []byte) string {
-	if !isMethod(b) {
+	switch {
+	case string(b) == "GET": // the usual ones are not worth a lookup
+		return "GET"
+	case string(b) == "POST":
+		return "POST"
+	case !isMethod(b):
 		return "OTHER"
 	}
 	return t.intern(b)
@@ -195,6 +198,8 @@ func (x *exchange) setHTTPStatus(status int) {
 		x.Outcome = Error
 	}
 }
+
+var traceInitials = http1.InitialsOf("traceparent", "x-b3-traceid", "b3")
 
 func isTraceField(f http1.Field) bool {
 	return f.Is("traceparent") || f.Is("x-b3-traceid") || f.Is("b3")

@@ -1,6 +1,9 @@
 package requests
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A codec parses a protocol whose responses come in the order of the requests.
 type codec interface {
@@ -184,10 +187,11 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 		if p.first > 0 && len(p.queue) == cap(p.queue) && p.first >= p.pending() {
 			p.queue, p.first = p.queue[:copy(p.queue, p.queue[p.first:])], 0
 		}
-		p.queue = append(p.queue, exchange{})
+		p.queue = slices.Grow(p.queue, 1)[:len(p.queue)+1]
 		x = &p.queue[len(p.queue)-1]
 	}
-	*x = exchange{Request: p.conn.newRequest(p.protocol, start), active: p.lastRequest}
+	*x = exchange{active: p.lastRequest}
+	p.conn.initRequest(&x.Request, p.protocol, start)
 	return x
 }
 

@@ -15,8 +15,10 @@ const (
 // that does not consist of words. truncated says that the end of target is missing.
 func AppendRoute(dst, target []byte, truncated bool) []byte {
 	path := target
-	if i := bytes.IndexAny(path, "?#"); i >= 0 {
-		path, truncated = path[:i], false
+	for _, end := range [...]byte{'?', '#'} {
+		if i := bytes.IndexByte(path, end); i >= 0 {
+			path, truncated = path[:i], false
+		}
 	}
 	if string(path) == "*" {
 		return append(dst, '*')
@@ -62,7 +64,7 @@ func isName(segment []byte) bool {
 	}
 	words, start := 0, 0
 	for i := 0; i <= len(segment); i++ {
-		if i < len(segment) && strings.IndexByte("-_.", segment[i]) < 0 {
+		if i < len(segment) && !isSeparator(segment[i]) {
 			continue
 		}
 		if !isWord(segment[start:i]) {
@@ -102,7 +104,7 @@ func isWord(word []byte) bool {
 			hex++
 		}
 		consonants++
-		if strings.IndexByte("aeiouy", lower) >= 0 {
+		if isVowel(lower) {
 			consonants = 0
 		}
 		if consonants > 6 {
@@ -131,5 +133,9 @@ func setOf(words string) map[string]bool {
 	return set
 }
 
+func isSeparator(c byte) bool { return c == '-' || c == '_' || c == '.' }
+func isVowel(c byte) bool {
+	return c == 'a' || c == 'e' || c == 'i' || c == 'o' || c == 'u' || c == 'y'
+}
 func isDigit(c byte) bool  { return '0' <= c && c <= '9' }
 func isLetter(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' }
