@@ -62,7 +62,8 @@ Prints the module's rows until interrupted, then a summary of processed and lost
 events. Exits non-zero if the module fails or an event cannot be converted to
 rows. Requires root but no cluster.
 
-MODULE is an eBPF object or source, a bundle, a directory, or a built-in module:
+MODULE is an eBPF object or source, a bundle, a directory, an OCI reference or
+layout, or a built-in module:
 ` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl

@@ -53,7 +53,8 @@ func newDeployCmd(a *cli.App) *cobra.Command {
 		Short: "Deploy a module to the nodes",
 		Long: `Upload a module and roll it out to the nodes that have modules enabled,
 replacing any version with the same name. MODULE is a bundle, an eBPF object or
-source, a directory, a built-in module, or a Tricorder module.json.
+source, a directory, a built-in module, a Tricorder module.json, or an OCI
+reference or layout.
 
 Every node first loads the module without running it (the pre-flight check).
 The nodes are then updated, in waves if --waves is set. If too many fail, all of

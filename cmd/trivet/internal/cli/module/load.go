@@ -18,6 +18,7 @@ import (
 	"trivet/internal/module/modbuild"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
+	"trivet/internal/module/modoci"
 	"trivet/internal/module/modpolicy"
 	"trivet/internal/render"
 	"trivet/modules"
@@ -28,6 +29,8 @@ type Loader struct {
 	options          modbuild.Options
 	manifest         string
 	params, mapSizes []string
+	// pulled is the artifact of the last Load, if it has read one.
+	pulled *modoci.Artifact
 }
 
 // NewLoader adds the configuration flags to cmd.
@@ -62,8 +65,8 @@ func Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest
 	return new(Loader).Load(ctx, name)
 }
 
-// Load reads a module from an eBPF object or source, a bundle, a Tricorder module.json
-// or a directory, or by its built-in name.
+// Load reads a module from an eBPF object or source, a bundle, a Tricorder module.json,
+// a directory or an OCI artifact, or by its built-in name.
 func (l *Loader) Load(ctx context.Context, name string) (*modbundle.Bundle, modbundle.Digest, error) {
 	if err := l.parseFlags(); err != nil {
 		return nil, modbundle.Digest{}, err
@@ -108,6 +111,8 @@ func (l *Loader) parseFlags() (err error) {
 func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, error) {
 	info, err := os.Stat(name)
 	switch {
+	case modoci.IsArtifact(name):
+		return l.pull(ctx, name)
 	case err == nil && (info.IsDir() || filepath.Ext(name) == ".c" || filepath.Ext(name) == ".json"):
 		return modbuild.Build(ctx, name, l.options)
 	case len(l.options.Include)+len(l.options.Define) > 0 || l.options.SourceOnly:
@@ -128,6 +133,33 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 		return modbuild.FromObject(filepath.Base(name), raw, l.options)
 	}
 	return l.reconfigure(modbundle.Open(raw))
+}
+
+func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, err error) {
+	ctx, cancel := context.WithTimeout(ctx, uploadTimeout)
+	defer cancel()
+	if l.pulled, err = modoci.Pull(ctx, name); err != nil {
+		return nil, err
+	}
+	g := l.pulled.Gadget
+	if g == nil {
+		return l.reconfigure(modbundle.Open(l.pulled.Bundle))
+	}
+	return modinfer.Resolve(&modbundle.Bundle{Objects: g.Objects}, modinfer.Options{
+		Name: g.Name, Overrides: l.options.Overrides, Warn: l.options.Warn,
+	})
+}
+
+// readSignature returns the signature of the module that l has loaded, or nil if it has none.
+func (l *Loader) readSignature(name string) ([]byte, error) {
+	if l.pulled != nil {
+		return l.pulled.Signature, nil
+	}
+	signature, err := os.ReadFile(name + signatureSuffix)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	return signature, err
 }
 
 // reconfigure applies the flags to a finished bundle. Without flags it keeps the

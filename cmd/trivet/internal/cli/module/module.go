@@ -16,6 +16,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/module/modoci"
 	"trivet/internal/render"
 )
 
@@ -158,6 +159,10 @@ func newSignCmd(a *cli.App) *cobra.Command {
 		Short: "Sign a module bundle, creating BUNDLE" + signatureSuffix,
 		Args:  cli.OneArg("a bundle"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if modoci.IsArtifact(args[0]) {
+				return render.Usagef("%s is an OCI artifact, not a bundle", args[0]).
+					WithHint("save it with `trivet module build`, sign that file, and publish it with `trivet module push`")
+			}
 			b, digest, err := Load(cmd.Context(), args[0])
 			if err != nil {
 				return err
@@ -190,7 +195,7 @@ func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, digest, err := loader.Load(cmd.Context(), args[0])
 			if err == nil && keyFile != "" {
-				err = verifySignature(keyFile, digest, args[0]+signatureSuffix)
+				err = verifySignature(keyFile, digest, loader, args[0])
 			}
 			if err == nil && load {
 				err = check(cmd.Context(), a, b)
@@ -214,14 +219,14 @@ func newVerifyCmd(a *cli.App, check CheckFunc) *cobra.Command {
 	return cmd
 }
 
-// verifySignature checks a detached signature against a public key.
-func verifySignature(keyFile string, d modbundle.Digest, signatureFile string) error {
+// verifySignature checks the signature of a loaded module against a public key.
+func verifySignature(keyFile string, d modbundle.Digest, loader *Loader, name string) error {
 	key, err := readKey(keyFile, modbundle.ParsePublicKey)
 	if err != nil {
 		return err
 	}
-	signature, err := os.ReadFile(signatureFile)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	signature, err := loader.readSignature(name)
+	if err != nil {
 		return err
 	}
 	_, err = modbundle.Verify([]ed25519.PublicKey{key}, d, signature)

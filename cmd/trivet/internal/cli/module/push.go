@@ -2,8 +2,6 @@ package module
 
 import (
 	"context"
-	"errors"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,6 +10,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/console/modview"
 	"trivet/internal/module/modbundle"
+	"trivet/internal/module/modoci"
 	"trivet/proto/trivet/module/v1/modulesvc"
 )
 
@@ -45,41 +44,82 @@ func withModules(a *cli.App, run func(context.Context, modulesAPI, []string) err
 }
 
 func newPushCmd(a *cli.App) *cobra.Command {
-	var loader *Loader
 	cmd := &cobra.Command{
-		Use:   "push MODULE",
-		Short: "Upload a module without deploying it",
-		Long: `Upload a module and store it on a majority of the servers.
+		Use:   "push MODULE [REFERENCE]",
+		Short: "Upload a module to the servers, or publish it in a registry",
+		Long: `Upload a module without deploying it.
 
-MODULE is a bundle, an eBPF object or source, a directory, a built-in module, or
-a Tricorder module.json. The signature is read from MODULE` + signatureSuffix + ` if it exists.
+MODULE is a bundle, an eBPF object or source, a directory, a built-in module, a
+Tricorder module.json, or an OCI reference or layout. The signature is read from
+MODULE` + signatureSuffix + ` if it exists.
 
-Requires the operator role.`,
-		Args: cli.OneArg("a MODULE"),
-		RunE: withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
-			b, digest, err := push(ctx, api, loader, args[0])
-			if err != nil {
-				return err
+With a REFERENCE, the module and its signature become an OCI artifact in that
+registry, with the credentials of "docker login", or in the image layout
+./DIRECTORY[:TAG]. This needs no cluster.
+
+Otherwise the module is stored on a majority of the servers, which requires the
+operator role.`,
+		Example: `  trivet module push exits.trivet
+  trivet module push exits.trivet registry.example.com/team/exits:1.0`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 2 {
+				return nil
 			}
-			return showBundle(a, args[0], b, digest)
-		}),
+			return cli.OneArg("a MODULE")(cmd, args)
+		},
 	}
-	loader = NewLoader(a, cmd)
+	loader := NewLoader(a, cmd)
+	upload := withModules(a, func(ctx context.Context, api modulesAPI, args []string) error {
+		b, digest, err := push(ctx, api, loader, args[0])
+		if err != nil {
+			return err
+		}
+		return showBundle(a, args[0], b, digest)
+	})
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 1 {
+			return upload(cmd, args)
+		}
+		ctx, cancel := a.TimeoutOr(cmd.Context(), uploadTimeout)
+		defer cancel()
+		return publish(ctx, a, loader, args[0], args[1])
+	}
 	return cmd
 }
 
+// loadSigned returns a module, its packed form and its signature, if any.
+func loadSigned(ctx context.Context, loader *Loader, name string) (b *modbundle.Bundle, raw, signature []byte, err error) {
+	if b, _, err = loader.Load(ctx, name); err != nil {
+		return nil, nil, nil, err
+	}
+	if raw, err = b.Pack(); err != nil {
+		return nil, nil, nil, err
+	}
+	signature, err = loader.readSignature(name)
+	return b, raw, signature, err
+}
+
 func push(ctx context.Context, api modulesAPI, loader *Loader, name string) (*modbundle.Bundle, modbundle.Digest, error) {
-	b, digest, err := loader.Load(ctx, name)
+	b, raw, signature, err := loadSigned(ctx, loader, name)
 	if err != nil {
-		return nil, digest, err
+		return nil, modbundle.Digest{}, err
 	}
-	signature, err := os.ReadFile(name + signatureSuffix)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, digest, err
-	}
-	raw, err := b.Pack()
+	return b, modbundle.DigestOf(raw), modview.Push(ctx, api.pool, raw, signature)
+}
+
+func publish(ctx context.Context, a *cli.App, loader *Loader, name, reference string) error {
+	b, raw, signature, err := loadSigned(ctx, loader, name)
 	if err != nil {
-		return nil, digest, err
+		return err
 	}
-	return b, digest, modview.Push(ctx, api.pool, raw, signature)
+	artifact, err := modoci.Push(ctx, reference, raw, signature)
+	if err != nil {
+		return err
+	}
+	state := "signed"
+	if len(signature) == 0 {
+		state = "unsigned"
+	}
+	a.Printer().Notef("published the %s module as the artifact %s", state, artifact)
+	return showBundle(a, reference, b, modbundle.DigestOf(raw))
 }

@@ -1,0 +1,154 @@
+package modoci
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+	"google.golang.org/grpc/codes"
+	"oras.land/oras-go/v2"
+	"oras.land/oras-go/v2/content/oci"
+	"oras.land/oras-go/v2/errdef"
+	"oras.land/oras-go/v2/registry/remote"
+	"oras.land/oras-go/v2/registry/remote/auth"
+	"oras.land/oras-go/v2/registry/remote/credentials"
+	"oras.land/oras-go/v2/registry/remote/errcode"
+	"oras.land/oras-go/v2/registry/remote/retry"
+
+	"trivet/internal/errs"
+)
+
+const defaultTag = "latest"
+
+// IsArtifact reports whether name is a reference, as in HOST/REPOSITORY[:TAG|@DIGEST], or an
+// image layout in a directory or tar file, as in PATH[:TAG].
+func IsArtifact(name string) bool {
+	path, _ := splitLayout(name)
+	return isLayout(path) || isReference(name)
+}
+
+// isReference follows Docker: the first element of a name is a host if it has a dot or a
+// port. Files take precedence.
+func isReference(name string) bool {
+	host, _, ok := strings.Cut(name, "/")
+	isHost := host == "localhost" || strings.ContainsAny(strings.Trim(host, ".:"), ".:")
+	path, _ := splitLayout(host)
+	_, err := os.Stat(path)
+	return ok && isHost && err != nil
+}
+
+func isLayout(path string) bool {
+	if _, err := os.Stat(filepath.Join(path, ocispec.ImageLayoutFile)); err == nil {
+		return true
+	}
+	info, err := os.Stat(path)
+	return err == nil && !info.IsDir() && filepath.Ext(path) == ".tar"
+}
+
+// splitLayout separates PATH[:TAG]. The tag may be a whole reference, with colons of its own.
+func splitLayout(name string) (path, tag string) {
+	if _, err := os.Stat(name); err == nil {
+		return name, ""
+	}
+	volume := filepath.VolumeName(name)
+	path, tag, _ = strings.Cut(name[len(volume):], ":")
+	return volume + path, tag
+}
+
+// openSource returns the store that name refers to, and the tag or digest in it.
+func openSource(ctx context.Context, name string) (oras.ReadOnlyTarget, string, error) {
+	if isReference(name) {
+		return openRepository(ctx, name)
+	}
+	path, tag := splitLayout(name)
+	var layout *oci.ReadOnlyStore
+	var err error
+	if filepath.Ext(path) == ".tar" {
+		layout, err = oci.NewFromTar(ctx, path)
+	} else {
+		layout, err = oci.NewFromFS(ctx, os.DirFS(path))
+	}
+	if err != nil || tag != "" {
+		return layout, tag, err
+	}
+	var tags []string
+	err = layout.Tags(ctx, "", func(page []string) error {
+		tags = append(tags, page...)
+		return nil
+	})
+	if err != nil || len(tags) != 1 {
+		return nil, "", cmp.Or[error](err, errs.Errorf(codes.InvalidArgument, "the layout has the tags %q", tags).
+			WithHint("choose an image with %s:TAG or %[1]s:sha256:DIGEST", path))
+	}
+	return layout, tags[0], nil
+}
+
+// openDestination is like openSource, and creates a layout directory if there is none.
+func openDestination(ctx context.Context, name string) (oras.Target, string, error) {
+	if isReference(name) {
+		return openRepository(ctx, name)
+	}
+	path, tag := splitLayout(name)
+	// Without this rule, a reference that lacks its host would become a directory.
+	if !isLayout(path) && !filepath.IsAbs(path) && !strings.HasPrefix(path, ".") {
+		return nil, "", errs.Errorf(codes.InvalidArgument, "the name has no registry").
+			WithHint("use a name such as registry.example.com/team/module:1.0, or ./DIRECTORY for an image layout")
+	}
+	layout, err := oci.NewWithContext(ctx, path)
+	return layout, cmp.Or(tag, defaultTag), err
+}
+
+func openRepository(ctx context.Context, reference string) (*remote.Repository, string, error) {
+	repo, err := remote.NewRepository(reference)
+	if err != nil {
+		return nil, "", errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("use HOST/REPOSITORY[:TAG] or HOST/REPOSITORY@DIGEST")
+	}
+	store, err := credentials.NewStoreFromDocker(credentials.StoreOptions{})
+	if err != nil {
+		return nil, "", fmt.Errorf("read Docker's credentials: %w", err)
+	}
+	repo.Client = &auth.Client{Client: retry.DefaultClient, Cache: auth.NewCache(), Credential: credentials.Credential(store)}
+	repo.PlainHTTP = isPlainLoopback(ctx, repo.Reference.Host())
+	return repo, repo.Reference.ReferenceOrDefault(), nil
+}
+
+// isPlainLoopback reports whether host is on this machine and does not speak TLS. Like
+// Docker, trivet requires TLS of all other registries.
+func isPlainLoopback(ctx context.Context, host string) bool {
+	u := url.URL{Scheme: "https", Host: host, Path: "/v2/"}
+	if u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback() {
+		return false
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodHead, u.String(), http.NoBody)
+	if err != nil {
+		return false
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err == nil {
+		resp.Body.Close()
+	}
+	return errors.Is(err, http.ErrSchemeMismatch)
+}
+
+// explain names the operation that failed and, where there is one, the remedy.
+func explain(operation, name string, err error) error {
+	response, ok := errors.AsType[*errcode.ErrorResponse](err)
+	denied := ok && (response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden)
+	switch {
+	case denied, errors.Is(err, auth.ErrBasicCredentialNotFound):
+		host, _, _ := strings.Cut(name, "/")
+		return errs.Errorf(codes.PermissionDenied, "%s %s: %w", operation, name, err).
+			WithHint("check the name, and run `docker login %s`; under sudo, pass DOCKER_CONFIG=$HOME/.docker", host)
+	case errors.Is(err, errdef.ErrNotFound):
+		return errs.New(codes.NotFound, "MODULE_NOT_FOUND", "%s %s: %w", operation, name, err)
+	}
+	return fmt.Errorf("%s %s: %w", operation, name, err)
+}

@@ -1,0 +1,216 @@
+package modoci
+
+import (
+	"archive/tar"
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/opencontainers/go-digest"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"trivet/internal/module/modbundle"
+)
+
+const user, password = "alice", "secret"
+
+// A registry implements the part of the distribution API that the client uses, for one
+// repository. It trusts its users and verifies nothing.
+type registry struct {
+	repository string
+	content    sync.Map // blob by tag or digest
+}
+
+type blob struct {
+	mediaType string
+	data      []byte
+}
+
+func startRegistry(t *testing.T) *registry {
+	r := new(registry)
+	server := httptest.NewServer(r)
+	t.Cleanup(server.Close)
+	host := server.Listener.Addr().String()
+	r.repository = host + "/team/trace_thing"
+	t.Setenv("DOCKER_CONFIG", t.TempDir())
+	config := fmt.Appendf(nil, `{"auths": {%q: {"auth": %q}}}`, host, base64.StdEncoding.EncodeToString([]byte(user+":"+password)))
+	must(t, os.WriteFile(filepath.Join(os.Getenv("DOCKER_CONFIG"), "config.json"), config, 0o600))
+	return r
+}
+
+func (r *registry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	name := path.Base(req.URL.Path)
+	switch u, p, _ := req.BasicAuth(); {
+	case u != user || p != password:
+		w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
+		w.WriteHeader(http.StatusUnauthorized)
+	case req.Method == http.MethodPost:
+		w.Header().Set("Location", "/v2/upload")
+		w.WriteHeader(http.StatusAccepted)
+	case req.Method == http.MethodPut:
+		data, _ := io.ReadAll(req.Body)
+		r.add(req.Header.Get("Content-Type"), data, name)
+		w.WriteHeader(http.StatusCreated)
+	default:
+		stored, ok := r.content.Load(name)
+		if !ok {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		b := stored.(blob)
+		w.Header().Set("Content-Type", b.mediaType)
+		w.Header().Set("Content-Length", fmt.Sprint(len(b.data)))
+		_, _ = w.Write(b.data)
+	}
+}
+
+func (r *registry) add(mediaType string, data []byte, tags ...string) ocispec.Descriptor {
+	d := ocispec.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(data), Size: int64(len(data))}
+	for _, name := range append(tags, d.Digest.String()) {
+		r.content.Store(name, blob{mediaType, data})
+	}
+	return d
+}
+
+func (r *registry) addJSON(t *testing.T, mediaType string, v any, tags ...string) ocispec.Descriptor {
+	data, err := json.Marshal(v)
+	must(t, err)
+	return r.add(mediaType, data, tags...)
+}
+
+// addGadget stores an image whose layers have the name of their architecture as content.
+func (r *registry) addGadget(t *testing.T, tag string, layerTypes ...string) {
+	var index ocispec.Index
+	for _, arch := range []string{"riscv64", "arm64", "amd64"} {
+		m := ocispec.Manifest{Config: r.add(gadgetConfigType, []byte("name: thing"))}
+		for _, mediaType := range layerTypes {
+			m.Layers = append(m.Layers, r.add(mediaType, []byte(arch)))
+		}
+		d := r.addJSON(t, ocispec.MediaTypeImageManifest, m)
+		d.Platform = &ocispec.Platform{OS: "linux", Architecture: arch}
+		index.Manifests = append(index.Manifests, d)
+	}
+	r.addJSON(t, ocispec.MediaTypeImageIndex, index, tag)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func checkPull(t *testing.T, name string, want *Artifact) {
+	t.Helper()
+	if !IsArtifact(name) {
+		t.Errorf("IsArtifact(%q) = false", name)
+	}
+	got, err := Pull(t.Context(), name)
+	must(t, err)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("Pull(%q) (-want +got):\n%s", name, diff)
+	}
+}
+
+func checkRefusal(t *testing.T, name, want string) {
+	t.Helper()
+	if _, err := Pull(t.Context(), name); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("Pull(%q) = %v, want an error with %q", name, err, want)
+	}
+}
+
+var (
+	signed   = &Artifact{Bundle: []byte("first"), Signature: bytes.Repeat([]byte{1}, 64)}
+	unsigned = &Artifact{Bundle: []byte("second")}
+)
+
+func mustPush(t *testing.T, name string, a *Artifact) string {
+	t.Helper()
+	d, err := Push(t.Context(), name, a.Bundle, a.Signature)
+	must(t, err)
+	return d
+}
+
+func TestRegistry(t *testing.T) {
+	r := startRegistry(t)
+	first := mustPush(t, r.repository+":1", signed)
+	mustPush(t, r.repository, unsigned)
+	checkPull(t, r.repository+":1", signed)
+	checkPull(t, r.repository+"@"+first, signed)
+	checkPull(t, r.repository+":latest", unsigned)
+	if again := mustPush(t, r.repository+":2", signed); again != first {
+		t.Errorf("the same module has the digests %s and %s", first, again)
+	}
+	checkRefusal(t, r.repository+":3", "not found")
+	t.Setenv("DOCKER_CONFIG", t.TempDir())
+	checkRefusal(t, r.repository, "credential")
+}
+
+func TestUntrustedRegistry(t *testing.T) {
+	r := startRegistry(t)
+	first := mustPush(t, r.repository+":1", signed)
+	r.content.Store(digest.FromBytes(signed.Bundle).String(), blob{bundleType, []byte("forge")})
+	checkRefusal(t, r.repository+":1", "mismatched digest")
+
+	mustPush(t, r.repository, unsigned)
+	other, _ := r.content.Load(defaultTag)
+	r.content.Store(first, other)
+	checkRefusal(t, r.repository+"@"+first, "digest")
+
+	huge := ocispec.Descriptor{MediaType: bundleType, Digest: digest.FromString(""), Size: modbundle.MaxSize + 1}
+	r.addJSON(t, ocispec.MediaTypeImageManifest, ocispec.Manifest{Layers: []ocispec.Descriptor{huge}}, "layer")
+	checkRefusal(t, r.repository+":layer", "at most")
+	r.add(ocispec.MediaTypeImageManifest, make([]byte, maxMetadata+1), "manifest")
+	checkRefusal(t, r.repository+":manifest", "exceeds")
+}
+
+func TestGadget(t *testing.T) {
+	r := startRegistry(t)
+	r.addGadget(t, "full", gadgetObjectType, gadgetGuestType)
+	checkPull(t, r.repository+":full", &Artifact{Gadget: &Gadget{
+		Name: "trace_thing", Metadata: []byte("name: thing"), HasGuest: true,
+		Objects: map[string][]byte{"amd64": []byte("amd64"), "arm64": []byte("arm64")},
+	}})
+	r.addGadget(t, "empty")
+	checkRefusal(t, r.repository+":empty", "has no eBPF program")
+	r.addJSON(t, ocispec.MediaTypeImageManifest, ocispec.Manifest{}, "container")
+	checkRefusal(t, r.repository+":container", "neither")
+}
+
+func TestLayout(t *testing.T) {
+	t.Chdir(t.TempDir())
+	mustPush(t, "./images:1", signed)
+	checkPull(t, "images", signed)
+	mustPush(t, "images:registry.example.com/other:2", unsigned)
+	mustPush(t, "images:1", signed)
+	checkRefusal(t, "images", "has the tags")
+
+	var archive bytes.Buffer
+	w := tar.NewWriter(&archive)
+	must(t, w.AddFS(os.DirFS("images")))
+	must(t, w.Close())
+	must(t, os.WriteFile("images.tar", archive.Bytes(), 0o600))
+	checkPull(t, "images.tar:1", signed)
+	checkPull(t, "images.tar:registry.example.com/other:2", unsigned)
+
+	if _, err := Push(t.Context(), "team/module:1", signed.Bundle, nil); err == nil {
+		t.Error("Push() accepts a reference without a registry")
+	}
+	must(t, os.Mkdir("build.d", 0o700))
+	for _, name := range []string{"exec-snoop", "a.bpf.o", "./x/a.o", "../a.o", "out/a.o", "/no/a.o", "build.d/a.o", "build.d"} {
+		if IsArtifact(name) {
+			t.Errorf("IsArtifact(%q) = true", name)
+		}
+	}
+}
