@@ -58,6 +58,7 @@ func Analyze(spec *ebpf.CollectionSpec, programs []string, useParams bool, empty
 		Facts: Facts{Updated: make(map[string]bool), Deleted: make(map[string]bool), regions: make(map[regionID]*Region)},
 		spec:  spec, useParams: useParams, empty: empty, fields: make(map[*btf.CORERelocation]Origin),
 	}
+	a.reached = make(map[string][]bool)
 	for range passes {
 		a.Emits = nil
 		for _, name := range programs {
@@ -92,6 +93,7 @@ func (a *analyzer) index(name string) {
 	a.name, a.code, a.lines = name, a.spec.Programs[name].Instructions, nil
 	a.targets, a.labels, a.emits = make(map[int]int), make(map[int]bool), make(map[emitSite]Emit)
 	a.steps += len(a.code)
+	a.reached[name] = make([]bool, len(a.code))
 	byOffset, bySymbol, line := make(map[int]int), make(map[string]int), ""
 	for it := a.code.Iterate(); it.Next(); {
 		byOffset[int(it.Offset)], bySymbol[it.Ins.Symbol()] = it.Index, it.Index
@@ -158,7 +160,7 @@ func (a *analyzer) runFunction(entry, depth int, s *state) *state {
 func (a *analyzer) runBlock(f *frame, pc int, s *state) {
 	for pc < len(a.code) && a.steps <= maxSteps {
 		a.steps++
-		a.calls[f.depth] = pc
+		a.calls[f.depth], a.reached[a.name][pc] = pc, true
 		if !a.step(f, pc, s) {
 			return
 		}

@@ -114,6 +114,17 @@ type Facts struct {
 	// Updated and Deleted hold the maps whose entries the programs set and delete.
 	Updated, Deleted map[string]bool
 	regions          map[regionID]*Region
+	reached          map[string][]bool // by program and instruction index
+}
+
+// Reaches reports whether the instruction of a program with index i can run.
+func (f *Facts) Reaches(program string, i int) bool {
+	return i < len(f.reached[program]) && f.reached[program][i]
+}
+
+// Uses reports whether code that can run refers to the named map.
+func (f *Facts) Uses(name string) bool {
+	return f.regions[regionID{kind: handleRegion, name: name}] != nil
 }
 
 type regionID struct {

@@ -12,6 +12,26 @@ import (
 	"trivet/internal/module/modbundle"
 )
 
+func TestUnreachableCallsAreDisarmed(t *testing.T) {
+	for _, enabled := range []byte{0, 1} {
+		code := asm.Instructions{
+			asm.LoadMapValue(asm.R1, 0, 0).WithReference(".rodata"),
+			asm.LoadMem(asm.R1, asm.R1, 0, asm.Byte),
+			{OpCode: asm.JEq.Op(asm.ImmSource), Dst: asm.R1, Offset: 1},
+			asm.FnSendSignal.Call(),
+			asm.Return(),
+		}
+		spec := &ebpf.CollectionSpec{
+			Maps:     map[string]*ebpf.MapSpec{".rodata": {Contents: []ebpf.MapKV{{Value: []byte{enabled}}}}},
+			Programs: map[string]*ebpf.ProgramSpec{"p": {Name: "p", Instructions: code}},
+		}
+		err := CheckPrograms(spec, &modbundle.Manifest{Programs: []modbundle.Program{{Name: "p", Attach: modbundle.Tracepoint}}})
+		if off := enabled == 0; (err == nil) != off || IsPoison(&code[3]) != off {
+			t.Errorf("with the parameter %d, CheckPrograms() = %v and leaves %v", enabled, err, code[3])
+		}
+	}
+}
+
 func TestCheckInstructions(t *testing.T) {
 	kfunc := func(name string, id int64) asm.Instruction {
 		return asm.Instruction{OpCode: asm.Call.Op(asm.ImmSource), Src: asm.PseudoKfuncCall, Constant: id}.WithReference(name)
@@ -27,6 +47,7 @@ func TestCheckInstructions(t *testing.T) {
 		"write helper":    {asm.Instructions{asm.FnProbeWriteUser.Call()}, "bpf_probe_write_user"},
 		"timer":           {asm.Instructions{asm.FnTimerStart.Call()}, "bpf_timer_start"},
 		"future helper":   {asm.Instructions{asm.BuiltinFunc(999).Call()}, "helper 999"},
+		"poison":          {asm.Instructions{asm.BuiltinFunc(poison).Call()}, ""},
 		"harmless kfunc":  {asm.Instructions{kfunc("bpf_rdonly_cast", -1)}, ""},
 		"signal kfunc":    {asm.Instructions{kfunc("bpf_send_signal_task", -1)}, "bpf_send_signal_task"},
 		"disguised kfunc": {asm.Instructions{kfunc("bpf_rdonly_cast", 4711)}, "unnamed"},

@@ -25,6 +25,11 @@ func CheckBundle(b *modbundle.Bundle) error {
 		if err != nil {
 			return errs.Errorf(codes.InvalidArgument, "read object for %s: %w", arch, err)
 		}
+		for name, value := range b.Manifest.Params {
+			if err := bpfobject.SetParam(spec, name, string(value)); err != nil {
+				return errs.Errorf(codes.InvalidArgument, "configure object for %s: %w", arch, err)
+			}
+		}
 		if err := CheckPrograms(spec, b.Manifest); err != nil {
 			return err
 		}
@@ -33,7 +38,9 @@ func CheckBundle(b *modbundle.Bundle) error {
 }
 
 // CheckPrograms returns an error if the module is not privileged and a declared
-// program, or code that it can reach, could change the system.
+// program, or code that it can reach, could change the system. spec must have the module's
+// parameters. CheckPrograms removes forbidden calls that they turn off, so the caller must
+// load this spec and no earlier copy.
 func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 	if m.Privileged {
 		return nil
@@ -47,6 +54,7 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 			return privilegeError(decl.Name, "probes an offset that could be inside an instruction")
 		}
 		if prog := spec.Programs[decl.Name]; prog != nil {
+			poisonUnreachable(spec, decl.Name)
 			if err := checkCode(prog, decl.IsUprobe()); err != nil {
 				return err
 			}
@@ -59,6 +67,7 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		}
 	}
 	for _, name := range bpfobject.TailCallees(spec) {
+		poisonUnreachable(spec, name)
 		if err := checkTailCall(spec.Programs[name], hasUprobes); err != nil {
 			return err
 		}
@@ -93,7 +102,7 @@ var capital = regexp.MustCompile(`[A-Z]`)
 
 // forbiddenCall returns the name of the function that ins calls, unless it is allowed.
 func forbiddenCall(ins *asm.Instruction) string {
-	if ins.OpCode.JumpOp() != asm.Call || ins.IsFunctionCall() {
+	if ins.OpCode.JumpOp() != asm.Call || ins.IsFunctionCall() || IsPoison(ins) {
 		return ""
 	}
 	helper := asm.BuiltinFunc(ins.Constant)

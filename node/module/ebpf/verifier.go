@@ -68,6 +68,8 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 		}
 		reason, message, hint := e.Reason, strings.Join(trimLog(brief.Log), "; "), ""
 		switch {
+		case modpolicy.IsPoison(it.Ins):
+			message, hint = "it reaches code that must not run with this kernel or these parameters", "change the parameters that enable this line"
 		case errors.Is(e, errMissingField):
 			message = fmt.Sprintf("%v: %s", errMissingField, relocationName(spec.Types, it.Ins))
 			hint = "guard the access with bpf_core_field_exists or its equivalent for types and enums"
