@@ -33,6 +33,10 @@ type Column struct {
 	Unit string `json:"unit,omitempty"`
 	// Enum maps integers to names and makes the column text.
 	Enum map[string]string `json:"enum,omitempty"`
+	// Names takes the names from the node, because they depend on its architecture or kernel.
+	Names NameSource `json:"names,omitempty"`
+	// Flags means that the names are those of bits. Those that are set are joined with "|".
+	Flags bool `json:"flags,omitempty"`
 	// NullIf is the integer that stands for an unknown value.
 	NullIf Literal `json:"nullIf,omitempty"`
 	// Length names the column that holds the number of valid bytes of an array.
@@ -54,6 +58,28 @@ type Column struct {
 	Hidden      bool   `json:"hidden,omitempty"`
 	Description string `json:"description,omitempty"`
 }
+
+// A NameSource is a table of names for integers.
+type NameSource string
+
+// Name sources.
+const (
+	ErrnoNames    NameSource = "errno" // of either sign
+	SignalNames   NameSource = "signal"
+	SyscallNames  NameSource = "syscall"
+	OpenFlagNames NameSource = "openFlags"
+	// KernelEnumPrefix is followed by the name of an enum. If the kernel has one that shares
+	// a name with [Column.Enum], it replaces that.
+	KernelEnumPrefix = "enum:"
+)
+
+func (s NameSource) isValid() bool {
+	enum, isEnum := strings.CutPrefix(string(s), KernelEnumPrefix)
+	return (isEnum && isIdentifier(enum)) || slices.Contains([]NameSource{ErrnoNames, SignalNames, SyscallNames, OpenFlagNames}, s)
+}
+
+// HasNames reports whether c turns an integer into text.
+func (c Column) HasNames() bool { return len(c.Enum) > 0 || c.Names != "" }
 
 // RoleNone overrides an inferred role.
 const RoleNone rowset.Role = "none"
@@ -184,7 +210,7 @@ func (m *Manifest) findPeerRole(c Column) (role rowset.Role) {
 	return role
 }
 
-func (c Column) isPort() bool { return c.Type.Logical() == rowset.Uint && len(c.Enum) == 0 }
+func (c Column) isPort() bool { return c.Type.Logical() == rowset.Uint && !c.HasNames() }
 
 // describe returns the schema entry of c, given the preceding entries.
 func (c Column) describe(preceding rowset.Columns) rowset.Column {
@@ -201,7 +227,7 @@ func (c Column) describe(preceding rowset.Columns) rowset.Column {
 	if out.Type == rowset.Time || out.Type == rowset.Duration {
 		out.Unit = ""
 	}
-	if len(c.Enum) > 0 {
+	if c.HasNames() {
 		out.Type = rowset.Text
 	}
 	return out
@@ -277,7 +303,7 @@ func (c Column) validate() (p problems) {
 	case "", RoleNone:
 	case rowset.RolePID, rowset.RoleCgroup, rowset.RoleCount:
 		// An enum would make the column text.
-		p.require(integer && len(c.Enum) == 0, "role %s requires an integer", c.Role)
+		p.require(integer && !c.HasNames(), "role %s requires an integer", c.Role)
 	case rowset.RolePeerAddress:
 		// The names of the peer would tell observers the address.
 		p.require(c.Type.Logical() == rowset.IP && !c.Private, "role %s requires an IP address that is not private", c.Role)
@@ -286,7 +312,9 @@ func (c Column) validate() (p problems) {
 	default:
 		p.require(false, "role %q: want pid, cgroup, count, peerAddress, peerPort or none", c.Role)
 	}
-	p.require(len(c.Enum) == 0 || integer, "enum requires an integer")
+	p.require(!c.HasNames() || integer, "enum requires an integer")
+	p.require(c.Names == "" || c.Names.isValid(), "names %q: want errno, signal, syscall, openFlags or enum:NAME", c.Names)
+	p.require(!c.Flags || c.HasNames(), "flags requires enum or names")
 	for number := range c.Enum {
 		_, err := ParseInteger(number)
 		p.require(err == nil, "enum: %q is not an integer", number)

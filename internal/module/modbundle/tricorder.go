@@ -67,7 +67,7 @@ func (b *Bundle) Guest() []byte {
 // writes.
 func (c Column) fitsTricorder() bool {
 	kind, _, _ := strings.Cut(string(c.Type), "[")
-	return slices.Contains([]string{"i64", "bool", "time", "text", "json", "bytes"}, kind) && !c.Hidden && !c.IsEventTime() && len(c.Enum) == 0
+	return slices.Contains([]string{"i64", "bool", "time", "text", "json", "bytes"}, kind) && !c.Hidden && !c.IsEventTime() && !c.HasNames()
 }
 
 // checkTricorder verifies that the Tricorder module is cheap to decode and survives

@@ -192,8 +192,8 @@ func matchColumn(c modbundle.Column, leaves []leaf) (modbundle.Column, error) {
 
 // inherit fills the unset parts of c from the inferred column.
 func inherit(c, inferred modbundle.Column) modbundle.Column {
-	if c.Type == "" && c.Enum == nil { // an explicit type asks for the number
-		c.Enum = inferred.Enum
+	if c.Type == "" && !c.HasNames() { // an explicit type asks for the number
+		c.Enum, c.Names, c.Flags = inferred.Enum, inferred.Names, inferred.Flags
 	}
 	c.Field, c.Offset, c.Key = inferred.Field, inferred.Offset, inferred.Key
 	if c.Bits == 0 {
@@ -210,7 +210,7 @@ func inherit(c, inferred modbundle.Column) modbundle.Column {
 	if c.Type == inferred.Type || c.Type.IsInteger() || c.Type == "duration" {
 		c.Aggregate, c.Unit = cmp.Or(c.Aggregate, inferred.Aggregate), cmp.Or(c.Unit, inferred.Unit)
 	}
-	if c.Type.IsInteger() && len(c.Enum) == 0 {
+	if c.Type.IsInteger() && !c.HasNames() {
 		c.Role = cmp.Or(c.Role, inferred.Role)
 	}
 	if c.Histogram == modbundle.Linear {

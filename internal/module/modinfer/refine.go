@@ -38,7 +38,7 @@ func (l *leaf) refine() {
 	// A field that receives a value is no padding, whatever its name.
 	l.omitted = paddingName.MatchString(name) && origin == 0
 	switch {
-	case l.fixed || l.Enum != nil:
+	case l.fixed || l.HasNames():
 		// The C type has decided.
 	case array && origin == bpfflow.KernelStack && size%8 == 0:
 		l.Type = modbundle.ArrayOf(modbundle.KernelStack, size/8)
@@ -142,14 +142,14 @@ func (l *leaf) refinePolled(mapName string) {
 	switch extreme := extremeName.FindStringSubmatch(l.base()); {
 	case l.Key:
 		isBucket := (named && l.cell.IsLogarithm()) || isLatencyBucket(l.cell.Provenance)
-		if l.Type.IsInteger() && l.Enum == nil && isBucket {
+		if l.Type.IsInteger() && !l.HasNames() && isBucket {
 			l.setScale(l.cell.Provenance)
 		}
 	case integers && l.cell.Incremented && (named || isLatencyBucket(l.cell.Index)):
 		l.setScale(l.cell.Index)
 	case integers && named && l.cell.Origin == 0:
 		l.omitted = true // unused with these parameters
-	case !numeric || l.Enum != nil:
+	case !numeric || l.HasNames():
 		// Such values cannot be combined.
 	case l.cell.Decremented:
 		l.Aggregate = modbundle.Gauge
@@ -217,7 +217,7 @@ func assignRole(leaves []leaf, role rowset.Role, rules ...func(leaf) bool) {
 	}
 	for _, rule := range rules {
 		for i, l := range leaves {
-			if l.Role == "" && l.Type.IsInteger() && l.Enum == nil && rule(l) {
+			if l.Role == "" && l.Type.IsInteger() && !l.HasNames() && rule(l) {
 				leaves[i].Role = role
 				return
 			}

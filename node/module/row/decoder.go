@@ -140,7 +140,7 @@ func (d *Decoder) appendNumber(data []byte, f *field, n uint64, record []byte) [
 		if name, ok := f.names[n]; ok {
 			return rowset.AppendBytes(data, name)
 		}
-		return d.appendScratch(data, f.format(d.scratch, n))
+		return d.appendScratch(data, f.formatUnnamed(d.scratch, n))
 	case kindHostIP4:
 		return d.appendScratch(data, binary.BigEndian.AppendUint32(d.scratch, uint32(n)))
 	case kindStackID:

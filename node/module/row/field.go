@@ -54,6 +54,8 @@ type field struct {
 	// scale converts a time or duration to nanoseconds. It is 1 for other numbers.
 	scale uint64
 	names map[uint64]string
+	// masks lists the numbers that have names, for flags. Those with more bits come first.
+	masks []uint64
 	// related holds the length of an array or the family of an address.
 	related *field
 	column  *modbundle.Column
@@ -84,11 +86,9 @@ func newField(c *modbundle.Column, offset int) field {
 	if c.NullIf != "" {
 		f.nullable, f.null = true, f.parse(string(c.NullIf))
 	}
-	if len(c.Enum) > 0 {
-		f.kind, f.names = kindEnum, make(map[uint64]string)
-		for number, name := range c.Enum {
-			f.names[f.parse(number)] = name
-		}
+	if c.HasNames() {
+		f.kind = kindEnum
+		f.setNames()
 	}
 	return f
 }
