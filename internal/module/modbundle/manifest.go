@@ -169,6 +169,19 @@ var requirements = map[Kind]struct{ target, binary, hertz, every, privileged boo
 // AnyInterface is the target of a network program that runs on all interfaces.
 const AnyInterface = "any"
 
+// EveryNamespace is the target of a socket program that runs on all interfaces of every
+// network namespace. It finds the namespace's inode number in skb->cb[0].
+const EveryNamespace = "namespaces"
+
+// InEveryNamespace reports whether the program is a socket program for [EveryNamespace].
+func (p *Program) InEveryNamespace() bool { return p.Attach == Socket && p.Target == EveryNamespace }
+
+// IteratesNamespaces reports whether the program is an iterator over objects that belong to
+// a network namespace. It then runs once for each.
+func (p *Program) IteratesNamespaces() bool {
+	return p.Attach == Iterator && slices.Contains([]string{"tcp", "udp", "unix", "netlink", "ipv6_route"}, p.Target)
+}
+
 // IsNetwork reports whether the program runs on network interfaces. Its target is then a
 // name, a pattern for [path.Match] or [AnyInterface].
 func (p *Program) IsNetwork() bool {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 )
@@ -164,8 +165,10 @@ func (r *resolver) applyTargets() error {
 			own = targets[""]
 		}
 		if own == nil {
-			if p.Attach == modbundle.Socket {
-				p.Target = cmp.Or(p.Target, modbundle.AnyInterface)
+			if p.Attach == modbundle.Socket && p.Target == "" {
+				p.Target = modbundle.AnyInterface
+				r.warnf("program %s sees the interfaces of the node but no traffic inside a pod; to run it in every pod too, pass --target %s",
+					p.Name, modbundle.EveryNamespace)
 			}
 			programs = append(programs, p)
 		}
@@ -267,12 +270,18 @@ func (r *resolver) checkSelection() error {
 			WithHint("select the programs that sample time with --program")
 	}
 	for _, name := range r.mapNames() {
-		if m := r.spec.Maps[name]; m.Type == ebpf.ProgramArray && len(m.Contents) == 0 {
+		if m := r.spec.Maps[name]; m.Type == ebpf.ProgramArray && len(m.Contents) == 0 && r.mayUse(name) {
 			return incomplete("the object expects its loader to fill the program array %s", name).
 				WithHint("initialize the array with .values, or select programs that work without it with --program")
 		}
 	}
 	return nil
+}
+
+// mayUse reports whether code that runs with the module's parameters may refer to a map.
+func (r *resolver) mayUse(name string) bool {
+	facts, err := bpfflow.Analyze(r.spec, append(r.programNames(), bpfobject.TailCallees(r.spec)...), true)
+	return err != nil || facts.Uses(name)
 }
 
 func (r *resolver) checkPrograms() error {

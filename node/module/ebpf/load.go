@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"runtime"
 	"slices"
 
@@ -30,6 +31,10 @@ type Host interface {
 	// Attach passes a uprobe or a network program for the host to attach until the result
 	// is closed. Their targets come and go, and a packet socket would let its owner send.
 	Attach(decl modbundle.Program, fd int) (io.Closer, error)
+	// StartIterators passes the link of an iterator for [OpenIterators], because a worker cannot
+	// enter namespaces. NextIterator returns the files one by one, and then nil.
+	StartIterators(decl modbundle.Program, fd int) error
+	NextIterator() (*os.File, error)
 }
 
 // Loader loads modules. It is safe for concurrent use.

@@ -28,11 +28,13 @@ type NetworkLink struct {
 	ns      *netns.Handle
 	prog    *ebpf.Program
 	decl    modbundle.Program
-	changes *os.File // netlink socket
+	changes *os.File  // netlink socket; nil in every namespace
+	callee  *ebpf.Map // holds prog for tail calls; nil in one namespace
+	closed  chan struct{}
 	watcher sync.WaitGroup
 
 	mu    sync.Mutex
-	links map[int]io.Closer // guarded by mu; by interface index
+	links map[int]io.Closer // guarded by mu; by interface index or namespace inode
 	err   error             // guarded by mu; from the latest update
 }
 
@@ -44,7 +46,13 @@ func AttachNetwork(ns *netns.Handle, prog *ebpf.Program, decl modbundle.Program)
 	if err != nil {
 		return nil, classify(decl.Name, err)
 	}
-	l := &NetworkLink{ns: ns, prog: prog, decl: decl, links: make(map[int]io.Closer)}
+	l := &NetworkLink{ns: ns, prog: prog, decl: decl, closed: make(chan struct{}), links: make(map[int]io.Closer)}
+	if decl.InEveryNamespace() {
+		if err := l.followNamespaces(); err != nil {
+			return nil, classify(decl.Name, errors.Join(err, l.Close()))
+		}
+		return l, nil
+	}
 	err = l.inNamespace(func() (err error) {
 		// Subscribe first, so that no interface is missed.
 		l.changes, err = subscribeToLinks()
@@ -76,8 +84,9 @@ func (l *NetworkLink) Warning() string {
 	return ""
 }
 
-// Close detaches the program.
+// Close detaches the program. It must be called only once.
 func (l *NetworkLink) Close() error {
+	close(l.closed)
 	if l.changes != nil {
 		l.changes.Close()
 	}
@@ -89,7 +98,7 @@ func (l *NetworkLink) Close() error {
 		links = append(links, attached)
 	}
 	clear(l.links)
-	return errors.Join(closeAll(links), l.prog.Close())
+	return errors.Join(closeAll(links), l.callee.Close(), l.prog.Close())
 }
 
 func (l *NetworkLink) inNamespace(fn func() error) error {

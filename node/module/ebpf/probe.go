@@ -171,6 +171,7 @@ func (p *Probe) reportHooks(attached, skipped []hook, failed map[string]*errs.Er
 		if err := failed[h.FallbackFor]; err != nil {
 			p.warnf("using program %s (%s) in place of %s: %s", h.Name, h.Attach, h.FallbackFor, reasonText[err.Reason])
 		}
+		p.reportScope(h.Program)
 		if h.Attach != modbundle.LSM {
 			continue
 		}
@@ -244,9 +245,12 @@ func (p *Probe) Close() error {
 	return err
 }
 
-// Iterate runs the named iterator program once and passes its output to read. It does
-// nothing if program is not an attached iterator.
+// Iterate runs the named iterator program and passes its output to read, once or for each
+// network namespace. It does nothing if program is not an attached iterator.
 func (p *Probe) Iterate(program string, read func(io.Reader) error) error {
+	if i := slices.IndexFunc(p.hooks, func(h hook) bool { return h.Name == program && h.IteratesNamespaces() }); i >= 0 && p.host != nil {
+		return p.iterateNamespaces(p.hooks[i].Program, read)
+	}
 	p.mu.Lock()
 	iterator := p.iterators[program]
 	if iterator == nil {

@@ -6,6 +6,7 @@
 //	cgroup to container   containerd and Docker, by the cgroup path in the runtime spec
 //	pod to workload       the manager, on Kubernetes
 //
+// A row with only a network namespace belongs to the pod of the oldest process in it.
 // A container of the workloads file is a process and its descendants instead.
 //
 // # Ordering

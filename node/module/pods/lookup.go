@@ -19,9 +19,10 @@ const readLag = 5 * time.Second
 type Lookup struct {
 	resolver *Resolver
 	columns  rowset.Columns
-	// pid and cgroup are column positions, or -1.
-	pid, cgroup int
-	lag         time.Duration
+	// pid, cgroup and network are column positions, or -1. network is set only without the others.
+	pid, cgroup, network int
+	networks             networks
+	lag                  time.Duration
 	// watcher is nil if there is nothing to look up, after Close, or if err is set.
 	watcher atomic.Pointer[watcher]
 	err     error
@@ -41,9 +42,12 @@ func (r *Resolver) Open(m *modbundle.Manifest) *Lookup {
 func (r *Resolver) open(columns rowset.Columns, lag time.Duration) *Lookup {
 	l := &Lookup{
 		resolver: r, columns: columns.WithPodNames(), lag: lag,
-		pid: columns.IndexRole(rowset.RolePID), cgroup: columns.IndexRole(rowset.RoleCgroup),
+		pid: columns.IndexRole(rowset.RolePID), cgroup: columns.IndexRole(rowset.RoleCgroup), network: -1,
 	}
-	named := (l.pid >= 0 || l.cgroup >= 0) && (r.cfg.Containerd != nil || r.cfg.WorkloadsFile != "")
+	if i := columns.Index(NetworkColumn); l.pid < 0 && l.cgroup < 0 && i >= 0 && columns[i].Type == rowset.Uint {
+		l.network = i
+	}
+	named := max(l.pid, l.cgroup, l.network) >= 0 && (r.cfg.Containerd != nil || r.cfg.WorkloadsFile != "")
 	// Stacks are resolved through /proc, which has other PIDs than a nested node's rows.
 	translated := r.nested && columns.IndexRole(rowset.RoleUserStack) >= 0
 	if named || translated {
@@ -90,12 +94,24 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (gaps [gapKinds]int) {
 			at = min(now, time.Duration(row[0].Number)-wall+now)
 		}
 		cgroup, tid := l.readIDs(row)
+		if l.network >= 0 {
+			tid = l.networks.find(w.index, row[l.network].Number, now)
+		}
 		o := w.index.find(cgroup, tid, period{at - l.lag, at})
 		for o.gap != gapNone && w.awaitLocked(o) {
 			o = w.index.find(cgroup, tid, period{at - l.lag, at})
 		}
+		if l.network >= 0 && tid == 0 {
+			o = unknown
+		}
+		values := o.values
+		if l.network >= 0 {
+			names := o.names
+			names.Container = "" // all containers of a pod share its network
+			values = encodeNames(names)
+		}
 		gaps[o.gap]++
-		data = append(append(data, raw...), o.values...)
+		data = append(append(data, raw...), values...)
 	}
 	l.data = data
 	return gaps
@@ -133,7 +149,7 @@ func (l *Lookup) Warnings() (warnings []string) {
 		if w.cfg.ListOwners != nil {
 			report("the workloads of new pods on the servers", w.manager.check())
 		}
-		if l.pid < 0 && w.index.lacksUnified() {
+		if l.pid < 0 && l.network < 0 && w.index.lacksUnified() {
 			warnings = append(warnings, "some pods are not named: they have no cgroup v2 of their own, and the module has no pid column")
 		}
 	}

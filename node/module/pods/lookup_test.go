@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/sys/netns"
 	"trivet/node/module/pods/tasks"
 	"trivet/node/workload/containerd"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -141,6 +142,28 @@ func TestContainers(t *testing.T) {
 	expectNames(t, l, os.Getpid(), "///")
 	if got := l.Warnings(); got != nil {
 		t.Errorf("Warnings() = %q, want none", got)
+	}
+}
+
+func TestNetworkNamespaceLeadsToPod(t *testing.T) {
+	t.Parallel()
+	d, cfg := startRuntime(t)
+	columns := rowset.Columns{testColumns[0], {Name: NetworkColumn, Type: rowset.Uint}}
+	l := New(cfg).open(columns, readLag)
+	defer l.Close()
+	sharing := makePodSpec("agent")
+	sharing.HostNetwork = true
+	for path, want := range map[string]string{d.Run(t, makePodSpec("web-1")).NetPath(): "shop/web-1/", d.Run(t, sharing).NetPath(): "//"} {
+		id, err := netns.Identify(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		data := rowset.AppendNumber(rowset.AppendNumber(nil, uint64(time.Now().UnixNano())), id.Ino)
+		for row := range l.Annotate(rowset.Block{Columns: columns, Len: 1, Data: data}).Rows() {
+			if got := fmt.Sprintf("%s/%s/%s", row[2].Bytes, row[3].Bytes, row[4].Bytes); got != want {
+				t.Errorf("names of %s = %s, want %s", id, got, want)
+			}
+		}
 	}
 }
 

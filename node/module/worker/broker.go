@@ -35,7 +35,10 @@ type broker struct {
 	// reserve implements [ebpf.Host.ReserveMaps].
 	reserve func(mib uint32) error
 
-	pending []*uprobe.Probe // belongs to serve
+	// These belong to serve.
+	pending   []*uprobe.Probe
+	iterators []*os.File
+
 	sealed  atomic.Bool
 	counter atomic.Pointer[ebpf.Counter] // closed by the Worker
 	uprobes atomic.Pointer[uprobe.Set]
@@ -47,6 +50,7 @@ type broker struct {
 // serve answers calls until the connection fails, and then detaches the programs.
 func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 	defer b.detach()
+	defer b.closeIterators()
 	defer conn.Close()
 	buf := make([]byte, maxPacket)
 	for {
@@ -70,7 +74,7 @@ func (b *broker) serve(ctx context.Context, conn *net.UnixConn) {
 func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, error) {
 	var req call
 	err := json.Unmarshal(body, &req)
-	needsFD := req.Op == opCounter || req.Op == opUprobe || req.Op == opNetwork
+	needsFD := req.Op == opCounter || req.Op == opUprobe || req.Op == opNetwork || req.Op == opIterate
 	if err != nil || !b.permits(req) || (fd != noFD) != needsFD {
 		closeFD(fd)
 		return nil, fmt.Errorf("host refuses the call %.100q", body)
@@ -100,13 +104,33 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		b.detach()
 	case opOpen:
 		return b.opener.Open(req.File)
+	case opIterate:
+		b.closeIterators()
+		var partial error
+		if b.iterators, partial = ebpf.OpenIterators(fd); partial != nil {
+			b.warn(fmt.Sprintf("program %s has missed some network namespaces: %v", b.manifest.Programs[req.Program].Name, partial))
+		}
+	case opNext:
+		if len(b.iterators) > 0 {
+			next := b.iterators[0]
+			b.iterators = b.iterators[1:]
+			return next, nil
+		}
 	}
 	return nil, err
 }
 
+func (b *broker) closeIterators() {
+	for _, f := range b.iterators {
+		f.Close()
+	}
+	b.iterators = nil
+}
+
 func (b *broker) permits(req call) bool {
 	programs, setup := b.manifest.Programs, !b.sealed.Load()
-	mayAttach := setup && len(b.pending)+len(b.links) < len(programs) && req.Program >= 0 && req.Program < len(programs)
+	declared := req.Program >= 0 && req.Program < len(programs)
+	mayAttach := setup && declared && len(b.pending)+len(b.links) < len(programs)
 	switch req.Op {
 	case opCounter:
 		return setup && b.counter.Load() == nil
@@ -114,12 +138,14 @@ func (b *broker) permits(req call) bool {
 		return mayAttach && programs[req.Program].IsUprobe()
 	case opNetwork:
 		return mayAttach && !b.checking && programs[req.Program].IsNetwork()
+	case opIterate:
+		return declared && programs[req.Program].IteratesNamespaces()
 	case opReserve, opSeal:
 		return setup
 	case opOpen:
 		return slices.ContainsFunc(b.columns, func(c rowset.Column) bool { return c.Type == rowset.Stack })
 	}
-	return req.Op == opDetach
+	return req.Op == opDetach || req.Op == opNext
 }
 
 // attachNetwork takes ownership of fd.

@@ -178,6 +178,8 @@ func TestBrokerRefusesCalls(t *testing.T) {
 		{`{"Op":"uprobe"}`, true, true, "refuses"},
 		{`{"Op":"network","Program":1}`, true, false, "refuses"},
 		{`{"Op":"network","Program":2}`, true, true, "refuses"},
+		{`{"Op":"iterate","Program":1}`, true, true, "refuses"},
+		{`{"Op":"iterate","Program":3}`, true, true, "refuses"},
 		{`{"Op":"counter"}`, true, true, "refuses"},
 		{`{"Op":"counter"}`, false, false, "refuses"},
 		{`{"Op":"counter"}`, true, false, "info"}, // not a map

@@ -46,12 +46,16 @@ const (
 	opDetach operation = "detach"
 	// opOpen returns a file for the symbolizer.
 	opOpen operation = "open"
+	// opIterate passes the link of an iterator, which the host starts in every network namespace.
+	opIterate operation = "iterate"
+	// opNext returns the next of those iterators, or nothing after the last.
+	opNext operation = "next"
 )
 
 // A call is a JSON packet from the worker. The reply is a status, as in msgExit.
 type call struct {
 	Op operation
-	// Program is the index in the manifest, for opUprobe and opNetwork.
+	// Program is the index in the manifest, for opUprobe, opNetwork and opIterate.
 	Program int
 	File    symbols.Request
 	// MapMiB is the size for opReserve.
@@ -152,6 +156,20 @@ func (c *controlClient) Attach(decl modbundle.Program, fd int) (io.Closer, error
 		op = opNetwork
 	}
 	return hostLinks{c}, c.send(call{Op: op, Program: slices.Index(c.programs, decl)}, fd)
+}
+
+// StartIterators implements ebpf.Host.
+func (c *controlClient) StartIterators(decl modbundle.Program, fd int) error {
+	return c.send(call{Op: opIterate, Program: slices.Index(c.programs, decl)}, fd)
+}
+
+// NextIterator implements ebpf.Host.
+func (c *controlClient) NextIterator() (*os.File, error) {
+	fd, err := c.do(call{Op: opNext}, noFD)
+	if err != nil || fd == noFD {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "iterator"), nil
 }
 
 // hostLinks stands for all of the host's links.
