@@ -26,13 +26,17 @@ func TestBundles(t *testing.T) {
 			if m.Name != name || m.Privileged || len(m.Metrics) == 0 {
 				t.Errorf("got %+v, want the directory's name, no privileges and a metric", m)
 			}
-			for _, role := range []rowset.Role{rowset.RolePID, rowset.RoleCgroup} {
+			roles := []rowset.Role{rowset.RoleCgroup, rowset.RolePID}
+			if name == "packet-drop" {
+				roles = roles[:1] // a packet has no process
+			}
+			for _, role := range roles {
 				if s := m.Schema(); s.IndexRole(role) < 0 || s.IndexRole(role) != s.Index(string(role)) {
 					t.Errorf("column %s does not have that role: %v", role, s)
 				}
 			}
 			for _, p := range m.Programs {
-				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint || p.Attach == modbundle.Perf || p.IsUprobe()
+				portable := p.Attach == modbundle.BTFTracepoint || p.Attach == modbundle.RawTracepoint || p.Attach == modbundle.Perf || p.Attach == modbundle.Iterator || p.IsUprobe()
 				if !portable || p.Optional {
 					t.Errorf("got %+v, want a required program that needs neither kprobes nor tracefs", p)
 				}

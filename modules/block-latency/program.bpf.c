@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /* Measures the time from handing a block request to the driver until its completion. */
 #include "trivet/histogram.h"
+#include "trivet/sweep.h"
 #include "trivet/task.h"
 
 #define DISK_NAME_LEN 32
@@ -8,6 +9,7 @@
 
 const volatile char disk[DISK_NAME_LEN] = "";
 const volatile bool per_process = true;
+const volatile u32 stall_seconds = 5;
 
 struct blkcg {
 	struct {
@@ -31,16 +33,21 @@ struct request_queue {
 	struct gendisk *disk;
 } KERNEL;
 
+enum mq_rq_state { MQ_RQ_IDLE, MQ_RQ_IN_FLIGHT };
+
 struct request {
 	struct request_queue *q;
 	u32 cmd_flags;
 	unsigned int __data_len;
 	struct bio *bio;
+	enum mq_rq_state state;
 } KERNEL;
 
 /* REQ_OP_* in include/linux/blk_types.h. The values after discard vary between versions. */
 enum operation { read, write, flush, discard, other };
 #define REQ_OP_DRV_IN 34 /* the first of the driver commands, which are not I/O */
+
+enum outcome { ok, error, timeout, no_space, unsupported, stalled };
 
 struct key {
 	trivet_cgroup cgroup;
@@ -48,6 +55,8 @@ struct key {
 	char command[TASK_COMM_LEN];
 	char disk[DISK_NAME_LEN];
 	enum operation operation;
+	enum outcome outcome;
+	u32 padding; /* is part of a key, and must be zero */
 };
 
 struct {
@@ -68,6 +77,7 @@ struct {
 
 struct flight {
 	u64 start;
+	bool requeued, stalled;
 	struct key key;
 };
 
@@ -135,7 +145,12 @@ int BPF_PROG(on_issue, struct request *request)
 	struct bio *bio = BPF_CORE_READ(request, bio);
 	u64 address = (u64)request;
 	struct key *issuer = bpf_map_lookup_elem(&issuers, &bio);
+	struct flight *earlier = bpf_map_lookup_elem(&in_flight, &address);
 
+	if (earlier && earlier->requeued) { /* the time counts from the first attempt */
+		earlier->requeued = false;
+		return 0;
+	}
 	if (issuer)
 		f.key = *issuer;
 	else
@@ -149,17 +164,70 @@ int BPF_PROG(on_issue, struct request *request)
 	return 0;
 }
 
+SEC("tp_btf/block_rq_requeue")
+int BPF_PROG(on_requeue, struct request *request)
+{
+	u64 address = (u64)request;
+	struct flight *f = bpf_map_lookup_elem(&in_flight, &address);
+
+	if (f)
+		f->requeued = true;
+	return 0;
+}
+
+/* classify takes a blk_status_t, or the negative error number of kernels before 5.16. */
+static __always_inline enum outcome classify(s8 status)
+{
+	switch (status) {
+	case 0:
+		return ok;
+	case 1:
+	case -95:
+		return unsupported;
+	case 2:
+	case -110:
+		return timeout;
+	case 3:
+	case -28:
+		return no_space;
+	}
+	return error;
+}
+
 SEC("tp_btf/block_rq_complete")
 int BPF_PROG(on_complete, struct request *request, int status, unsigned int bytes)
 {
 	u64 address = (u64)request;
 	struct flight *f = bpf_map_lookup_elem(&in_flight, &address);
 
-	if (!f || bytes < request->__data_len) /* a request may complete in parts */
+	if (!f)
+		return 0;
+	if (status)
+		f->key.outcome = classify(status);
+	if (bytes < request->__data_len) /* a request may complete in parts */
 		return 0;
 	histogram_add(&latencies, &f->key, bpf_ktime_get_ns() - f->start);
 	bpf_map_delete_elem(&in_flight, &address);
 	return 0;
 }
+
+/* report_stall counts a request once if it takes too long. A disk that hangs completes none. */
+static long report_stall(void *map, u64 *address, struct flight *f, u64 *now)
+{
+	struct request *request = (void *)*address;
+	s64 age = *now - f->start;
+	struct key key = f->key;
+
+	if (f->stalled || age < (s64)(stall_seconds * SECOND))
+		return 0;
+	if (!f->requeued && BPF_CORE_READ(request, state) != MQ_RQ_IN_FLIGHT) /* its completion was missed */
+		return 0;
+	f->stalled = true;
+	key.outcome = stalled;
+	histogram_add(&latencies, &key, age);
+	return 0;
+}
+
+SWEEP(on_sweep, in_flight, report_stall)
 
 char LICENSE[] SEC("license") = "GPL";

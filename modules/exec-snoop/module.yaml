@@ -1,6 +1,6 @@
 name: exec-snoop
 version: 1.0.0
-description: Executed programs and their arguments
+description: Executed programs and failed attempts, with their arguments
 observable: true
 framing: variable
 paramHelp:
@@ -13,9 +13,11 @@ columns:
   - {name: uid}
   - {name: command}
   - {name: cgroup}
-  - {name: truncated, description: The path or the arguments are incomplete}
+  - {name: error, nullIf: 0, description: Such as ENOENT; NULL on success}
+  - {name: truncated, description: "The directory, the path or the arguments are incomplete"}
+  - {name: directory, description: What a relative path starts from; otherwise empty}
   - {name: path, description: "As passed to the kernel, up to 512 bytes"}
   - {name: arguments_size, hidden: true}
-  - {name: arguments, private: true, type: "args[4096]", length: arguments_size, description: The command line}
+  - {name: arguments, private: true, type: "args[4096]", length: arguments_size, description: "The command line, quoted as for a shell"}
 metrics:
-  - {name: executions, type: counter, labels: [namespace, workload], help: Programs executed.}
+  - {name: executions, type: counter, labels: [namespace, workload, error], help: Attempts to execute a program.}

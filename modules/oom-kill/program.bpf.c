@@ -8,6 +8,7 @@
  */
 #include "trivet/task.h"
 
+#define MAX_LEVELS 16
 #define SIGKILL 9
 #define SEND_SIG_PRIV 1 /* the siginfo pointer of a signal from the kernel */
 
@@ -35,10 +36,17 @@ struct mm_struct___before_6_2 {
 	} rss_stat;
 } KERNEL;
 
-struct mem_cgroup {
+/* The values are in pages. */
+struct page_counter {
 	struct {
-		unsigned long max; /* in pages */
-	} memory;
+		s64 counter;
+	} usage;
+	unsigned long max;
+	struct page_counter *parent;
+} KERNEL;
+
+struct mem_cgroup {
+	struct page_counter memory;
 } KERNEL;
 
 struct signal_struct {
@@ -52,6 +60,8 @@ struct event {
 	char command[TASK_COMM_LEN];
 	u64 rss;
 	u64 memory_limit;
+	u64 memory_usage;
+	s32 limit_level;
 	s32 oom_score_adj;
 	u32 trigger_pid;
 	char trigger_command[TASK_COMM_LEN];
@@ -93,20 +103,33 @@ static __always_inline u64 read_rss(struct mm_struct *mm)
 	return pages > 0 ? pages * page_size() : 0;
 }
 
-/* read_memory_limit returns the limit of the task's own memory cgroup, or 0. */
-static __always_inline u64 read_memory_limit(struct task_struct *task)
+/* read_memory_limit describes the memory cgroup of the task, or the ancestor, that has the least
+ * room left. A container without a limit of its own still has that of its pod. */
+static __always_inline void read_memory_limit(struct event *e, struct task_struct *task)
 {
 	struct css_set *set = BPF_CORE_READ(task, cgroups);
 	void *controllers = (void *)set + bpf_core_field_offset(set->subsys);
 	struct mem_cgroup *group;
-	u64 limit;
+	struct page_counter *counter;
 
+	e->memory_limit = e->memory_usage = 0;
+	e->limit_level = -1;
 	if (!bpf_core_enum_value_exists(enum cgroup_subsys_id, memory_cgrp_id))
-		return 0;
+		return;
 	bpf_probe_read_kernel(&group, sizeof(group),
 			      controllers + sizeof(group) * bpf_core_enum_value(enum cgroup_subsys_id, memory_cgrp_id));
-	limit = BPF_CORE_READ(group, memory.max) * page_size();
-	return limit >> 62 ? 0 : limit; /* "max" is just below 2^63 */
+	counter = &group->memory;
+	for (int level = 0; level < MAX_LEVELS && counter; level++) {
+		u64 limit = BPF_CORE_READ(counter, max) * page_size(), usage = BPF_CORE_READ(counter, usage.counter) * page_size();
+		bool tighter = !e->memory_limit || (s64)(limit - usage) < (s64)(e->memory_limit - e->memory_usage);
+
+		if (!(limit >> 62) && tighter) { /* "max" is just below 2^63 */
+			e->memory_limit = limit;
+			e->memory_usage = usage;
+			e->limit_level = level;
+		}
+		counter = BPF_CORE_READ(counter, parent);
+	}
 }
 
 SEC("raw_tp/signal_generate")
@@ -139,7 +162,7 @@ int BPF_PROG(on_victim, u64 task_or_tid)
 	e->pid = BPF_CORE_READ(victim, tgid);
 	read_command(e->command, victim);
 	e->rss = read_rss(BPF_CORE_READ(victim, mm));
-	e->memory_limit = read_memory_limit(victim);
+	read_memory_limit(e, victim);
 	e->oom_score_adj = BPF_CORE_READ(victim, signal, oom_score_adj);
 	e->trigger_pid = current_pid();
 	read_current_command(e->trigger_command);

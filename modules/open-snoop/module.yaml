@@ -18,8 +18,9 @@ columns:
   - {name: error, nullIf: 0, description: Such as ENOENT; NULL on success}
   - {name: flags, description: The O_* bits of the node's architecture}
   - {name: mode, description: Permission bits requested for a new file}
-  - {name: dirfd, nullIf: -100, description: Base of a relative path; NULL for the working directory}
+  - {name: dirfd, nullIf: -100, description: The descriptor that a relative path starts from; NULL for the working directory}
   - {name: truncated, description: An argument was unreadable or too long}
+  - {name: directory, description: What a relative path starts from; otherwise empty}
   - {name: path, description: As passed to the kernel}
 metrics:
   - {name: opens, type: counter, labels: [namespace, workload, error], help: Attempts to open a file.}

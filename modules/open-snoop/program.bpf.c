@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /* Reports each open, creat, openat and openat2 when it returns. */
 #include "trivet/errno.h"
+#include "trivet/file.h"
 #include "trivet/syscall.h"
 
 #define PATH_MAX 4096 /* including the NUL */
-#define AT_FDCWD (-100)
 
 /* From include/uapi/asm-generic/fcntl.h. */
 #define O_WRONLY 01
@@ -37,10 +37,11 @@ struct event {
 	u64 flags;
 	u32 mode;
 	bool truncated;
+	char directory[MAX_DIRECTORY];
 	char path[PATH_MAX + 1]; /* one more byte to detect a longer path */
 };
 
-TRIVET_EVENTS(events, 1 << 22);
+TRIVET_EVENTS(events, 1 << 23);
 TRIVET_ROW(struct event);
 SCRATCH(scratch, struct event)
 
@@ -118,6 +119,9 @@ int BPF_PROG(on_return, void *regs, long result)
 	e->error = result < 0 ? -result : 0;
 	e->truncated = false;
 	size = read_path(e, read_arguments(e, call, regs));
+	e->directory[0] = 0;
+	if (e->path[0] && e->path[0] != '/' && !read_directory(e->directory, e->dirfd))
+		e->truncated = true;
 	trivet_output(&events, e, offsetof(struct event, path) + size);
 	return 0;
 }

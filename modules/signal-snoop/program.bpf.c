@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
-/* Reports signals as the kernel generates them, whatever their source. */
-#include "trivet/task.h"
+/* Reports signals as the kernel generates them, whatever their source, and failed attempts to send one. */
+#include "trivet/errno.h"
+#include "trivet/syscall.h"
 
 /* Special siginfo pointers, from include/linux/sched/signal.h. */
 #define SEND_SIG_NOINFO 0
@@ -9,9 +10,11 @@
 /* From include/uapi/asm-generic/siginfo.h. Positive codes come from the kernel. */
 #define SI_USER 0
 #define SI_KERNEL 0x80
+#define SI_QUEUE (-1)
 #define SI_TIMER (-2)
 #define SI_ASYNCIO (-4)
 #define SI_SIGIO (-5)
+#define SI_TKILL (-6)
 
 const volatile u32 pid = 0;
 const volatile u32 signal = 0;
@@ -28,8 +31,8 @@ enum signal {
 	SIGSYS,
 };
 
-/* TRACE_SIGNAL_* in include/trace/events/signal.h. */
-enum outcome { queued, ignored, already_pending, queue_full, queued_without_info };
+/* TRACE_SIGNAL_* in include/trace/events/signal.h, and one for a call that generates no signal. */
+enum outcome { queued, ignored, already_pending, queue_full, queued_without_info, failed = 255 };
 
 struct event {
 	trivet_time time;
@@ -40,6 +43,8 @@ struct event {
 	enum signal signal;
 	s32 code;
 	enum outcome outcome;
+	enum error error;
+	s32 requested_pid;
 	u32 sender_pid;
 	char sender_command[TASK_COMM_LEN];
 };
@@ -100,6 +105,55 @@ int BPF_PROG(on_signal, int number, struct kernel_siginfo *info, struct task_str
 		e->sender_pid = current_pid();
 		read_current_command(e->sender_command);
 	}
+	trivet_end(&events, e);
+	return 0;
+}
+
+/* No tracepoint reports a failure, so this program runs for every system call. */
+SEC("tp_btf/sys_exit")
+int BPF_PROG(on_return, void *regs, long result)
+{
+	int call, code = SI_USER;
+	struct syscall_args a;
+	struct event *e;
+	u32 number;
+
+	if ((result != -EPERM && result != -ESRCH && result != -EACCES) || is_32bit_syscall(regs))
+		return 0;
+	call = syscall_number(regs);
+	read_syscall_args(&a, regs);
+	number = a.arg[1];
+	if (call == SYSCALL(234, 131)) { /* tgkill */
+		number = a.arg[2];
+		code = SI_TKILL;
+	} else if (call == SYSCALL(200, 130)) { /* tkill */
+		code = SI_TKILL;
+	} else if (call == SYSCALL(129, 138)) { /* rt_sigqueueinfo */
+		code = SI_QUEUE;
+	} else if (call == 424) { /* pidfd_send_signal, which takes no PID */
+		a.arg[0] = 0;
+	} else if (call != SYSCALL(62, 129)) { /* kill */
+		return 0;
+	}
+	/* Signal 0 only asks whether the process exists. */
+	if (!number || !is_selected(number) || (pid && pid != current_pid()))
+		return 0;
+	e = trivet_begin(&events, sizeof(*e));
+	if (!e)
+		return 0;
+	*e = (struct event){
+		.time = bpf_ktime_get_ns(),
+		.cgroup = bpf_get_current_cgroup_id(),
+		.pid = current_pid(),
+		.signal = number,
+		.code = code,
+		.outcome = failed,
+		.error = -result,
+		.requested_pid = a.arg[0],
+		.sender_pid = current_pid(),
+	};
+	read_current_command(e->command);
+	read_current_command(e->sender_command);
 	trivet_end(&events, e);
 	return 0;
 }

@@ -12,10 +12,11 @@ columns:
   - {name: command}
   - {name: cgroup, description: Of the socket}
   - {name: local_ip}
-  - {name: local_port, nullIf: 0, description: NULL if no port was free}
+  - {name: local_port, nullIf: 0, description: NULL if the socket got none}
   - {name: remote_ip, role: peerAddress}
   - {name: remote_port, role: peerPort}
-  - {name: latency, description: Until the handshake succeeded or failed}
+  - {name: latency, nullIf: 0, description: From the first SYN until the handshake succeeded or failed; NULL if none started}
+  - {name: retransmits, description: How often the SYN was repeated}
   - {name: error, nullIf: 0, description: NULL on success; ECANCELED if the process gave up}
 metrics:
   - {name: connects, type: counter, labels: [namespace, workload, error], help: Outbound TCP handshakes.}

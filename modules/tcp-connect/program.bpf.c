@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0 */
-/* Reports each outbound TCP handshake when it succeeds or fails. */
+/* Reports each outbound TCP handshake when it succeeds or fails, and each connect that cannot start one. */
 #include "trivet/errno.h"
-#include "trivet/socket.h"
+#include "trivet/file.h"
+#include "trivet/syscall.h"
 
 const volatile u16 port = 0;
 const volatile u32 min_latency_us = 0;
@@ -9,6 +10,10 @@ const volatile bool failed_only = false;
 
 struct inet_sock {
 	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */
+} KERNEL;
+
+struct tcp_sock {
+	u32 total_retrans;
 } KERNEL;
 
 struct event {
@@ -21,6 +26,7 @@ struct event {
 	trivet_ip remote_ip;
 	u16 remote_port;
 	trivet_duration latency;
+	u32 retransmits;
 	enum error error;
 };
 
@@ -42,10 +48,26 @@ struct {
 	__type(value, struct attempt);
 } attempts SEC(".maps");
 
+/* Whether a thread's current call of connect has started a handshake. */
+struct {
+	__uint(type, BPF_MAP_TYPE_TASK_STORAGE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, int);
+	__type(value, u32);
+} started SEC(".maps");
+
+static __always_inline u32 *has_started(void)
+{
+	return bpf_task_storage_get(&started, bpf_get_current_task_btf(), NULL, BPF_LOCAL_STORAGE_GET_F_CREATE);
+}
+
 static __always_inline void start_attempt(struct sock *sk)
 {
+	u32 *mark = has_started();
 	struct attempt *a;
 
+	if (mark)
+		*mark = true;
 	if (port && port != remote_port(&sk->__sk_common))
 		return;
 	a = bpf_sk_storage_get(&attempts, sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
@@ -85,6 +107,7 @@ static __always_inline void end_attempt(struct sock *sk, bool established)
 	read_remote_ip(e->remote_ip, &sk->__sk_common);
 	e->remote_port = remote_port(&sk->__sk_common);
 	e->latency = latency;
+	e->retransmits = BPF_CORE_READ((struct tcp_sock *)sk, total_retrans);
 	if (established)
 		e->error = 0;
 	else if (sk->sk_err)
@@ -104,6 +127,46 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 	/* A simultaneous open passes through SYN_RECV. */
 	else if ((before == SYN_SENT && after != SYN_RECV) || before == SYN_RECV)
 		end_attempt(sk, after == ESTABLISHED);
+	return 0;
+}
+
+/* is_local_error reports whether routes or a policy can give this error before a packet is sent. */
+static __always_inline bool is_local_error(long error)
+{
+	return error == ENETUNREACH || error == EHOSTUNREACH || error == EPERM || error == EACCES || error == EADDRNOTAVAIL ||
+	       error == EINVAL;
+}
+
+/* No tracepoint reports these failures, so this program runs for every system call. */
+SEC("tp_btf/sys_exit")
+int BPF_PROG(on_return, void *regs, long result)
+{
+	struct event e = {.error = -result};
+	struct syscall_args a;
+	struct sock *sk;
+	u32 *mark;
+
+	if (syscall_number(regs) != SYSCALL(42, 203) || is_32bit_syscall(regs))
+		return 0;
+	mark = has_started();
+	if (mark && *mark) {
+		*mark = false;
+		return 0;
+	}
+	if (!is_local_error(-result) || min_latency_us)
+		return 0;
+	read_syscall_args(&a, regs);
+	sk = find_socket(find_file(a.arg[0]), SOCK_STREAM, IPPROTO_TCP);
+	e.remote_port = read_socket_address(e.remote_ip, a.arg[1]);
+	if (!sk || (port && port != e.remote_port))
+		return 0;
+	e.time = bpf_ktime_get_ns();
+	e.cgroup = socket_cgroup(sk);
+	e.pid = current_pid();
+	read_current_command(e.command);
+	read_local_ip(e.local_ip, &sk->__sk_common);
+	e.local_port = BPF_CORE_READ(sk, __sk_common.skc_num);
+	trivet_output(&events, &e, sizeof(e));
 	return 0;
 }
 

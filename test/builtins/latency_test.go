@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -62,18 +63,24 @@ func TestFullMapCountsLosses(t *testing.T) {
 	}
 }
 
+func newMemoryFile(t *testing.T) *os.File {
+	t.Helper()
+	fd, err := unix.MemfdCreate("disk", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	must(t, err)
+	f := os.NewFile(uintptr(fd), "disk")
+	t.Cleanup(func() { f.Close() })
+	must(t, f.Truncate(1<<20))
+	return f
+}
+
 // newLoopDevice returns the name of a block device that lasts until the test ends.
-func newLoopDevice(t *testing.T) string {
+func newLoopDevice(t *testing.T, backing *os.File) string {
 	t.Helper()
 	control, err := os.Open("/dev/loop-control")
 	if err != nil {
 		t.Skipf("not available on this machine: loop devices: %v", err)
 	}
 	defer control.Close()
-	backing, err := os.Create(filepath.Join(t.TempDir(), "disk"))
-	must(t, err)
-	defer backing.Close()
-	must(t, backing.Truncate(1<<20))
 	for {
 		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		must(t, err)
@@ -92,13 +99,13 @@ func TestBlockLatency(t *testing.T) {
 	s := newSandbox(t)
 	// The module must load even on a kernel without loop devices.
 	all := s.trace("block-latency")
-	disk := newLoopDevice(t)
+	disk := newLoopDevice(t, newMemoryFile(t))
 	selected, prefix := s.trace("block-latency", "disk="+disk), s.trace("block-latency", "disk=loop")
 	start := time.Now()
 	pid := s.run(activity, "disk", "/dev/"+disk)
 	elapsed := time.Since(start)
 	for _, rows := range [][]row{where(all(), "disk", disk), selected()} {
-		wantDistinct(t, rows, "pid command disk", fmt.Sprint(pid, " activity ", disk))
+		wantDistinct(t, rows, "pid command disk outcome", fmt.Sprint(pid, " activity ", disk, " ok"))
 		for operation, want := range map[string]uint64{"write": 7, "read": 11} {
 			if count, low := sumHistogram(where(rows, "operation", operation)); count != want || low == 0 || low > elapsed {
 				t.Errorf("got %d %ss that took at least %s, want %d within %s", count, operation, low, want, elapsed)
@@ -106,4 +113,33 @@ func TestBlockLatency(t *testing.T) {
 		}
 	}
 	wantRows(t, prefix(), "disk")
+}
+
+func TestBlockLatencyFailures(t *testing.T) {
+	s, backing := newSandbox(t), newMemoryFile(t)
+	disk := newLoopDevice(t, backing)
+	_, err := unix.FcntlInt(backing.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_WRITE)
+	must(t, err)
+	rows := s.trace("block-latency", "disk="+disk)
+	s.run(activity, "bad_disk", "/dev/"+disk)
+	wantDistinct(t, rows(), "operation outcome", "write error", "read ok")
+	if count, _ := sumHistogram(where(rows(), "outcome", "error")); count != 3 {
+		t.Errorf("got %d failed requests, want 3", count)
+	}
+}
+
+func TestOffCPU(t *testing.T) {
+	s := newSandbox(t)
+	all, disk := s.trace("off-cpu", "min_duration_ms=200"), s.trace("off-cpu", "uninterruptible_only=true")
+	start := time.Now()
+	pid := s.run(activity, "nap")
+	elapsed := time.Since(start)
+	naps := where(all(), "state", "sleeping")
+	wantRows(t, naps, "pid tid command", fmt.Sprint(pid, pid, " activity"))
+	for _, r := range naps {
+		if d, _ := r["duration"].(time.Duration); d > elapsed || !strings.Contains(fmt.Sprint(r["kernel_stack"]), "nanosleep") {
+			t.Errorf("got %v, want a wait of at most %s in nanosleep", r, elapsed)
+		}
+	}
+	wantRows(t, where(disk(), "state", "sleeping"), "pid")
 }

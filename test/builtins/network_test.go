@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
 )
 
 // wantLatencies checks that each row's latency fits in the time since start.
@@ -44,11 +46,60 @@ func TestTCPConnect(t *testing.T) {
 		"::1 1005 ::1 80 ECANCELED",
 		"::1 1006 ::1 1006 -",
 		"::1 1007 ::1 80 ETIMEDOUT",
+		"0.0.0.0 1008 192.0.2.1 82 ENETUNREACH",
 		"127.0.0.1 2000 127.0.0.1 80 -",
 		"127.0.0.1 - 127.0.0.1 80 EADDRNOTAVAIL")
 	wantDistinct(t, all(), "pid command", fmt.Sprint(pid, " activity"))
-	wantLatencies(t, all(), start)
+	wantLatencies(t, slices.Concat(where(all(), "remote_port", 80), where(all(), "remote_port", 81)), start)
 	wantRows(t, failed(), "error", "ECANCELED", "ETIMEDOUT", "EADDRNOTAVAIL")
+}
+
+func TestTCPConnectCountsRetransmits(t *testing.T) {
+	t.Parallel()
+	s := newSandbox(t)
+	rows := s.trace("tcp-connect")
+	s.run(activity, "overflow", "recover")
+	wantRows(t, where(rows(), "local_port", 1001), "error retransmits", fmt.Sprint("- ", s.readTCPCounter("RetransSegs")))
+	wantRows(t, where(rows(), "retransmits", 0), "error", "-", "-")
+}
+
+func TestAcceptQueue(t *testing.T) {
+	t.Parallel()
+	s := newSandbox(t)
+	// The server is stuck before the module starts.
+	server := s.runUntilStopped("overflow")
+	t.Cleanup(func() { _ = server.Wait() }) // the test's context kills it
+	r := startModule(t, loadModule(t, "accept-queue"), "cgroup", s.cgroupID)
+	wait.Until(t, "the listener is visited", func() bool { return len(r.rows()) > 0 })
+	wantDistinct(t, r.rows(), "pid command local_ip local_port queued backlog dropped", fmt.Sprint(server.Process.Pid, " activity 127.0.0.1 80 2 1 0"))
+	must(t, s.net.NS.Do(func() error {
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		_ = unix.Connect(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: 80}) // stays in progress
+		return unix.Close(fd)
+	}))
+	wait.Until(t, "the SYN is counted", func() bool { return len(where(r.rows(), "dropped", 1)) == 1 })
+}
+
+func TestPacketDrop(t *testing.T) {
+	t.Parallel()
+	s := newSandbox(t)
+	b := loadModule(t, "packet-drop")
+	closed, filtered := startModule(t, b, "destination_port", 7701).stop, startModule(t, b, "destination_port", 7702).stop
+	s.run(activity, "drop")
+	for want, rows := range map[string][]row{"3 NO_SOCKET UDP 127.0.0.1 127.0.0.77": closed(), "2 SOCKET_FILTER UDP ::1 ::1": filtered()} {
+		packets, want, _ := strings.Cut(want, " ")
+		wantDistinct(t, rows, "reason protocol source_ip destination_ip", want)
+		var sum uint64
+		for _, r := range rows {
+			sum += r["packets"].(uint64)
+		}
+		if fmt.Sprint(sum) != packets || !strings.Contains(fmt.Sprint(project(rows, "location")), "udp") {
+			t.Errorf("got %v, want %s packets that a function of UDP has dropped", rows, packets)
+		}
+	}
 }
 
 // readTCPCounter returns a counter of the sandbox's network namespace.
@@ -93,9 +144,11 @@ func TestTCPRetransmit(t *testing.T) {
 	wantDistinct(t, selected(), "state", "ESTABLISHED")
 }
 
-// serveDNS answers queries on the sandbox's port 53. Only shop.test exists, with one
-// A record.
+// serveDNS answers queries on the sandbox's port 53. shop.test has one A record, and
+// alias.test leads to three addresses. slow.test loses every other query of each type,
+// and lost.test all of them.
 func (s *sandbox) serveDNS() {
+	var slowQueries [dns.TypeAAAA + 1]atomic.Int32
 	var conn net.PacketConn
 	must(s.t, s.net.NS.Do(func() (err error) {
 		conn, err = net.ListenPacket("udp", ":53")
@@ -108,10 +161,21 @@ func (s *sandbox) serveDNS() {
 		_ = dns.ActivateAndServe(nil, conn, dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
 			m, q := new(dns.Msg).SetReply(query), query.Question[0]
 			m.RecursionAvailable, m.Truncated = true, q.Qtype == dns.TypeTXT
-			if q.Name != "shop.test." {
+			var records []string
+			switch {
+			case q.Name == "lost.test.", q.Name == "slow.test." && slowQueries[q.Qtype].Add(1)%2 == 1:
+				return
+			case q.Name == "alias.test.":
+				m.Compress = q.Qtype == dns.TypeA
+				records = []string{"CNAME shop.test.", "A 10.0.0.1", "AAAA 2001:db8::1", "A 10.0.0.2"}
+			case q.Name != "shop.test." && q.Name != "slow.test.":
 				m.Rcode = dns.RcodeNameError
-			} else if q.Qtype == dns.TypeA {
-				m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: q.Qclass}, A: net.IP{127, 0, 0, 9}}}
+			case q.Qtype == dns.TypeA:
+				records = []string{"A 127.0.0.9"}
+			}
+			for _, text := range records {
+				record, _ := dns.NewRR(q.Name + " " + text) // they are valid
+				m.Answer = append(m.Answer, record)
 			}
 			_ = w.WriteMsg(m)
 		}))
@@ -146,6 +210,64 @@ func TestDNSSnoopClients(t *testing.T) {
 		"response ::1 _x._tcp.No.test SRV NXDOMAIN 0 false false")
 	wantLatencies(t, where(rows(), "kind", "response"), start)
 	wantDistinct(t, queries(), "kind latency", "query -")
+}
+
+func TestDNSSnoopRetries(t *testing.T) {
+	t.Parallel()
+	s := newSandbox(t)
+	s.serveDNS()
+	r := startModule(t, loadModule(t, "dns-snoop"), "cgroup", s.cgroupID)
+	start := time.Now()
+	for _, name := range []string{"slow.test.", "lost.test.", "alias.test."} {
+		_ = s.start(activity, "resolve", name).Wait() // one fails
+	}
+	wait.Until(t, "both questions are unanswered", func() bool { return len(where(r.rows(), "kind", "unanswered")) == 2 })
+	rows := r.stop()
+	const columns = "kind attempts addresses"
+	slow, lost := where(where(rows, "name", "slow.test"), "type", "A"), where(where(rows, "name", "lost.test"), "type", "A")
+	wantRows(t, slow, columns, "query 1 ", "retry 2 ", "response 2 127.0.0.9")
+	wantRows(t, lost, columns, "query 1 ", "retry 2 ", "unanswered 2 ")
+	wantDistinct(t, where(where(rows, "name", "alias.test"), "kind", "response"), "answers truncated addresses", "4 false 10.0.0.1 2001:db8::1 10.0.0.2")
+	for _, lookup := range [][]row{slow, lost} {
+		if len(lookup) == 3 {
+			wantLatencies(t, lookup[2:], start)
+			untilRetry := lookup[1]["time"].(time.Time).Sub(lookup[0]["time"].(time.Time))
+			if latency, _ := lookup[2]["latency"].(time.Duration); latency < untilRetry-time.Millisecond {
+				t.Errorf("latency = %s, but the retry alone came after %s", latency, untilRetry)
+			}
+		}
+	}
+}
+
+// These clients are in this process.
+func TestDNSSnoopOtherRetries(t *testing.T) {
+	s := newSandbox(t)
+	s.serveDNS()
+	r := startModule(t, loadModule(t, "dns-snoop"), "pid", uint64(os.Getpid()))
+	send := func(server net.IP, name string, id uint16) (conn *net.UDPConn) {
+		must(t, s.net.NS.Do(func() (err error) {
+			conn, err = net.ListenUDP("udp4", nil)
+			return err
+		}))
+		t.Cleanup(func() { conn.Close() })
+		query := new(dns.Msg).SetQuestion(name, dns.TypeA)
+		query.Id = id
+		data, err := query.Pack()
+		must(t, err)
+		_, _ = conn.WriteTo(data, &net.UDPAddr{IP: server, Port: 53}) // one has no route
+		return conn
+	}
+	local := net.IP{127, 0, 0, 1}
+	send(local, "lost.test.", 1).Close() // Go retries with another socket and ID
+	send(local, "lost.test.", 2)
+	send(local, "lost.test.", 3) // a lookup of its own, because the other still waits
+	send(net.IP{192, 0, 2, 1}, "far.test.", 4)
+	_, err := send(local, "shop.test.", 5).Read(make([]byte, 512)) // does not ask for the sender
+	must(t, err)
+	rows := slices.DeleteFunc(r.stop(), func(r row) bool { return r["kind"] == "unanswered" })
+	wantRows(t, rows, "id kind attempts server error",
+		"1 query 1 127.0.0.1 -", "2 retry 2 127.0.0.1 -", "3 query 1 127.0.0.1 -", "4 query 1 192.0.2.1 ENETUNREACH",
+		"5 query 1 127.0.0.1 -", "5 response 1 127.0.0.1 -")
 }
 
 // This process is also the server, whose side of an exchange must have no rows.
@@ -188,5 +310,5 @@ func TestDNSSnoopMessages(t *testing.T) {
 	must(t, err)
 
 	wantRows(t, where(rows(), "server", "127.0.0.1"), dnsColumns, lookupRows...)
-	wantRows(t, where(rows(), "server", "127.0.0.2"), "kind id name type truncated", want...)
+	wantRows(t, where(where(rows(), "server", "127.0.0.2"), "kind", "query"), "kind id name type truncated", want...)
 }

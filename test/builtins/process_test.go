@@ -23,17 +23,44 @@ func TestExecSnoop(t *testing.T) {
 	at := s.run("./a", "execveat")
 	want := []string{
 		fmt.Sprint(at, " false ./a ./a execveat"),
+		fmt.Sprint(at, " false /missing renamed nothing"),
 		fmt.Sprint(at, " false /dev/fd/3/exe renamed nothing"),
-		fmt.Sprint(s.run("./a", "nothing", "", "", "last"), " false ./a ./a nothing   last"),
+		fmt.Sprint(s.run("./a", "nothing", "", "", "last"), " false ./a ./a nothing '' '' last"),
+		fmt.Sprint(s.run("./a", "nothing", "a b", "c"), " false ./a ./a nothing 'a b' c"),
+		fmt.Sprint(s.run("./a", "nothing", "a", "b c"), " false ./a ./a nothing a 'b c'"),
 		fmt.Sprint(s.run("./a", "nothing", fits), " false ./a ./a nothing ", fits),
 		fmt.Sprint(s.run("./a", "nothing", fits+"yz"), " true ./a ./a nothing ", fits, "y"),
 		fmt.Sprint(s.run(longest, "nothing"), " false ", longest, " ", longest, " nothing"),
 		fmt.Sprint(s.run("./"+longest, "nothing"), " true ./", longest[:510], " ./", longest, " nothing"),
 	}
 	wantRows(t, all(), "pid truncated path arguments", want...)
-	wantDistinct(t, where(all(), "path", "./a"), "ppid uid command", fmt.Sprint(os.Getpid(), " 0 a"))
-	wantRows(t, where(short(), "pid", at), "truncated arguments", "true ./a", "true rena")
+	wantDistinct(t, where(all(), "path", "./a"), "ppid uid command error directory", fmt.Sprint(os.Getpid(), " 0 a - ", s.dir))
+	wantRows(t, where(short(), "pid", at), "truncated arguments", "true ./a", "true rena", "true rena")
 	wantRows(t, others(), "pid")
+}
+
+func TestExecSnoopFailures(t *testing.T) {
+	s := newSandbox(t)
+	rows := s.trace("exec-snoop")
+	s.run(activity, "fail_exec")
+	wantRows(t, rows(), "command error truncated directory path arguments",
+		"activity - false  "+activity+" "+activity+" fail_exec",
+		"activity EACCES false "+s.dir+" plain plain 'a b' ''",
+		"activity ENOEXEC false "+s.dir+"/sub ../plain ",
+		"activity ENOENT true  /missing x "+strings.Repeat("y", 4094))
+}
+
+func TestOpenSnoopDirectories(t *testing.T) {
+	s := newSandbox(t)
+	rows := s.trace("open-snoop")
+	s.run(activity, "relative")
+	wantRows(t, rows(), "path truncated directory",
+		"mount/etc false "+s.dir,
+		"x.conf false "+s.dir+"/mount/etc",
+		"outside true "+s.dir[1:],
+		"root false /",
+		"deep true "+strings.Repeat("b", 200)+"/"+strings.Repeat("c", 200),
+		"/absolute false ")
 }
 
 func TestOpenSnoop(t *testing.T) {
@@ -115,6 +142,7 @@ func TestSignalSnoop(t *testing.T) {
 	self := fmt.Sprint(pid, " activity")
 	wantRows(t, all(), "signal code outcome tid sender_pid sender_command",
 		"SIGHUP 0 ignored - "+self,
+		"SIGTERM 0 failed - "+self,
 		fmt.Sprint("SIGUSR1 -6 queued ", pid, " ", self),
 		fmt.Sprint("SIGUSR1 -6 already_pending ", pid, " ", self),
 		"40 -1 queued - "+self,
@@ -123,6 +151,7 @@ func TestSignalSnoop(t *testing.T) {
 		fmt.Sprint("SIGCONT 0 queued - ", os.Getpid(), " ", strings.TrimSpace(readFile(t, "/proc/self/comm"))),
 		fmt.Sprint("SIGSEGV 1 queued ", pid, " - "))
 	wantDistinct(t, all(), "pid command", self)
+	wantRows(t, where(all(), "outcome", "failed"), "error requested_pid", "ESRCH 2147483647")
 	wantRows(t, urgent(), "signal", "SIGURG")
 }
 
@@ -157,11 +186,31 @@ func TestOOMKill(t *testing.T) {
 	_, _ = victim.Wait(), trigger.Wait()
 	// The trigger is killed too if the victim is slow to release its memory.
 	got := where(rows(), "command", "activity")
-	wantRows(t, got, "pid memory_limit oom_score_adj trigger_pid trigger_command",
-		fmt.Sprint(victim.Process.Pid, " 33554432 1000 ", trigger.Process.Pid, " trigger"))
+	wantRows(t, got, "pid memory_limit limit_level oom_score_adj trigger_pid trigger_command",
+		fmt.Sprint(victim.Process.Pid, " 33554432 0 1000 ", trigger.Process.Pid, " trigger"))
 	for _, r := range got {
 		if rss, _ := r["rss"].(uint64); rss < 22<<20 || rss > 28<<20 {
 			t.Errorf("rss = %d, want about 24 MiB", rss)
+		}
+	}
+}
+
+// A container may have only the limit of its pod.
+func TestOOMKillAtLimitOfParent(t *testing.T) {
+	s := newSandbox(t)
+	parent := filepath.Dir(s.limitMemory(16 << 20))
+	child := filepath.Join(parent, "child")
+	must(t, os.Mkdir(child, 0o755))
+	t.Cleanup(func() { wait.Until(t, "the child cgroup is removed", func() bool { return os.Remove(child) == nil }) })
+	_ = os.WriteFile(parent+"/cgroup.subtree_control", []byte("+memory"), 0) // only cgroup v2 has it
+	rows := startModule(t, loadModule(t, "oom-kill"), "memory_limit", 16<<20).stop
+	victim := exec.CommandContext(t.Context(), activity, "victim", child+"/cgroup.procs")
+	_ = victim.Run() // it is killed
+	got := where(rows(), "pid", victim.Process.Pid)
+	wantRows(t, got, "limit_level", "1")
+	for _, r := range got {
+		if usage, _ := r["memory_usage"].(uint64); usage < 15<<20 || usage > 17<<20 {
+			t.Errorf("memory_usage = %d, want about 16 MiB", usage)
 		}
 	}
 }

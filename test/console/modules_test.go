@@ -226,7 +226,7 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.screenshot("module-sql-mistake")
 
 	const large = "9223372036854775807"
-	b.fill("#sql", fmt.Sprintf(`SELECT %s AS %q, arguments FROM "exec-snoop" WHERE arguments LIKE '%%%s <%%'`, large, rowScript, marker))
+	b.fill("#sql", fmt.Sprintf(`SELECT %s AS %q, arguments FROM "exec-snoop" WHERE arguments LIKE '%%%s ''<%%'`, large, rowScript, marker))
 	resubmit(b, "#rows td", rowScript)
 	b.load(eval[string](b, "location.href"))
 	b.awaitText("#rows th", rowScript)

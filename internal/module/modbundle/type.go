@@ -16,7 +16,8 @@ import (
 //   - ip, 16 bytes, with IPv4 mapped to ::ffff:a.b.c.d unless the column has a family
 //   - ip4 and hostIP4, 4 bytes in network and host order
 //   - bytes[N]; text[N] and json[N], which end at the first NUL
-//   - args[N], strings separated by NUL, which are joined with spaces
+//   - args[N], strings separated by NUL, which are quoted as for a shell and joined with spaces
+//   - ipList[N], up to N of type ip, which are joined with spaces
 //   - kernelStack[N] and userStack[N], up to N u64 addresses, innermost first and
 //     terminated by zero; user stacks require a pid column
 //   - kernelStackID and userStackID, an i32 from bpf_get_stackid
@@ -55,6 +56,7 @@ var scalars = map[Type]typeInfo{
 
 var elements = map[string]typeInfo{
 	"text": {1, rowset.Text}, "args": {1, rowset.Text}, "json": {1, rowset.JSON}, "bytes": {1, rowset.Bytes},
+	"ipList": {16, rowset.Text},
 	UserStack: {8, rowset.Stack}, KernelStack: {8, rowset.Stack},
 }
 

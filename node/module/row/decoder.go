@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"math"
 	"net/netip"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -189,7 +191,9 @@ func (d *Decoder) appendBytes(data []byte, f *field, record []byte) []byte {
 			// An empty argument ends the list.
 			b, _, _ = bytes.Cut(b, []byte{0, 0})
 		}
-		return appendArgs(data, bytes.TrimSuffix(b, []byte{0}))
+		return d.appendScratch(data, quoteArgs(d.scratch, b))
+	case kindIPList:
+		return d.appendScratch(data, formatIPs(d.scratch, b))
 	case kindStack:
 		return d.appendStack(data, f, b, record)
 	case kindArray:
@@ -198,14 +202,35 @@ func (d *Decoder) appendBytes(data []byte, f *field, record []byte) []byte {
 	return rowset.AppendBytes(data, b)
 }
 
-func appendArgs(data, args []byte) []byte {
-	data = rowset.AppendBytes(data, args)
-	for i := len(data) - len(args); i < len(data); i++ {
-		if data[i] == 0 {
-			data[i] = ' '
+// quoteArgs appends NUL-terminated arguments as a command line that a POSIX shell would split
+// into the same ones.
+func quoteArgs(text, args []byte) []byte {
+	for len(args) > 0 {
+		var arg []byte
+		arg, args, _ = bytes.Cut(args, []byte{0})
+		if len(arg) > 0 && !slices.ContainsFunc(arg, needsQuotes) {
+			text = append(text, arg...)
+		} else {
+			text = append(text, '\'')
+			text = append(text, bytes.ReplaceAll(arg, []byte(`'`), []byte(`'\''`))...)
+			text = append(text, '\'')
+		}
+		if len(args) > 0 {
+			text = append(text, ' ')
 		}
 	}
-	return data
+	return text
+}
+
+func needsQuotes(c byte) bool {
+	return c <= ' ' || strings.IndexByte("!\"#$&'()*;<>?[\\]^`{|}~", c) >= 0
+}
+
+func formatIPs(text, list []byte) []byte {
+	for ; len(list) >= 16; list = list[16:] {
+		text = append(netip.AddrFrom16([16]byte(list)).Unmap().AppendTo(text), ' ')
+	}
+	return bytes.TrimSuffix(text, []byte(" "))
 }
 
 // appendIP accepts an address family or an IP version as family.

@@ -27,13 +27,14 @@ const (
 	kindJSON
 	kindBytes
 	kindIP
+	kindIPList
 	kindStack
 	kindArray
 )
 
 var kinds = map[string]kind{
 	"bool": kindBool, "f32": kindFloat32, "time": kindTime, "bootTime": kindBootTime,
-	"hostIP4": kindHostIP4, "ip": kindIP, "ip4": kindIP,
+	"hostIP4": kindHostIP4, "ip": kindIP, "ip4": kindIP, "ipList": kindIPList,
 	"text": kindText, "args": kindArgs, "json": kindJSON, "bytes": kindBytes,
 	modbundle.UserStack: kindStack, modbundle.KernelStack: kindStack,
 	modbundle.UserStackID: kindStackID, modbundle.KernelStackID: kindStackID,

@@ -2,6 +2,7 @@ package row
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"trivet/internal/config"
@@ -47,6 +48,8 @@ func TestAppendRow(t *testing.T) {
 		{"{type: u8, nullIf: -1}, {type: i8, enum: {-1: none}}, {type: i8, enum: {1: one}}", "\xff\xff\xfe", "[<nil> none -2]"},
 		{"{type: 'text[4]'}, {type: 'text[4]'}, {type: u8}", "a\xff\x00bcd", "[a\xff cd <nil>]"},
 		{"{type: 'args[9]'}", "a\x00b\x00\x00junk", "[a b]"},
+		{"{type: 'args[17]'}", "a b\x00it's\x00$x\x00--k=v", `['a b' 'it'\''s' '$x' --k=v]`},
+		{"{type: 'ipList[2]'}", strings.Repeat("\x00", 10) + "\xff\xff\x0a\x00\x00\x01" + strings.Repeat("\x00", 15) + "\x01", "[10.0.0.1 ::1]"},
 		{"{name: len, type: i8}, {type: 'text[4]', length: len}", "\x02abcd", "[2 ab]"},
 		{"{name: len, type: i8}, {type: 'text[4]', length: len}", "\xf2abcd", "[-14 ]"},
 		{"{type: ip}", zeros[:10] + "\xff\xff\x0a\x00\x00\x07", "[10.0.0.7]"},

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <netdb.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <sched.h>
 #include <signal.h>
 #include <stdint.h>
@@ -12,7 +13,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/mount.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -36,6 +39,41 @@ static void do_execveat(char *unused)
 
 	execv("/missing", args);
 	MUST(syscall(SYS_execveat, MUST(open("/proc/self", O_PATH)), "exe", args, NULL, 0));
+}
+
+static void do_fail_exec(char *unused)
+{
+	static char large[5000];
+
+	write_file("plain", "text");
+	execl("plain", "plain", "a b", "", NULL);
+	MUST(chmod("plain", 0755));
+	MUST(mkdir("sub", 0755));
+	syscall(SYS_execveat, MUST(open("sub", O_PATH)), "../plain", NULL, NULL, 0);
+	execl("/missing", "x", memset(large, 'y', 4999), NULL);
+}
+
+/* do_relative opens a file below a mount, below a new root, and in a directory with a long path. */
+static void do_relative(char *unused)
+{
+	char name[201] = "";
+
+	MUST(mkdir("mount", 0755));
+	MUST(unshare(CLONE_NEWNS));
+	MUST(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL));
+	MUST(mount("none", "mount", "tmpfs", 0, NULL));
+	MUST(mkdir("mount/etc", 0755));
+	openat(MUST(open("mount/etc", O_PATH)), "x.conf", O_RDONLY);
+	MUST(chroot("mount"));
+	open("outside", O_RDONLY);
+	MUST(chdir("/"));
+	open("root", O_RDONLY);
+	for (int i = 0; i < 3; i++) {
+		MUST(mkdir(memset(name, 'a' + i, 200), 0755));
+		MUST(chdir(name));
+	}
+	open("deep", O_RDONLY);
+	open("/absolute", O_RDONLY);
 }
 
 static void do_open(char *unused)
@@ -136,9 +174,41 @@ static void do_connect(char *unused)
 	dial(bound("::1", "1006", 0), "::1", "1006"); /* a simultaneous open */
 	MUST(setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &(int){1}, sizeof(int)));
 	dial(fd, "::1", "80");
+	dial(bound("0.0.0.0", "1008", 0), "192.0.2.1", "82"); /* there is no route */
 	write_file("/proc/sys/net/ipv4/ip_local_port_range", "2000 2000");
 	for (int i = 0; i < 2; i++)
 		dial(socket(AF_INET, SOCK_STREAM, 0), "127.0.0.1", "80");
+}
+
+/* do_overflow fills an accept queue and loses a SYN. With an argument, it makes room for the next. */
+static void do_overflow(char *recover)
+{
+	int listener = bound("127.0.0.1", "80", 0), late;
+
+	MUST(listen(listener, 1));
+	for (int i = 0; i < 2; i++)
+		dial(bound("127.0.0.1", "0", 0), "127.0.0.1", "80");
+	late = dial(bound("127.0.0.1", "1001", SOCK_NONBLOCK), "127.0.0.1", "80");
+	if (recover) {
+		MUST(accept(listener, NULL, NULL));
+		MUST(poll(&(struct pollfd){late, POLLOUT}, 1, -1));
+		return;
+	}
+	close(late);
+	raise(SIGSTOP);
+}
+
+/* do_drop sends three datagrams to a closed port, and two to a socket that filters them. */
+static void do_drop(char *unused)
+{
+	struct addrinfo *closed = parse("127.0.0.77", "7701"), *filtered = parse("::1", "7702");
+	int v4 = MUST(socket(AF_INET, SOCK_DGRAM, 0)), v6 = drop_packets(MUST(socket(AF_INET6, SOCK_DGRAM, 0)));
+
+	MUST(bind(v6, filtered->ai_addr, filtered->ai_addrlen));
+	for (int i = 0; i < 3; i++)
+		MUST(sendto(v4, "x", 1, 0, closed->ai_addr, closed->ai_addrlen));
+	for (int i = 0; i < 2; i++)
+		MUST(sendto(v6, "x", 1, 0, filtered->ai_addr, filtered->ai_addrlen));
 }
 
 static void await_retransmit(int fd)
@@ -169,7 +239,7 @@ static void do_resolve(char *name)
 
 	MUST(chroot("."));
 	syscall(SYS_mkdirat, AT_FDCWD, "/etc", 0755);
-	write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+	write_file("/etc/resolv.conf", "nameserver 127.0.0.1\noptions timeout:1\n");
 	if (getaddrinfo(name, NULL, &(struct addrinfo){}, &a))
 		errx(1, "cannot resolve %s", name);
 }
@@ -250,6 +320,8 @@ static void do_signal(char *unused)
 
 	signal(SIGHUP, SIG_IGN);
 	kill(getpid(), SIGHUP);
+	kill(INT32_MAX, 0);
+	kill(INT32_MAX, SIGTERM);
 	sigfillset(&all);
 	sigprocmask(SIG_BLOCK, &all, NULL);
 	raise(SIGURG);
@@ -280,6 +352,21 @@ static void do_sleep(char *unused)
 	raise(SIGSTOP);
 }
 
+static void do_nap(char *unused)
+{
+	usleep(300000);
+}
+
+static void do_bad_disk(char *device)
+{
+	int fd = MUST(open(device, O_RDWR | O_DIRECT));
+	void *block = aligned_alloc(4096, 4096);
+
+	for (int i = 0; i < 3; i++)
+		write(fd, block, 4096);
+	MUST(read(fd, block, 4096));
+}
+
 static void do_disk(char *device)
 {
 	int fd = MUST(open(device, O_RDWR | O_DIRECT));
@@ -296,10 +383,14 @@ int main(int argc, char **argv)
 #define SCENARIO(name) if (!strcmp(argv[1], #name)) return do_##name(argv[2]), 0
 	SCENARIO(nothing);
 	SCENARIO(execveat);
+	SCENARIO(fail_exec);
+	SCENARIO(relative);
 	SCENARIO(open);
 	SCENARIO(open32);
 	SCENARIO(walk);
 	SCENARIO(connect);
+	SCENARIO(overflow);
+	SCENARIO(drop);
 	SCENARIO(retransmit);
 	SCENARIO(resolve);
 	SCENARIO(http);
@@ -310,6 +401,8 @@ int main(int argc, char **argv)
 	SCENARIO(signal);
 	SCENARIO(spin);
 	SCENARIO(sleep);
+	SCENARIO(nap);
+	SCENARIO(bad_disk);
 	SCENARIO(disk);
 	errx(2, "unknown scenario");
 }
