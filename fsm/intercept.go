@@ -22,6 +22,8 @@ const (
 	maxFilters = 64
 	// maxFilterBytes bounds one filter.
 	maxFilterBytes = 1024
+	// bytesPerIntercept multiplies interceptsPerNamespace to bound the specMemory of a namespace.
+	bytesPerIntercept = 4 << 10
 
 	waitingMessage = "Waiting for Agent approval"
 )
@@ -97,7 +99,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if res != nil {
 		return res
 	}
-	if res := t.checkInterceptLimits(session, resolved); res != nil {
+	if res := firstRejection(t.checkInterceptLimits(session, resolved), t.checkNamespaceBytes(session, resolved, ports)); res != nil {
 		return res
 	}
 	policy, res := t.work.CheckPolicy(session.GetIdentity(), resolved)
@@ -240,6 +242,23 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1
 			"namespace %q has reached its limit of %d intercepts", spec.GetNamespace(), l.GetInterceptsPerNamespace()),
 		t.checkTenantBytes(tenant.Of(session.GetIdentity()), forUsers),
 	)
+}
+
+// checkNamespaceBytes bounds what the intercepts of a namespace take on each node that has its
+// pods. Unlike the counts, it includes the additional ports.
+func (t *tx) checkNamespaceBytes(session *commandv1.SessionRow, spec *commandv1.InterceptSpec, ports []*commandv1.InterceptSpec) *commandv1.Result {
+	used := specMemory(spec)
+	for _, port := range ports {
+		used += specMemory(port)
+	}
+	namespace := spec.GetNamespace()
+	used += t.work.intercepts.usedBy(namespaceSpecs(namespace))
+	// A lower count must not keep one intercept from having many ports.
+	limit := uint64(max(t.work.limits.GetInterceptsPerNamespace(), defaultInterceptsPerNamespace)) * bytesPerIntercept
+	if session.GetIdentity() == "" || uint64(used) <= limit {
+		return nil
+	}
+	return overLimit("interceptsPerNamespace", "the ports, filters and metadata of the intercepts in namespace %q would exceed its limit of %d bytes", namespace, limit)
 }
 
 // displaceConflicts deactivates all conflicting intercepts or rejects the command.

@@ -9,12 +9,14 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
+const defaultInterceptsPerNamespace = 1000
+
 // DefaultLimits returns the values used for limits that are not set.
 func DefaultLimits() *commandv1.Limits {
 	return &commandv1.Limits{
 		SessionsPerIdentity:    64,
 		InterceptsPerIdentity:  128,
-		InterceptsPerNamespace: 1000,
+		InterceptsPerNamespace: defaultInterceptsPerNamespace,
 		ConfigKeys:             1_000_000,
 		ConfigBytes:            256 << 20,
 		Tokens:                 10_000,

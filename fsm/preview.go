@@ -20,6 +20,20 @@ type Preview struct {
 	// Tenant is the tenant of the first row that the command would store, or else that of
 	// the caller.
 	Tenant string
+	// Stored is the cost of the rows that the command would store, in bytes: all that they grow
+	// by, and a part of what is only written again.
+	Stored int
+}
+
+// rewriteDivisor is how much cheaper a byte is that a row already has. It is only hashed again.
+const rewriteDivisor = 16
+
+// storedBytes returns the cost of replacing old, which may be nil, with s.
+func storedBytes(s, old *stored) int {
+	if old == nil {
+		return s.size + rowOverhead
+	}
+	return max(s.size-old.size, 0) + (min(s.size, old.size)+rowOverhead)/rewriteDivisor
 }
 
 // previewID stands in for the ID that the leader stamps.
@@ -49,7 +63,7 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	if !res.GetRepeated() {
 		res.Revision = r.revision
 	}
-	p := Preview{Result: res, Writes: len(t.events) > 0 || record.action != ""}
+	p := Preview{Result: res, Writes: len(t.events) > 0 || record.action != "", Stored: t.stored}
 	for _, e := range t.events {
 		p.Tenant = cmp.Or(p.Tenant, tenantOfEvent(e))
 	}

@@ -170,7 +170,7 @@ var interceptKind = rowKind(
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsByWorkload
 		emit(keyPart(row.GetSpec().GetNamespace()) + keyPart(row.GetSpec().GetWorkload()))
 	},
-).chargedTo(interceptTenant)
+).chargedTo(interceptTenant).alsoCharged(chargeSpec)
 
 var nodeKind = rowKind(
 	TableNodes,

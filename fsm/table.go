@@ -72,6 +72,8 @@ type kind[R any] struct {
 	index []func(row R, emit func(prefix string))
 	// tenant, if set, returns the tenant that a row's size counts against, or "".
 	tenant func(R) string
+	// extra, if set, reports further bytes that a row counts for, by key of usage.
+	extra func(row R, add func(name string, bytes int))
 	// silent suppresses events.
 	silent bool
 }

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -18,6 +20,27 @@ func sessionTenant(row *commandv1.SessionRow) string {
 }
 
 func interceptTenant(row *commandv1.InterceptRow) string { return tenant.Of(row.GetIdentity()) }
+
+// The memory of a decoded spec, and of each element of its lists and maps, beyond their encoding.
+const specOverhead, elementOverhead = 512, 64
+
+// specMemory returns the bytes that an intercept of one port takes on a node, before any pod serves it.
+func specMemory(spec *commandv1.InterceptSpec) int {
+	return specOverhead + proto.Size(spec) + elementMemory(spec)
+}
+
+func elementMemory(spec *commandv1.InterceptSpec) int {
+	elements := len(spec.GetHeaderFilters()) + len(spec.GetPathFilters()) + len(spec.GetTelepresence().GetMetadata()) + len(spec.GetCatch().GetStatuses())
+	return elements * elementOverhead
+}
+
+// namespaceSpecs returns the key of usage for the specMemory of a namespace. It is no tenant's name.
+func namespaceSpecs(namespace string) string { return "\x00" + namespace }
+
+func chargeSpec(row *commandv1.InterceptRow, add func(name string, bytes int)) {
+	add(interceptTenant(row), elementMemory(row.GetSpec()))
+	add(namespaceSpecs(row.GetSpec().GetNamespace()), specMemory(row.GetSpec()))
+}
 
 // workloadTenant charges only for Kubernetes workloads. The others are stored because an
 // operator gave them to a node, and workloadsPerNode bounds them.
@@ -46,18 +69,27 @@ func (k *kind[R]) chargedTo(tenantOf func(R) string) *kind[R] {
 	return k
 }
 
+func (k *kind[R]) alsoCharged(extra func(R, func(string, int))) *kind[R] {
+	k.extra = extra
+	return k
+}
+
 // charge adds (sign 1) or subtracts (sign -1) the size of s, which may be nil.
 func (t *table[R]) charge(s *stored, sign int) {
 	if s == nil || t.kind.tenant == nil {
 		return
 	}
-	name := t.kind.tenant(s.row.(R))
-	used := t.usedBy(name) + sign*(s.size+rowOverhead)
-	if used == 0 {
-		t.usage.Delete(name)
-		return
+	add := func(name string, bytes int) {
+		if used := t.usedBy(name) + sign*bytes; used != 0 {
+			t.usage.Set(name, used)
+		} else {
+			t.usage.Delete(name)
+		}
 	}
-	t.usage.Set(name, used)
+	add(t.kind.tenant(s.row.(R)), s.size+rowOverhead)
+	if t.kind.extra != nil {
+		t.kind.extra(s.row.(R), add)
+	}
 }
 
 func (t *table[R]) usedBy(name string) int {

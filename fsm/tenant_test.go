@@ -103,3 +103,55 @@ func TestServiceAccountsShareTheirNamespacesResults(t *testing.T) {
 		t.Errorf("the namespace has %d writers, want 4", n)
 	}
 }
+
+// createTaps has new users create wiretaps of many ports until one is refused, and returns the
+// number of users who succeeded.
+func createTaps(t *testing.T, ports int, metadata map[string]string) (users int, refusal *commandv1.Result) {
+	t.Helper()
+	r := newFixture(t, Options{})
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{
+		Info: &commandv1.AgentInfo{
+			Name: "web", Namespace: "shop", PodName: "web-0", PodUid: "p", PodIp: "10.0.0.1", Product: "p", Version: "v",
+			Mechanisms: []*commandv1.AgentInfo_Mechanism{{Name: "http", Product: "p", Version: "v"}},
+		},
+	}}})
+	for ; users < 300; users++ {
+		name := fmt.Sprintf("%036d", users)
+		arrive := cmdArriveClient(name)
+		arrive.Identity, arrive.StampedId = "spiffe://c/client/"+name, name
+		r.applyEntry(r.stamp(arrive)) // without verifying the whole state each time
+		spec := &commandv1.InterceptSpec{
+			Name: "web", Client: name, Namespace: "shop", Workload: "web", Mechanism: "http", ContainerPort: 80, Wiretap: true,
+			HeaderFilters: map[string]string{"x-dev": name}, Telepresence: &commandv1.TelepresenceOptions{Metadata: metadata},
+		}
+		for port := range ports - 1 {
+			spec.PodPorts = append(spec.PodPorts, fmt.Sprintf("%d:%[1]d", 1000+port))
+		}
+		create := &commandv1.Command{
+			Version: CommandVersion, Identity: arrive.GetIdentity(),
+			Op: &commandv1.Command_CreateIntercept{CreateIntercept: &commandv1.CreateIntercept{SessionId: name, Spec: spec}},
+		}
+		p, err := r.m.Root().Preview(create, 0)
+		if res := r.applyEntry(r.stamp(create))[0]; res.GetCode() != commandv1.Code_CODE_OK {
+			return users, res
+		}
+		if err != nil || p.Stored < ports*rowOverhead {
+			t.Fatalf("an intercept of %d ports costs %d bytes of writes: %v", ports, p.Stored, err)
+		}
+	}
+	return users, nil
+}
+
+func TestPortsAndMetadataCountAgainstTheirNamespace(t *testing.T) {
+	t.Parallel()
+	if users, res := createTaps(t, 30, nil); users < 100 || !strings.Contains(res.GetHint(), "interceptsPerNamespace") {
+		t.Errorf("%d users could tap 30 ports, want at least 100 and then a refusal: %v", users, res)
+	}
+	metadata := map[string]string{}
+	for i := range 300 {
+		metadata[fmt.Sprint(i)] = ""
+	}
+	if users, res := createTaps(t, 65, metadata); users > 3 || !strings.Contains(res.GetHint(), "interceptsPerNamespace") {
+		t.Errorf("%d users could tap 65 ports with 300 entries each, want at most 3: %v", users, res)
+	}
+}

@@ -23,6 +23,8 @@ type tx struct {
 	// start is the index of this command's first event.
 	start  int
 	record auditMode
+	// stored is [Preview.Stored].
+	stored int
 }
 
 func (t *tx) revision() uint64 { return t.work.revision }
@@ -86,6 +88,7 @@ func put[R any](t *tx, tb *table[R], row R) {
 	tb.kind.stamp(row, create, t.revision())
 	s, old := tb.set(t.enc, &t.work.sum, key, row)
 	if !tb.kind.silent {
+		t.stored += storedBytes(s, old)
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Put,
 			Old: rowMessage(old), New: rowMessage(s),

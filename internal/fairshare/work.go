@@ -50,7 +50,7 @@ func (a *Account) Pace(ctx context.Context, work time.Duration) error {
 	if a == nil {
 		return ctx.Err()
 	}
-	if debt := a.charge(work); debt > 0 {
+	if debt := a.Charge(work); debt > 0 {
 		select {
 		case <-time.After(debt):
 		case <-ctx.Done():
@@ -59,13 +59,56 @@ func (a *Account) Pace(ctx context.Context, work time.Duration) error {
 	return ctx.Err()
 }
 
-// charge returns the time until the tenant is out of debt.
-func (a *Account) charge(work time.Duration) time.Duration {
-	p, r, now := a.pool, a.requests, time.Since(a.pool.started)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	r.paidAt = max(r.paidAt, now) + time.Duration(float64(work)/p.cpus)
+// Charge is like Pace, but returns the time to wait, which is negative if there is none.
+func (a *Account) Charge(work time.Duration) time.Duration {
+	if a == nil {
+		return -burst
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	return a.chargeLocked(work)
+}
+
+// TryCharge is for work that is dropped instead of delayed. It charges nothing and returns false
+// if the tenant is deeper in debt than those who wait would leave it.
+func (a *Account) TryCharge(work time.Duration) bool {
+	if a == nil {
+		return true
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	if a.chargeLocked(0) > burst {
+		return false
+	}
+	a.chargeLocked(work)
+	return true
+}
+
+func (a *Account) chargeLocked(work time.Duration) time.Duration {
+	r, now := a.requests, time.Since(a.pool.started)
+	r.paidAt = max(r.paidAt, now) + time.Duration(float64(work)/a.pool.cpus)
 	return r.paidAt - now - burst
+}
+
+// Measure calls work at once, and charges its CPU time.
+func (a *Account) Measure(work func()) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	clock := threadClock()
+	start := clock()
+	work()
+	a.Charge(clock() - start)
+}
+
+// Do calls work between StartWork and its done. It fails, without that call, only if ctx is done.
+func (a *Account) Do(ctx context.Context, work func()) error {
+	done, err := a.StartWork(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	work()
+	return nil
 }
 
 // StartWork waits for one of the tenant's few turns, and until its earlier work is paid for. The
@@ -91,7 +134,7 @@ func (a *Account) StartWork(ctx context.Context) (done func(), err error) {
 	stop := watchProgress(clock, start, leave)
 	return func() {
 		stop()
-		a.charge(clock() - start)
+		a.Charge(clock() - start)
 		runtime.UnlockOSThread()
 		leave()
 	}, nil

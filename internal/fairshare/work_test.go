@@ -42,10 +42,10 @@ func TestWorkTakesTurnsUnlessBlocked(t *testing.T) {
 func TestDebtOutlivesAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := NewPool(Cost{}, 1)
-		want := pool.Open("a").charge(time.Minute)
+		want := pool.Open("a").Charge(time.Minute)
 		runtime.GC()
 		pool.Open("b")
-		if debt := pool.Open("a").charge(0); debt != want {
+		if debt := pool.Open("a").Charge(0); debt != want {
 			t.Errorf("the tenant owes %s after it reconnects, want %s", debt, want)
 		}
 		time.Sleep(time.Minute)
@@ -67,11 +67,25 @@ func TestWorkIsPaidForWithoutRivals(t *testing.T) {
 			continue
 		}
 		done()
-		if debt, want := a.charge(0), 10*time.Second-burst; debt < want {
+		if debt, want := a.Charge(0), 10*time.Second-burst; debt < want {
 			t.Errorf("the tenant owes %s, want at least %s", debt, want)
 		}
-		if debt := b.charge(0); debt > 0 {
+		if debt := b.Charge(0); debt > 0 {
 			t.Errorf("another tenant owes %s", debt)
+		}
+	})
+}
+
+func TestTryChargeAddsNothingToALargeDebt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, accepted := NewPool(Cost{}, 1).Open("a"), 0
+		for range 100 {
+			if a.TryCharge(time.Second) {
+				accepted++
+			}
+		}
+		if debt := a.Charge(0); accepted != 3 || debt != 2*time.Second {
+			t.Errorf("%d seconds were accepted and left a debt of %v, want 3 and 2s", accepted, debt)
 		}
 	})
 }

@@ -15,6 +15,8 @@ import (
 // The limit of a [Budget], and what counts toward it, in instructions.
 const (
 	maxCost = 2048
+	// maxMemory is what expressions of maxCost can take, in bytes.
+	maxMemory = 512 << 10
 	// tableCost is the cost of a Unicode class such as \pL, whose table the parser copies.
 	tableCost = 128
 	// The parser ignores case in a range by visiting each of its characters.
@@ -25,6 +27,9 @@ const (
 // A Budget limits the total size of some expressions, such as those of one filter, to 2,048
 // instructions. Compiled, they take less than 512 KiB. The zero value is a full budget.
 type Budget struct{ used int }
+
+// Memory returns an upper bound of the bytes that the expressions compiled so far take.
+func (b *Budget) Memory() int { return b.used * (maxMemory / maxCost) }
 
 // A Regexp is a compiled expression. It is meant for matching: its groups are renumbered.
 type Regexp struct {

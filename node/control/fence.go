@@ -8,11 +8,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"trivet/internal/errs"
 	"trivet/internal/sys/fsutil"
@@ -55,7 +57,7 @@ type FenceStore struct {
 
 	mu     sync.Mutex
 	last   *nodev1.DesiredState // guarded by mu; never modified in place
-	stored *nodev1.DesiredState // guarded by mu; the state on disk
+	stored *nodev1.DesiredState // guarded by mu; the state on disk, except for its revision
 }
 
 // OpenFenceStore loads the store in dir. A corrupt file is an error, because stale
@@ -96,7 +98,7 @@ func (s *FenceStore) Last() *nodev1.DesiredState {
 
 // Accept stores desired unless it fails with ReasonForeignCluster or
 // ReasonStaleFence. Any other error means that the state was accepted but could not
-// be persisted.
+// be persisted. The caller must not modify desired afterward.
 func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,22 +123,35 @@ func (s *FenceStore) Accept(desired *nodev1.DesiredState) error {
 				last.GetRestoreEpoch(), last.GetTerm(), last.GetRevision())
 		}
 	}
-	s.last = proto.CloneOf(desired)
-	s.last.Intercepts = nil
-	if s.stored != nil && equalExceptRevision(s.last, s.stored) {
-		return nil
-	}
-	if err := s.persist(s.last); err != nil {
-		return err
+	s.last = withFence(desired, fence)
+	if s.stored == nil || !equalExceptRevision(s.last, s.stored) {
+		if err := s.persist(s.last); err != nil {
+			return err
+		}
 	}
 	s.stored = s.last
 	return nil
 }
 
+// withFence returns a shallow copy of desired that has another fence and no intercepts.
+func withFence(desired *nodev1.DesiredState, fence *nodev1.Fence) *nodev1.DesiredState {
+	out := new(nodev1.DesiredState)
+	desired.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		out.ProtoReflect().Set(field, v)
+		return true
+	})
+	out.Fence, out.Intercepts = fence, nil
+	return out
+}
+
 // equalExceptRevision compares two states that have fences.
 func equalExceptRevision(a, b *nodev1.DesiredState) bool {
-	a = proto.CloneOf(a)
-	a.Fence.Revision = b.GetFence().GetRevision()
+	fence := proto.CloneOf(a.GetFence())
+	fence.Revision = b.GetFence().GetRevision()
+	a, b = withFence(a, fence), withFence(b, b.GetFence())
+	if slices.Equal(a.GetAgents(), b.GetAgents()) {
+		a.Agents, b.Agents = nil, nil // which spares comparing the specs of all pods
+	}
 	return proto.Equal(a, b)
 }
 

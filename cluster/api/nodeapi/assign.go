@@ -2,8 +2,9 @@ package nodeapi
 
 import (
 	"cmp"
+	"iter"
 	"slices"
-	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -51,33 +52,41 @@ func isReplaced(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) bo
 
 // listIntercepts returns the intercepts of the workloads that have a pod on node.
 func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
-	self, _ := root.Node(node)
 	for w := range root.WorkloadsOn(node) {
-		// Kubernetes can schedule a pod on a node whose scope excludes it.
-		pods := slices.DeleteFunc(slices.Clone(fsm.PodsOn(w, node)), func(p *commandv1.Pod) bool {
-			return !root.MayHost(self.GetIdentity(), w.GetNamespace(), p.GetIp())
-		})
-		if len(pods) == 0 {
+		out = appendIntercepts(out, root, node, w, root.InterceptsFor(w.GetNamespace(), w.GetName()))
+	}
+	return out
+}
+
+// appendIntercepts appends those of rows that node must know. They are intercepts of w.
+func appendIntercepts(
+	out []*nodev1.Intercept, root *fsm.Root, node string, w *commandv1.WorkloadRow, rows iter.Seq[*commandv1.InterceptRow],
+) []*nodev1.Intercept {
+	self, _ := root.Node(node)
+	// Kubernetes can schedule a pod on a node whose scope excludes it.
+	pods := slices.DeleteFunc(slices.Clone(fsm.PodsOn(w, node)), func(p *commandv1.Pod) bool {
+		return !root.MayHost(self.GetIdentity(), w.GetNamespace(), p.GetIp())
+	})
+	if len(pods) == 0 {
+		return out
+	}
+	ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
+	defaults := make(map[string]string) // containers, by Service
+	for row := range rows {
+		// The row of a revoked intercept remains only to inform its owner.
+		if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
 			continue
 		}
-		ports, defaults := fsm.IndexPorts(w), make(map[string]string) // containers, by Service
-		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
-			// The row of a revoked intercept remains only to inform its owner.
-			if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
-				continue
+		in := toIntercept(root, row, pods)
+		if in.GetContainer() == "" {
+			service := row.GetSpec().GetServiceName()
+			if _, known := defaults[service]; !known {
+				defaults[service] = ports().DefaultContainer(service, pods[0])
 			}
-			in := toIntercept(root, row, pods)
-			if in.GetContainer() == "" {
-				service := row.GetSpec().GetServiceName()
-				if _, known := defaults[service]; !known {
-					defaults[service] = ports.DefaultContainer(service, pods[0])
-				}
-				in.DefaultContainer = defaults[service]
-			}
-			out = append(out, in)
+			in.DefaultContainer = defaults[service]
 		}
+		out = append(out, in)
 	}
-	slices.SortFunc(out, func(a, b *nodev1.Intercept) int { return strings.Compare(a.GetId(), b.GetId()) })
 	return out
 }
 

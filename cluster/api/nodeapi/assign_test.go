@@ -1,47 +1,103 @@
 package nodeapi
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// Kubernetes schedules pods without regard to a node's scope.
-func TestInterceptsStayWithinNodeScope(t *testing.T) {
-	const node = "spiffe://c/node/n"
-	m := fsm.New(fsm.Options{})
-	var index uint64
-	apply := func(identity string, cmd *commandv1.Command) {
-		t.Helper()
-		index++
-		cmd.Version, cmd.Identity, cmd.StampedId = fsm.CommandVersion, identity, "alice"
-		results, err := m.Apply(fsm.Position{Index: index, Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{cmd}})
-		if err != nil || results[0].GetCode() != commandv1.Code_CODE_OK {
-			t.Fatalf("%T: %v, %v", cmd.GetOp(), results, err)
-		}
-	}
-	apply(node, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Identity: node}}}})
-	apply("", &commandv1.Command{Op: &commandv1.Command_ArriveClient{ArriveClient: &commandv1.ArriveClient{Info: &commandv1.ClientInfo{Name: "alice"}}}})
-	apply("", &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: &commandv1.HoldWorkload{
+const testNode = "spiffe://c/node/n"
+
+// A fixture has the session alice, and the workload shop/web with a pod on the node n.
+type fixture struct {
+	*fsm.Machine
+	t     *testing.T
+	index uint64
+}
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{Machine: fsm.New(fsm.Options{}), t: t}
+	f.apply(testNode, &commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Identity: testNode}}}})
+	f.apply("", &commandv1.Command{Op: &commandv1.Command_ArriveClient{ArriveClient: &commandv1.ArriveClient{Info: &commandv1.ClientInfo{Name: "alice"}}}})
+	f.apply("", &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: &commandv1.HoldWorkload{
 		SessionId: "alice",
 		Workload: &commandv1.WorkloadRow{
 			Namespace: "shop", Name: "web", Kind: "Deployment", Kubernetes: &commandv1.KubernetesWorkload{Uid: "w"},
 			Pods: []*commandv1.Pod{{Name: "web-0", Uid: "p", Node: "n"}},
 		},
 	}}})
-	apply("", &commandv1.Command{Op: &commandv1.Command_CreateIntercept{CreateIntercept: &commandv1.CreateIntercept{
+	return f
+}
+
+func (f *fixture) apply(identity string, cmd *commandv1.Command) {
+	f.t.Helper()
+	f.index++
+	cmd.Version, cmd.Identity, cmd.StampedId = fsm.CommandVersion, identity, "alice"
+	results, err := f.Apply(fsm.Position{Index: f.index, Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{cmd}})
+	if err != nil || results[0].GetCode() != commandv1.Code_CODE_OK {
+		f.t.Fatalf("%T: %v, %v", cmd.GetOp(), results, err)
+	}
+}
+
+func (f *fixture) intercept(port int32) {
+	f.apply("", &commandv1.Command{Op: &commandv1.Command_CreateIntercept{CreateIntercept: &commandv1.CreateIntercept{
 		SessionId: "alice",
-		Spec:      &commandv1.InterceptSpec{Name: "i", Client: "alice", Namespace: "shop", Workload: "web", Mechanism: "tcp", ContainerPort: 80},
+		Spec:      &commandv1.InterceptSpec{Name: fmt.Sprint(port), Client: "alice", Namespace: "shop", Workload: "web", Mechanism: "tcp", ContainerPort: port},
 	}}})
-	if got := listIntercepts(m.Root(), "n"); len(got) != 1 {
+}
+
+// Kubernetes schedules pods without regard to a node's scope.
+func TestInterceptsStayWithinNodeScope(t *testing.T) {
+	f := newFixture(t)
+	f.intercept(80)
+	if got := listIntercepts(f.Root(), "n"); len(got) != 1 {
 		t.Errorf("without a scope, the node gets %v, want one intercept", got)
 	}
 
-	apply("", &commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{
-		Uri: node, Scope: &commandv1.NodeScope{Namespaces: []string{"other"}},
+	f.apply("", &commandv1.Command{Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{
+		Uri: testNode, Scope: &commandv1.NodeScope{Namespaces: []string{"other"}},
 	}}})
-	if got := listIntercepts(m.Root(), "n"); len(got) != 0 {
+	if got := listIntercepts(f.Root(), "n"); len(got) != 0 {
 		t.Errorf("outside its scope, the node gets %v", got)
+	}
+}
+
+func TestNodeGetsOnlyChanges(t *testing.T) {
+	for deltas, want := range map[bool][]string{
+		true:  {"+alice:80", "+alice:81", "", "-alice:80"},
+		false: {"+alice:80", "+alice:80 +alice:81", "", "+alice:81"},
+	} {
+		f := newFixture(t)
+		f.intercept(80)
+		root, feed := f.Root(), newFeed("n", 0, deltas)
+		cursor := f.WatchFrom(root)
+		var got []string
+		send := func() {
+			batch := cursor.Next()
+			feed.note(root, batch)
+			root = batch.Root
+			state := feed.next(root)
+			var parts []string
+			for _, in := range state.GetIntercepts() {
+				parts = append(parts, "+"+in.GetId())
+			}
+			for _, id := range state.GetDelta().GetEndedIntercepts() {
+				parts = append(parts, "-"+id)
+			}
+			got = append(got, strings.Join(parts, " "))
+		}
+		send()
+		f.intercept(81)
+		send()
+		send()
+		f.apply("", &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{RemoveIntercept: &commandv1.RemoveIntercept{Id: "alice:80"}}})
+		send()
+		if !slices.Equal(got, want) {
+			t.Errorf("with deltas=%t, the node got %q, want %q", deltas, got, want)
+		}
 	}
 }

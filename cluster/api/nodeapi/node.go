@@ -1,7 +1,7 @@
 // Package nodeapi implements trivet.node.v1.NodeControl.
 //
 // On the control stream, a node's hello and workload reports become Raft commands,
-// and the node receives its complete desired state after every change. A server
+// and the node receives its desired state, and after that each change of it. A server
 // first catches up to the highest revision that the node has seen, so the desired
 // state never moves backward. The node acknowledges each state, and receives one after
 // every deletion of an intercept on its pods, so that a deletion can be confirmed.
@@ -15,12 +15,10 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
 	"trivet/cluster/auth/grants"
@@ -117,7 +115,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 
 	recvErr := make(chan error, 1)
 	go func() { recvErr <- s.recvLoop(ctx, stream) }()
-	err = s.sendLoop(ctx, stream, recvErr)
+	err = s.sendLoop(ctx, stream, newFeed(caller.Name, s.cfg.Sessions.APIPort(), hello.GetDeltas()), recvErr)
 	cancel()
 	return err
 }
@@ -221,47 +219,40 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 }
 
 // sendLoop sends the desired state on every change until the stream ends.
-func (s *Service) sendLoop(ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], recvErr <-chan error) error {
-	node := roles.Caller(stream.Context()).Name
+func (s *Service) sendLoop(
+	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], f *feed, recvErr <-chan error,
+) error {
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
-	var last *nodev1.DesiredState
 	levelExpiry := time.NewTimer(0)
 	defer levelExpiry.Stop()
 	for {
-		if _, ok := root.Node(node); !ok {
-			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", node).WithHint("reconnect")
+		if _, ok := root.Node(f.node); !ok {
+			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", f.node).WithHint("reconnect")
 		}
-		if next := s.desiredState(root, node); last == nil || !equalIgnoringFence(last, next) {
+		if next := f.next(root); next != nil {
 			if err := stream.Send(next); err != nil {
 				return err
 			}
-			last = next
 		}
 		levelExpiry.Stop()
-		if until := nextLevelExpiry(last); until != 0 {
+		if until := nextLevelExpiry(f.last); until != 0 {
 			// When this override expires, another one may apply.
 			levelExpiry.Reset(time.Until(time.Unix(0, until)))
 		}
-		for changed := false; !changed; {
-			select {
-			case err := <-recvErr:
-				return err
-			case <-levelExpiry.C:
-				changed = true
-				continue
-			case <-cursor.Wait():
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-s.cfg.Stopping:
-				return errStopping
-			}
+		select {
+		case err := <-recvErr:
+			return err
+		case <-levelExpiry.C:
+			f.stale = true
+		case <-cursor.Wait():
 			batch := cursor.Next()
-			if batch.Resync || deletesIntercept(batch.Events, node, root, batch.Root) {
-				last = nil // send even an equal state, for the node to acknowledge
-			}
+			f.note(root, batch)
 			root = batch.Root
-			changed = last == nil || slices.ContainsFunc(batch.Events, func(e fsm.Event) bool { return affectsNode(root, e, node) })
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-s.cfg.Stopping:
+			return errStopping
 		}
 	}
 }
@@ -276,33 +267,4 @@ func affectsNode(root *fsm.Root, e fsm.Event, node string) bool {
 	default:
 		return affectsPods(root, e, node)
 	}
-}
-
-// equalIgnoringFence reports whether two desired states have the same content.
-func equalIgnoringFence(a, b *nodev1.DesiredState) bool {
-	content := func(d *nodev1.DesiredState) proto.Message {
-		return &nodev1.DesiredState{Agents: d.GetAgents(), Intercepts: d.GetIntercepts(), LogLevel: d.GetLogLevel(), Drain: d.GetDrain(), ApiPort: d.GetApiPort()}
-	}
-	return proto.Equal(content(a), content(b))
-}
-
-// desiredState computes the desired state of a node.
-func (s *Service) desiredState(root *fsm.Root, node string) *nodev1.DesiredState {
-	meta := root.Meta()
-	out := &nodev1.DesiredState{Fence: &nodev1.Fence{
-		ClusterId: meta.GetClusterId(), RestoreEpoch: meta.GetRestoreEpoch(),
-		// Use the term of the last applied entry, not the current term, so that servers
-		// with the same state produce the same fence.
-		Term: root.Position().Term, Revision: root.Revision(),
-	}}
-	out.LogLevel = findLogLevel(root, settings.NodeLogLevel(node), settings.KeyLogLevel)
-	if row, _ := root.Node(node); row.GetDrain() != nil {
-		out.Drain = &nodev1.Drain{Id: row.GetDrain().GetId(), Grace: row.GetDrain().GetGrace()}
-	} else {
-		out.Agents = listAssignments(root, node)
-	}
-	// Even a drained node needs them, or it would end their connections before the grace period.
-	out.Intercepts = listIntercepts(root, node)
-	out.ApiPort = uint32(s.cfg.Sessions.APIPort())
-	return out
 }

@@ -73,7 +73,7 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if hold := cmd.GetHoldWorkload(); hold != nil && hold.GetSessionId() == "" {
 		return nil, nil // the leader paces what annotations cause, and must not wait for one tenant
 	}
-	return nil, e.budgets.spend(ctx, preview.Tenant, size, e.Root().WriteBytesPerTenant())
+	return nil, e.budgets.spend(ctx, preview.Tenant, max(size, preview.Stored), e.Root().WriteBytesPerTenant())
 }
 
 // preview tries cmd on the local state. That may be stale, so the leader's state confirms a

@@ -75,6 +75,13 @@ func (f *Filter) Measure(req *http1.Request) (size, steps int) {
 	return requestMemory + fields*fieldMemory + text, steps
 }
 
+// CopySteps returns the steps of [Filter.Measure] and of [Filter.Extract], given the size that
+// the former has returned.
+func (f *Filter) CopySteps(req *http1.Request, size int) int {
+	const passes = 4 // over all pairs of a field and a condition
+	return passes*len(req.Fields)*len(f.headers)/namesPerStep + size/bytesPerStep
+}
+
 // countParts returns the number of fields and the bytes of text that f examines.
 func (f *Filter) countParts(req *http1.Request) (fields, text int) {
 	text = len(req.Method)

@@ -9,11 +9,17 @@ import (
 )
 
 // A Filter is a valid, compiled filter. It is immutable.
-type Filter struct{ Shape }
+type Filter struct {
+	Shape
+	memory int
+}
+
+// Memory returns an estimate of the bytes that f takes, which errs on the high side.
+func (f *Filter) Memory() int { return f.memory }
 
 // Equal reports whether f and o, which may be nil, have the same conditions.
 func (f *Filter) Equal(o *Filter) bool {
-	if f == nil || o == nil {
+	if f == o || f == nil || o == nil {
 		return f == o
 	}
 	return slices.Equal(f.methods, o.methods) &&

@@ -39,7 +39,7 @@ func (e *Error) Error() string {
 // Parse compiles a filter. It returns nil, which matches every request, if there are no
 // headers and no paths. Any error is an [*Error].
 func Parse(headers map[string]string, paths []string) (*Filter, error) {
-	f := &Filter{ShapeOf(headers, paths)}
+	f := &Filter{Shape: ShapeOf(headers, paths)}
 	if f.IsEmpty() {
 		return nil, nil
 	}
@@ -59,6 +59,7 @@ func Parse(headers map[string]string, paths []string) (*Filter, error) {
 			return nil, err
 		}
 	}
+	f.memory = c.memory + c.size.Memory() + len(f.methods)*patternMemory + len(headers[MethodHeader])
 	return f, nil
 }
 
@@ -73,9 +74,17 @@ func checkToken(part, text string) error {
 }
 
 // A compiler compiles the patterns of one filter. It limits their size, and a [Budget] their time.
-type compiler struct{ size regexlimit.Budget }
+type compiler struct {
+	size regexlimit.Budget
+	// memory counts the bytes of the patterns, without the instructions that size counts.
+	memory int
+}
+
+// The fixed memory of a pattern and of a compiled expression.
+const patternMemory, regexpMemory = 256, 1 << 10
 
 func (c *compiler) compileHeader(h *header) error {
+	c.memory += len(h.name)
 	if h.name == KeyHeader {
 		if h.text == "" {
 			return &Error{"key", "", 1, "missing text"}
@@ -105,6 +114,7 @@ func (c *compiler) compile(part string, p *pattern) error {
 	if i := strings.IndexFunc(p.source, unicode.IsControl); i >= 0 {
 		return &Error{part, p.source, i + 1, "control character"}
 	}
+	c.memory += patternMemory + 3*len(p.source) // it is also kept as a prefix and as a literal
 	expr := p.text
 	switch p.kind {
 	case kindEqual, kindPrefix:
@@ -112,6 +122,7 @@ func (c *compiler) compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
+	c.memory += regexpMemory
 	re, tree, err := c.size.Compile(expr)
 	if err == nil {
 		p.re, p.size, p.required = re.Regexp, re.Size, []byte(findRequired(tree))
