@@ -2,6 +2,7 @@ package rows
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -143,6 +144,25 @@ func moduleNotFound(module string, modules map[string]*modulev1.Module) *errs.Er
 			errs.ShellQuote(module))
 	}
 	return err.WithHint("run 'trivet module list' to see the available modules")
+}
+
+// listTables returns the sorted names of a module's tables, given those of each node.
+func listTables(nodes iter.Seq[map[string]table], module string) (names []string) {
+	for tables := range nodes {
+		for name := range tables {
+			if rowset.ModuleOf(name) == module && !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// tableNotFound returns the error for a name whose module has only the other tables.
+func tableNotFound(name string, others []string) *errs.Error {
+	return errs.Errorf(codes.NotFound, "module %s has no table %s, but %s", rowset.ModuleOf(name), name, strings.Join(others, ", ")).
+		WithHint("name one of its tables, such as %s", others[0])
 }
 
 // A node is a connection to the Rows service of one node.

@@ -19,6 +19,7 @@ import (
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // maxNamedFailures limits the nodes that an error message names.
@@ -182,7 +183,7 @@ func (n *node) describe(ctx context.Context) (map[string]table, error) {
 // Close releases the connections. Close all streams first.
 func (s *Snapshot) Close() { closeAll(s.nodes) }
 
-// Modules returns the sorted names of the modules that some node stores.
+// Modules returns the sorted names of the tables that some node stores. See [rowset.ModuleOf].
 func (s *Snapshot) Modules() []string {
 	names := make(map[string]bool)
 	for _, tables := range s.tables {
@@ -206,13 +207,16 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 		return columns, nil
 	}
 	_, failures := s.selectNodes(s.nodes, module)
+	others := listTables(slices.Values(s.tables), rowset.ModuleOf(module))
 	switch {
 	case len(failures) > 0:
 		return nil, errs.New(codes.Unavailable, ReasonIncomplete, "module %q not found on the nodes that answered; %s", module, describeFailures(failures)).
 			WithHint("run 'trivet module list' to check the name")
-	case s.modules[module] != nil:
+	case len(others) > 0:
+		return nil, tableNotFound(module, others)
+	case s.modules[rowset.ModuleOf(module)] != nil:
 		return nil, errs.Errorf(codes.NotFound, "module %s has no stored rows on the selected nodes", module).
-			WithHint("run 'trivet module status %s' to see where it runs", module)
+			WithHint("run 'trivet module status %s' to see where it runs", rowset.ModuleOf(module))
 	}
 	return nil, moduleNotFound(module, s.modules)
 }
@@ -266,7 +270,7 @@ func (s *Snapshot) selectNodes(candidates []*node, module string) (nodes []*node
 		switch err := s.failures[n]; {
 		case !stored && s.tables[n.index] != nil:
 			// The node has answered, and has no rows of this module.
-		case !stored && excludes(s.modules[module], n.name):
+		case !stored && excludes(s.modules[rowset.ModuleOf(module)], n.name):
 			s.log.add(Warning{WarningNode, n.name, module, "skipped: the node is unreachable, but the module is not deployed to it"})
 		case err != nil:
 			failures = append(failures, Failure{n.name, err})

@@ -3,6 +3,8 @@ package rows
 import (
 	"cmp"
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	modulev1 "trivet/proto/trivet/module/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 const (
@@ -27,6 +30,7 @@ const (
 
 // A WatchRequest selects live rows.
 type WatchRequest struct {
+	// Module names a module or one of its tables.
 	Module string
 	// Columns lists the columns to return. Empty selects all of them.
 	Columns []string
@@ -64,14 +68,14 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
-	if modules != nil && modules[req.Module] == nil {
+	if modules != nil && modules[rowset.ModuleOf(req.Module)] == nil {
 		return moduleNotFound(req.Module, modules)
 	}
 	if err := r.checkWatch(ctx, req, modules); err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &watch{Reader: r, req: req, module: modules[req.Module], events: make(chan Event), cancel: cancel, nodes: make(map[string]*nodeState)}
+	w := &watch{Reader: r, req: req, module: modules[rowset.ModuleOf(req.Module)], events: make(chan Event), cancel: cancel, nodes: make(map[string]*nodeState)}
 	defer w.wg.Wait()
 	defer cancel(nil)
 	w.wg.Go(func() { w.discoverNodes(ctx) })
@@ -90,26 +94,27 @@ func (r *Reader) Watch(ctx context.Context, req WatchRequest, handle func(Event)
 // checkWatch validates a request against the tables of all nodes. No single node can,
 // because the others may run different versions.
 func (r *Reader) checkWatch(ctx context.Context, req WatchRequest, modules map[string]*modulev1.Module) error {
-	moduleExists := modules[req.Module] != nil
+	moduleExists := modules[rowset.ModuleOf(req.Module)] != nil
 	filtered := len(req.Columns)+len(req.Conditions) > 0
-	if moduleExists && !filtered {
-		return nil
-	}
-	tables, failures, err := collect(ctx, r, req.Conditions, func(ctx context.Context, n *node) (table, error) {
+	nodes, failures, err := collect(ctx, r, req.Conditions, func(ctx context.Context, n *node) (map[string]table, error) {
 		if !n.connected {
-			return table{}, errDisconnected
+			return nil, errDisconnected
 		}
-		all, err := n.describe(ctx)
-		return all[req.Module], err
+		return n.describe(ctx)
 	})
 	var columns Columns
-	for _, t := range tables {
-		columns = columns.Merge(t.columns)
+	for _, tables := range nodes {
+		columns = columns.Merge(tables[req.Module].columns)
 	}
+	others := listTables(maps.Values(nodes), rowset.ModuleOf(req.Module))
 	switch {
+	case len(others) > 0 && !slices.Contains(others, req.Module):
+		return tableNotFound(req.Module, others)
+	case moduleExists && !filtered:
+		return nil // the watch waits for the nodes
 	case err != nil:
 		return err
-	case len(tables) == 0:
+	case len(nodes) == 0:
 		return noAnswer(failures)
 	case len(columns) > 0:
 		return rowfilter.New(req.Conditions, req.Columns).Check(columns)

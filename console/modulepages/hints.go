@@ -1,6 +1,7 @@
 package modulepages
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -12,8 +13,10 @@ import (
 	"trivet/internal/rows/histogram"
 	"trivet/internal/rows/stackprof"
 	"trivet/internal/rpc/listing"
+	"trivet/modules"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 const (
@@ -29,7 +32,8 @@ type hintCache struct {
 	mu      sync.Mutex
 	names   map[string][]string // by field; replaced, never modified
 	updated time.Time
-	columns map[string]rows.Columns // by module
+	columns map[string]rows.Columns // by table
+	learned time.Time               // of columns
 }
 
 // updateNames lists the namespaces, workloads and nodes, unless it has done so recently.
@@ -71,17 +75,41 @@ func (c *hintCache) learnColumns(s *rows.Snapshot) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.columns = columns
+	c.columns, c.learned = columns, time.Now()
 }
 
 // moduleTabs says which views can show a module's rows.
-type moduleTabs struct{ Histograms, Profile bool }
+type moduleTabs struct {
+	Histograms, Profile bool
+	// Module is the table's module, and Tables lists the tables that it has besides.
+	Module string
+	Tables []string
+}
+
+// learnTables asks the nodes for the tables of the page's module, unless it has done so
+// recently or the module is built in.
+func (c *hintCache) learnTables(r *console.Request) {
+	module := rowset.ModuleOf(r.PathValue("name"))
+	c.mu.Lock()
+	known := time.Since(c.learned) < namesLifetime || module == "" || r.PathValue("namespace") != "" || slices.Contains(modules.Names(), module)
+	if !known {
+		c.learned = time.Now() // a failure is not retried at once
+	}
+	c.mu.Unlock()
+	if known {
+		return
+	}
+	if snapshot, err := newReader(r, "list tables").Snapshot(r.Context(), rows.Scope{Partial: true}); err == nil {
+		defer snapshot.Close()
+		c.learnColumns(snapshot)
+	}
+}
 
 // chooseTabs offers all views until the module's columns are known. Only the nodes have those
 // of a module that is not built in.
 func (c *hintCache) chooseTabs(module string) moduleTabs {
 	c.mu.Lock()
-	columns := c.columns[module]
+	columns, tables := c.columns[module], slices.Sorted(maps.Keys(c.columns))
 	c.mu.Unlock()
 	bundles, _ := loadBuiltins()
 	for _, b := range bundles {
@@ -89,5 +117,7 @@ func (c *hintCache) chooseTabs(module string) moduleTabs {
 			columns = b.Manifest.Schema()
 		}
 	}
-	return moduleTabs{columns == nil || histogram.Supports(columns), columns == nil || stackprof.Supports(columns)}
+	owner := rowset.ModuleOf(module)
+	tables = slices.DeleteFunc(tables, func(table string) bool { return table == module || rowset.ModuleOf(table) != owner })
+	return moduleTabs{columns == nil || histogram.Supports(columns), columns == nil || stackprof.Supports(columns), owner, tables}
 }

@@ -82,7 +82,10 @@ func (c *hintCache) newSnapshotPage(pattern, title, file string, load func(*cons
 func (c *hintCache) withNames(load func(*console.Request) (any, error)) func(*console.Request) (any, error) {
 	return func(r *console.Request) (any, error) {
 		c.updateNames(r)
-		return withRowAccess(load)(r)
+		return withRowAccess(func(r *console.Request) (any, error) {
+			c.learnTables(r)
+			return load(r)
+		})(r)
 	}
 }
 

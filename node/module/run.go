@@ -34,8 +34,7 @@ type runner struct {
 // A run is a worker that counts as done only when its sinks have been closed.
 type run struct {
 	*worker.Worker
-	lookup    *pods.Lookup
-	peers     *peernames.Lookup
+	tables    []*table
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
 }
@@ -43,7 +42,15 @@ type run struct {
 func (r *run) Done() <-chan struct{} { return r.done }
 
 func (r *run) Warnings() []string {
-	return slices.Concat(r.Worker.Warnings(), r.lookup.Warnings(), r.peers.Warnings())
+	warnings := r.Worker.Warnings()
+	for _, t := range r.tables {
+		for _, message := range slices.Concat(t.lookup.Warnings(), t.peers.Warnings()) {
+			if !slices.Contains(warnings, message) {
+				warnings = append(warnings, message)
+			}
+		}
+	}
+	return warnings
 }
 
 func (r *run) Stop() error {
@@ -53,54 +60,81 @@ func (r *run) Stop() error {
 	return err
 }
 
-// start is a [deploy.StartFunc].
-func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (deploy.Running, error) {
-	m := b.Manifest
+// A table adds names to the rows of one output and passes them to the sinks.
+type table struct {
+	name   string
+	sinks  sink.Table
+	lookup *pods.Lookup
+	peers  *peernames.Lookup
+}
+
+func (r *runner) openTable(m *modbundle.Manifest) *table {
 	columns := m.Schema().WithPodNames()
-	table := r.router.Open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
-	lookup, peerLookup := r.pods.Open(m), r.peers.Open(columns)
-	w, err := r.workers.Start(ctx, b, func(rows rowset.Block) { table.Append(peerLookup.Annotate(lookup.Annotate(rows))) })
+	sinks := r.router.Open(sink.Schema{Module: m.Name, Columns: columns.WithPeerNames(), Metrics: m.Metrics})
+	return &table{name: m.Name, sinks: sinks, lookup: r.pods.Open(m), peers: r.peers.Open(columns)}
+}
+
+func (t *table) append(rows rowset.Block) { t.sinks.Append(t.peers.Annotate(t.lookup.Annotate(rows))) }
+
+func (r *run) closeTables() {
+	for _, t := range r.tables {
+		t.lookup.Close()
+		t.sinks.Close()
+	}
+}
+
+// start is a [deploy.StartFunc].
+func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Running, err error) {
+	current := &run{done: make(chan struct{})}
+	var sinks []func(rowset.Block)
+	for _, m := range b.Manifest.Split() {
+		t := r.openTable(m)
+		current.tables, sinks = append(current.tables, t), append(sinks, t.append)
+	}
+	current.Worker, err = r.workers.Start(ctx, b, sinks...)
 	if err != nil {
-		lookup.Close()
-		table.Close()
+		current.closeTables()
 		return nil, err
 	}
-	current := &run{Worker: w, lookup: lookup, peers: peerLookup, done: make(chan struct{})}
 	began := time.Now()
-	r.store.RecordStart(m.Name)
+	for _, t := range current.tables {
+		r.store.RecordStart(t.name)
+	}
 	go func() {
 		defer close(current.done)
-		defer table.Close()
-		defer lookup.Close()
-		r.recordLosses(m.Name, w, began)
-		r.recordStop(m.Name, current)
+		defer current.closeTables()
+		r.recordLosses(current, began)
+		r.recordStop(current)
 	}()
 	return current, nil
 }
 
-// recordLosses records the events that a worker loses, until it exits.
-func (r *runner) recordLosses(module string, w *worker.Worker, since time.Time) {
+// recordLosses records the events that a worker loses, until it exits. The programs count
+// them together, so any table may lack them.
+func (r *runner) recordLosses(w *run, since time.Time) {
 	ticker := time.NewTicker(lossInterval)
 	defer ticker.Stop()
 	var before instance.Counters
 	for exited := false; !exited; {
 		select {
 		case <-ticker.C:
-		case <-w.Done():
+		case <-w.Worker.Done():
 			exited = true
 		}
 		after, now := w.Counters(), time.Now()
-		if after.Dropped > before.Dropped {
-			r.store.RecordGap(module, sqlite.Gap{Cause: sqlite.CauseKernel, From: since, To: now, Rows: after.Dropped - before.Dropped})
-		}
-		if after.Failed > before.Failed {
-			r.store.RecordGap(module, sqlite.Gap{Cause: sqlite.CauseConvert, From: since, To: now, Rows: after.Failed - before.Failed})
+		for _, t := range w.tables {
+			if after.Dropped > before.Dropped {
+				r.store.RecordGap(t.name, sqlite.Gap{Cause: sqlite.CauseKernel, From: since, To: now, Rows: after.Dropped - before.Dropped})
+			}
+			if after.Failed > before.Failed {
+				r.store.RecordGap(t.name, sqlite.Gap{Cause: sqlite.CauseConvert, From: since, To: now, Rows: after.Failed - before.Failed})
+			}
 		}
 		before, since = after, now
 	}
 }
 
-func (r *runner) recordStop(module string, ended *run) {
+func (r *runner) recordStop(ended *run) {
 	at, cause := time.Now(), sqlite.CauseFailed
 	if requested := ended.stoppedAt.Load(); requested != nil {
 		at, cause = *requested, sqlite.CauseStopped
@@ -110,5 +144,7 @@ func (r *runner) recordStop(module string, ended *run) {
 		cause = sqlite.CauseRestart
 	default:
 	}
-	r.store.RecordStop(module, at, cause)
+	for _, t := range ended.tables {
+		r.store.RecordStop(t.name, at, cause)
+	}
 }

@@ -178,7 +178,7 @@ func startModule(t *testing.T, b *modbundle.Bundle, column string, value uint64)
 	t.Cleanup(host.close)
 	i, err := instance.Start(t.Context(), instance.Config{
 		Bundle: b, Loader: &hosted, Log: log, Warn: log, Symbols: table,
-		Sink: func(block rowset.Block) {
+		Sink: func(_ int, block rowset.Block) {
 			mu.Lock()
 			defer mu.Unlock()
 			index := block.Columns.Index(column)

@@ -525,7 +525,7 @@ func TestRequestsOverload(t *testing.T) {
 	module, err := instance.Start(t.Context(), instance.Config{
 		Bundle: loadRequests(t), Loader: loader, Log: func(line string) { t.Error(line) },
 		Warn: func(text string) { warnings = append(warnings, text) },
-		Sink: func(b rowset.Block) {
+		Sink: func(_ int, b rowset.Block) {
 			mu.Lock()
 			defer mu.Unlock()
 			cgroup, weight := b.Columns.Index("cgroup"), b.Columns.Index("weight")

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/module/modinfer"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/worker"
+	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
@@ -254,6 +255,30 @@ func TestDirectionInTarget(t *testing.T) {
 	}
 }
 
+func TestEachOutputIsATable(t *testing.T) {
+	t.Parallel()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	b, err := Resolve(featuresObject(t), modinfer.Overrides{
+		Params: params{"thread": literal(unix.Gettid())}, Programs: []string{"numbers", "burst", "histogram", "keys"},
+	})
+	must(t, err)
+	tables := make(map[string]*Rows)
+	var sinks []func(rowset.Block)
+	for _, m := range b.Manifest.Split() {
+		rows := new(Rows)
+		tables[strings.TrimPrefix(m.Name, b.Manifest.Name)], sinks = rows, append(sinks, rows.Append)
+	}
+	w := start(t, b, sinks...)
+	trigger(2, 2, 3)
+	wait.Until(t, "both buffers were read", func() bool { return tables["_ring"].Sum("", nil) == 3 && tables["_perf"].Sum("", nil) == 300 })
+	stop(t, w)
+	tables["_ring"].Check(t, "", Row{"n": 2, "twice": 4}, 2, 2)
+	tables["_perf"].Check(t, "", Row{"text": "intact"}, 300, 300)
+	tables["_table"].Check(t, "count", Row{"low": 2}, 3, 3)
+	tables["_tiny"].Check(t, "value", Row{"key": 2}, 2, 2)
+}
+
 func TestIteratorOutput(t *testing.T) {
 	w, rows := startFeature(t, "tasks", modinfer.Overrides{})
 	wait.Until(t, "the iterator has run", func() bool { return rows.Sum("", Row{"n": 1, "twice": 2}) > 0 })
@@ -272,7 +297,9 @@ func TestInferenceErrors(t *testing.T) {
 	const layout = "programs: [{name: layout}]\n"
 	const exit = "columns: [{name: times, type: 'u64[2]'}, {name: tid, type: u32}, {name: pid, type: u32}"
 	for _, c := range []struct{ object, manifest, want string }{
-		{"", "", "several outputs: perf; ring; tasks"},
+		{"", "columns: [{name: ok}]", "several outputs: perf; ring; tasks"},
+		{"", layout + "tables: [{name: ring}, {name: again, events: ring}]", "same name or source"},
+		{"", layout + "tables: [{name: Ring, events: ring}]", "want lowercase"},
 		{"", "programs: [{name: layout}, {name: numbers}]", "number (16 bytes), layout ("},
 		{"", "programs: [{name: nope}]", "has burst, classifier, histogram"},
 		{"", "programs: [{name: scalar}]\nevents: ring", "no struct fits"},

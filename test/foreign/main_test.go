@@ -42,7 +42,7 @@ func must(t *testing.T, err error) {
 }
 
 // start runs a module in a confined worker, as a node does.
-func start(t *testing.T, b *modbundle.Bundle, sink func(rowset.Block)) *worker.Worker {
+func start(t *testing.T, b *modbundle.Bundle, sinks ...func(rowset.Block)) *worker.Worker {
 	t.Helper()
 	needs.Root(t)
 	host := worker.New(worker.Config{
@@ -51,7 +51,7 @@ func start(t *testing.T, b *modbundle.Bundle, sink func(rowset.Block)) *worker.W
 		Logger:  slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	t.Cleanup(host.Close)
-	w, err := host.Start(t.Context(), b, sink)
+	w, err := host.Start(t.Context(), b, sinks...)
 	if errs.Reason(err) == ebpf.ReasonSupport {
 		t.Skipf("SKIP reason: %v", err)
 	}

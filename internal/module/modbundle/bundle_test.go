@@ -158,7 +158,7 @@ wasmPages: 100000
 
 func TestSamplingExcludesLossBudget(t *testing.T) {
 	m := &Manifest{
-		Name: "exits", Version: "1", Events: "events", Sample: true, Columns: []Column{{Name: "pid", Type: "u32"}},
+		Name: "exits", Version: "1", Sample: true, Output: Output{Events: "events", Columns: []Column{{Name: "pid", Type: "u32"}}},
 		Programs: []Program{{Name: "on_exit", Attach: BTFTracepoint, Target: "sched_process_exit"}},
 	}
 	if err := m.Validate(); err != nil {

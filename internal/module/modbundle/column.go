@@ -237,7 +237,7 @@ func (c Column) describe(preceding rowset.Columns) rowset.Column {
 func IsReserved(name string) bool {
 	switch name = strings.ToLower(name); name {
 	case rowset.ColumnTime, rowset.ColumnNode, rowset.ColumnNamespace, rowset.ColumnPod, rowset.ColumnContainer, rowset.ColumnWorkload,
-		rowset.ColumnPeerNamespace, rowset.ColumnPeerWorkload, rowset.ColumnPeerService:
+		rowset.ColumnPeerNamespace, rowset.ColumnPeerWorkload, rowset.ColumnPeerService, rowset.ColumnTable:
 		return true
 	}
 	return strings.HasPrefix(name, "trivet_")

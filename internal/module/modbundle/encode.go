@@ -39,7 +39,11 @@ func setStyle(n *yaml.Node, depth int) {
 			n.Style = 0
 		}
 	}
-	for _, child := range n.Content {
-		setStyle(child, depth+1)
+	for i, child := range n.Content {
+		if depth == 1 && i%2 == 1 && n.Content[i-1].Value == "tables" {
+			setStyle(child, 0) // each table is laid out like the manifest
+		} else {
+			setStyle(child, depth+1)
+		}
 	}
 }

@@ -47,18 +47,11 @@ type Manifest struct {
 	ParamHelp map[string]string `json:"paramHelp,omitempty"`
 	// Maps overrides the sizes of maps.
 	Maps map[string]MapSize `json:"maps,omitempty"`
-	// Events names the ring buffer, perf event array or iterator program that
-	// delivers events. Exactly one of Events and Poll is set.
-	Events string `json:"events,omitempty"`
-	Poll   *Poll  `json:"poll,omitempty"`
-	// Struct names the C type of a row: the guest's output or, without a guest, an
-	// event.
-	Struct string `json:"struct,omitempty"`
-	// Size is the size of that type in bytes. The default follows from the columns.
-	Size    int     `json:"size,omitempty"`
-	Framing Framing `json:"framing,omitempty"`
-	// Columns lists the fields of a row in output order.
-	Columns []Column `json:"columns,omitempty"`
+	// Output describes the table that has the module's name. It may be empty if there
+	// are Tables. A guest, a decoder and sampling apply only to it.
+	Output
+	// Tables lists further tables.
+	Tables []Table `json:"tables,omitempty"`
 	// WasmPages limits the guest's memory, in 64 KiB pages.
 	WasmPages int `json:"wasmPages,omitempty"`
 	// WasmFunction selects the Tricorder ABI and names the guest function that
@@ -80,9 +73,6 @@ type Manifest struct {
 	Sample bool `json:"sample,omitempty"`
 	// Budget sets the limits above which a node detaches the module.
 	Budget Budget `json:"budget,omitzero"`
-	// Metrics declares the metrics of nodes that enable the Prometheus sink. The
-	// default is derived from the columns.
-	Metrics []Metric `json:"metrics,omitempty"`
 }
 
 // RequestsDecoder is the [Manifest.Decoder] of the built-in module requests.
@@ -236,7 +226,7 @@ func (m *Manifest) Validate() error {
 		// Events skipped by sampling count as lost.
 		addError("sample: cannot be combined with budget.lost")
 	}
-	errs = append(errs, m.validateOutput(), m.validateColumns(), m.validateMetrics())
+	errs = append(errs, m.validateTables())
 	if m.WasmPages < 0 || m.WasmPages > MaxWasmPages {
 		addError("wasmPages: must be between 0 and %d", MaxWasmPages)
 	}

@@ -10,7 +10,35 @@ import (
 	"trivet/internal/config"
 )
 
-// Framing tells how the sizes of events relate to [Manifest.Size]. By default, an
+// An Output describes where the rows of one table come from, and their columns.
+type Output struct {
+	// Events names the ring buffer, perf event array or iterator program that
+	// delivers events. Exactly one of Events and Poll is set.
+	Events string `json:"events,omitempty"`
+	Poll   *Poll  `json:"poll,omitempty"`
+	// Struct names the C type of a row: the guest's output or, without a guest, an
+	// event.
+	Struct string `json:"struct,omitempty"`
+	// Size is the size of that type in bytes. The default follows from the columns.
+	Size    int     `json:"size,omitempty"`
+	Framing Framing `json:"framing,omitempty"`
+	// Columns lists the fields of a row in output order.
+	Columns []Column `json:"columns,omitempty"`
+	// Metrics declares the metrics of nodes that enable the Prometheus sink. The
+	// default is derived from the columns.
+	Metrics []Metric `json:"metrics,omitempty"`
+}
+
+// Source returns the name of the buffer, iterator or map, or the variables separated by
+// commas. It is empty if o names none.
+func (o *Output) Source() string {
+	if o.Poll == nil {
+		return o.Events
+	}
+	return cmp.Or(o.Poll.Map, strings.Join(o.Poll.Variables, ","))
+}
+
+// Framing tells how the sizes of events relate to [Output.Size]. By default, an
 // event of another size counts as failed.
 type Framing string
 

@@ -17,8 +17,6 @@ func (r *resolver) resolveColumns() error {
 	switch {
 	case r.m.WasmFunction != "":
 		return nil // the guest writes text, not a struct
-	case r.m.Decoder != "":
-		return nil // the events are not rows
 	case r.m.Poll == nil:
 		return r.resolveEventColumns()
 	case r.m.Poll.Map == "":

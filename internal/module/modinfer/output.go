@@ -17,46 +17,10 @@ func isEventMap(m *ebpf.MapSpec) bool {
 	return m != nil && (m.Type == ebpf.RingBuf || m.Type == ebpf.PerfEventArray)
 }
 
-// outputs lists the candidates for a module's output, most likely first.
+// outputs lists the candidates for a module's tables, most likely first.
 type outputs struct{ events, counters, others []string }
 
 func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.others) }
-
-func (r *resolver) resolveOutput() error {
-	if r.m.Decoder != "" {
-		// The decoder determines the output, so the programs need no analysis.
-		if r.hasGuest || r.Output != "" || r.Struct != "" || r.Interval != 0 {
-			return mismatch("a module with a decoder cannot have a guest, or another map, struct or interval")
-		}
-		return nil
-	}
-	declared := r.m.Events
-	if p := r.m.Poll; p != nil {
-		if declared != "" || (p.Map != "" && len(p.Variables) > 0) {
-			return mismatch("set only one of events, poll.map and poll.variables")
-		}
-		declared = cmp.Or(p.Map, strings.Join(p.Variables, ","))
-	}
-	found := r.analyze()
-	name := cmp.Or(r.Output, declared)
-	if name == "" {
-		var err error
-		if name, err = r.chooseOutput(found); err != nil {
-			return err
-		}
-	}
-	otherOutput := declared != "" && name != declared
-	otherStruct := r.Struct != "" && r.m.Struct != "" && r.Struct != r.m.Struct
-	if otherOutput || otherStruct {
-		r.m.Columns, r.m.Struct, r.m.Size, r.m.Framing = nil, "", 0, "" // they describe another type
-	}
-	r.m.Struct = strings.TrimPrefix(cmp.Or(r.Struct, r.m.Struct), "struct ")
-	if written := strings.Split(strings.Join(found.all(), ","), ","); len(found.all()) > 0 && !slices.Contains(written, strings.Split(name, ",")[0]) {
-		r.warnf("with these parameters, the programs appear to write to %s but not to %s", listNames(found.all()), name)
-	}
-	r.reportUnfilledMaps()
-	return r.setOutput(name, found)
-}
 
 // reportUnfilledMaps warns about filters and settings that the object's own loader
 // would store in maps.
@@ -124,35 +88,14 @@ func (r *resolver) findOutputs() (found outputs) {
 	return found
 }
 
-func (r *resolver) chooseOutput(found outputs) (string, error) {
-	if r.m.Poll != nil {
-		found.events = nil
-	}
-	for _, names := range [][]string{found.events, found.counters, found.others} {
-		if len(names) > 1 {
-			return "", incomplete("the object has several outputs: %s", strings.Join(names, "; ")).
-				WithHint("choose one, as in --map %s", names[0])
-		}
-		if len(names) == 0 {
-			continue
-		}
-		if len(found.events) > 0 && len(found.counters) > 0 && !r.usesHeader() {
-			r.warnf("reading %s; select the counters in %s with --map", names[0], strings.Join(found.counters, " or "))
-		}
-		return names[0], nil
-	}
-	return "", incomplete("found no ring buffer, perf event array, map or variable that the programs write to").
-		WithHint("name one with --map; the output of bpf_printk is not collected")
+func (r *resolver) iterates() bool {
+	return slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Attach == modbundle.Iterator })
 }
 
 func (r *resolver) setOutput(name string, found outputs) error {
 	m := r.spec.Maps[name]
-	iterates := slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Attach == modbundle.Iterator })
-	isIterator := iterates && r.spec.Programs[name] != nil
+	isIterator := r.iterates() && r.spec.Programs[name] != nil
 	if isEventMap(m) || isIterator {
-		if r.Interval != 0 && !iterates {
-			return mismatch("an interval applies only to polled maps and iterators, but %s delivers events", name)
-		}
 		r.m.Events, r.m.Poll = name, nil
 		return nil
 	}

@@ -38,7 +38,8 @@ type Overrides struct {
 	Programs []string
 	// Targets holds [PROGRAM=]TARGET pairs. A uprobe's target is BINARY[:FUNCTION].
 	Targets []string
-	// Output names a map, an iterator or comma-separated variables.
+	// Output selects a single table by its name, or names a map, an iterator or
+	// comma-separated variables.
 	Output     string
 	Struct     string
 	Interval   time.Duration
@@ -127,7 +128,7 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	r.variables = bpfobject.Variables(r.spec)
 	m.Name, m.Version = cmp.Or(m.Name, deriveName(o.Name)), cmp.Or(m.Version, "0.0.0")
 	m.Privileged = m.Privileged || o.Privileged
-	for _, step := range []func() error{r.resolveParams, r.resolvePrograms, r.resolveOutput, r.resolveColumns, r.resolveMaps, r.checkPrograms} {
+	for _, step := range []func() error{r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
 		if err := step(); errs.Reason(err) == ReasonIncomplete {
 			return nil, &DraftError{&modbundle.Bundle{Manifest: m, Objects: b.Objects}, err}
 		} else if err != nil {
@@ -137,7 +138,6 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	if err := m.Validate(); err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "%s: %w", modbundle.ManifestFile, err)
 	}
-	r.warnUncombined()
 	return m, nil
 }
 
@@ -238,7 +238,8 @@ func (r *resolver) chooseSize(name string) (size modbundle.MapSize) {
 	}
 	switch {
 	case m.Type == ebpf.RingBuf:
-		tooSmall := name == r.m.Events && m.MaxEntries < ringBytes && r.m.Size >= largeEvent && !r.usesHeader()
+		large := slices.ContainsFunc(r.m.Split(), func(t *modbundle.Manifest) bool { return t.Events == name && t.Size >= largeEvent })
+		tooSmall := large && m.MaxEntries < ringBytes && !r.usesHeader()
 		if m.MaxEntries == 0 || tooSmall {
 			size.Entries = ringBytes
 		}

@@ -132,6 +132,8 @@ func (s *Set) selectKey(columns rowset.Columns) (positions []int, key rowset.Col
 	names := s.By
 	if names == nil {
 		names = defaultKey(columns)
+	} else if columns.Index(rowset.ColumnTable) >= 0 && !slices.Contains(names, rowset.ColumnTable) {
+		names = append([]string{rowset.ColumnTable}, names...) // tables measure different things
 	}
 	for _, name := range names {
 		i := columns.Index(name)
@@ -148,7 +150,7 @@ func defaultKey(columns rowset.Columns) (names []string) {
 		switch {
 		case c.Role == rowset.RoleKey, c.Role == rowset.RolePID, c.Type == rowset.Stack,
 			c.Role == rowset.RoleCgroup && columns.Index(rowset.ColumnPod) < 0,
-			c.Name == rowset.ColumnNamespace, c.Name == rowset.ColumnPod, c.Name == rowset.ColumnContainer:
+			c.Name == rowset.ColumnTable, c.Name == rowset.ColumnNamespace, c.Name == rowset.ColumnPod, c.Name == rowset.ColumnContainer:
 			names = append(names, c.Name)
 		}
 	}

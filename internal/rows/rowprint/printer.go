@@ -83,11 +83,16 @@ func (p *Printer) prependNode(node string, b rowset.Block) rowset.Block {
 // PrependNode returns a copy of b with node as its first column. The copy's data
 // overwrites buf, which may be nil.
 func PrependNode(buf []byte, node string, b rowset.Block) rowset.Block {
+	return Prepend(buf, rowset.Column{Name: rowset.ColumnNode, Type: rowset.Text}, node, b)
+}
+
+// Prepend is like [PrependNode] for any text column.
+func Prepend(buf []byte, c rowset.Column, text string, b rowset.Block) rowset.Block {
 	buf = buf[:0]
 	for _, encoded := range b.Rows() {
-		buf = append(rowset.AppendBytes(buf, node), encoded...)
+		buf = append(rowset.AppendBytes(buf, text), encoded...)
 	}
-	b.Columns, b.Data = slices.Concat(rowset.Columns{{Name: rowset.ColumnNode, Type: rowset.Text}}, b.Columns), buf
+	b.Columns, b.Data = slices.Concat(rowset.Columns{c}, b.Columns), buf
 	return b
 }
 

@@ -71,7 +71,7 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err := l.checkPolicy(spec, b.Manifest); err != nil {
 		return nil, err
 	}
-	p := &Probe{manifest: b.Manifest, spec: *spec, host: l.Host, types: l.types, Events: emptyReader{}}
+	p := &Probe{manifest: b.Manifest, spec: *spec, host: l.Host, types: l.types}
 	if err := p.selectPrograms(spec); err != nil {
 		return nil, err
 	}
@@ -113,8 +113,10 @@ func (l *Loader) checkPolicy(spec *ebpf.CollectionSpec, m *modbundle.Manifest) e
 		return classify("", err)
 	}
 	perfBytes := 0
-	if events := spec.Maps[m.Events]; events != nil && events.Type == ebpf.PerfEventArray {
-		perfBytes = perfBufferSize(int(m.Maps[m.Events].Entries), cpus)
+	for _, t := range m.Split() {
+		if events := spec.Maps[t.Events]; events != nil && events.Type == ebpf.PerfEventArray {
+			perfBytes += perfBufferSize(int(m.Maps[t.Events].Entries), cpus)
+		}
 	}
 	mib, err := l.Limits.CheckMaps(spec.Maps, cpus, perfBytes)
 	if err := cmp.Or(modpolicy.CheckPrograms(spec, m), err); err != nil || l.Host == nil {
@@ -130,10 +132,7 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 	for _, name := range bpfobject.TailCallees(spec) {
 		selected[name] = spec.Programs[name]
 	}
-	output := p.manifest.Events
-	if p.manifest.Poll != nil {
-		output = p.manifest.Poll.Map
-	}
+	tables := p.manifest.Split()
 	for i, decl := range p.manifest.Programs {
 		prog := spec.Programs[decl.Name].Copy()
 		if prog == nil {
@@ -147,7 +146,8 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 		if decl.IsUprobe() && !makesTailCalls(prog) && features.HaveBPFLinkUprobeMulti() == nil {
 			prog.AttachType = ebpf.AttachTraceUprobeMulti
 		}
-		h := hook{Program: decl, key: decl.Name, writes: usesMap(prog, output), counts: usesMap(prog, bpfobject.CountsMap)}
+		writes := slices.ContainsFunc(tables, func(t *modbundle.Manifest) bool { return usesMap(prog, t.Source()) })
+		h := hook{Program: decl, key: decl.Name, writes: writes, counts: usesMap(prog, bpfobject.CountsMap)}
 		if selected[h.key] != nil {
 			h.key = fmt.Sprintf("%s__%d", decl.Name, i)
 		}
@@ -193,7 +193,7 @@ func (p *Probe) loadCollection(spec *ebpf.CollectionSpec) (err error) {
 	}
 }
 
-// open prepares the reading of the module's output and statistics.
+// open prepares the reading of the module's outputs and statistics.
 func (p *Probe) open(spec *ebpf.CollectionSpec) error {
 	// Statistics are off by default. The kernel collects them while any process holds
 	// such a descriptor, regardless of kernel.bpf_stats_enabled.
@@ -205,32 +205,49 @@ func (p *Probe) open(spec *ebpf.CollectionSpec) error {
 	if err := p.shareCounter(); err != nil {
 		return classify("", err)
 	}
-	if p.manifest.Poll == nil {
-		return p.openEvents()
+	for _, table := range p.manifest.Split() {
+		o := &Output{Table: table, Events: emptyReader{}}
+		if table.Poll == nil {
+			err = p.openEvents(o)
+		} else {
+			err = p.openPoller(o, spec)
+		}
+		if err != nil {
+			return err
+		}
+		p.Outputs = append(p.Outputs, o)
 	}
-	p.Poller, err = newPoller(p, spec)
-	if err != nil {
-		return badBundle(err)
-	}
-	p.LossUnknown = p.Poller.Shape.Length == 0 && !slices.ContainsFunc(p.hooks, func(h hook) bool { return h.counts })
 	return nil
 }
 
-func (p *Probe) openEvents() (err error) {
-	name, events := p.manifest.Events, p.Events
+func (p *Probe) openPoller(o *Output, spec *ebpf.CollectionSpec) (err error) {
+	o.Poller, err = newPoller(p, o.Table, spec)
+	if err != nil {
+		return badBundle(err)
+	}
+	if o.Poller.Shape.Length == 0 && !slices.ContainsFunc(p.hooks, func(h hook) bool { return h.counts }) {
+		p.LossUnknown = true
+	}
+	return nil
+}
+
+func (p *Probe) openEvents(o *Output) (err error) {
+	name, events := o.Table.Events, o.Events
 	switch m := p.collection.Maps[name]; {
 	case m != nil && m.Type() == ebpf.RingBuf:
 		events, err = newRingReader(m)
-		p.LossUnknown = p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts })
+		if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
+			p.LossUnknown = true
+		}
 	case m != nil && m.Type() == ebpf.PerfEventArray:
 		events, err = newPerfReader(m, int(p.manifest.Maps[name].Entries))
-		p.Padded = true
+		o.Padded = true
 	case !slices.ContainsFunc(p.hooks, func(h hook) bool { return h.Name == name && h.Attach == modbundle.Iterator }):
 		return badBundle(fmt.Errorf("the object has no ring buffer, perf event array or iterator %s", name))
 	}
 	if err != nil {
 		return classify("", err)
 	}
-	p.Events = events
+	o.Events = events
 	return nil
 }

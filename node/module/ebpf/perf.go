@@ -186,6 +186,8 @@ func (r *perfReader) Stats() (s ReaderStats) {
 	return s
 }
 
+func (r *perfReader) descriptors() []unix.PollFd { return r.fds }
+
 func (r *perfReader) Close() (err error) {
 	for _, b := range r.buffers {
 		err = errors.Join(err, unix.Munmap(b.mapped), unix.Close(b.fd))

@@ -24,6 +24,7 @@ type Poller struct {
 	Shape row.Shape
 
 	probe     *Probe
+	name      string
 	source    *ebpf.Map // nil for variables
 	variables []bpfobject.Variable
 	// previous holds the nonzero values of the last poll, so the map's size bounds it.
@@ -31,9 +32,8 @@ type Poller struct {
 	zero     []byte
 }
 
-func newPoller(probe *Probe, spec *ebpf.CollectionSpec) (*Poller, error) {
-	m := probe.manifest
-	p := &Poller{probe: probe, previous: make(map[string][]byte)}
+func newPoller(probe *Probe, m *modbundle.Manifest, spec *ebpf.CollectionSpec) (*Poller, error) {
+	p := &Poller{probe: probe, name: m.Poll.Map, previous: make(map[string][]byte)}
 	var err error
 	if m.Poll.Map != "" {
 		err = p.openMap(m.Poll.Map)
@@ -132,7 +132,7 @@ func (p *Poller) pollHash(evict bool, visit VisitFunc) error {
 	if err != nil {
 		return err
 	}
-	p.probe.warnIfFull(p.probe.manifest.Poll.Map, len(keys))
+	p.probe.warnIfFull(p.name, len(keys))
 	evict = evict && 2*len(keys) >= int(p.source.MaxEntries())
 	// A listing can miss keys. Forgetting one would report its total as an increment.
 	for key := range p.previous {

@@ -11,6 +11,7 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
 	"github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
 
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
@@ -20,12 +21,8 @@ import (
 // A Probe holds the loaded programs and maps of a module. Between Attach and Close,
 // its other methods are safe for concurrent use.
 type Probe struct {
-	// Events reads the module's event buffer. It is empty if the module has none.
-	Events Reader
-	// Padded reports that events are extended to their [PaddedSize].
-	Padded bool
-	// Poller is nil unless the module's output is polled.
-	Poller *Poller
+	// Outputs holds an entry for each table, in the order of [modbundle.Manifest.Split].
+	Outputs []*Output
 	// LossUnknown reports that the programs can lose events without counting them.
 	LossUnknown bool
 	// Warn, if set before Attach, receives degradations. Messages can repeat.
@@ -44,11 +41,38 @@ type Probe struct {
 	iterators map[string]*link.Iter // guarded by mu after Attach; by program name
 }
 
+// An Output is the source of one table's rows.
+type Output struct {
+	// Table has this output alone.
+	Table *modbundle.Manifest
+	// Events reads the event buffer. It is empty if the output is none.
+	Events Reader
+	// Padded reports that events are extended to their [PaddedSize].
+	Padded bool
+	// Poller is nil unless the output is polled.
+	Poller *Poller
+}
+
+// Wait blocks until some output has a batch of events or the timeout expires.
+func (p *Probe) Wait(timeout time.Duration) error {
+	if len(p.Outputs) == 1 {
+		return p.Outputs[0].Events.Wait(timeout)
+	}
+	var fds []unix.PollFd
+	for _, o := range p.Outputs {
+		if used, _ := o.Events.Backlog(); used > 0 {
+			timeout = 0
+		}
+		fds = append(fds, o.Events.descriptors()...)
+	}
+	return waitReadable(fds, timeout)
+}
+
 // A hook is the state of a declared program.
 type hook struct {
 	modbundle.Program
 	key string // name in the collection
-	// writes and counts report that the program uses the output map and the counters.
+	// writes and counts report that the program uses an output map and the counters.
 	writes, counts bool
 	err            *errs.Error // from loading or attaching
 }
@@ -237,7 +261,10 @@ func closeAll(links []io.Closer) error {
 
 // Close detaches the programs and releases all kernel resources.
 func (p *Probe) Close() error {
-	err := errors.Join(p.Detach(), p.Events.Close())
+	err := p.Detach()
+	for _, o := range p.Outputs {
+		err = errors.Join(err, o.Events.Close())
+	}
 	if p.stats != nil {
 		err = errors.Join(err, p.stats.Close())
 	}

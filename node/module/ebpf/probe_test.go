@@ -21,7 +21,7 @@ var badObject []byte
 // badModule returns a module with the given programs from bad.o.
 func badModule(programs ...modbundle.Program) *modbundle.Bundle {
 	return &modbundle.Bundle{
-		Manifest: &modbundle.Manifest{Name: "bad", Events: "events", Programs: programs, Privileged: true},
+		Manifest: &modbundle.Manifest{Name: "bad", Output: modbundle.Output{Events: "events"}, Programs: programs, Privileged: true},
 		Objects:  map[string][]byte{modbundle.AnyArchitecture: badObject},
 	}
 }

@@ -27,6 +27,8 @@ type Reader interface {
 	Backlog() (used, size int)
 	Stats() ReaderStats
 	Close() error
+	// descriptors returns the files that become readable with the buffer.
+	descriptors() []unix.PollFd
 }
 
 // ReaderStats describes the events that a [Reader] did not deliver.
@@ -43,6 +45,7 @@ type ReaderStats struct {
 // Documentation/bpf/ringbuf.rst.
 type ringReader struct {
 	file               *os.File // the map, registered with the runtime's poller
+	fds                []unix.PollFd
 	control, mapped    []byte
 	consumer, producer *atomic.Uint64
 	data               []byte // mapped twice in a row, so records never wrap
@@ -67,6 +70,7 @@ func newRingReader(m *ebpf.Map) (Reader, error) {
 	}
 	return &ringReader{
 		file: file, control: control, mapped: mapped, data: mapped[page:], size: uint64(size),
+		fds:      []unix.PollFd{{Fd: int32(m.FD()), Events: unix.POLLIN}},
 		consumer: (*atomic.Uint64)(unsafe.Pointer(&control[0])),
 		producer: (*atomic.Uint64)(unsafe.Pointer(&mapped[0])),
 	}, nil
@@ -162,15 +166,18 @@ func (r *ringReader) Backlog() (used, size int) {
 
 func (r *ringReader) Stats() ReaderStats { return r.stats }
 
+func (r *ringReader) descriptors() []unix.PollFd { return r.fds }
+
 func (r *ringReader) Close() error {
 	return errors.Join(r.file.Close(), unix.Munmap(r.control), unix.Munmap(r.mapped))
 }
 
-// emptyReader is the Reader of a module that has no event buffer.
+// emptyReader is the Reader of an output that is no event buffer.
 type emptyReader struct{}
 
 func (emptyReader) Wait(timeout time.Duration) error { return waitReadable(nil, timeout) }
 func (emptyReader) Read(func([]byte, uint64) bool)   {}
 func (emptyReader) Backlog() (used, size int)        { return 0, 0 }
 func (emptyReader) Stats() ReaderStats               { return ReaderStats{} }
+func (emptyReader) descriptors() []unix.PollFd       { return nil }
 func (emptyReader) Close() error                     { return nil }

@@ -8,44 +8,64 @@ import (
 	"trivet/internal/module/bpfobject"
 )
 
-// checkSkipped returns an error if part of the output is written only with the help of
-// a skipped program. The module would report no rows, or zeros, as if it had measured them.
+// checkSkipped reports the tables that are written, in part, only with the help of a skipped
+// program. They would have no rows, or zeros, as if those had been measured. That is an error
+// if no table is complete.
 func (p *Probe) checkSkipped(attached, skipped []hook) error {
 	// A decoder has a single output, which requireOutput has checked.
 	if len(skipped) == 0 || p.manifest.Decoder != "" {
 		return nil
 	}
-	written, ok := p.listWritten(attached)
-	if !ok {
+	actual, err := p.analyze(attached)
+	if err != nil {
+		return nil // the programs are too complex to tell
+	}
+	var failure error
+	complete := slices.Clone(p.Outputs)
+	all, err := p.analyze(slices.Concat(attached, skipped))
+	if err != nil || !slices.ContainsFunc(complete, func(o *Output) bool { return o.findMissing(actual, all) != "" }) {
 		return nil
 	}
-	if all, _ := p.listWritten(slices.Concat(attached, skipped)); len(all) <= len(written) {
-		return nil
-	}
-	// The last program that is added completes the output, so it is needed.
+	// The last program that is added completes an output, so it is needed.
 	for i, h := range skipped {
-		possible, _ := p.listWritten(slices.Concat(attached, skipped[:i+1]))
-		for _, name := range possible {
-			if !slices.Contains(written, name) {
-				return newError(h.err.Reason, h.Name, fmt.Errorf("output %s stays empty without %s %s", name, h.Attach, h.Target)).
+		possible, err := p.analyze(slices.Concat(attached, skipped[:i+1]))
+		if err != nil {
+			continue
+		}
+		complete = slices.DeleteFunc(complete, func(o *Output) bool {
+			name := o.findMissing(actual, possible)
+			if name != "" {
+				cause := fmt.Errorf("output %s stays empty without %s %s", name, h.Attach, h.Target)
+				p.warnf("%v", cause)
+				failure = newError(h.err.Reason, h.Name, cause).
 					WithHint("use another kernel, or choose other programs with --program or another output with --map")
 			}
+			return name != ""
+		})
+		if len(complete) == 0 {
+			return failure
 		}
 	}
 	return nil
 }
 
-// listWritten returns the output's map or variables if the hooks can write to them.
-// ok is false if the programs are too complex to tell.
-func (p *Probe) listWritten(hooks []hook) (names []string, ok bool) {
-	facts, err := p.analyze(hooks)
-	if err != nil {
-		return nil, false
+// findMissing returns a map or variable of o that is written only according to possible.
+func (o *Output) findMissing(actual, possible *bpfflow.Facts) string {
+	written := o.listWritten(actual)
+	for _, name := range o.listWritten(possible) {
+		if !slices.Contains(written, name) {
+			return name
+		}
 	}
-	switch poll := p.manifest.Poll; {
+	return ""
+}
+
+// listWritten returns the output's map or variables if the programs write to them.
+func (o *Output) listWritten(facts *bpfflow.Facts) (names []string) {
+	switch poll := o.Table.Poll; {
 	case poll == nil:
-		if len(facts.EmitsTo(p.manifest.Events)) > 0 {
-			names = append(names, p.manifest.Events)
+		if len(facts.EmitsTo(o.Table.Events)) > 0 {
+			names = append(names, o.Table.Events)
 		}
 	case poll.Map != "":
 		value := facts.Value(poll.Map)
@@ -54,13 +74,13 @@ func (p *Probe) listWritten(hooks []hook) (names []string, ok bool) {
 			names = append(names, poll.Map)
 		}
 	default:
-		for _, v := range p.Poller.variables {
+		for _, v := range o.Poller.variables {
 			if _, written := facts.Value(v.Section).Summarize(v.Offset, len(v.Value)); written {
 				names = append(names, v.Name)
 			}
 		}
 	}
-	return names, true
+	return names
 }
 
 // analyze examines the hooks, given that the hash maps that they do not fill are empty.

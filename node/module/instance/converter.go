@@ -7,7 +7,7 @@ import (
 	"trivet/node/module/row"
 )
 
-// A converter turns events into rows, which it adds to the instance's rowBuffer.
+// A converter turns events into rows, which it adds to the rowBuffer of its output.
 type converter interface {
 	// put converts an event. It returns false, without doing so, if the current batch
 	// must be flushed first.
@@ -63,28 +63,28 @@ func (c *guestConverter) tick() error  { return c.onTick() }
 func (c *guestConverter) close() error { return c.onClose() }
 
 // startGuest returns the converter for the module's guest, which outlives ctx.
-func (i *Instance) startGuest(ctx context.Context) (*guestConverter, error) {
+func (i *Instance) startGuest(ctx context.Context, rows *rowBuffer) (*guestConverter, error) {
 	if i.cfg.Bundle.Manifest.WasmFunction != "" {
-		return i.startTricorderGuest(ctx)
+		return i.startTricorderGuest(ctx, rows)
 	}
-	guest, err := i.program.Start(ctx, i.rows.size)
+	guest, err := i.program.Start(ctx, rows.size)
 	if err != nil {
 		return nil, err
 	}
 	appendRows := func(records []byte, err error) error {
-		i.rows.appendRecords(records)
+		rows.appendRecords(records)
 		return err
 	}
 	return &guestConverter{
-		rows:    &i.rows,
+		rows:    rows,
 		onEvent: func(event []byte) error { return appendRows(guest.Convert(ctx, event)) },
 		onTick:  func() error { return appendRows(guest.Tick(ctx)) },
 		onClose: func() error { return guest.Close() }, // a restart replaces the receiver
 	}, nil
 }
 
-func (i *Instance) startTricorderGuest(ctx context.Context) (*guestConverter, error) {
-	m, block := i.cfg.Bundle.Manifest, &i.rows.block
+func (i *Instance) startTricorderGuest(ctx context.Context, rows *rowBuffer) (*guestConverter, error) {
+	m, block := i.cfg.Bundle.Manifest, &rows.block
 	guest, err := i.program.StartTricorder(ctx, m.WasmFunction, i.warn)
 	if err != nil {
 		return nil, err
@@ -100,5 +100,5 @@ func (i *Instance) startTricorderGuest(ctx context.Context) (*guestConverter, er
 		}
 		return err
 	}
-	return &guestConverter{rows: &i.rows, onEvent: convert, onTick: func() error { return nil }, onClose: func() error { return guest.Close() }}, nil
+	return &guestConverter{rows: rows, onEvent: convert, onTick: func() error { return nil }, onClose: func() error { return guest.Close() }}, nil
 }

@@ -46,15 +46,18 @@ func (i *Instance) Counters() Counters {
 
 // countUndelivered updates the counts of the events that never reach the converter.
 func (i *Instance) countUndelivered() {
-	stats := i.probe.Events.Stats()
-	if stats.Overflowed && i.probe.LossUnknown {
-		name := i.cfg.Bundle.Manifest.Events
-		i.warn("ring buffer " + name + " has been full, so events were probably lost; raise it with --map-size " + name + "=BYTES")
+	lost, filtered := i.misses, i.otherTypes
+	for _, o := range i.outputs {
+		stats := o.Events.Stats()
+		if name := o.Table.Events; stats.Overflowed && i.probe.LossUnknown {
+			i.warn("ring buffer " + name + " has been full, so events were probably lost; raise it with --map-size " + name + "=BYTES")
+		}
+		lost, filtered = lost+stats.Lost, filtered+stats.Discarded
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.unseen = stats.Lost + i.misses
-	i.counters.Filtered = max(i.counters.Filtered, stats.Discarded+i.otherTypes)
+	i.unseen = lost
+	i.counters.Filtered = max(i.counters.Filtered, filtered)
 }
 
 func (i *Instance) countMisses() {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"trivet/internal/module/modbundle"
@@ -28,8 +29,10 @@ func (i *Instance) listTasks() []task {
 		}
 	}
 	add := func(every time.Duration, run func() error) { tasks = append(tasks, task{every, now.Add(every), run}) }
-	if m.Poll != nil {
-		add(m.Poll.Interval(), i.poll)
+	for _, o := range i.outputs {
+		if poll := o.Table.Poll; poll != nil {
+			add(poll.Interval(), func() error { return i.poll(o) })
+		}
 	}
 	add(mapCheckInterval, func() error { i.probe.CheckMaps(); return nil })
 	add(tickInterval, i.tick)
@@ -43,7 +46,7 @@ func (i *Instance) processEvents(ctx context.Context) error {
 	for tasks := i.listTasks(); ctx.Err() == nil; {
 		deadline, err := runTasks(tasks)
 		if err == nil {
-			err = i.probe.Events.Wait(time.Until(deadline))
+			err = i.probe.Wait(time.Until(deadline))
 		}
 		if err == nil {
 			err = rate.adjust(i)
@@ -79,39 +82,44 @@ func runTasks(tasks []task) (next time.Time, err error) {
 	return next, nil
 }
 
-// readEvents converts the buffered events. It stops at the first batch that ends after
-// the deadline.
+// readEvents converts the buffered events. With each buffer, it stops at the first batch that
+// ends after the deadline.
 func (i *Instance) readEvents(deadline time.Time) (err error) {
-	i.rows.decoder.ReadClocks()
-	i.probe.Events.Read(func(event []byte, monotonic uint64) bool {
-		if monotonic != 0 {
-			i.rows.decoder.SetTime(monotonic)
+	for _, o := range i.outputs {
+		o.rows.decoder.ReadClocks()
+		o.Events.Read(func(event []byte, monotonic uint64) bool {
+			if monotonic != 0 {
+				o.rows.decoder.SetTime(monotonic)
+			}
+			if o.onlySize != 0 && len(event) != o.onlySize {
+				i.otherTypes++
+				return true
+			}
+			if o.put(event) {
+				return true
+			}
+			err = i.flushAndPut(o, event)
+			return err == nil && time.Now().Before(deadline)
+		})
+		if err != nil {
+			return err
 		}
-		if i.onlySize != 0 && len(event) != i.onlySize {
-			i.otherTypes++
-			return true
-		}
-		if i.put(event) {
-			return true
-		}
-		err = i.flushAndPut(event)
-		return err == nil && time.Now().Before(deadline)
-	})
-	return err
+	}
+	return nil
 }
 
-func (i *Instance) put(event []byte) bool {
-	if !i.converter.put(event) {
+func (o *output) put(event []byte) bool {
+	if !o.converter.put(event) {
 		return false
 	}
-	i.buffered++
+	o.buffered++
 	return true
 }
 
 // flushAndPut makes room for an event that did not fit.
-func (i *Instance) flushAndPut(event []byte) error {
+func (i *Instance) flushAndPut(o *output, event []byte) error {
 	err := i.flush()
-	if err != nil || !i.put(event) {
+	if err != nil || !o.put(event) {
 		i.countEvents(0, 1)
 	}
 	return err
@@ -119,16 +127,18 @@ func (i *Instance) flushAndPut(event []byte) error {
 
 // flush passes the buffered events to the sink. It returns an error once conversions
 // have failed too often.
-func (i *Instance) flush() error {
-	lost, err := i.converter.flush()
-	if i.program != nil && i.buffered > 2*lost {
-		i.failures = i.failures[:0] // a guest that handles most events keeps running
+func (i *Instance) flush() (failure error) {
+	for n, o := range i.outputs {
+		lost, err := o.converter.flush()
+		if n == 0 && i.program != nil && o.buffered > 2*lost {
+			i.failures = i.failures[:0] // a guest that handles most events keeps running
+		}
+		o.rows.send()
+		i.countEvents(o.buffered-lost, lost)
+		o.buffered, failure = 0, errors.Join(failure, err)
 	}
-	i.rows.send()
-	i.countEvents(i.buffered-lost, lost)
-	i.buffered = 0
 	i.notifyFlushed()
-	return i.recordFailure(err)
+	return i.recordFailure(failure)
 }
 
 func (i *Instance) tick() error {
@@ -136,30 +146,31 @@ func (i *Instance) tick() error {
 	if err := i.flush(); err != nil {
 		return err
 	}
-	err := i.converter.tick()
-	i.rows.send()
+	o := i.outputs[0] // only it can have a guest or a decoder
+	err := o.converter.tick()
+	o.rows.send()
 	i.notifyFlushed()
 	return i.recordFailure(err)
 }
 
-// poll passes the changes of the polled map to the sink. Its rows have the same time.
-func (i *Instance) poll() error {
+// poll passes the changes of a polled map to the sink. Its rows have the same time.
+func (i *Instance) poll(o *output) error {
 	entries := 0
 	send := func() {
-		i.rows.send()
+		o.rows.send()
 		i.countEvents(entries, 0)
 		i.notifyFlushed()
 		entries = 0
 	}
 	defer send()
-	i.rows.decoder.ReadClocks()
-	evict := i.table.Disposable() && !i.cfg.Bundle.Manifest.Poll.Keep
-	err := i.probe.Poller.Poll(evict, func(key, current, previous []byte) {
+	o.rows.decoder.ReadClocks()
+	evict := o.entries.Disposable() && !o.Table.Poll.Keep
+	err := o.Poller.Poll(evict, func(key, current, previous []byte) {
 		var n int
-		i.rows.block.Data, n = i.table.AppendEntry(i.rows.block.Data, key, current, previous)
-		i.rows.block.Len += n
+		o.rows.block.Data, n = o.entries.AppendEntry(o.rows.block.Data, key, current, previous)
+		o.rows.block.Len += n
 		entries += min(n, 1)
-		if i.rows.full() {
+		if o.rows.full() {
 			send()
 		}
 	})
@@ -169,23 +180,24 @@ func (i *Instance) poll() error {
 	return nil
 }
 
-// iterate runs an iterator program. If it is the module's output, each record or, with
+// iterate runs an iterator program. If it is the source of a table, each record or, with
 // variable framing, each line that it writes is an event.
 func (i *Instance) iterate(program string) error {
-	m := i.cfg.Bundle.Manifest
-	i.rows.decoder.ReadClocks()
+	table := slices.IndexFunc(i.outputs, func(o *output) bool { return o.Table.Events == program })
 	return i.probe.Iterate(program, func(r io.Reader) (err error) {
-		if m.Events != program {
+		if table < 0 {
 			_, err = io.Copy(io.Discard, r)
 			return err
 		}
+		o := i.outputs[table]
+		o.rows.decoder.ReadClocks()
 		events := bufio.NewScanner(r)
-		if m.Framing != modbundle.Variable {
-			events.Split(splitRecords(i.rows.size))
+		if o.Table.Framing != modbundle.Variable {
+			events.Split(splitRecords(o.rows.size))
 		}
 		for err == nil && events.Scan() {
-			if !i.put(events.Bytes()) {
-				err = i.flushAndPut(events.Bytes())
+			if !o.put(events.Bytes()) {
+				err = i.flushAndPut(o, events.Bytes())
 			}
 		}
 		return errors.Join(err, events.Err())
@@ -202,23 +214,32 @@ func splitRecords(size int) bufio.SplitFunc {
 	}
 }
 
+func (o *output) hasBacklog() bool {
+	used, _ := o.Events.Backlog()
+	return used > 0
+}
+
 // drain reads the remaining output after the programs are detached. If the module has
 // failed, it only counts the events.
 func (i *Instance) drain(failed bool) (err error) {
 	// A program that is still running can hold a reservation.
 	for attempt := 0; attempt < 1000; attempt++ {
 		if failed {
-			i.probe.Events.Read(func([]byte, uint64) bool { i.countEvents(0, 1); return true })
+			for _, o := range i.outputs {
+				o.Events.Read(func([]byte, uint64) bool { i.countEvents(0, 1); return true })
+			}
 		} else {
 			failed = i.readEvents(time.Now().Add(time.Minute)) != nil
 		}
-		if used, _ := i.probe.Events.Backlog(); used == 0 {
+		if !slices.ContainsFunc(i.outputs, (*output).hasBacklog) {
 			break
 		}
 		time.Sleep(time.Millisecond)
 	}
-	if i.table != nil {
-		err = i.poll()
+	for _, o := range i.outputs {
+		if o.entries != nil {
+			err = errors.Join(err, i.poll(o))
+		}
 	}
 	i.probe.CheckMaps()
 	i.countMisses()

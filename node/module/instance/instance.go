@@ -33,9 +33,9 @@ const (
 type Config struct {
 	Bundle *modbundle.Bundle
 	Loader *ebpf.Loader
-	// Sink receives rows with the columns of the manifest's Schema and must not
-	// retain the data. Calls are serialized.
-	Sink func(rowset.Block)
+	// Sink receives rows with the Schema of a table, given by its index in
+	// [modbundle.Manifest.Split]. It must not retain the data. Calls are serialized.
+	Sink func(table int, rows rowset.Block)
 	// Flushed, if set, is called on the same goroutine as Sink whenever Sink has
 	// received exactly the rows of the events counted as processed.
 	Flushed func(Counters)
@@ -61,16 +61,12 @@ type Instance struct {
 	warned  sync.Map
 
 	// After Start, only run accesses these fields.
-	converter converter
-	buffered  int // events held by the converter
-	rows      rowBuffer
-	table     *row.Table  // nil unless the module is polled
+	outputs   []*output   // one for each table
 	failures  []time.Time // of recent conversions, oldest first
 	misses    uint64
 	hasFailed bool // a conversion has failed
 	drained   bool // the next tick is the last
-	// With mixed framing, otherTypes counts the events whose size is not onlySize.
-	onlySize   int
+	// otherTypes counts the events that mixed framing has filtered out.
 	otherTypes uint64
 
 	mu       sync.Mutex
@@ -129,7 +125,9 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 		return nil, err
 	}
 	i.probe.Warn, i.counters.LossUnknown = i.warn, i.probe.LossUnknown
-	i.prepareDecoder(m)
+	for _, source := range i.probe.Outputs {
+		i.addOutput(source)
+	}
 	if code := cfg.Bundle.Guest(); code != nil {
 		pages := cmp.Or(m.WasmPages, modbundle.DefaultWasmPages)
 		i.program, err = wasm.Compile(ctx, code, wasm.Options{Pages: pages, Log: cfg.Log})
@@ -140,24 +138,38 @@ func prepare(ctx context.Context, cfg Config) (_ *Instance, err error) {
 	return i, nil
 }
 
-func (i *Instance) prepareDecoder(m *modbundle.Manifest) {
+// An output turns the events or entries of one source into the rows of its table.
+type output struct {
+	*ebpf.Output
+	converter converter
+	buffered  int // events held by the converter
+	rows      rowBuffer
+	entries   *row.Table // nil unless the source is polled
+	onlySize  int        // the size of the events that mixed framing accepts, or 0
+}
+
+func (i *Instance) addOutput(source *ebpf.Output) *output {
+	o, m, index := &output{Output: source}, source.Table, len(i.outputs)
 	var shape row.Shape
 	if m.Poll != nil {
-		shape = i.probe.Poller.Shape
+		shape = o.Poller.Shape
 	}
 	decoder := row.NewDecoder(m, shape.KeySize)
 	decoder.Symbols, decoder.LookupStack = i.cfg.Symbols, i.probe.LookupStack
 	if m.Poll != nil {
-		i.table = row.NewTable(decoder, shape)
+		o.entries = row.NewTable(decoder, shape)
 	}
 	_, size := m.Offsets()
-	i.rows = rowBuffer{decoder: decoder, size: size, block: rowset.Block{Columns: m.Schema()}, sink: i.sendBlock}
+	o.rows = rowBuffer{decoder: decoder, size: size, block: rowset.Block{Columns: m.Schema()}, sink: func(b rowset.Block) { i.sendBlock(index, b) }}
+	o.converter = &passthrough{rows: &o.rows, variable: m.Framing == modbundle.Variable}
 	if m.Framing == modbundle.Mixed {
-		i.onlySize = size
-		if i.probe.Padded {
-			i.onlySize = ebpf.PaddedSize(size)
+		o.onlySize = size
+		if o.Padded {
+			o.onlySize = ebpf.PaddedSize(size)
 		}
 	}
+	i.outputs = append(i.outputs, o)
+	return o
 }
 
 // startConverter confines the process and then starts the guest or decoder, if there is one.
@@ -167,32 +179,31 @@ func (i *Instance) startConverter(ctx context.Context) error {
 			return err
 		}
 	}
-	m := i.cfg.Bundle.Manifest
+	m, o := i.cfg.Bundle.Manifest, i.outputs[0]
 	if m.Decoder != "" {
-		decoder, err := i.startRequestConverter()
+		decoder, err := i.startRequestConverter(o)
 		if err != nil {
 			return errs.Errorf(codes.FailedPrecondition, "start decoder %s: %w", m.Decoder, err)
 		}
-		i.converter = decoder
+		o.converter = decoder
 		return nil
 	}
 	if i.program == nil {
-		i.converter = &passthrough{rows: &i.rows, variable: m.Framing == modbundle.Variable}
 		return nil
 	}
-	guest, err := i.startGuest(ctx)
+	guest, err := i.startGuest(ctx, &o.rows)
 	if err != nil {
 		return errs.Errorf(codes.FailedPrecondition, "start %s: %w", modbundle.WasmFile, err)
 	}
-	i.converter = guest
+	o.converter = guest
 	return nil
 }
 
 // release frees the resources of a fully or partly prepared instance.
 func (i *Instance) release() error {
 	var err error
-	if i.converter != nil {
-		err = i.converter.close()
+	for _, o := range i.outputs {
+		err = errors.Join(err, o.converter.close())
 	}
 	if i.program != nil {
 		err = errors.Join(err, i.program.Close())
@@ -235,8 +246,8 @@ func (i *Instance) run(ctx context.Context, detached <-chan error) {
 	i.err = errors.Join(err, i.release())
 }
 
-func (i *Instance) sendBlock(b rowset.Block) {
-	i.cfg.Sink(b)
+func (i *Instance) sendBlock(table int, b rowset.Block) {
+	i.cfg.Sink(table, b)
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.counters.Rows += uint64(b.Len)

@@ -39,7 +39,7 @@ func burstModule(t *testing.T, wasm, function string, columns ...modbundle.Type)
 	t.Helper()
 	b := &modbundle.Bundle{
 		Manifest: &modbundle.Manifest{
-			Name: "burst", Version: "1", Events: "events", WasmFunction: function,
+			Name: "burst", Version: "1", Output: modbundle.Output{Events: "events"}, WasmFunction: function,
 			Budget:   modbundle.Budget{CPU: unlimitedCPU},
 			Programs: []modbundle.Program{{Name: "burst", Attach: modbundle.BTFTracepoint, Target: "sched_process_exec"}},
 		},
@@ -64,7 +64,7 @@ func burstModule(t *testing.T, wasm, function string, columns ...modbundle.Type)
 func start(t *testing.T, b *modbundle.Bundle, sink func(rowset.Block)) *Instance {
 	t.Helper()
 	needs.Root(t)
-	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: sink, Log: func(string) {}})
+	i, err := Start(t.Context(), Config{Bundle: b, Loader: ebpf.NewLoader(), Sink: func(_ int, b rowset.Block) { sink(b) }, Log: func(string) {}})
 	if err != nil {
 		t.Fatal(err)
 	}

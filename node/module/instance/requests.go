@@ -43,6 +43,7 @@ var requestColumns = []struct {
 // modules/requests to a [requests.Tracker], and tells the programs which to omit.
 type requestConverter struct {
 	instance *Instance
+	out      *output
 	tracker  *requests.Tracker
 	sampler  connectionSampler
 	// These maps are described in modules/requests.
@@ -73,14 +74,14 @@ const (
 	causeLoss
 )
 
-func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
-	columns := i.rows.block.Columns
+func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err error) {
+	columns := o.rows.block.Columns
 	for n, want := range requestColumns {
 		if len(columns) != len(requestColumns) || columns[n].Name != want.name || columns[n].Type != want.kind {
 			return nil, errors.New("the columns differ from those of the built-in module requests")
 		}
 	}
-	c := &requestConverter{instance: i, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
+	c := &requestConverter{instance: i, out: o, advised: make(map[uint64]uint8), resampled: make(map[uint64]time.Duration)}
 	c.tracker = requests.NewTracker(c.appendRow)
 	for name, m := range map[string]*ebpf.Map{"ignored": &c.ignored, "shifts": &c.shifts, "overflow": &c.overflow} {
 		*m, err = i.probe.Map(name)
@@ -93,7 +94,7 @@ func (i *Instance) startRequestConverter() (_ *requestConverter, err error) {
 }
 
 func (c *requestConverter) put(raw []byte) bool {
-	if c.instance.rows.full() {
+	if c.out.rows.full() {
 		return false
 	}
 	e := socketEvent(raw)
@@ -149,7 +150,7 @@ func (c *requestConverter) appendRow(r *requests.Request) {
 		}
 	}
 	c.sampler.chargeRow(r.Cgroup, uint64(r.Weight))
-	rows := &c.instance.rows
+	rows := &c.out.rows
 	b := rowset.AppendNumber(rows.block.Data, rows.decoder.UnixTime(uint64(r.Time)))
 	b = rowset.AppendNumber(b, uint64(r.PID))
 	b = appendText(b, r.Command)
@@ -214,7 +215,7 @@ func (c *requestConverter) adjustSample() error {
 		return err
 	}
 	elapsed := now.time.Sub(c.usage.time)
-	used, size := i.probe.Events.Backlog()
+	used, size := c.out.Events.Backlog()
 	changed := c.sampler.adjust(load{
 		elapsed: elapsed,
 		budget:  100 * (now.cpu - c.usage.cpu).Seconds() / elapsed.Seconds() / float64(i.budget().CPU),
@@ -237,7 +238,7 @@ func (c *requestConverter) tick() error {
 	clear(c.advised)
 	// A response may be waiting in the ring buffer.
 	now := c.latest
-	if used, _ := c.instance.probe.Events.Backlog(); used == 0 {
+	if used, _ := c.out.Events.Backlog(); used == 0 {
 		now = readMonotonic()
 	}
 	c.cause = causeTime

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/internal/module/modbundle"
+	"trivet/node/module/ebpf"
 	"trivet/node/module/requests"
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -60,9 +61,9 @@ func TestConnectionSampler(t *testing.T) {
 // A few events with many pipelined requests cost more than many events with one each.
 func TestSamplerChargesRows(t *testing.T) {
 	t.Parallel()
-	i := &Instance{cfg: Config{Sink: func(rowset.Block) {}}}
-	i.prepareDecoder(new(modbundle.Manifest))
-	c := &requestConverter{instance: i}
+	i := &Instance{cfg: Config{Sink: func(int, rowset.Block) {}}}
+	o := i.addOutput(&ebpf.Output{Table: new(modbundle.Manifest)})
+	c := &requestConverter{instance: i, out: o}
 	c.tracker = requests.NewTracker(c.appendRow)
 	offsets := make(map[[2]uint64]uint64)
 	put := func(cgroup uint64, kind uint8, data string) {
@@ -76,7 +77,7 @@ func TestSamplerChargesRows(t *testing.T) {
 		e[84] = kind
 		offsets[stream] += uint64(len(data))
 		c.put(e)
-		i.rows.send()
+		o.rows.send()
 	}
 	ping := func(cgroup uint64, turns, depth int) {
 		for range turns {

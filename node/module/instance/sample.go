@@ -26,7 +26,7 @@ func (s *sampler) adjust(i *Instance) error {
 	if !i.cfg.Bundle.Manifest.Sample {
 		return nil
 	}
-	backlog, size := i.probe.Events.Backlog()
+	backlog, size := i.outputs[0].Events.Backlog()
 	switch {
 	case backlog > size/2 && s.shift < maxShift && time.Since(s.lastRaised) >= flushInterval:
 		s.lastRaised = time.Now()

@@ -7,6 +7,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // counterSource is a running module that has event counters.
@@ -119,9 +120,9 @@ func (r *Runs) current(module string) deploy.Running {
 	return nil
 }
 
-func (r *Runs) isObservable(module string) bool {
+func (r *Runs) isObservable(table string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	last := r.modules[module]
+	last := r.modules[rowset.ModuleOf(table)]
 	return last != nil && last.observable
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -183,21 +184,32 @@ func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filt
 	return filter, filter.Check(columns.Merge(extra))
 }
 
-// Purge deletes a module's stored rows. Unless forced, it lets the export finish first.
+// Purge deletes the stored rows of a table, or of all tables of a module.
+// Unless forced, it lets the export finish first.
 func (s *Service) Purge(ctx context.Context, req *rowv1.PurgeRequest) (*rowv1.PurgeResponse, error) {
 	user := findPeer(ctx).ID
 	if user.Role != pki.RoleOperator {
 		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "purging rows requires the operator role"))
 	}
+	tables := slices.DeleteFunc(s.cfg.Store.Modules(), func(table string) bool { return !rowset.Selects(req.GetModule(), table) })
 	if !req.GetForce() {
 		ctx, cancel := context.WithTimeout(ctx, exportTimeout)
 		defer cancel()
-		if n := s.cfg.Store.AwaitExport(ctx, req.GetModule()); n > 0 {
-			return nil, errs.Status(errs.Errorf(codes.FailedPrecondition, "PostgreSQL has not received %d rows", n).
-				WithHint("follow the export with `trivet module status %s`, or pass --force to discard them", req.GetModule()))
+		for _, table := range tables {
+			if n := s.cfg.Store.AwaitExport(ctx, table); n > 0 {
+				return nil, errs.Status(errs.Errorf(codes.FailedPrecondition, "PostgreSQL has not received %d rows", n).
+					WithHint("follow the export with `trivet module status %s`, or pass --force to discard them", rowset.ModuleOf(table)))
+			}
 		}
 	}
 	s.cfg.Logger.Info("purging rows", "user", user.String(), "module", req.GetModule())
-	rows, unexported, err := s.cfg.Store.Purge(req.GetModule())
-	return &rowv1.PurgeResponse{Rows: rows, Unexported: unexported}, errs.Status(err)
+	resp := new(rowv1.PurgeResponse)
+	for _, table := range tables {
+		rows, unexported, err := s.cfg.Store.Purge(table)
+		if err != nil {
+			return nil, errs.Status(err)
+		}
+		resp.Rows, resp.Unexported = resp.Rows+rows, resp.Unexported+unexported
+	}
+	return resp, nil
 }

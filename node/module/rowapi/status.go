@@ -25,7 +25,9 @@ func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.
 	return s.readStatus(req.GetModule()), nil
 }
 
-func (s *Service) readStatus(module string) *rowv1.StatusResponse {
+// readStatus takes the name of a module or of one of its tables.
+func (s *Service) readStatus(name string) *rowv1.StatusResponse {
+	module := rowset.ModuleOf(name)
 	counters, running, failure := s.cfg.Runs.Status(module)
 	state := &rowv1.ModuleState{Running: running, Error: errorText(failure)}
 	status := &rowv1.StatusResponse{
@@ -47,7 +49,7 @@ func (s *Service) readStatus(module string) *rowv1.StatusResponse {
 	if p, ok := run.(interface{ ProbedFiles() int }); ok && running {
 		status.ProbedFiles = uint32(p.ProbedFiles())
 	}
-	for _, sink := range s.cfg.Router.Status(module) {
+	for _, sink := range s.cfg.Router.Status(name) {
 		state.Sinks = append(state.Sinks, &rowv1.SinkState{
 			Name: sink.Sink, Written: sink.Written, Dropped: sink.Dropped, Pending: sink.Pending,
 			Lag: durationpb.New(sink.Lag), Error: errorText(sink.Err),

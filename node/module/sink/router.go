@@ -1,6 +1,8 @@
 package sink
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"sync"
 
@@ -24,13 +26,22 @@ func NewRouter(sinks ...Sink) *Router {
 	return &Router{sinks: sinks, runs: make(map[string]*fanout)}
 }
 
-// Status returns the status of each sink that knows the module.
-func (r *Router) Status(module string) []Status {
+// Status returns the status of each sink that knows the table. For the name of a module, it
+// combines all its tables.
+func (r *Router) Status(name string) []Status {
 	var all []Status
 	for _, sink := range r.sinks {
-		if status, ok := sink.Status()[module]; ok {
-			status.Sink = sink.Name()
-			all = append(all, status)
+		sum, statuses := Status{}, sink.Status()
+		for _, table := range slices.Sorted(maps.Keys(statuses)) {
+			if s := statuses[table]; rowset.Selects(name, table) {
+				sum = Status{
+					Sink: sink.Name(), Written: sum.Written + s.Written, Dropped: sum.Dropped + s.Dropped,
+					Pending: sum.Pending + s.Pending, Lag: max(sum.Lag, s.Lag), Err: cmp.Or(sum.Err, s.Err),
+				}
+			}
+		}
+		if sum.Sink != "" {
+			all = append(all, sum)
 		}
 	}
 	return all

@@ -30,6 +30,7 @@ type Table interface {
 
 // A Schema describes the rows of one version of a module.
 type Schema struct {
+	// Module is the full name of the table. To a sink, each table is a module of its own.
 	Module  string
 	Columns rowset.Columns
 	Metrics []modbundle.Metric

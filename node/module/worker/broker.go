@@ -25,7 +25,7 @@ import (
 // descriptors, which a worker cannot forge, and targets from its own manifest.
 type broker struct {
 	manifest *modbundle.Manifest
-	columns  rowset.Columns
+	schemas  []rowset.Columns // by table
 	opener   *symbols.Opener
 	network  *netns.Handle // as in Config
 	// checking makes the broker resolve uprobes without attaching them.
@@ -143,7 +143,7 @@ func (b *broker) permits(req call) bool {
 	case opReserve, opSeal:
 		return setup
 	case opOpen:
-		return slices.ContainsFunc(b.columns, func(c rowset.Column) bool { return c.Type == rowset.Stack })
+		return slices.ContainsFunc(slices.Concat(b.schemas...), func(c rowset.Column) bool { return c.Type == rowset.Stack })
 	}
 	return req.Op == opDetach || req.Op == opNext
 }

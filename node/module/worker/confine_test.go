@@ -203,8 +203,9 @@ func TestHostileMessages(t *testing.T) {
 	manifest := open(t, bundle(t, "burst", burstObject, burstProgram, nil)).Manifest
 	for name, last := range map[string]header{
 		"second ready": {Kind: msgReady}, "unknown kind": {Kind: 99}, "missing rows": {Kind: msgRows, Rows: 1 << 40}, "negative rows": {Kind: msgRows, Rows: 1 << 63},
+		"unknown table": {Kind: msgRows, Table: 1},
 	} {
-		w := h.newWorker(manifest, msgRun, func(rowset.Block) { t.Errorf("%s: sink was called", name) })
+		w := h.newWorker(manifest, msgRun, []func(rowset.Block){func(rowset.Block) { t.Errorf("%s: sink was called", name) }})
 		w.broker.sealed.Store(true)
 		w.cmd = exec.Command("sleep", "60")
 		var stream bytes.Buffer

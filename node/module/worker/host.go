@@ -101,15 +101,16 @@ func (h *Host) Verify(ctx context.Context, b *modbundle.Bundle) (warnings []stri
 	return w.Warnings(), nil
 }
 
-// Start runs a module in a new worker. sink receives validated blocks, one call at
-// a time, and must not retain their data. ctx applies only to startup. If Start
-// fails, the worker has exited.
-func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sink func(rowset.Block)) (*Worker, error) {
-	return h.startModule(ctx, b, msgRun, sink)
+// Start runs a module in a new worker. It needs a sink for each table, in the order of
+// [modbundle.Manifest.Split]. The sinks receive validated blocks, one call at a time, and
+// must not retain their data. ctx applies only to startup. If Start fails, the worker has
+// exited.
+func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(rowset.Block)) (*Worker, error) {
+	return h.startModule(ctx, b, msgRun, sinks)
 }
 
 // startModule starts a worker and waits until it is ready or has exited.
-func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messageKind, sink func(rowset.Block)) (*Worker, error) {
+func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messageKind, sinks []func(rowset.Block)) (*Worker, error) {
 	select {
 	case h.starting <- struct{}{}:
 		defer func() { <-h.starting }()
@@ -120,7 +121,7 @@ func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messag
 	if err != nil {
 		return nil, err
 	}
-	w := h.newWorker(b.Manifest, kind, sink)
+	w := h.newWorker(b.Manifest, kind, sinks)
 	if err := h.admit(w); err != nil {
 		return nil, err
 	}
@@ -157,9 +158,12 @@ func encodeRequest(kind messageKind, b *modbundle.Bundle, limits modpolicy.Limit
 	return out.Bytes(), err
 }
 
-func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sink func(rowset.Block)) *Worker {
-	w := &Worker{sink: sink, logger: h.cfg.Logger.With("module", m.Name), ready: make(chan struct{}), done: make(chan struct{})}
-	w.broker = broker{manifest: m, columns: m.Schema(), opener: &h.opener, network: h.cfg.Network, checking: kind == msgCheck, warn: w.addWarning}
+func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sinks []func(rowset.Block)) *Worker {
+	w := &Worker{sinks: sinks, logger: h.cfg.Logger.With("module", m.Name), ready: make(chan struct{}), done: make(chan struct{})}
+	w.broker = broker{manifest: m, opener: &h.opener, network: h.cfg.Network, checking: kind == msgCheck, warn: w.addWarning}
+	for _, table := range m.Split() {
+		w.broker.schemas = append(w.broker.schemas, table.Schema())
+	}
 	w.memory, w.oomKills = h.cfg.Memory, h.cfg.Memory().OOMKills
 	w.broker.reserve = func(mib uint32) error { return h.reserveMaps(w, int(mib)) }
 	w.stderr.output = h.cfg.Output

@@ -41,8 +41,8 @@ type header struct {
 	Size uint32
 	// Counters is set in msgRows. Events count as processed once their rows are sent.
 	Counters instance.Counters
-	// Rows is the number of rows in the body of msgRows.
-	Rows uint64
+	// Rows is the number of rows in the body of msgRows, and Table the index of their table.
+	Rows, Table uint64
 }
 
 // headerSize is the encoded size of a header.

@@ -55,12 +55,12 @@ type process struct {
 	host net.Conn
 	// The remaining fields belong to the instance's goroutine. rows and counters form
 	// the next msgRows message.
-	rows       []byte
-	rowCount   uint64
-	counters   instance.Counters
-	dirty      bool // counters changed since the last send
-	lastSend   time.Time
-	logLimiter *rate.Limiter
+	rows            []byte
+	rowCount, table uint64
+	counters        instance.Counters
+	dirty           bool // counters changed since the last send
+	lastSend        time.Time
+	logLimiter      *rate.Limiter
 	// suppressed counts the log lines dropped by the rate limit.
 	suppressed int
 }
@@ -159,7 +159,11 @@ func (p *process) sendWarning(message string) {
 	_ = header{Kind: msgWarning}.write(p.host, newMessage([]byte(message)...)) // as in send
 }
 
-func (p *process) bufferRows(b rowset.Block) {
+func (p *process) bufferRows(table int, b rowset.Block) {
+	if p.rowCount > 0 && p.table != uint64(table) {
+		p.send()
+	}
+	p.table = uint64(table)
 	if len(p.rows)+len(b.Data) <= headerSize+maxRowBytes {
 		p.rows, p.rowCount = append(p.rows, b.Data...), p.rowCount+uint64(b.Len)
 		return
@@ -183,7 +187,7 @@ func (p *process) onFlush(counters instance.Counters) {
 
 func (p *process) send() {
 	// A write fails only if the host has exited, which also terminates this process.
-	_ = header{Kind: msgRows, Counters: p.counters, Rows: p.rowCount}.write(p.host, p.rows)
+	_ = header{Kind: msgRows, Counters: p.counters, Rows: p.rowCount, Table: p.table}.write(p.host, p.rows)
 	p.rows, p.rowCount, p.dirty, p.lastSend = p.rows[:headerSize], 0, false, time.Now()
 }
 

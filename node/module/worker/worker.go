@@ -31,7 +31,7 @@ const (
 
 // A Worker is a module running in a child process. It is safe for concurrent use.
 type Worker struct {
-	sink          func(rowset.Block)
+	sinks         []func(rowset.Block) // by table
 	broker        broker
 	conn, control *net.UnixConn
 	cmd           *exec.Cmd
@@ -219,12 +219,15 @@ func (w *Worker) readMessage(r *reader) error {
 }
 
 func (w *Worker) handleRows(h header, body []byte) error {
-	block := rowset.Block{Columns: w.broker.columns, Len: int(h.Rows), Data: body}
+	if h.Table >= uint64(len(w.sinks)) {
+		return fmt.Errorf("rows of the unknown table %d", h.Table)
+	}
+	block := rowset.Block{Columns: w.broker.schemas[h.Table], Len: int(h.Rows), Data: body}
 	if err := block.Validate(); err != nil {
 		return err
 	}
 	if block.Len > 0 {
-		w.sink(block)
+		w.sinks[h.Table](block)
 	}
 	w.raiseCounters(h.Counters, h.Rows)
 	return nil

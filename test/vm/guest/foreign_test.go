@@ -11,6 +11,7 @@ import (
 	"trivet/internal/module/modinfer"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/instance"
+	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/foreign"
 )
 
@@ -48,7 +49,7 @@ func TestForeignKprobes(t *testing.T) {
 				t.Fatal(err)
 			}
 			var rows foreign.Rows
-			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: loader, Log: func(string) {}, Sink: rows.Append})
+			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: loader, Log: func(string) {}, Sink: func(_ int, b rowset.Block) { rows.Append(b) }})
 			if err != nil {
 				t.Fatal(err)
 			}

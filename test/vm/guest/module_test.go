@@ -23,7 +23,8 @@ func TestModuleAttachTypes(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			b := &modbundle.Bundle{
 				Manifest: &modbundle.Manifest{
-					Name: "function", Version: "1", Events: "events", Columns: []modbundle.Column{{Name: "pid", Type: "u64"}},
+					Name: "function", Version: "1",
+					Output:   modbundle.Output{Events: "events", Columns: []modbundle.Column{{Name: "pid", Type: "u64"}}},
 					Programs: []modbundle.Program{{Name: "on_function", Attach: kind, Target: "vfs_read"}},
 				},
 				Objects: map[string][]byte{modbundle.AnyArchitecture: function},
@@ -32,7 +33,7 @@ func TestModuleAttachTypes(t *testing.T) {
 				t.Fatal(err)
 			}
 			var ownRows atomic.Uint64
-			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}, Sink: func(b rowset.Block) {
+			i, err := instance.Start(t.Context(), instance.Config{Bundle: b, Loader: ebpf.NewLoader(), Log: func(string) {}, Sink: func(_ int, b rowset.Block) {
 				for row := range b.Rows() {
 					if row[1].Number == uint64(os.Getpid()) {
 						ownRows.Add(1)

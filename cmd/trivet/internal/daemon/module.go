@@ -62,6 +62,9 @@ Prints the module's rows until interrupted, then a summary of processed and lost
 events. Exits non-zero if the module fails or an event cannot be converted to
 rows. Requires root but no cluster.
 
+The rows of a module with several tables have the column "table". Tables that lack
+the columns that the flags name are not printed.
+
 MODULE is an eBPF object or source, a bundle, a directory, an OCI reference or
 layout, or a built-in module:
 ` + strings.Join(modules.Names(), ", ") + ".",
@@ -137,7 +140,7 @@ func wrapLoadError(b *modbundle.Bundle, err error) error {
 
 // run prints the module's rows until ctx is done or a limit is reached.
 func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
-	filter, err := r.newFilter(b.Manifest.Schema().WithPodNames())
+	tables, err := r.selectTables(b.Manifest)
 	if err != nil {
 		return err
 	}
@@ -146,8 +149,10 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 		return err
 	}
 	resolver := pods.New(pods.Config{Containerd: pods.FindRuntime()})
-	lookup := resolver.Open(b.Manifest)
-	defer lookup.Close()
+	for _, t := range tables {
+		t.lookup = resolver.Open(t.manifest)
+		defer t.lookup.Close()
+	}
 	cfg := localWorkers(r.app)
 	cfg.LocalPID, cfg.Limits.MaxMapMiB = resolver.LocalPID, r.maxMapMiB
 	host := worker.New(cfg)
@@ -155,29 +160,74 @@ func (r *moduleRun) run(ctx context.Context, b *modbundle.Bundle) error {
 
 	printing, stop := context.WithCancel(ctx)
 	defer stop()
-	w, err := host.Start(ctx, b, func(rows rowset.Block) {
-		rows, _ = filter.Apply(lookup.Annotate(rows)) // newFilter has tried these columns
-		r.matched += uint64(rows.Len)
-		if printer.Write("", rows) != nil {
-			stop() // Close returns the error
+	w, err := host.Start(ctx, b, render.Map(tables, func(t *localTable) func(rowset.Block) {
+		return func(rows rowset.Block) {
+			if t.filter == nil {
+				return
+			}
+			rows, _ = t.filter.Apply(t.label(t.lookup.Annotate(rows))) // newFilter has tried these columns
+			r.matched += uint64(rows.Len)
+			if printer.Write("", rows) != nil {
+				stop() // Close returns the error
+			}
 		}
-	})
+	})...)
 	if err != nil {
 		return wrapLoadError(b, err)
 	}
 	r.app.Printer().Notef("Running %s. Press Ctrl-C to stop.", b.Manifest.Name)
-	r.monitor(printing, w, lookup)
+	r.monitor(printing, w, tables)
 	err = cmp.Or(w.Drain(), printer.Close())
-	r.reportWarnings(w, lookup)
+	r.reportWarnings(w, tables)
 	return cmp.Or(err, r.summarize(w.Counters()))
 }
 
-// newFilter returns the filter that the flags select, and checks that its result can be printed.
-func (r *moduleRun) newFilter(columns rowset.Columns) (*rowfilter.Filter, error) {
+// A localTable is one table of the module that runs.
+type localTable struct {
+	manifest *modbundle.Manifest
+	labeled  bool              // the module has others
+	filter   *rowfilter.Filter // nil if the table is not printed
+	lookup   *pods.Lookup
+	scratch  []byte
+}
+
+// label adds the table's name to rows that could be mistaken for another's.
+func (t *localTable) label(rows rowset.Block) rowset.Block {
+	if t.labeled {
+		rows = rowprint.Prepend(t.scratch, rowset.Column{Name: rowset.ColumnTable, Type: rowset.Text}, t.manifest.Name, rows)
+		t.scratch = rows.Data
+	}
+	return rows
+}
+
+// selectTables returns the tables of m. It fails if the flags suit none of them.
+func (r *moduleRun) selectTables(m *modbundle.Manifest) (tables []*localTable, err error) {
 	conditions, err := r.filters.Conditions(r.app)
 	if err != nil {
 		return nil, err
 	}
+	var failure error
+	var omitted []string
+	parts := m.Split()
+	for _, part := range parts {
+		t := &localTable{manifest: part, labeled: len(parts) > 1}
+		t.filter, err = r.newFilter(conditions, t.label(rowset.Block{Columns: part.Schema().WithPodNames()}).Columns)
+		if err != nil {
+			t.filter, failure, omitted = nil, cmp.Or(failure, err), append(omitted, part.Name)
+		}
+		tables = append(tables, t)
+	}
+	if len(omitted) == len(tables) {
+		return nil, failure
+	}
+	if len(omitted) > 0 {
+		r.app.Printer().Notef("Not printing %s: %s", strings.Join(omitted, ", "), errs.From(failure).Message)
+	}
+	return tables, nil
+}
+
+// newFilter returns the filter that the flags select, and checks that its result can be printed.
+func (r *moduleRun) newFilter(conditions []rowset.Condition, columns rowset.Columns) (*rowfilter.Filter, error) {
 	filter := rowfilter.New(conditions, r.columns)
 	if err := filter.Check(columns); err != nil {
 		return nil, err
@@ -187,13 +237,13 @@ func (r *moduleRun) newFilter(columns rowset.Columns) (*rowfilter.Filter, error)
 }
 
 // monitor reports changes in the module's state until it is time to stop.
-func (r *moduleRun) monitor(ctx context.Context, w *worker.Worker, lookup *pods.Lookup) {
+func (r *moduleRun) monitor(ctx context.Context, w *worker.Worker, tables []*localTable) {
 	var deadline <-chan time.Time
 	if r.duration > 0 {
 		deadline = time.After(r.duration)
 	}
 	for {
-		r.reportWarnings(w, lookup)
+		r.reportWarnings(w, tables)
 		if n := w.ProbedFiles(); n != r.probedFiles {
 			r.probedFiles = n
 			r.app.Printer().Notef("Files with uprobes: %d", n)
@@ -212,14 +262,17 @@ func (r *moduleRun) monitor(ctx context.Context, w *worker.Worker, lookup *pods.
 var digits = regexp.MustCompile(`\b\d+\b`)
 
 // reportWarnings prints the new warnings. A changed count is new only at the end.
-func (r *moduleRun) reportWarnings(w *worker.Worker, lookup *pods.Lookup) {
+func (r *moduleRun) reportWarnings(w *worker.Worker, tables []*localTable) {
 	ended := false
 	select {
 	case <-w.Done():
 		ended = true
 	default:
 	}
-	current := append(w.Warnings(), lookup.Warnings()...)
+	current := w.Warnings()
+	for _, t := range tables {
+		current = append(current, slices.DeleteFunc(t.lookup.Warnings(), func(text string) bool { return slices.Contains(current, text) })...)
+	}
 	for n, message := range current {
 		if i := slices.IndexFunc(r.warnings, func(old string) bool {
 			onlyCountDiffers := digits.ReplaceAllString(old, "") == digits.ReplaceAllString(message, "")

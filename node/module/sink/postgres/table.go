@@ -24,7 +24,7 @@ var trailingColumns = []pgdb.Column{
 	{Name: "trivet_row", Type: "int8"},
 }
 
-// The name cannot be that of a module, which has no underscores.
+// No module's table may have its name.
 const createCursorsSQL = `CREATE TABLE trivet_cursors (
 	module text NOT NULL, node text NOT NULL, store uuid NOT NULL,
 	next_row bigint NOT NULL, skipped_rows bigint NOT NULL DEFAULT 0, updated timestamptz NOT NULL DEFAULT now(),

@@ -9,6 +9,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/retry"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // exportPoll is how often AwaitExport checks the exporter's progress.
@@ -78,7 +79,7 @@ type owner struct {
 }
 
 func ownerIn(inv modbundle.Inventory, module string) owner {
-	if m, ok := inv.Modules[module]; ok {
+	if m, ok := inv.Modules[rowset.ModuleOf(module)]; ok {
 		return owner{Lineage: inv.Lineage, Epoch: inv.Epoch, Created: m.Created}
 	}
 	return owner{}
@@ -106,7 +107,7 @@ func (s *Store) reconcileTable(t *table, inv modbundle.Inventory) error {
 	if inv.Lineage == was.Lineage && inv.Before(was.Epoch, was.Created) {
 		return nil // from a lagging server
 	}
-	m, exists := inv.Modules[t.module]
+	m, exists := inv.Modules[rowset.ModuleOf(t.module)]
 	deleted := was.Created != 0 && was.Lineage == inv.Lineage && was.Epoch == inv.Epoch && was.Created != m.Created
 	if !exists {
 		if deleted || unused {

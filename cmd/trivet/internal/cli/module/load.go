@@ -46,7 +46,7 @@ func NewLoader(a *cli.App, cmd *cobra.Command) *Loader {
 	flags.StringArrayVar(&l.params, "param", nil, "Set a parameter of the module, as `NAME=VALUE` (repeatable)")
 	flags.StringSliceVar(&o.Programs, "program", nil, "Attach only the eBPF programs with these `names`")
 	flags.StringArrayVar(&o.Targets, "target", nil, "Attach to an interface, a function or BINARY:FUNCTION, as `[PROGRAM=]TARGET` (repeatable)")
-	flags.StringVar(&o.Output, "map", "", "Read rows from the map, or the comma-separated variables, with this `name`")
+	flags.StringVar(&o.Output, "map", "", "Read only the table, the map, or the comma-separated variables with this `name`")
 	flags.StringVar(&o.Struct, "struct", "", "Decode events as the C struct with this `name`")
 	flags.DurationVar(&o.Interval, "interval", 0, "Time between reads of a polled map or an iterator")
 	flags.StringArrayVar(&l.mapSizes, "map-size", nil, "Set the entries of a map or the bytes of a buffer, as `MAP=N` (repeatable)")

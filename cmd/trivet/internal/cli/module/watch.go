@@ -26,6 +26,8 @@ func newWatchCmd(a *cli.App) *cobra.Command {
 		Short: "Stream a module's output from all nodes",
 		Long: `Stream a module's output from all nodes.
 
+For a module with several tables, NAME can be MODULE_TABLE.
+
 A filter has the form COLUMN OP VALUE, where OP is =, !=, <, <=, >, >= or ~
 (regular expression). The nodes apply the filters, -n and -w. Disconnected nodes
 and lost rows are reported on standard error.

@@ -75,6 +75,8 @@ const (
 	ColumnTime = "time"
 	// ColumnNode is added when the rows of several nodes are combined.
 	ColumnNode = "node"
+	// ColumnTable is added when the rows of several tables are printed together.
+	ColumnTable = "table"
 	// The node appends these four columns. They are NULL outside known containers.
 	ColumnNamespace = "namespace"
 	ColumnPod       = "pod"

@@ -1,0 +1,172 @@
+package modinfer
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"trivet/internal/errs"
+	"trivet/internal/module/modbundle"
+)
+
+// A plan is a table that awaits its columns. The module's own table has no name.
+type plan struct {
+	modbundle.Table
+	source string
+	// optional means that nobody has asked for the table, so the others can do without it.
+	optional bool
+}
+
+// resolveTables completes the tables that the flags or the manifest select, or else one
+// for each output of the programs.
+func (r *resolver) resolveTables() error {
+	if r.m.Decoder != "" {
+		// The decoder determines the output, so the programs need no analysis.
+		if r.hasGuest || r.Output != "" || r.Struct != "" || r.Interval != 0 {
+			return mismatch("a module with a decoder cannot have a guest, or another map, struct or interval")
+		}
+		return nil
+	}
+	found := r.analyze()
+	plans, err := r.planTables(found)
+	if err != nil {
+		return err
+	}
+	r.reportUnfilledMaps()
+	r.m.Output, r.m.Tables = modbundle.Output{}, nil
+	var failures []error
+	for _, p := range plans {
+		p.Output, err = r.resolveTable(p, found)
+		if err != nil {
+			failures = append(failures, err)
+		}
+		switch {
+		case err != nil && p.optional && len(failures) < len(plans):
+			r.warnf("leaving out %s: %s; select it with --map for details", p.source, errs.From(err).Message)
+			continue
+		case p.Name == "":
+			r.m.Output = p.Output
+		default:
+			r.m.Tables = append(r.m.Tables, p.Table)
+		}
+		if err != nil {
+			return err // the manifest is now a draft
+		}
+	}
+	polls := slices.ContainsFunc(r.m.Split(), func(t *modbundle.Manifest) bool { return t.Poll != nil })
+	if r.Interval != 0 && !polls && !r.iterates() {
+		return mismatch("an interval applies only to polled maps and iterators, but %s delivers events", plans[0].source)
+	}
+	return nil
+}
+
+// planTables returns at least one table.
+func (r *resolver) planTables(found outputs) (plans []plan, err error) {
+	for _, t := range append([]modbundle.Table{{Output: r.m.Output}}, r.m.Tables...) {
+		if t.Poll != nil && (t.Events != "" || (t.Poll.Map != "" && len(t.Poll.Variables) > 0)) {
+			return nil, mismatch("set only one of events, poll.map and poll.variables")
+		}
+		// A table is named after its source by default.
+		if source := cmp.Or(t.Source(), t.Name); source != "" {
+			plans = append(plans, plan{Table: t, source: source})
+		}
+	}
+	switch {
+	case r.Output != "":
+		plans = []plan{r.selectTable(plans)}
+	case len(plans) == 0:
+		return r.chooseTables(found)
+	case r.m.Source() == "" && (len(r.m.Columns) > 0 || r.hasGuest || r.Struct != ""):
+		return nil, mismatch("with several tables, columns, a guest and --struct require events or poll beside them, or --map")
+	}
+	written := strings.Split(strings.Join(found.all(), ","), ",")
+	for _, p := range plans {
+		if len(found.all()) > 0 && !slices.Contains(written, strings.Split(p.source, ",")[0]) {
+			r.warnf("with these parameters, the programs appear to write to %s but not to %s", listNames(found.all()), p.source)
+		}
+	}
+	return plans, nil
+}
+
+// selectTable makes the output that [Overrides.Output] names the module's own table.
+func (r *resolver) selectTable(declared []plan) plan {
+	for _, p := range declared {
+		if p.source == r.Output || p.Name == r.Output {
+			p.Name = ""
+			return p
+		}
+	}
+	p := plan{Table: modbundle.Table{Output: r.m.Output}, source: r.Output}
+	if r.m.Source() != "" {
+		p.Output = modbundle.Output{Poll: r.m.Poll} // the rest describes another type
+	}
+	return p
+}
+
+// chooseTables plans a table for each buffer and counter, or else for each other map. The
+// first gets the module's name if it has no equal.
+func (r *resolver) chooseTables(found outputs) (plans []plan, err error) {
+	if r.m.Poll != nil {
+		found.events = nil
+	}
+	best, rest := found.events, found.counters
+	switch {
+	case len(best) == 0 && len(rest) > 0:
+		best, rest = rest, nil
+	case len(best) == 0:
+		best = found.others
+	case r.usesHeader():
+		rest = nil // the author would have declared them
+	}
+	describesOne := len(r.m.Columns)+len(r.m.Metrics) > 0 || r.m.Struct+r.Struct != "" || r.hasGuest || r.m.Sample
+	switch {
+	case len(best) == 0:
+		return nil, incomplete("found no ring buffer, perf event array, map or variable that the programs write to").
+			WithHint("name one with --map; the output of bpf_printk is not collected")
+	case len(best) == 1:
+		plans = []plan{{Table: modbundle.Table{Output: r.m.Output}, source: best[0]}}
+	case describesOne || len(best) > modbundle.MaxTables:
+		return nil, incomplete("the object has several outputs: %s", strings.Join(best, "; ")).
+			WithHint("choose one, as in --map %s", best[0])
+	default:
+		rest = slices.Concat(best, rest)
+	}
+	for _, source := range rest {
+		p := plan{Table: modbundle.Table{Name: r.nameTable(source)}, source: source, optional: true}
+		if r.m.Poll != nil {
+			p.Poll = new(*r.m.Poll)
+		}
+		plans = append(plans, p)
+	}
+	return plans, nil
+}
+
+// nameTable returns the name of the table that reads source.
+func (r *resolver) nameTable(source string) string {
+	if strings.Contains(source, ",") {
+		source = "variables"
+	}
+	name := strings.Join(nameWord.FindAllString(strings.ToLower(source), -1), "_")
+	// Names that are too long tend to differ at their end.
+	return strings.TrimLeft(name[max(0, len(name)-max(maxName-len(r.m.Name), 4)):], "_")
+}
+
+// resolveTable completes one table. After an error, the result is a draft.
+func (r *resolver) resolveTable(p plan, found outputs) (modbundle.Output, error) {
+	t := *r
+	t.m = new(*r.m)
+	t.m.Output = p.Output
+	if p.Name != "" {
+		t.hasGuest, t.GuestRow, t.Struct, t.m.WasmFunction = false, nil, "", ""
+	}
+	if t.Struct != "" && t.m.Struct != "" && t.Struct != t.m.Struct {
+		t.m.Columns, t.m.Size, t.m.Framing = nil, 0, "" // they describe another type
+	}
+	t.m.Struct = strings.TrimPrefix(cmp.Or(t.Struct, t.m.Struct), "struct ")
+	if err := t.setOutput(p.source, found); err != nil {
+		return t.m.Output, err
+	}
+	err := t.resolveColumns()
+	t.warnUncombined()
+	return t.m.Output, err
+}
