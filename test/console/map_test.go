@@ -219,4 +219,17 @@ func (s *simulation) checkLargeMap(namespaces int) {
 	s.awaitText(".map-node.neighbor", "payments-api")
 	s.wantReadableMap()
 	s.screenshot(fmt.Sprint("map-200-search-", namespaces))
+
+	// One workload talks to all others, over 200 routes.
+	hub := name(0)
+	for i := 1; i < 200; i++ {
+		s.call(name(i), hub, 1+i%7, rowtest.Request{Operation: "GET", Route: fmt.Sprint("/v1/", parts[i%20], "/", teams[i/20]), Status: "200"})
+		s.call(hub, name(i), 1+i%5, rowtest.Request{Operation: "GET", Route: "/healthz", Status: "200"})
+	}
+	s.follow("workloads/" + hub)
+	s.awaitText("#calls", "healthz")
+	if n := s.count("main *"); n > 2000 {
+		s.t.Errorf("the workload's page has %d elements", n)
+	}
+	s.screenshot(fmt.Sprint("workload-200-in-", namespaces))
 }
