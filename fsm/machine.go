@@ -69,13 +69,13 @@ func (m *Machine) Apply(pos Position, e *commandv1.Entry) ([]*commandv1.Result, 
 	if m.failed != nil {
 		return nil, m.failed
 	}
-	results, events, err := m.apply(pos, e.GetCommands())
+	results, made, err := m.apply(pos, e.GetCommands())
 	if err != nil {
 		m.failed = err
 		return nil, err
 	}
 	root := m.publishable()
-	m.ring.publish(root, events, m.root.Store)
+	m.ring.publish(root, made.events, made.replaced, m.root.Store)
 	m.digests.add(root)
 	return results, nil
 }
@@ -84,9 +84,9 @@ func (m *Machine) publishable() *Root { return m.work.publish(m.root.Load()) }
 
 func (m *Machine) apply(
 	pos Position, commands []*commandv1.Command,
-) ([]*commandv1.Result, []Event, error) {
+) ([]*commandv1.Result, changes, error) {
 	if pos.Index != 0 && pos.Index <= m.work.position.Index {
-		return nil, nil, &InvariantError{Detail: fmt.Sprintf(
+		return nil, changes{}, &InvariantError{Detail: fmt.Sprintf(
 			"entry %d comes after entry %d", pos.Index, m.work.position.Index)}
 	}
 	// Resolve all operations first so that the entry is applied atomically.
@@ -94,23 +94,23 @@ func (m *Machine) apply(
 	for i, c := range commands {
 		op, err := applierOf(pos, i, c, m.maxVersion)
 		if err != nil {
-			return nil, nil, err
+			return nil, changes{}, err
 		}
 		ops[i] = op
 	}
 	m.work.position = pos
 	results := make([]*commandv1.Result, len(commands))
-	var events []Event
+	var made changes
 	for i, c := range commands {
 		m.work.revision++
 		m.work.commandVersion = max(m.work.commandVersion, c.GetVersion())
-		t := &tx{work: m.work, enc: m.enc, cmd: c, events: events}
+		t := &tx{work: m.work, enc: m.enc, cmd: c, changes: made}
 		t.advanceTime()
 		t.start = len(t.events)
 		results[i] = t.execute(ops[i])
-		events = t.events
+		made = t.changes
 	}
-	return results, events, nil
+	return results, made, nil
 }
 
 // An InvariantError reports corrupt state. The replica must stop so that the

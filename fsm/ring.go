@@ -42,6 +42,10 @@ type Event struct {
 	Old, New proto.Message
 }
 
+// maxRingBytes bounds the canonical size of the rows that only the ring still holds. They take
+// up to five times as much memory.
+const maxRingBytes = 16 << 20
+
 // A ring retains the newest events, grouped by log entry. It never waits for
 // readers: when full it drops the oldest events, and a reader that missed them
 // falls back to Diff.
@@ -52,6 +56,9 @@ type ring struct {
 	// spans holds an immutable slice per entry with events. mu guards this and the
 	// following fields.
 	spans [][]Event
+	// replaced holds, for each span, the bytes of its old rows, and bytes their sum.
+	replaced []int
+	bytes    int
 	// first is the sequence number of spans[0].
 	first uint64
 	// count is the number of events in spans.
@@ -69,8 +76,8 @@ func (r *ring) init(size int) {
 	r.wake = make(chan struct{})
 }
 
-// publish makes a root and its events visible atomically.
-func (r *ring) publish(root *Root, events []Event, store func(*Root)) {
+// publish makes a root and its events visible atomically. replaced is the size of their old rows.
+func (r *ring) publish(root *Root, events []Event, replaced int, store func(*Root)) {
 	if len(events) == 0 {
 		store(root)
 		return
@@ -79,8 +86,12 @@ func (r *ring) publish(root *Root, events []Event, store func(*Root)) {
 	defer r.mu.Unlock()
 	store(root)
 	r.spans = append(r.spans, slices.Clip(events)) // readers may append
+	r.replaced = append(r.replaced, replaced)
 	r.count += len(events)
-	for r.count > r.size {
+	r.bytes += replaced
+	for r.count > r.size || r.bytes > maxRingBytes {
+		r.bytes -= r.replaced[0]
+		r.replaced = r.replaced[1:]
 		oldest := r.spans[0]
 		r.spans[0] = nil
 		r.spans = r.spans[1:]
@@ -98,6 +109,7 @@ func (r *ring) reset(root *Root, store func(*Root)) {
 	store(root)
 	r.first += uint64(len(r.spans))
 	r.spans, r.count = nil, 0
+	r.replaced, r.bytes = nil, 0
 	r.floor = root.revision
 	r.epoch = root.epoch
 	r.signal()

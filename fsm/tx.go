@@ -13,13 +13,20 @@ import (
 // large commands earlier; this backstop keeps snapshots readable.
 const maxCommandBytes = 1 << 20
 
+// changes collects what the commands of one entry have changed.
+type changes struct {
+	events []Event
+	// replaced is the size of the events' old rows, in bytes.
+	replaced int
+}
+
 // A tx applies one command. It cannot roll back, so operations must validate before
 // they write.
 type tx struct {
-	work   *Root
-	enc    *encoder
-	cmd    *commandv1.Command
-	events []Event
+	changes
+	work *Root
+	enc  *encoder
+	cmd  *commandv1.Command
 	// start is the index of this command's first event.
 	start  int
 	record auditMode
@@ -93,6 +100,9 @@ func put[R any](t *tx, tb *table[R], row R) {
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Put,
 			Old: rowMessage(old), New: rowMessage(s),
 		})
+		if old != nil {
+			t.replaced += old.size
+		}
 	}
 }
 
@@ -107,6 +117,7 @@ func drop[R any](t *tx, tb *table[R], key string) int {
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Delete, Old: rowMessage(old),
 		})
+		t.replaced += old.size
 	}
 	return old.size
 }

@@ -163,6 +163,23 @@ func TestWatchDroppedRevisionIsFull(t *testing.T) {
 	}
 }
 
+func TestRingIsBoundedInBytes(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	slow := r.m.WatchFrom(r.m.Root())
+	const size = 60 << 10
+	for i := range 2 * maxRingBytes / size {
+		prompt := r.m.WatchFrom(r.m.Root())
+		r.mustApply(cmdPutConfig("a", fmt.Sprint(i, strings.Repeat("x", size))))
+		if prompt.Next().Resync {
+			t.Fatal("a reader that keeps up missed an event")
+		}
+	}
+	if b := slow.Next(); !b.Resync || len(b.Events) != 1 {
+		t.Errorf("the ring kept %d versions of a large row", len(b.Events))
+	}
+}
+
 func TestEntryLargerThanTheRing(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{RingSize: 2})

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"time"
 	"slices"
 	"strings"
+	"time"
 
 	"trivet/fsm"
 	carrierv1 "trivet/proto/trivet/carrier/v1"

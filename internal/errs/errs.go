@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,6 +28,15 @@ import (
 
 // Domain is the google.rpc.ErrorInfo domain of trivet's errors.
 const Domain = "trivet"
+
+const (
+	// maxArgumentBytes bounds a string that is formatted into a message or a hint. Quoting can
+	// quadruple a caller's input.
+	maxArgumentBytes = 64 << 10
+	// maxStatusBytes bounds each text of a status. It travels in headers, and a connection keeps
+	// buffers as large as the largest that it has sent.
+	maxStatusBytes = 4 << 10
+)
 
 // Error is a user-facing error. Create one with [Errorf] or [New].
 type Error struct {
@@ -57,8 +67,26 @@ func New(code codes.Code, reason, format string, args ...any) *Error {
 	if reason == "" {
 		reason = CodeName(code)
 	}
-	err := fmt.Errorf(format, args...)
+	err := fmt.Errorf(format, shortenAll(args)...)
 	return &Error{Code: code, Reason: reason, Message: err.Error(), cause: errors.Unwrap(err)}
+}
+
+// shorten returns s as valid UTF-8, without its middle if it is longer than limit bytes.
+func shorten(s string, limit int) string {
+	if len(s) > limit {
+		s = s[:limit/2] + "..." + s[len(s)-limit/2:]
+	}
+	return strings.ToValidUTF8(s, "?")
+}
+
+func shortenAll(args []any) []any {
+	for i, arg := range args {
+		if s, ok := arg.(string); ok && len(s) > maxArgumentBytes {
+			args = slices.Clone(args)
+			args[i] = shorten(s, maxArgumentBytes)
+		}
+	}
+	return args
 }
 
 var wordBoundary = regexp.MustCompile(`([a-z])([A-Z])`)
@@ -71,7 +99,7 @@ func CodeName(code codes.Code) string {
 // WithHint returns a copy of e with the hint set.
 func (e *Error) WithHint(format string, args ...any) *Error {
 	c := *e
-	c.Hint = fmt.Sprintf(format, args...)
+	c.Hint = fmt.Sprintf(format, shortenAll(args)...)
 	return &c
 }
 
@@ -102,14 +130,13 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // GRPCStatus returns e as a gRPC status with ErrorInfo and RetryInfo details.
 func (e *Error) GRPCStatus() *status.Status {
-	s := status.New(e.Code, e.Message)
-	info := &errdetails.ErrorInfo{Reason: e.Reason, Domain: Domain, Metadata: e.Meta}
+	s := status.New(e.Code, shorten(e.Message, maxStatusBytes))
+	info := &errdetails.ErrorInfo{Reason: e.Reason, Domain: Domain, Metadata: make(map[string]string)}
 	if e.Hint != "" {
-		meta := map[string]string{"hint": e.Hint}
-		for k, v := range e.Meta {
-			meta[k] = v
-		}
-		info.Metadata = meta
+		info.Metadata["hint"] = shorten(e.Hint, maxStatusBytes)
+	}
+	for k, v := range e.Meta {
+		info.Metadata[k] = shorten(v, maxStatusBytes)
 	}
 	// If the details cannot be attached, the plain status is still correct.
 	if e.RetryAfter > 0 {
@@ -126,7 +153,7 @@ func (e *Error) GRPCStatus() *status.Status {
 
 // Status converts err for returning from a gRPC handler. An Error or status keeps
 // its code and details, a context error gets the matching code, and any other error
-// becomes Internal.
+// becomes Internal. Texts of more than 4 KiB lose their middle.
 func Status(err error) error {
 	if err == nil {
 		return nil
@@ -135,16 +162,19 @@ func Status(err error) error {
 	if errors.As(err, &e) {
 		return e.GRPCStatus().Err()
 	}
-	if s, ok := status.FromError(err); ok {
-		return s.Err()
-	}
+	s, ok := status.FromError(err)
 	switch {
+	case ok:
 	case errors.Is(err, context.Canceled):
-		return status.Error(codes.Canceled, err.Error())
+		s = status.New(codes.Canceled, err.Error())
 	case errors.Is(err, context.DeadlineExceeded):
-		return status.Error(codes.DeadlineExceeded, err.Error())
+		s = status.New(codes.DeadlineExceeded, err.Error())
+	default:
+		s = status.New(codes.Internal, err.Error())
 	}
-	return status.Error(codes.Internal, err.Error())
+	short := s.Proto()
+	short.Message = shorten(short.GetMessage(), maxStatusBytes)
+	return status.ErrorProto(short)
 }
 
 // PlainStatus is like [Status] for peers that show only a status's message, as stock

@@ -263,7 +263,7 @@ func affectsNode(root *fsm.Root, e fsm.Event, node string) bool {
 	case fsm.TableNodes:
 		return e.Key == node
 	case fsm.TableConfig:
-		return settings.IsLogLevel(e.Key)
+		return affectsLogLevel(root, e.Key, node)
 	default:
 		return affectsPods(root, e, node)
 	}

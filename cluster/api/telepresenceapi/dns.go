@@ -14,6 +14,7 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
@@ -29,7 +30,10 @@ const (
 	maxAgentsQueried   = 2
 	// maxLookups limits concurrent DNS queries. Each holds an RPC and possibly a
 	// socket.
-	maxLookups = 512
+	maxLookups = 2048
+	// lookupBytes is what a query costs its tenant while it has a slot. It leaves six sevenths of
+	// the slots to the others.
+	lookupBytes = 256 << 10
 	// firstWithCodes is the first Telepresence version whose clients expect lookup
 	// failures as an RCode rather than a gRPC status.
 	firstWithCodes = "2.22.0"
@@ -180,6 +184,9 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 
 // acquireLookup reserves one of maxLookups slots until done is called.
 func (s *Service) acquireLookup(ctx context.Context) (done func(), err error) {
+	if err := limits.Keep(ctx, lookupBytes); err != nil {
+		return nil, err
+	}
 	select {
 	case s.lookups <- struct{}{}:
 		return func() { <-s.lookups }, nil
@@ -204,11 +211,16 @@ func (s *Service) scope(ctx context.Context, sub grants.Subject, sess *commandv1
 	visible, err := s.cfg.Access.Visible(ctx, asNetworkUser(sub))
 	return dns.Scope{
 		Namespace: sess.GetClient().GetNamespace(), Domain: s.Network().Domain(), Visible: visible,
-		Workload: func(namespace, name string) []netip.Addr {
+		Workload: func(namespace, name string) (ips []netip.Addr) {
 			if !visible(namespace) {
 				return nil
 			}
-			return catalog.Addresses(s.cfg.Catalog, namespace, name)
+			// This fails only if the caller has left.
+			_ = limits.Work(ctx, func() error {
+				ips = catalog.Addresses(s.cfg.Catalog, namespace, name)
+				return nil
+			})
+			return ips
 		},
 	}, err
 }

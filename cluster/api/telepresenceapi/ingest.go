@@ -12,6 +12,7 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/encoded"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/sessions"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -34,9 +35,9 @@ func (s *Service) describeForIngest(ctx context.Context, sess *commandv1.Session
 	described map[string]*manager.AgentInfo, omitted error,
 ) {
 	described = make(map[string]*manager.AgentInfo)
-	remaining := maxIngestBytes
+	remaining, kept := maxIngestBytes, 0
 	for _, row := range agents {
-		info, err := s.addEnvironments(ctx, sessions.Subject(ctx, sess), row)
+		info, err := s.addEnvironments(ctx, sessions.Subject(ctx, sess), row, &kept)
 		if err != nil {
 			omitted = cmp.Or(omitted, err)
 			continue
@@ -50,8 +51,16 @@ func (s *Service) describeForIngest(ctx context.Context, sess *commandv1.Session
 	return described, omitted
 }
 
-func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent *commandv1.SessionRow) (*manager.AgentInfo, error) {
-	envs, err := s.cfg.ContainerEnvironments(agent)
+// addEnvironments describes an agent with its environments, and adds their memory to kept.
+func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent *commandv1.SessionRow, kept *int) (*manager.AgentInfo, error) {
+	var envs map[string]map[string]string
+	err := limits.Work(ctx, func() (err error) {
+		envs, err = s.cfg.ContainerEnvironments(agent)
+		for _, env := range envs {
+			*kept += sessions.SizeOfEnvironment(env)
+		}
+		return cmp.Or(err, limits.Keep(ctx, *kept))
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -119,13 +119,18 @@ func (s *Service) waitAgents(ctx context.Context, w *commandv1.WorkloadRow, enou
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
 	for {
 		root := s.cfg.Core.Root()
-		row, _ := root.Workload(ns, name)
-		if pods := row.GetPods(); len(pods) > 0 && !slices.ContainsFunc(pods, func(p *commandv1.Pod) bool { return p.GetSidecar() || !root.IsDrained(p.GetNode()) }) {
-			return root, errs.New(codes.FailedPrecondition, "NODE_DRAINED", "all pods of workload %s are on drained nodes", name).
-				WithHint("ask an operator to run `trivet node undrain %s`", pods[0].GetNode())
-		}
-		if countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row)) {
-			return root, nil
+		var complete bool
+		err := limits.Work(ctx, func() error {
+			row, _ := root.Workload(ns, name)
+			if pods := row.GetPods(); len(pods) > 0 && !slices.ContainsFunc(pods, func(p *commandv1.Pod) bool { return p.GetSidecar() || !root.IsDrained(p.GetNode()) }) {
+				return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "all pods of workload %s are on drained nodes", name).
+					WithHint("ask an operator to run `trivet node undrain %s`", pods[0].GetNode())
+			}
+			complete = countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row))
+			return nil
+		})
+		if complete || err != nil {
+			return root, err
 		}
 		select {
 		case <-cur.Wait():

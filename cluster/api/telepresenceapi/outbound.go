@@ -2,12 +2,14 @@ package telepresenceapi
 
 import (
 	"context"
+	"net"
 	"net/netip"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
 	"trivet/internal/errs"
@@ -32,12 +34,19 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
 	sub, to := sessions.Subject(ctx, row), info.ConnID.Destination()
-	route, err := s.route(ctx, sub, row, to, func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 })
+	var route egress.Route
+	var mountAgent *commandv1.SessionRow
+	// Finding the owner of a Service can read every object of its namespace.
+	err := limits.Work(ctx, func() (err error) {
+		route, err = s.route(ctx, sub, row, to, func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 })
+		mountAgent = s.findMountAgent(to, route)
+		return err
+	})
 	if local && err != nil {
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
-	if agent := s.findMountAgent(to, route); agent != nil {
-		return s.mountTunnel(ctx, stream, info, sub, agent)
+	if mountAgent != nil {
+		return s.mountTunnel(ctx, stream, info, sub, mountAgent)
 	}
 	s.auditOutbound(ctx, sub, to, route, err)
 	if err != nil {
@@ -57,7 +66,13 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	if route.Agent != "" {
 		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
 	}
-	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, tunnel.SystemDial)
+	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, func(dialCtx context.Context, network, address string) (net.Conn, error) {
+		conn, err := tunnel.SystemDial(dialCtx, network, address)
+		if err == nil {
+			limits.KeepSocket(ctx, conn)
+		}
+		return conn, err
+	})
 }
 
 const reasonNotAllowed = "OUTBOUND_NOT_ALLOWED"

@@ -42,6 +42,9 @@ type call struct {
 	// arrived is closed when the request is complete, or known to be larger than maxUserBytes.
 	arrived chan struct{}
 
+	// delegated marks a call of [Delegate], which charges all of its CPU time. It never changes.
+	delegated bool
+
 	open, running bool
 	// isTunnel is set once a Tunnel has answered. A tunnel may stall, and its bytes are cheap.
 	isTunnel bool
@@ -59,6 +62,9 @@ type call struct {
 	// working is the memory of the largest message, or what [Keep] has charged. A handler keeps
 	// its request, and a watch what it has sent.
 	working int
+	// parts holds what [KeepPart] has charged, and partBytes its sum.
+	parts     map[string]int
+	partBytes int
 
 	moved   int // bytes since the call last made progress
 	stalled time.Duration
@@ -78,7 +84,7 @@ func callOf(ctx context.Context) *call {
 func (c *call) recharge() {
 	var n int
 	if c.open || c.running {
-		n = callBytes + c.headers + c.buffers + c.unsent + c.working
+		n = callBytes + c.headers + c.buffers + c.unsent + c.working + c.partBytes
 	}
 	c.conn.grow(n - c.charged)
 	c.charged = n

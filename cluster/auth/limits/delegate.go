@@ -19,7 +19,7 @@ const (
 //
 // subject is the user's identity, which the caller has verified. If that is anonymous, session
 // pays. Delegate waits until the account's earlier work is paid for, and charges the CPU time of
-// f, which may wait but must not call [Work]. Outside an RPC it only runs f.
+// f, which may wait. Outside an RPC it only runs f.
 func Delegate(ctx context.Context, subject, session string, f func(context.Context) error) error {
 	outer := callOf(ctx)
 	if outer == nil {
@@ -30,6 +30,7 @@ func Delegate(ctx context.Context, subject, session string, f func(context.Conte
 		who = party{Stock, session}
 	}
 	c := newCall(&conn{Holding: l.newHolding(who)})
+	c.delegated = true
 	defer c.conn.Release()
 	l.mu.Lock()
 	a, requestBytes := l.accountOf(who), outer.working

@@ -2,7 +2,10 @@ package limits
 
 import (
 	"context"
+	"net"
 	"runtime"
+	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,17 +19,19 @@ const (
 	maxWorkers = 2
 	// callTime is the CPU time that counts as one call. The default rate buys an eighth of a core.
 	callTime = 250 * time.Microsecond
+	// socketBytes is the buffer of each direction of a kept socket. It allows 40 Mbit/s at 50 ms.
+	socketBytes = 256 << 10
 )
 
 // Work runs f for the caller of an RPC, and charges the CPU time that it takes. It first waits
 // for a turn, and until the caller's earlier work is paid for. It returns the error of f or ctx.
-// Outside an RPC it only runs f.
+// Outside an RPC, and within [Delegate], it only runs f.
 //
 // Work is for whatever grows with the cluster's state. If f waits, so does the tenant's other
 // work. It must not call Work, or propose a command.
 func Work(ctx context.Context, f func() error) error {
 	c := callOf(ctx)
-	if c == nil {
+	if c == nil || c.delegated {
 		return f()
 	}
 	l := c.conn.limiter
@@ -99,14 +104,70 @@ func Keep(ctx context.Context, n int) error {
 	l := c.conn.limiter
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if a := c.conn.account; a != nil && n > c.working {
-		// Unlike a new call, this one may take the account's reserve.
-		if float64(a.bytes+n-c.working) > a.pool.accountBytes {
-			l.refused["memory"]++
-			return a.errFull()
+	if n > c.working {
+		if err := c.checkGrowth(n - c.working); err != nil {
+			return err
 		}
 		c.working = n
 		c.recharge()
 	}
 	return ctx.Err()
+}
+
+// KeepPart is like [Keep] for one of several things that a handler keeps at once. The parts of a
+// call add up, and n replaces the earlier size of the part with that name.
+func KeepPart(ctx context.Context, name string, n int) error {
+	c := callOf(ctx)
+	if c == nil {
+		return nil
+	}
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	n += len(name) + headerValueBytes
+	more := n - c.parts[name]
+	if err := c.checkGrowth(more); err != nil {
+		return err
+	}
+	if c.parts == nil {
+		c.parts = make(map[string]int)
+	}
+	c.parts[name] = n
+	c.partBytes += more
+	c.recharge()
+	return ctx.Err()
+}
+
+// checkGrowth returns an error if the caller has no room for n more bytes. Unlike a new call, a
+// running one may take the account's reserve. The lock must be held.
+func (c *call) checkGrowth(n int) error {
+	if a := c.conn.account; a != nil && float64(a.bytes+n) > a.pool.accountBytes {
+		c.conn.limiter.refused["memory"]++
+		return a.errFull()
+	}
+	return nil
+}
+
+// KeepSocket charges the caller of an RPC for the kernel's buffers of a connection that its
+// handler has opened, until the call ends. They are measured only once a second, so it also
+// limits their size.
+func KeepSocket(ctx context.Context, conn net.Conn) {
+	c := callOf(ctx)
+	if c == nil {
+		return
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		// These fail only for a closed socket.
+		_ = tcp.SetReadBuffer(socketBytes)
+		_ = tcp.SetWriteBuffer(socketBytes)
+	}
+	sockets := socketsOf(conn)
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	// inspect reads the list without the lock, so it is replaced and never modified.
+	c.conn.sockets = slices.Concat(c.conn.sockets, sockets)
+	context.AfterFunc(ctx, func() {
+		c.conn.limiter.mu.Lock()
+		defer c.conn.limiter.mu.Unlock()
+		c.conn.sockets = slices.DeleteFunc(slices.Clone(c.conn.sockets), func(s syscall.RawConn) bool { return slices.Contains(sockets, s) })
+	})
 }

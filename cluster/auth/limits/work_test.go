@@ -2,6 +2,7 @@ package limits
 
 import (
 	"context"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/test/kit/wait"
 )
 
 // newCallOf returns the context of a running call of a tenant with a grant.
@@ -95,6 +97,44 @@ func TestKeptMemoryIsCharged(t *testing.T) {
 	if err := Keep(third, size); err != nil {
 		t.Errorf("after a call has ended: %v", err)
 	}
+}
+
+func TestPartsAddUp(t *testing.T) {
+	l := New(Config{MemoryMiB: 96}, Callers{})
+	ctx := newCallOf(t, l, "a")
+	for _, name := range []string{"one", "one", "two", "one"} {
+		if err := KeepPart(ctx, name, 5<<20); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := KeepPart(ctx, "three", 5<<20); errs.Code(err) != codes.ResourceExhausted {
+		t.Errorf("15 MiB in an account of 12: %v", err)
+	}
+}
+
+func TestDialedSocketsAreCharged(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	dialed, err := net.Dial("tcp", listener.Addr().String()) // nothing reads it
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dialed.Close()
+	l := New(Config{}, Callers{})
+	ctx, end := context.WithCancel(newCallOf(t, l, "a"))
+	defer end()
+	KeepSocket(ctx, dialed)
+	go func() { _, _ = dialed.Write(make([]byte, 8<<20)) }()
+	isCharged := func() bool {
+		callOf(ctx).conn.inspect()
+		return l.Stats().Bytes["granted"] > socketBytes/2
+	}
+	wait.Until(t, "the unsent bytes are charged", isCharged)
+	end()
+	wait.Until(t, "the charge ends with the call", func() bool { return !isCharged() })
 }
 
 func TestDelegatedCallsCostTheUser(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -40,7 +41,8 @@ func RequestFromContext(ctx context.Context) (*Request, error) {
 		return nil, bad()
 	}
 	writer, num, ok := cutLast(rest)
-	if !ok || writer == "" || len(writer) > maxWriter {
+	// A writer that cannot be encoded would fail every command in its batch.
+	if !ok || writer == "" || len(writer) > maxWriter || !utf8.ValidString(writer) {
 		return nil, bad()
 	}
 	number, err1 := strconv.ParseUint(num, 10, 64)

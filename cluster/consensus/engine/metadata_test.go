@@ -28,7 +28,7 @@ func TestRequestFromContext(t *testing.T) {
 			t.Errorf("%q: %v (-want +got):\n%s", raw, err, d)
 		}
 	}
-	for _, raw := range []string{"w", "w/1", "/1/1", "w/0/0", "w/1/2", "w/x/1", "w/1/x", "w/-1/0", strings.Repeat("w", maxWriter+1) + "/1/1"} {
+	for _, raw := range []string{"w", "w/1", "/1/1", "w/0/0", "w/1/2", "w/x/1", "w/1/x", "w/-1/0", "\xff/1/1", strings.Repeat("w", maxWriter+1) + "/1/1"} {
 		_, err := RequestFromContext(withMetadata(MetaRequest, raw))
 		if !errtest.Is(err, "INVALID_ARGUMENT: <writer>/<number>") {
 			t.Errorf("%.20q: %v, want INVALID_ARGUMENT: <writer>/<number>", raw, err)

@@ -116,9 +116,16 @@ func (s *Service) Counts() map[Class]int {
 	return s.counts
 }
 
+// reportBytes estimates the memory of one node's decoded reports.
+const reportBytes = 4 << 10
+
 // Diagnose returns the findings that client may see, or all if it is nil, most severe
 // first. It fails only after Raft has shut down, or if ctx is done.
 func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.Finding, error) {
+	// The peers' reports are decoded before the call gets its turn.
+	if err := limits.Keep(ctx, s.cfg.Root().Len(fsm.TableNodes)*reportBytes); err != nil {
+		return nil, err
+	}
 	f, err := s.gather(ctx)
 	if err != nil {
 		return nil, err

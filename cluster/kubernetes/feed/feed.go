@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"reflect"
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -159,6 +160,7 @@ func (s *store[T]) admit(item runtime.Object) *T {
 	if len(nameOf(item).Name) > MaxNameBytes {
 		return nil
 	}
+	repairText(reflect.ValueOf(item))
 	o, keys := s.feed.Trim(item)
 	switch {
 	case o == nil:

@@ -178,3 +178,21 @@ func TestNamespaceKeepsWhatItHas(t *testing.T) {
 		t.Errorf("without objects: free %d, used %v, missing %v", b.free, b.used, b.missing)
 	}
 }
+
+func TestInvalidTextIsRepaired(t *testing.T) {
+	const bad, repaired = "a\xffb", "a\uFFFDb"
+	pod := &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{Annotations: map[string]string{"note": bad}},
+		Spec:       corev1.PodSpec{Containers: []corev1.Container{{Env: []corev1.EnvVar{{Value: bad}}}}, PriorityClassName: bad, RuntimeClassName: new(bad)},
+	}
+	trim := func(o runtime.Object) (*string, int) {
+		p := o.(*corev1.Pod)
+		got := []string{p.Annotations["note"], p.Spec.Containers[0].Env[0].Value, p.Spec.PriorityClassName, *p.Spec.RuntimeClassName}
+		if !slices.Equal(got, slices.Repeat([]string{repaired}, len(got))) {
+			t.Errorf("got %q", got)
+		}
+		return nil, 0
+	}
+	s := &store[string]{feed: Feed[string]{Trim: trim}, account: newBudget(4 << 20).open()}
+	s.admit(pod)
+}

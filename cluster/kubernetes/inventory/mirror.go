@@ -187,7 +187,8 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 		}
 		if op := diff(row, want); op != nil {
 			m.dirty.Insert(keyOf(row))
-			m.usedPacer.spend(row.GetNamespace(), now, proto.Size(op), perSecond)
+			// Every server encodes the whole row again, which is much cheaper than storing it.
+			m.usedPacer.spend(row.GetNamespace(), now, proto.Size(op)+proto.Size(want)/16, perSecond)
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}})
 		}
 	}
