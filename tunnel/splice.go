@@ -70,6 +70,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	wg.Wait()
 	for _, c := range []net.Conn{a, b} {
 		ResetOnClose(c, false)
+		limits.Account.FlushSocket(c)
 		_ = c.Close()
 	}
 }

@@ -49,6 +49,8 @@ type Pool struct {
 	mu      sync.Mutex
 	used    Cost                   // guarded by mu
 	tenants map[string]tenantEntry // guarded by mu
+	// sockets is nil unless they are being sampled. mu guards it.
+	sockets map[*socket]struct{}
 	// latest and previous are the last two tenants that spent CPU time. mu guards them.
 	latest, previous activity
 }

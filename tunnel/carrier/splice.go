@@ -45,6 +45,7 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 
 	if errors.Is(err, ErrDetached) {
 		tunnel.ResetOnClose(conn, false)
+		st.Account().FlushSocket(conn)
 		_ = conn.Close()
 		uploader.Wait()
 		return err
@@ -58,6 +59,7 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 		return &UndeliveredError{Data: sp.early}
 	case err == nil, !aborted && tunnel.Drain(ctx, conn) && sp.finDelivered:
 		tunnel.ResetOnClose(conn, false)
+		st.Account().FlushSocket(conn)
 		_ = conn.Close()
 	default:
 		tunnel.Reset(conn)

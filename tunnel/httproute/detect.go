@@ -68,7 +68,7 @@ func (e *earlyConn) close() {
 // No timeout decides the protocol. While the input may still become a request line, it is
 // also sent to the default destination, and a reply shows that it was another protocol.
 func (s *session) detect(ctx context.Context) (protocol, *earlyConn) {
-	defer context.AfterFunc(ctx, func() { closeCleanly(s.caller) })()
+	defer context.AfterFunc(ctx, s.closeCleanly)()
 	defer func() { _ = s.caller.SetReadDeadline(time.Time{}) }()
 	_ = s.caller.SetReadDeadline(time.Now().Add(earlyDialDelay))
 	if p, timedOut := s.readUntilKnown(nil); !timedOut {

@@ -464,8 +464,11 @@ func (c *http1Conn) abort() {
 	for _, ex := range c.pending {
 		ex.recordings.discard() // the outcome would be the router's doing
 	}
-	tunnel.ResetOnClose(c.caller, c.ending != endClose)
-	_ = c.caller.Close()
+	if c.ending == endClose {
+		c.closeCleanly()
+	} else {
+		tunnel.Reset(c.caller)
+	}
 	c.endLocked(endReset)
 	if c.uploading {
 		tunnel.Reset(c.current.conn)

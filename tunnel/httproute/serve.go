@@ -151,12 +151,13 @@ func (s *session) closeCaller(ctx context.Context) {
 	if _, err := io.Copy(io.Discard, s.caller); err != nil {
 		tunnel.Drain(ctx, s.caller)
 	}
-	closeCleanly(s.caller)
+	s.closeCleanly()
 }
 
-func closeCleanly(c net.Conn) {
-	tunnel.ResetOnClose(c, false)
-	_ = c.Close()
+func (s *session) closeCleanly() {
+	tunnel.ResetOnClose(s.caller, false)
+	s.opts.Account.FlushSocket(s.caller)
+	_ = s.caller.Close()
 }
 
 func isStale(c net.Conn) bool {

@@ -24,11 +24,27 @@ const (
 	handshakeGrace = time.Second
 	// pollInterval is how often connections are checked for what no event announces.
 	pollInterval = 250 * time.Millisecond
+	// scanTimeout is how long a listing waits for a namespace that is over its share of CPU time.
+	scanTimeout = 5 * time.Second
 )
+
+// startScan waits for a turn at work that grows with the processes and sockets of pods. It gives
+// up after scanTimeout, so that its caller can go on or stop.
+func startScan(pod *forward.Pod) (done func(), err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), scanTimeout)
+	defer cancel()
+	return pod.Account().StartWork(ctx)
+}
 
 // listExisting returns the established connections that some of the rules of a port do not
 // see, except probes.
+// It reads /proc, so the pod's namespace pays and may have to wait.
 func listExisting(pod *forward.Pod, rules ...forward.Rule) ([]steal.ExistingConn, error) {
+	done, err := startScan(pod)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	conns, err := pod.Backend.ExistingConns(rules[0].Port.Number)
 	conns = slices.DeleteFunc(conns, func(c steal.ExistingConn) bool { return pod.Probes.IsProbe(c.Cookie) })
 	return append(conns, pod.SplicedConns(rules...)...), err
@@ -42,14 +58,14 @@ func (d *driver) handleExisting(r *routeState) string {
 	}
 	rule, to := r.Rule, d.lookupRoute(r)
 	conns, err := listExisting(d.pod, rule)
-	if err != nil {
-		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
-		return "existing connections stay with the application"
-	}
 	action := "moved between requests"
 	if r.Existing == killExisting {
 		action = "closed"
 		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })
+	}
+	if err != nil {
+		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
+		return "existing connections may stay with the application"
 	}
 	if len(conns) == 0 {
 		return ""

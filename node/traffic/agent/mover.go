@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/retry"
@@ -31,6 +32,16 @@ const (
 	maxHolds = 5
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
+	// stepWork is the CPU time for checking a connection that has spoken.
+	stepWork = 2 * time.Microsecond
+)
+
+var (
+	// watcherCost is mostly the kernel's: a ring, two hash tables and a record for each CPU.
+	watcherCost = fairshare.Cost{Bytes: 2 << 20, Files: 8}
+	oldConnCost = fairshare.Bytes(1 << 10)
+
+	errNoRoom = errors.New("the pod has used up its share of the node's memory")
 )
 
 // A mover brings the connections that bypass the routes of a port onto the routing path, in
@@ -160,6 +171,12 @@ func (m *mover) scan() error {
 	if err != nil {
 		return err
 	}
+	// The first use of a socket searches for its owner.
+	done, err := startScan(m.pod)
+	if err != nil {
+		return err
+	}
+	defer done()
 	open := map[uint64]bool{}
 	for _, existing := range listed {
 		// On the host network, the port is intercepted only at the pod's address.
@@ -170,6 +187,9 @@ func (m *mover) scan() error {
 		open[existing.Cookie] = true
 		c, known := m.conns[existing.Cookie]
 		if !known {
+			if !m.pod.Account().Take(oldConnCost, fairshare.Normal) {
+				return errNoRoom
+			}
 			c = new(oldConn)
 			m.conns[existing.Cookie] = c
 		}
@@ -197,8 +217,12 @@ func (m *mover) scan() error {
 
 func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
 	if m.watcher == nil {
+		if !m.pod.Account().Take(watcherCost, fairshare.Normal) {
+			return errNoRoom
+		}
 		m.watcher, err = takeover.NewWatcher()
 		if err != nil {
+			m.pod.Account().Give(watcherCost)
 			return err
 		}
 	}
@@ -235,7 +259,10 @@ func (m *mover) leave(c *oldConn) {
 
 func (m *mover) forget(c *oldConn) {
 	m.leave(c)
-	delete(m.conns, c.Cookie)
+	if m.conns[c.Cookie] != nil {
+		delete(m.conns, c.Cookie)
+		m.pod.Account().Give(oldConnCost)
+	}
 }
 
 // forgetAll leaves nothing behind in the kernel.
@@ -253,6 +280,7 @@ func (m *mover) forgetAll() {
 	if m.watcher != nil {
 		m.watcher.Close()
 		m.watcher = nil
+		m.pod.Account().Give(watcherCost)
 	}
 }
 
@@ -286,12 +314,18 @@ func (m *mover) serve(ctx context.Context, deadline time.Time) {
 
 // poll steps all connections and returns when to do so again.
 func (m *mover) poll() time.Time {
-	wait := pollInterval
+	wait, work := pollInterval, time.Duration(0)
 	for _, c := range m.conns {
 		m.step(c)
+		if c.stage == watched && c.kind != takeover.Silent {
+			work += stepWork
+		}
 		if c.stage == held {
 			wait = settleTime
 		}
+	}
+	if work > 0 {
+		m.pod.Account().Spend(work)
 	}
 	return time.Now().Add(wait)
 }

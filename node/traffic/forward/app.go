@@ -53,6 +53,7 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn
 	if app.SourceErr != nil {
 		p.metrics.sourceLost.WithLabelValues(app.SourceErr.Reason).Inc()
 	}
+	p.account.WatchSocket(app.Conn)
 	return app.Conn, nil
 }
 

@@ -72,6 +72,9 @@ func (s inbound) release() {
 	}
 }
 
+// Account returns the pod's share of the process.
+func (p *Pod) Account() *fairshare.Account { return p.account }
+
 // markOverloaded makes the pod count as overloaded for overloadHold.
 func (p *Pod) markOverloaded() {
 	if fault.Planted(fault.FailClosed) {

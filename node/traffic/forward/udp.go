@@ -56,7 +56,8 @@ func (r *receiver) run(ctx context.Context) {
 	loop := r.heartbeat.Register(r.pod.name + " datagrams")
 	defer loop.Unregister()
 	in := r.pod.Backend.Datagrams()
-	flows := udp.NewFlows(in, udp.Limits{IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] }}, r.forwarder.metrics.datagrams)
+	limits := udp.Limits{IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] }, Account: r.pod.account}
+	flows := udp.NewFlows(in, limits, r.forwarder.metrics.datagrams)
 	defer flows.Close()
 	for ctx.Err() == nil {
 		loop.Alive()

@@ -163,6 +163,7 @@ func userOf(st *carrier.Stream) string { return pki.Attributes(st.Peer().TLS.Pee
 
 // splice copies between st and conn, which was made in pod, until either ends or the pod is gone.
 func (s *Server) splice(ctx context.Context, pod *workload.Pod, st *carrier.Stream, conn net.Conn) {
+	st.Account().WatchSocket(conn)
 	s.outcomes.WithLabelValues(outcomeConnected).Inc()
 	s.open.Inc()
 	defer s.open.Dec()

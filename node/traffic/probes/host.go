@@ -3,7 +3,6 @@ package probes
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -89,11 +88,7 @@ func hasPrivatePIDs(pod *workload.Pod) (private, known bool) {
 func Sockets(c workload.Container) (map[uint32]bool, error) {
 	_, id, _ := strings.Cut(c.ID(), "://")
 	pids, err := cgroup.Processes(c.PID(), id)
-	owned := map[uint32]bool{}
-	for _, pid := range pids {
-		inodes, _ := sockdiag.Inodes(pid) // the process may have exited
-		maps.Copy(owned, inodes)
-	}
+	owned, _ := sockdiag.Inodes(pids...) // a process may have exited
 	return owned, err
 }
 

@@ -66,11 +66,21 @@ func (r request) Serialize() []byte {
 	return append(b, r.id[:]...)
 }
 
+// maxReplies bounds a dump, because a pod chooses the number of its sockets.
+const maxReplies = 1 << 17
+
 // send executes the request in the calling thread's namespace.
 func (r request) send(kind, flags int) ([][]byte, error) {
 	req := nl.NewNetlinkRequest(kind, flags)
 	req.AddData(r)
-	replies, err := req.Execute(unix.NETLINK_SOCK_DIAG, 0)
+	var replies [][]byte
+	err := req.ExecuteIter(unix.NETLINK_SOCK_DIAG, 0, func(reply []byte) bool {
+		replies = append(replies, reply)
+		return len(replies) <= maxReplies
+	})
+	if len(replies) > maxReplies {
+		return nil, fmt.Errorf("more than %d sockets", maxReplies)
+	}
 	// An interrupted dump only misses or repeats sockets that changed meanwhile.
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = nil

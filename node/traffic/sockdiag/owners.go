@@ -3,6 +3,7 @@ package sockdiag
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 
@@ -17,23 +18,46 @@ type Owners map[uint32]descriptor
 
 type descriptor struct{ pid, fd int }
 
-// FindOwners searches the processes in ns. It skips those that it cannot read.
+// maxDescriptors bounds a search. Descriptors cost their owner almost nothing.
+const maxDescriptors = 1 << 18
+
+// visitSockets calls visit for the sockets among the first limit descriptors of a process. It
+// returns what is left of limit.
+func visitSockets(pid, limit int, visit func(fd int, inode uint32)) (left int, err error) {
+	dir, err := os.Open(fmt.Sprintf("/proc/%d/fd", pid))
+	if err != nil {
+		return limit, err
+	}
+	defer dir.Close()
+	for limit > 0 {
+		names, err := dir.Readdirnames(min(limit, 1024))
+		if errors.Is(err, io.EOF) {
+			return limit, nil
+		} else if err != nil {
+			return limit, err
+		}
+		limit -= len(names)
+		for _, name := range names {
+			target, _ := os.Readlink(dir.Name() + "/" + name) // it may have been closed
+			var inode uint32
+			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
+				fd, _ := strconv.Atoi(name)
+				visit(fd, inode)
+			}
+		}
+	}
+	return 0, fmt.Errorf("process %d has too many open files", pid)
+}
+
+// FindOwners searches the processes in ns, up to a limit. It skips those that it cannot read.
 func FindOwners(ns *netns.Handle) Owners {
-	owners := Owners{}
+	owners, left := Owners{}, maxDescriptors
 	procs, _ := procfs.AllProcs()
 	for _, proc := range procs {
 		if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", proc.PID)); err != nil || id != ns.ID() {
 			continue
 		}
-		dir := fmt.Sprintf("/proc/%d/fd/", proc.PID)
-		fds, _ := proc.FileDescriptors()
-		for _, fd := range fds {
-			target, _ := os.Readlink(dir + strconv.Itoa(int(fd)))
-			var inode uint32
-			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
-				owners[inode] = descriptor{proc.PID, int(fd)}
-			}
-		}
+		left, _ = visitSockets(proc.PID, left, func(fd int, inode uint32) { owners[inode] = descriptor{proc.PID, fd} })
 	}
 	return owners
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/prometheus/procfs"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
@@ -122,21 +121,17 @@ func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, 
 	return out, err
 }
 
-// Inodes returns the inodes of the sockets that a process has open.
-func Inodes(pid int) (map[uint32]bool, error) {
-	proc, err := procfs.NewProc(pid)
-	if err != nil {
-		return nil, err
+// Inodes returns the inodes of the sockets that processes have open, up to a limit. It goes on
+// after an error, such as that for a process that has exited, and returns the first.
+func Inodes(pids ...int) (inodes map[uint32]bool, firstErr error) {
+	inodes = map[uint32]bool{}
+	left := maxDescriptors
+	for _, pid := range pids {
+		var err error
+		left, err = visitSockets(pid, left, func(_ int, inode uint32) { inodes[inode] = true })
+		firstErr = cmp.Or(firstErr, err)
 	}
-	targets, err := proc.FileDescriptorTargets()
-	inodes := map[uint32]bool{}
-	for _, target := range targets {
-		var inode uint32
-		if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
-			inodes[inode] = true
-		}
-	}
-	return inodes, err
+	return inodes, firstErr
 }
 
 // Destroy resets a connection at both ends. It returns nil if the connection is

@@ -33,7 +33,9 @@ func MountPoint(container string) string { return "/tel_app_exports/" + containe
 // authentication, so its port exists only here and nothing listens in the pod.
 func (p *Pod) dialFromPod(ctx context.Context, network, address string) (net.Conn, error) {
 	if address != netip.AddrPortFrom(p.pod.IP, compat.SFTPPort).String() {
-		return podnet.Of(p.pod).DialContext(ctx, network, address)
+		conn, err := podnet.Of(p.pod).DialContext(ctx, network, address)
+		p.account.WatchSocket(conn)
+		return conn, err
 	}
 	if network != "tcp" || SFTPPort(p.pod) == 0 {
 		return nil, fmt.Errorf("pod %s serves no volumes over %s", p.pod.Name, network)

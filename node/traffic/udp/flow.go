@@ -5,6 +5,8 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"trivet/internal/fairshare"
 )
 
 // A Flow is the traffic between one peer and one address of the pod. Each Read or
@@ -51,6 +53,7 @@ func (f *Flow) Read(b []byte) (int, error) {
 	f.queue = f.queue[1:]
 	f.bytes -= len(next) + overhead
 	f.table.bytes -= len(next) + overhead
+	f.table.limits.Account.Give(fairshare.Bytes(len(next) + overhead))
 	return copy(b, next), nil
 }
 

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"trivet/internal/fairshare"
 )
 
 // Limits bounds a pod's flows. Zero fields use the defaults.
@@ -23,6 +25,8 @@ type Limits struct {
 	// IsQueryPort, if set, reports whether each datagram to port expects exactly one
 	// reply, as with DNS. Such flows close once all queries are answered.
 	IsQueryPort func(port uint16) bool
+	// Account pays for the queued datagrams. It may be nil.
+	Account *fairshare.Account
 }
 
 // Default limits.
@@ -120,7 +124,8 @@ func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
 		f = &Flow{table: t, key: key, wake: make(chan struct{}, 1)}
 	}
 	size := len(b) + overhead
-	if f.bytes+size > t.limits.FlowBytes || t.bytes+size > t.limits.Bytes {
+	fits := f.bytes+size <= t.limits.FlowBytes && t.bytes+size <= t.limits.Bytes
+	if !fits || !t.limits.Account.Take(fairshare.Bytes(size), fairshare.Normal) {
 		t.counts.NoRoom.Add(1)
 		return nil
 	}
@@ -170,6 +175,7 @@ func (t *Flows) removeLocked(f *Flow) {
 	delete(t.byKey, f.key)
 	t.active.Remove(f.element)
 	t.bytes -= f.bytes
+	t.limits.Account.Give(fairshare.Bytes(f.bytes))
 	f.queue, f.bytes = nil, 0
 	if f.timer != nil {
 		f.timer.Stop()

@@ -64,11 +64,15 @@ func ownSockets() (map[uint32]bool, error) {
 // isPeer reports whether proc has the arguments and the PID namespace of this process. Its
 // executable and its parent may differ.
 func isPeer(proc procfs.Proc) bool {
-	args, _ := proc.CmdLine()
-	if len(args) < 2 || !slices.Equal(args[1:], os.Args[1:]) {
-		return false
-	}
-	own, _ := os.Readlink("/proc/self/ns/pid")
 	other, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", proc.PID))
-	return own == other
+	if other != ownPIDNamespace() {
+		return false // and a pod's command lines can take megabytes
+	}
+	args, _ := proc.CmdLine()
+	return len(args) > 1 && slices.Equal(args[1:], os.Args[1:])
 }
+
+var ownPIDNamespace = sync.OnceValue(func() string {
+	link, _ := os.Readlink("/proc/self/ns/pid")
+	return link
+})

@@ -1,0 +1,169 @@
+package fairshare
+
+import (
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+)
+
+const (
+	// A pool measures its sockets at least minSampleInterval apart, and for at most one part in
+	// sampleShare of the time.
+	minSampleInterval, sampleShare = 100 * time.Millisecond, 20
+	// flushedBytes is the amount of undelivered data that a closed socket may keep for free.
+	flushedBytes = 8 << 10
+	// flushTimeout is how long the peer of a closed socket may read nothing. Linux gives up on
+	// such a peer after about as long.
+	flushTimeout = 4 * time.Minute
+)
+
+// A tcpConn is a [net.TCPConn], or a type that embeds one.
+type tcpConn interface {
+	net.Conn
+	syscall.Conn
+	CloseWrite() error
+	SetLinger(sec int) error
+	File() (*os.File, error)
+}
+
+// A socket is one whose kernel buffers an account pays for. Once added to a pool, it belongs to
+// the goroutine that samples.
+type socket struct {
+	conn    tcpConn
+	account *Account
+	charged Cost
+
+	// flushing is set if the pool owns conn, and closes it once its data is delivered.
+	flushing bool
+	// undelivered is that data's size, which last changed at movedAt.
+	undelivered int
+	movedAt     time.Time
+}
+
+// WatchSocket charges a for the kernel's buffers of a TCP connection until that is closed. The
+// kernel counts them as memory of this process, and the peer decides how full they are. They are
+// measured several times a second, and a connection whose buffers a cannot afford is reset.
+//
+// Call [Account.FlushSocket] before closing conn, unless that resets it.
+func (a *Account) WatchSocket(conn net.Conn) {
+	if tcp := unwrapTCP(conn); a != nil && tcp != nil {
+		limitUnsent(tcp)
+		a.pool.addSocket(&socket{conn: tcp, account: a})
+	}
+}
+
+// FlushSocket prepares for closing a TCP connection gracefully. The kernel would keep undelivered
+// data for minutes at nobody's expense, so the tenant of a pays until the peer has it.
+// FlushSocket does not block. Nothing may be written to conn afterward.
+func (a *Account) FlushSocket(conn net.Conn) {
+	tcp := unwrapTCP(conn)
+	if a == nil || tcp == nil {
+		return
+	}
+	if usage, open := measureSocket(tcp); !open || usage.undelivered <= flushedBytes {
+		return
+	}
+	for a.parent != nil {
+		a = a.parent // the connection's own account ends with it
+	}
+	s := &socket{account: a.Child(), flushing: true, movedAt: time.Now()}
+	s.conn = duplicate(tcp)
+	if s.conn == nil {
+		_ = tcp.SetLinger(0)
+		return
+	}
+	_ = tcp.CloseWrite() // the caller's Close no longer sends a FIN
+	a.pool.addSocket(s)
+}
+
+func unwrapTCP(conn net.Conn) tcpConn {
+	for {
+		wrapper, ok := conn.(interface{ NetConn() net.Conn })
+		if !ok {
+			tcp, _ := conn.(tcpConn)
+			return tcp
+		}
+		conn = wrapper.NetConn()
+	}
+}
+
+// duplicate returns another descriptor of conn, or nil if the process has none left.
+func duplicate(conn tcpConn) tcpConn {
+	file, err := conn.File()
+	if err != nil {
+		return nil
+	}
+	defer file.Close()
+	dup, _ := net.FileConn(file)
+	return unwrapTCP(dup)
+}
+
+func (p *Pool) addSocket(s *socket) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.sockets == nil {
+		p.sockets = make(map[*socket]struct{})
+		time.AfterFunc(minSampleInterval, p.sampleSockets)
+	}
+	p.sockets[s] = struct{}{}
+}
+
+// sampleSockets updates the charges of all sockets, and repeats itself while there are any.
+func (p *Pool) sampleSockets() {
+	start := time.Now()
+	p.mu.Lock()
+	sockets := slices.Collect(maps.Keys(p.sockets))
+	p.mu.Unlock()
+	ended := slices.DeleteFunc(sockets, (*socket).update)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range ended {
+		delete(p.sockets, s)
+	}
+	if len(p.sockets) == 0 {
+		p.sockets = nil
+		return
+	}
+	// A process that was suspended must not stop measuring.
+	time.AfterFunc(min(max(minSampleInterval, sampleShare*time.Since(start)), time.Second), p.sampleSockets)
+}
+
+// update brings the charge of s up to date, and reports whether s is still open.
+func (s *socket) update() (open bool) {
+	usage, open := measureSocket(s.conn)
+	cost := Bytes(usage.memory)
+	if s.flushing {
+		cost.Files = 1
+		if usage.undelivered != s.undelivered {
+			s.undelivered, s.movedAt = usage.undelivered, time.Now()
+		}
+	}
+	if open && !s.flushing && cost == s.charged {
+		return true // most sockets are idle
+	}
+	s.account.Give(s.charged)
+	s.charged = cost
+	switch stalled := s.flushing && time.Since(s.movedAt) > flushTimeout; {
+	case !open:
+	case s.flushing && usage.undelivered <= flushedBytes:
+		_ = s.conn.Close()
+	case !stalled && (cost == Cost{} || s.account.Take(cost, Urgent)):
+		return true
+	default:
+		_ = s.conn.SetLinger(0)
+		_ = s.conn.Close()
+	}
+	return false
+}
+
+// socketUsage describes the buffers of a socket, in bytes.
+type socketUsage struct {
+	// memory is what both directions take in the kernel.
+	memory int
+	// undelivered is the part of it for data that the peer has not acknowledged.
+	undelivered int
+}

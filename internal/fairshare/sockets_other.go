@@ -1,0 +1,10 @@
+//go:build !linux
+
+package fairshare
+
+import "syscall"
+
+// measureSocket reports every socket as closed. Only nodes, which run on Linux, have tenants.
+func measureSocket(syscall.Conn) (usage socketUsage, open bool) { return socketUsage{}, false }
+
+func limitUnsent(syscall.Conn) {}
