@@ -352,9 +352,17 @@ func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {
 	fx.expect("kept", first != nil && fx.mirror.routed["shop"]["web"] == first, "true")
 }
 
-func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) {
+// Busy namespaces announce their changes on a timer, so the test needs a bubble's clock.
+func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) { synctest.Test(t, testPacedAssembly) }
+
+func testPacedAssembly(t *testing.T) {
 	const sweeps = 24
-	fx, now, assemblies := newFixture(t), time.Now(), 0
+	fx, assemblies := newFixture(t), 0
+	sweepAfter := func(d time.Duration) {
+		time.Sleep(d)
+		synctest.Wait()
+		fx.mirror.refreshRouted(time.Now())
+	}
 	// Each of these workloads is compared with each Service, and none matches.
 	for i := range 1100 {
 		fx.store(catalog.Pod, newPod(fmt.Sprint("web-", i)))
@@ -363,8 +371,7 @@ func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) {
 	var last *routedRow
 	for range sweeps {
 		fx.store(catalog.Pod, newPod("web-0"))
-		now = now.Add(sweepInterval)
-		fx.mirror.refreshRouted(now)
+		sweepAfter(sweepInterval)
 		row := fx.mirror.routed["shop"]["web-0"]
 		if row == nil {
 			t.Fatal("the rows were dropped")
@@ -379,9 +386,9 @@ func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) {
 	}
 	fx.store(catalog.Pod, newPod("added"))
 	fx.put("Pod", "web", `namespace: data, annotations: {trivet.dev/routed-ports: "80"}, `, running("10.0.0.1", ""))
-	fx.mirror.refreshRouted(now)
+	sweepAfter(0)
 	fx.expect("rows of another namespace", len(fx.mirror.routed["data"]), "1")
-	fx.mirror.refreshRouted(now.Add(2 * assemblyPeriod))
+	sweepAfter(2 * assemblyPeriod)
 	fx.expect("caught up", fx.mirror.routed["shop"]["added"] != nil, "true")
 }
 
