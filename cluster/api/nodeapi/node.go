@@ -29,7 +29,6 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
