@@ -51,6 +51,8 @@ type conn struct {
 	group   *group
 	element *list.Element
 	charged int
+	// promoted is when element last moved to the front.
+	promoted time.Duration
 
 	origin
 	// now is the time of the latest event.

@@ -50,6 +50,11 @@ type httpCodec struct {
 	// start and lineBytes describe a request whose first line is incomplete.
 	start     time.Duration
 	lineBytes uint64
+	// target is that of the latest request, if it is short, and route is its route. A client
+	// often repeats itself.
+	target     [64]byte
+	targetSize int
+	route      string
 }
 
 func newHTTP1(c *conn) decoder {
@@ -133,8 +138,18 @@ func (h *httpCodec) request(in *input) {
 func (h *httpCodec) open(method, target []byte, truncated bool) {
 	x := h.begin(h.start)
 	x.RequestBytes, h.lineBytes = h.lineBytes, 0
-	x.Operation, x.Route = h.conn.tracker.method(method), h.conn.tracker.route(target, truncated)
+	x.Operation, x.Route = h.conn.tracker.method(method), h.findRoute(target, truncated)
 	h.commit(x)
+}
+
+func (h *httpCodec) findRoute(target []byte, truncated bool) string {
+	if truncated || len(target) > len(h.target) {
+		return h.conn.tracker.route(target, truncated)
+	}
+	if !bytes.Equal(target, h.target[:h.targetSize]) {
+		h.targetSize, h.route = copy(h.target[:], target), h.conn.tracker.route(target, false)
+	}
+	return h.route
 }
 
 func (h *httpCodec) response(in *input) {

@@ -25,6 +25,10 @@ const (
 // idleLimit is when a silent connection is forgotten, because its Close may have been lost.
 const idleLimit = 2 * time.Hour
 
+// promotionInterval is the precision of the order of use. Keeping it exact would touch the
+// memory of three other connections at each event.
+const promotionInterval = 10 * time.Millisecond
+
 // A Tracker follows connections and reports their requests. It is not safe for concurrent use.
 //
 // It keeps about 100 MB at most. At that limit, the cgroup that holds the most gives up its
@@ -147,7 +151,10 @@ func (t *Tracker) group(cgroup uint64) *group {
 func (t *Tracker) open(e *Event) *conn {
 	c := t.streams(e.TLS)[e.Conn]
 	if c != nil {
-		c.group.conns.MoveToFront(c.element)
+		if e.Time-c.promoted >= promotionInterval {
+			c.promoted = e.Time
+			c.group.conns.MoveToFront(c.element)
+		}
 		return c
 	}
 	c = &conn{tracker: t, id: e.Conn, group: t.group(e.Cgroup), origin: origin{tls: e.TLS}}
