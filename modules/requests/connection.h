@@ -55,7 +55,8 @@ struct tcp_sock {
 	u32 write_seq;  /* follows the last byte that the process has written */
 	u32 copied_seq; /* follows the last byte that it has read */
 	u32 snd_nxt;
-	u64 tcp_wstamp_ns; /* when the last segment left */
+	u64 tcp_wstamp_ns;   /* when the last segment left or, with pacing, when the next one may */
+	u64 tcp_clock_cache; /* when TCP last sent or received */
 } KERNEL;
 
 struct user_namespace {
@@ -179,16 +180,16 @@ static __always_inline u16 read_protocol(u64 address)
 /* SET_PROGRESS sets the sequence and the departure of a call. read is BPF_CORE_READ or, for a
  * pointer whose type the verifier knows, the faster LOAD. */
 #define LOAD(pointer, field) ((pointer)->field)
-#define SET_PROGRESS(call, tp, read)                                   \
-	do {                                                           \
-		if ((call)->received) {                                \
-			(call)->sequence = read(tp, copied_seq);       \
-			barrier();                                     \
-			break;                                         \
-		}                                                      \
-		(call)->sequence = read(tp, write_seq);                \
-		if (read(tp, snd_nxt) == (call)->sequence)             \
-			(call)->departure = read(tp, tcp_wstamp_ns);   \
+#define SET_PROGRESS(call, tp, read)                                                                 \
+	do {                                                                                         \
+		if ((call)->received) {                                                              \
+			(call)->sequence = read(tp, copied_seq);                                     \
+			barrier();                                                                   \
+			break;                                                                       \
+		}                                                                                    \
+		(call)->sequence = read(tp, write_seq);                                              \
+		if (read(tp, snd_nxt) == (call)->sequence)                                           \
+			(call)->departure = min(read(tp, tcp_wstamp_ns), read(tp, tcp_clock_cache)); \
 	} while (0)
 
 static __always_inline void probe_progress(struct call *call)
@@ -331,8 +332,9 @@ static __always_inline bool is_sampled_out(struct event *e, u32 random)
 	return true;
 }
 
-/* admit completes e, which belongs to the current process, and reports whether to emit it. */
-static __always_inline bool admit(struct event *e, struct connection *c)
+/* admit completes e, which belongs to the current process, and reports whether to emit it. time
+ * is that of the event, or 0 for now. */
+static __always_inline bool admit(struct event *e, struct connection *c, u64 time)
 {
 	u32 epoch = bpf_jiffies64() >> EPOCH_SHIFT;
 
@@ -352,9 +354,9 @@ static __always_inline bool admit(struct event *e, struct connection *c)
 		}
 		return false;
 	}
-	e->time = bpf_ktime_get_ns();
+	e->time = time ?: bpf_ktime_get_ns();
 	if (c->ignored > (e->flags & PLAINTEXT)) {
-		if (e->time - c->last_event < IGNORED_INTERVAL)
+		if (e->time < c->last_event + IGNORED_INTERVAL)
 			return false;
 		e->flags |= IGNORED;
 	}
@@ -407,8 +409,7 @@ __noinline int report_plaintext(u64 sk, bool received, u64 data, u64 size, u64 s
 	offset = received ? &c->plaintext_offset[RECEIVED] : &c->plaintext_offset[SENT];
 	t.event.offset = *offset;
 	t.event.reverse = received ? c->plaintext_offset[SENT] : c->plaintext_offset[RECEIVED];
-	if (admit(&t.event, c)) {
-		t.event.time = start ?: t.event.time;
+	if (admit(&t.event, c, start)) {
 		start_transfer(&t, size);
 		if (data && !(t.event.flags & IGNORED))
 			emit_buffer(&t, data, size);

@@ -68,10 +68,10 @@ static __always_inline bool is_dns(struct event *e, struct call *call)
 __noinline int report_datagram(struct call *call)
 {
 	struct sock___stream *sk;
-	struct event event = {.flags = DATAGRAM}, *e = &event, *out;
+	struct event event = {.flags = DATAGRAM}, *e = &event;
+	struct iovec buffers[MAX_DATAGRAM_BUFFERS] = {};
 	struct process process;
 	u16 transaction = 0;
-	u64 at = 0;
 
 	if (!call)
 		return 0;
@@ -91,23 +91,7 @@ __noinline int report_datagram(struct call *call)
 	bpf_probe_read_user(&transaction, sizeof(transaction), (void *)read_buffer(call, 0).base);
 	if (is_sampled_out(e, (e->connection + transaction) * 0x9e3779b97f4a7c15 >> 40))
 		return 0;
-	/* The verifier does not know that the sum of the lengths is bounded. */
-	out = begin_event(e, 2 * MAX_DATAGRAM);
-	if (!out)
-		return 0;
-	out->size = call->size;
-	for (u64 i = 0; i < MAX_DATAGRAM_BUFFERS && (!i || i < call->buffers); i++) {
-		struct iovec v = read_buffer(call, i);
-		u64 length = min(v.length, min(call->size, MAX_DATAGRAM) - at);
-
-		barrier_var(length);
-		if (at > MAX_DATAGRAM || length > MAX_DATAGRAM || bpf_probe_read_user((void *)(out + 1) + at, length, (void *)v.base))
-			break;
-		out->captured = at + length;
-		barrier();
-		at = out->captured; /* forgets the range, so that all paths are alike */
-	}
-	trivet_end(&events, out);
+	emit_gathered(e, call, buffers, MAX_DATAGRAM_BUFFERS, MAX_DATAGRAM);
 	return 0;
 }
 

@@ -5,6 +5,8 @@
 
 #include "trivet/task.h"
 
+#include "call.h"
+
 /* MAX_CAPTURE limits the bytes that are copied from one call. The rest is only counted. */
 #define MAX_CAPTURE (256 << 10)
 #define MAX_CHUNK (16 << 10)
@@ -83,19 +85,43 @@ static __always_inline struct event *begin_event(struct event *e, const u64 capa
 	return out;
 }
 
+/* The reader expects a wakeup once 1/WAKE_SHARE of the ring is in use; see ebpf.wakeShare. */
+#define WAKE_SHARE 16
+
+/* end_event emits the result of begin_event. Asking for the backlog is costly, so only one in 64
+ * small events does, chosen by its time. */
+static __always_inline void end_event(struct event *out, const u64 capacity)
+{
+	bool asks = capacity > 1024 || out->time / 64 % 64 == 0;
+
+	if (asks && bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) >= bpf_ringbuf_query(&events, BPF_RB_RING_SIZE) / WAKE_SHARE)
+		trivet_end(&events, out);
+	else
+		bpf_ringbuf_submit(out, BPF_RB_NO_WAKEUP);
+}
+
+/* first_byte returns the first captured byte of out, or 0 if there is none. */
+static __always_inline u8 first_byte(struct event *out)
+{
+	return out->captured ? *(u8 *)(out + 1) : 0;
+}
+
 /* emit_within is emit for a constant capacity of at least length. */
-static __always_inline void emit_within(struct event *e, u64 data, u64 length, const u64 capacity)
+static __always_inline u8 emit_within(struct event *e, u64 data, u64 length, const u64 capacity)
 {
 	struct event *out = begin_event(e, capacity);
+	u8 first;
 
 	if (!out)
-		return;
+		return 0;
 	if (length) {
 		barrier_var(length); /* Linux 6.1 cannot follow the two tests if clang merges them */
 		if (length <= capacity && !bpf_probe_read_user(out + 1, length, (void *)data))
 			out->captured = length;
 	}
-	trivet_end(&events, out);
+	first = first_byte(out);
+	end_event(out, capacity);
+	return first;
 }
 
 /*
@@ -104,32 +130,32 @@ static __always_inline void emit_within(struct event *e, u64 data, u64 length, c
  * frames of a chain of calls must fit in 512 bytes; see TestStackSize.
  */
 
-/* emit emits e and up to MAX_CHUNK bytes of user memory. A reservation must have a constant
- * size. It saves a copy, and per-CPU memory would be unsafe in programs that can be preempted. */
+/* emit emits e and up to MAX_CHUNK bytes of user memory, and returns their first_byte. A
+ * reservation must have a constant size. It saves a copy, and per-CPU memory would be unsafe in
+ * programs that can be preempted. */
 __noinline int emit(struct event *e, u64 data, u64 length)
 {
 	if (!e)
 		return 0;
 	if (length <= 96)
-		emit_within(e, data, length, 96);
-	else if (length <= 224)
-		emit_within(e, data, length, 224);
-	else if (length <= 480)
-		emit_within(e, data, length, 480);
-	else if (length <= 1024)
-		emit_within(e, data, length, 1024);
-	else if (length <= 4096)
-		emit_within(e, data, length, 4096);
-	else
-		emit_within(e, data, length, MAX_CHUNK);
-	return 0;
+		return emit_within(e, data, length, 96);
+	if (length <= 224)
+		return emit_within(e, data, length, 224);
+	if (length <= 480)
+		return emit_within(e, data, length, 480);
+	if (length <= 1024)
+		return emit_within(e, data, length, 1024);
+	if (length <= 4096)
+		return emit_within(e, data, length, 4096);
+	return emit_within(e, data, length, MAX_CHUNK);
 }
 
 /* A transfer is the part of a call's data that has not been emitted yet. */
 struct transfer {
 	struct event event;
 	u64 left;
-	u64 allowance; /* how much may still be copied */
+	u32 allowance; /* how much may still be copied */
+	u8 first;      /* the first_byte of the first event that had one */
 };
 
 static __always_inline u64 min(u64 a, u64 b)
@@ -149,11 +175,14 @@ static __always_inline void start_transfer(struct transfer *t, u64 size)
 /* emit_chunk emits the next bytes of t from the length bytes at data. */
 static __always_inline void emit_chunk(struct transfer *t, u64 data, u64 length)
 {
+	u8 first;
+
 	length = min(min(length, MAX_CHUNK), min(t->left, t->allowance));
 	if (!length)
 		return;
 	t->event.size = length;
-	emit(&t->event, data, length);
+	first = emit(&t->event, data, length);
+	t->first = t->first ?: first;
 	t->event.offset += length;
 	t->left -= length;
 	t->allowance -= length;
@@ -174,6 +203,41 @@ static __always_inline void emit_buffer(struct transfer *t, u64 data, u64 length
 		emit_chunk(t, data, length);
 	else
 		emit_chunks(t, data, length);
+}
+
+/* emit_gathered emits e and up to limit bytes from the first buffers of call as one event, and
+ * returns its first_byte. v is zeroed space for that many buffers. buffers and limit are constants. */
+static __always_inline u8 emit_gathered(struct event *e, struct call *call, struct iovec *v, const u64 buffers, const u64 limit)
+{
+	u64 count = min(call->buffers, buffers), at = 0;
+	/* The verifier does not know that the sum of the lengths is bounded. */
+	struct event *out = begin_event(e, 2 * limit);
+	u8 first;
+
+	if (!out)
+		return 0;
+	out->size = call->size;
+	barrier_var(count);
+	if (!count)
+		v[0] = (struct iovec){call->data, call->size};
+	else if (count <= buffers)
+		bpf_probe_read_user(v, count * sizeof(*v), (void *)call->data);
+#pragma unroll
+	for (u64 i = 0; i < buffers; i++) {
+		u64 length = min(v[i].length, min(call->size, limit) - at);
+
+		barrier_var(length);
+		if (at > limit || length > limit)
+			break;
+		if (length && bpf_probe_read_user((void *)(out + 1) + at, length, (void *)v[i].base))
+			break;
+		out->captured = at + length;
+		barrier();
+		at = out->captured; /* forgets the range, so that all paths are alike */
+	}
+	first = first_byte(out);
+	end_event(out, 2 * limit);
+	return first;
 }
 
 /* end_transfer reports the bytes of t that were not copied. */

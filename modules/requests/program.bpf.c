@@ -15,6 +15,10 @@
 /* A connection that has sent MAX_PRELUDE bytes without a TLS record is not searched for more. */
 #define MAX_PRELUDE (16 << 10)
 
+/* A vector within these limits is short. More buffers would not fit on the stack. */
+#define SHORT_VECTOR 512
+#define SHORT_VECTOR_BUFFERS 4
+
 struct inet_sock {
 	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */
 } KERNEL;
@@ -31,6 +35,33 @@ __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 		return false;
 	emit_buffer(t, v.base, v.length);
 	return t->left && t->allowance && i + 1 < call->buffers;
+}
+
+/* emit_short_vector emits all of t, such as a header and a small body, as one event. */
+__noinline int emit_short_vector(struct transfer *t, struct call *call)
+{
+	struct iovec v[SHORT_VECTOR_BUFFERS] = {};
+
+	if (!t || !call)
+		return 0;
+	if (t->left <= 224)
+		t->first = emit_gathered(&t->event, call, v, SHORT_VECTOR_BUFFERS, 224);
+	else
+		t->first = emit_gathered(&t->event, call, v, SHORT_VECTOR_BUFFERS, SHORT_VECTOR);
+	t->left = 0;
+	return 0;
+}
+
+/* emit_data emits as much of t as may be copied from the buffers of call. */
+static __always_inline void emit_data(struct transfer *t, struct call *call)
+{
+	if (!call->buffers)
+		emit_buffer(t, call->data, call->size);
+	else if (call->buffers > 1 && call->buffers <= SHORT_VECTOR_BUFFERS && call->size <= SHORT_VECTOR)
+		emit_short_vector(t, call);
+	else
+		for (u64 i = 0; i < UIO_MAXIOV && emit_part(t, call, i); i++)
+			;
 }
 
 /* report_stream reports the data of a call on a stream socket, and whether it may be TLS. */
@@ -53,19 +84,16 @@ __noinline int report_stream(struct call *call)
 	t.event.kind = received ? RECEIVED : SENT;
 	t.event.offset = end - call->size;
 	t.event.reverse = received ? c->offset[SENT] : c->offset[RECEIVED];
-	if (!c->tls && admit(&t.event, c)) {
-		/* A send returns after the response if a peer on the same CPU preempts it. */
-		if (c->sequenced && call->departure)
-			t.event.time = min(call->departure, t.event.time);
+	/* A send returns after the response if a peer on the same CPU preempts it. */
+	if (!c->tls && admit(&t.event, c, c->sequenced ? call->departure : 0)) {
 		start_transfer(&t, call->size);
 		/* With MSG_TRUNC, TCP discards the data. */
 		if (call->data && !(t.event.flags & IGNORED) && !(received && call->flags & MSG_TRUNC))
-			for (u64 i = 0; i < UIO_MAXIOV && emit_part(&t, call, i); i++)
-				;
+			emit_data(&t, call);
 		end_transfer(&t);
 	}
 	*offset = end; /* last, so that no event of the other direction reports it early */
-	return may_be_tls;
+	return may_be_tls && (!t.first || is_record_type(t.first));
 }
 
 static __always_inline bool is_payload(struct call *call)
@@ -87,15 +115,15 @@ static __always_inline int report_message(struct call *call, u64 header, u64 pro
 
 /* report_unseen reports the size of the data that has moved in one direction since the last
  * event, for the ways of using a socket whose data is not in the process's buffers. It
- * overwrites call, because a second one would not fit on the stack. */
-__noinline int report_unseen(struct call *call, u64 sk, bool received)
+ * overwrites call, except for its socket, because a second one would not fit on the stack. */
+__noinline int report_unseen(struct call *call, bool received)
 {
-	struct connection *c = find_connection(sk, 0, 0);
+	struct connection *c = call ? find_connection(call->sk, 0, 0) : NULL;
 	u64 offset;
 
-	if (!c || !call)
+	if (!c)
 		return 0;
-	*call = (struct call){.sk = sk, .received = received};
+	*call = (struct call){.sk = call->sk, .received = received};
 	offset = received ? c->offset[RECEIVED] : c->offset[SENT];
 	probe_progress(call);
 	call->size = find_position(c, call, offset) - offset;
@@ -158,33 +186,54 @@ static __always_inline u64 address_of(struct sock *sk)
 	return address;
 }
 
+/* CAST makes memory readable as a type of the kernel, without the call of a helper. Linux 6.2
+ * added the function. */
+extern void *bpf_rdonly_cast(const void *address, u32 type) __ksym __weak;
+#define CAST(type, address) ((type *)bpf_rdonly_cast(address, bpf_core_type_id_kernel(type)))
+
+struct hlist_head {
+	struct hlist_node *first;
+} KERNEL;
+
+/* refers_to is a faster way to compare the result of find_file. */
+static __always_inline bool refers_to(u32 fd, struct file *file)
+{
+	struct fdtable *table = bpf_get_current_task_btf()->files->fdt;
+
+	/* Any struct that consists of one pointer would do. */
+	return fd < table->max_fds && (void *)CAST(struct hlist_head, table->fd + fd)->first == file;
+}
+
 /* on_transfer runs inside the call, after the socket has taken or delivered the data. */
 SEC("tp_btf/sock_send_length")
 int BPF_PROG(on_transfer, struct sock *sk, int result)
 {
 	struct call call = {.size = result > 0 ? result : 0};
 	u16 protocol = sk->sk_protocol;
-	struct tcp_sock *tp;
 	struct file *file;
 	bool known;
 
 	if (!is_internet(sk->__sk_common.skc_family) || (!is_stream(protocol) && protocol != IPPROTO_UDP))
 		return 0;
 	known = read_call(&call, current_registers());
+	asm volatile("" : : "r"(&call) : "memory"); /* or clang keeps copies of its fields on the stack */
 	if (result <= 0 && call.form != MESSAGES)
 		return 0;
 	file = ((struct sock___stream *)sk)->sk_socket->file;
 	if (!file) /* the kernel's own socket, as for NFS */
 		return 0;
-	call.sk = address_of(sk);
-	tp = bpf_skc_to_tcp_sock(sk);
-	if (tp)
+	call.sk = (u64)sk; /* an integer to the functions that read it from memory */
+	known = known && refers_to(call.fd, file);
+	if (protocol == IPPROTO_TCP) {
+		struct tcp_sock *tp = CAST(struct tcp_sock, sk);
+
 		SET_PROGRESS(&call, tp, LOAD);
-	if (!known || find_file(call.fd) != file) {
+	}
+	if (!known) {
 		/* io_uring or a 32-bit program */
 		if (protocol == IPPROTO_TCP) {
-			report_unseen(&call, call.sk, false);
-			report_unseen(&call, call.sk, true);
+			report_unseen(&call, false);
+			report_unseen(&call, true);
 		}
 	} else if (call.form == MESSAGES) {
 		report_next_message(&call, result, protocol);
@@ -259,8 +308,9 @@ int BPF_PROG(on_splice, struct sock *sk)
 	if (identify_call(syscall_number(regs), &received) != SPLICE)
 		return 0;
 	read_syscall_args(&a, regs);
-	if (find_socket(a.arg[0]) == (u64)sk)
-		report_unseen(&call, address_of(sk), true);
+	call.sk = find_socket(a.arg[0]);
+	if (call.sk == (u64)sk)
+		report_unseen(&call, true);
 	return 0;
 }
 
@@ -273,7 +323,7 @@ __noinline int open_connection(u64 sk, bool accepted)
 	init_connection(&c, sk, accepted ? SERVER : 0);
 	if (accepted)
 		set_origin(&c, sk, 0, 0);
-	else if (admit(&e, &c))
+	else if (admit(&e, &c, 0))
 		emit(&e, 0, 0);
 	bpf_map_update_elem(&connections, &sk, &c, BPF_ANY);
 	return 0;

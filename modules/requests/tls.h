@@ -213,7 +213,7 @@ __noinline int pair(u64 address, u64 sk, u32 id)
 	c->session_pid = current_pid();
 	/* An empty event keeps the handshake of an idle connection from counting as undecoded. */
 	e.offset = c->plaintext_offset[SENT];
-	if (admit(&e, c))
+	if (admit(&e, c, 0))
 		emit(&e, 0, 0);
 	return 0;
 }
@@ -287,6 +287,11 @@ __noinline int drop_orphan(struct connection *c, u64 sk)
 	return true;
 }
 
+static __always_inline bool is_record_type(u8 type)
+{
+	return type >= CHANGE_CIPHER_SPEC && type <= APPLICATION_DATA;
+}
+
 /* note_record looks at a transfer on a stream socket, and may give the socket a session. */
 __noinline int note_record(struct call *call)
 {
@@ -305,7 +310,7 @@ __noinline int note_record(struct call *call)
 	}
 	first = read_buffer(call, 0);
 	bpf_probe_read_user(head, sizeof(head), (void *)first.base);
-	if (call->size < 2 || head[0] < CHANGE_CIPHER_SPEC || head[0] > APPLICATION_DATA || head[1] != TLS_MAJOR)
+	if (call->size < 2 || !is_record_type(head[0]) || head[1] != TLS_MAJOR)
 		return 0;
 	c = find_stream(call);
 	if (drop_orphan(c, call->sk))

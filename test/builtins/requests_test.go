@@ -269,6 +269,10 @@ func testCalls(t *testing.T, module recording) {
 			func(fd int, b []byte) (int, error) { return unix.Writev(fd, scatter(b)) },
 			func(fd int, b []byte) (int, error) { return unix.Readv(fd, append(scatter(b), []byte(okResponse))) },
 		},
+		"gather": {
+			func(fd int, b []byte) (int, error) { return unix.Writev(fd, [][]byte{b[:5], nil, b[5:12], b[12:]}) },
+			func(fd int, b []byte) (int, error) { return unix.Readv(fd, [][]byte{b[:1], b[1:], make([]byte, 9)}) },
+		},
 		"pwritev": {
 			func(fd int, b []byte) (int, error) { return unix.Pwritev2(fd, scatter(b), -1, 0) },
 			func(fd int, b []byte) (int, error) { return unix.Preadv2(fd, scatter(b), -1, 0) },

@@ -235,7 +235,7 @@ func (p *Probe) openEvents(o *Output) (err error) {
 	name, events := o.Table.Events, o.Events
 	switch m := p.collection.Maps[name]; {
 	case m != nil && m.Type() == ebpf.RingBuf:
-		events, err = newRingReader(m)
+		events, err = newRingReader(m, p.manifest.Decoder != "")
 		if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
 			p.LossUnknown = true
 		}

@@ -41,6 +41,14 @@ type ReaderStats struct {
 	Overflowed bool
 }
 
+const (
+	// wakeShare is the inverse of the share of a ring at which the programs of a decoder wake
+	// the reader. It is WAKE_SHARE in modules/requests.
+	wakeShare = 16
+	// minWakeBytes is the backlog below which trivet.h wakes no reader.
+	minWakeBytes = 128 << 10
+)
+
 // ringReader implements the consumer described in the kernel's
 // Documentation/bpf/ringbuf.rst.
 type ringReader struct {
@@ -51,10 +59,11 @@ type ringReader struct {
 	data               []byte // mapped twice in a row, so records never wrap
 	size               uint64
 	largest            uint64 // size of the largest record so far
+	batch              uint64 // the backlog at which the programs send a wakeup, or 0 if unknown
 	stats              ReaderStats
 }
 
-func newRingReader(m *ebpf.Map) (Reader, error) {
+func newRingReader(m *ebpf.Map, forDecoder bool) (Reader, error) {
 	page, size := os.Getpagesize(), int(m.MaxEntries())
 	control, err := unix.Mmap(m.FD(), 0, page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
@@ -68,8 +77,12 @@ func newRingReader(m *ebpf.Map) (Reader, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("poll ring buffer: %w", err), unix.Munmap(control), unix.Munmap(mapped))
 	}
+	var batch uint64
+	if forDecoder && size/wakeShare >= minWakeBytes {
+		batch = uint64(size / wakeShare)
+	}
 	return &ringReader{
-		file: file, control: control, mapped: mapped, data: mapped[page:], size: uint64(size),
+		file: file, control: control, mapped: mapped, data: mapped[page:], size: uint64(size), batch: batch,
 		fds:      []unix.PollFd{{Fd: int32(m.FD()), Events: unix.POLLIN}},
 		consumer: (*atomic.Uint64)(unsafe.Pointer(&control[0])),
 		producer: (*atomic.Uint64)(unsafe.Pointer(&mapped[0])),
@@ -91,13 +104,14 @@ func openPollable(fd int) (*os.File, error) {
 // Wait lets events accumulate after the first, because a wakeup costs more than a
 // hundred. At two million events or a gigabyte a second, whichever is less, the pause
 // fills a quarter of the ring.
-// Programs that use trivet.h delay the wakeup themselves.
+// Programs that use trivet.h delay the wakeup themselves. If it is known until when, no
+// pause is needed.
 func (r *ringReader) Wait(timeout time.Duration) error {
 	const maxSlot, pausePerSlot, maxPause = 512, 125 * time.Nanosecond, 25 * time.Millisecond
 	deadline := time.Now().Add(timeout)
 	raw, err := r.file.SyscallConn()
 	if err = errors.Join(err, r.file.SetReadDeadline(deadline)); err == nil {
-		err = raw.Read(func(uintptr) bool { return r.producer.Load() != r.consumer.Load() })
+		err = raw.Read(func(uintptr) bool { return r.producer.Load()-r.consumer.Load() >= max(r.batch, 1) })
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
@@ -105,7 +119,7 @@ func (r *ringReader) Wait(timeout time.Duration) error {
 	if err != nil {
 		return fmt.Errorf("wait for events: %w", err)
 	}
-	if used, size := r.Backlog(); r.largest == 0 || used >= size/8 {
+	if used, size := r.Backlog(); r.batch > 0 || r.largest == 0 || used >= size/8 {
 		return nil
 	}
 	return waitReadable(nil, min(time.Duration(r.size/min(r.largest, maxSlot))*pausePerSlot, maxPause, time.Until(deadline)))
