@@ -132,7 +132,14 @@ func readLogs(t *testing.T, s *shop.Mixed, orders []shop.Order) (ledger, error) 
 		}
 		r.Status = lines[0][0]
 		want.add("ingress", o.Workload, r)
-		if call := lines[0][1:]; len(call) > 0 {
+		switch call := lines[0][1:]; {
+		case o.Action == "relay":
+			r.Route, r.Status = "/file/{id}", strings.Join(call[2:], " ")
+			if served := logs["ingress"]["relay-"+o.ID]; len(served) != 1 || served[0][0] != r.Status {
+				return nil, fmt.Errorf("the ingress has logged %q, and %s has logged %q, for %+v", served, o.Workload, call, o)
+			}
+			want.add(o.Workload, "ingress", r)
+		case len(call) > 0:
 			want.add(o.Workload, stores[call[0]], tracedRequest{Protocol: call[0], Operation: call[1], Status: strings.Join(call[2:], "")})
 		}
 	}

@@ -32,7 +32,9 @@ import (
 //
 // The ingress, checkout, cart and catalog also serve TLS. A request is for /ACTION/ID?size=N.
 // Its response has N bytes, and its line in the log is "ID STATUS", followed by "PROTOCOL
-// OPERATION" if the service asked a database, and by the code if that failed.
+// OPERATION" if the service asked a database, and by the code if that failed. For the action
+// relay, it asks the ingress for /file/ID in the way that it was asked itself, with or without
+// TLS, and logs "http GET STATUS". The ingress logs that request as "relay-ID".
 type Mixed struct {
 	*Shop
 	ingress string // an IP address
@@ -46,10 +48,10 @@ var actions = []struct {
 	names    []string
 }{
 	{"ingress", []string{"file"}},
-	{"checkout", []string{"read", "conflict", "missing", "echo"}},
-	{"cart", []string{"read", "conflict", "missing", "echo", "cache", "miscount"}},
-	{"catalog", []string{"read", "conflict", "missing", "echo", "stock", "restock"}},
-	{"orders", []string{"read", "conflict", "missing", "echo", "stock", "restock"}},
+	{"checkout", []string{"read", "conflict", "missing", "echo", "relay"}},
+	{"cart", []string{"read", "conflict", "missing", "echo", "relay", "cache", "miscount"}},
+	{"catalog", []string{"read", "conflict", "missing", "echo", "relay", "stock", "restock"}},
+	{"orders", []string{"read", "conflict", "missing", "echo", "relay", "stock", "restock"}},
 	{"payments", []string{"serving", "unknown"}},
 }
 

@@ -4,8 +4,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"net/http"
 	"os"
@@ -18,6 +20,30 @@ import (
 var statements = map[string]string{
 	"read":     "SELECT name FROM products WHERE id = $1",
 	"conflict": "INSERT INTO products VALUES ($1, 'secret')",
+}
+
+var client = &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+
+// relay returns the status of its request, or an error message.
+func relay(from *http.Request) string {
+	scheme, id := "http", from.PathValue("id")
+	if from.TLS != nil {
+		scheme = "https"
+	}
+	req, err := http.NewRequest(http.MethodGet, scheme+"://ingress/file/"+id, nil)
+	if err != nil {
+		return err.Error()
+	}
+	req.Header = http.Header{"Traceparent": from.Header["Traceparent"], "X-Id": {"relay-" + id}}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+		return err.Error()
+	}
+	return strconv.Itoa(resp.StatusCode)
 }
 
 func main() {
@@ -37,6 +63,8 @@ func main() {
 			if failure, ok := errors.AsType[*pgconn.PgError](result.Err); ok {
 				status, call = http.StatusInternalServerError, call+" "+failure.Code
 			}
+		} else if action == "relay" {
+			call = "http GET " + relay(r)
 		} else if action == "missing" {
 			status = http.StatusNotFound
 		}

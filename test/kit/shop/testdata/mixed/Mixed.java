@@ -1,7 +1,9 @@
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
+import java.net.HttpURLConnection;
 import java.net.InetSocketAddress;
+import java.net.URI;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
@@ -28,6 +30,16 @@ public class Mixed {
     server.start();
   }
 
+  private static int relay(String id, String traceparent) throws IOException {
+    var ingress = (HttpURLConnection) URI.create("http://ingress/file/" + id).toURL().openConnection();
+    ingress.setRequestProperty("Traceparent", traceparent);
+    ingress.setRequestProperty("X-Id", "relay-" + id);
+    try (var body = ingress.getInputStream()) {
+      body.readAllBytes();
+    }
+    return ingress.getResponseCode();
+  }
+
   private static void handle(HttpExchange exchange) throws IOException {
     String[] parts = exchange.getRequestURI().toString().split("/|\\?size=");
     exchange.getRequestBody().readAllBytes();
@@ -43,6 +55,8 @@ public class Mixed {
         status = 500;
         call += " " + (query.protocol.equals("mysql") ? e.getErrorCode() : e.getSQLState());
       }
+    } else if (parts[1].equals("relay")) {
+      call = "http GET " + relay(parts[2], exchange.getRequestHeaders().getFirst("Traceparent"));
     }
     System.out.println(parts[2] + " " + status + " " + call);
     exchange.sendResponseHeaders(status, 0); // chunked

@@ -1,5 +1,7 @@
 """The Python service of shop.Mixed, which says what it serves."""
 
+import contextlib
+import http.client
 import http.server
 import os
 import ssl
@@ -29,6 +31,20 @@ def query(protocol, db, sql):
         return 500, f"{protocol} {sql[:6]} {getattr(error, 'pgcode', error.args[0])}"
 
 
+any_certificate = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+any_certificate.check_hostname = False
+any_certificate.verify_mode = ssl.CERT_NONE
+
+
+def relay(id, traceparent, tls):
+    ingress = http.client.HTTPSConnection("ingress", context=any_certificate) if tls else http.client.HTTPConnection("ingress")
+    with contextlib.closing(ingress):
+        ingress.request("GET", f"/file/{id}", headers={"Traceparent": traceparent, "X-Id": f"relay-{id}"})
+        response = ingress.getresponse()
+        response.read()
+        return f"http GET {response.status}"
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -40,6 +56,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         status, call = 404 if action == "missing" else 200, ""
         if action in STATEMENTS:
             status, call = query(*STATEMENTS[action])
+        elif action == "relay":
+            call = relay(id, self.headers["Traceparent"], self.server is secure)
         os.write(1, f"{id} {status} {call}\n".encode())
         self.send_response_only(status)
         self.send_header("Content-Length", size)

@@ -30,7 +30,16 @@ async function redis(...words) {
   return [code ? 500 : 200, `redis ${words[0]} ${code ?? ""}`];
 }
 
+async function relay(id, from) {
+  const headers = { traceparent: from.headers.traceparent, "x-id": `relay-${id}` };
+  const request = (from.socket.encrypted ? https : http).get({ host: "ingress", path: `/file/${id}`, headers, rejectUnauthorized: false });
+  const [response] = await once(request, "response");
+  await once(response.resume(), "end");
+  return [200, `http GET ${response.statusCode}`];
+}
+
 const actions = {
+  relay,
   read: () => query("read", "SELECT name FROM products WHERE id = $1"),
   conflict: () => query("conflict", "INSERT INTO products VALUES ($1, 'secret')"),
   cache: () => redis("GET", "secret"),
@@ -41,7 +50,7 @@ const actions = {
 async function handle(request, response) {
   const [, action, id, size] = request.url.split(/\/|\?size=/);
   await once(request.resume(), "end");
-  const [status, call] = (await actions[action]?.()) ?? [200, ""];
+  const [status, call] = (await actions[action]?.(id, request)) ?? [200, ""];
   console.log(`${id} ${status} ${call}`);
   response.writeHead(status).end("x".repeat(size)); // chunked
 }
