@@ -177,6 +177,9 @@ func readRows(t *testing.T, u *user, ns namespace, start time.Time) ledger {
 				row.tracedRequest = tracedRequest{Workload: row.Workload, Side: row.Side, Status: row.Status}
 			case row.Outcome == "unanswered":
 				row.Status = row.Outcome
+			case row.Protocol == "postgres" && row.Operation == "EXECUTE" && row.Outcome == "error" && (row.Workload == "orders" || row.Peer == "orders"):
+				// JDBC may have prepared the statement before the module started. Only a success names its verb.
+				row.Operation = "INSERT"
 			}
 			got[row.tracedRequest] += int(weight)
 		}
