@@ -160,8 +160,11 @@ func (d *Directory) listContainers(ctx context.Context) (map[string][]containers
 	defer conn.Close()
 	found := map[string][]containers.Container{}
 	for _, ns := range d.settings.Namespaces {
-		found[ns], err = d.client.ContainerService().List(namespaces.WithNamespace(ctx, ns))
-		if err != nil {
+		if err := visitContainers(ctx, d.client, ns, func(c containers.Container, _ []byte) {
+			d.storeEntry(ns, c)
+			c.Spec = nil
+			found[ns] = append(found[ns], c)
+		}); err != nil {
 			return nil, err
 		}
 	}
@@ -191,16 +194,22 @@ func formatInstance(namespace string, c containers.Container) string {
 	return fmt.Sprintf("%s/%s@%d", namespace, c.ID, c.CreatedAt.UnixNano())
 }
 
-// addContainer stores the entry of c, unless it is already named.
-func (d *Directory) addContainer(ctx context.Context, namespace string, c containers.Container) error {
+// storeEntry returns the entry of c. A new one has no names.
+func (d *Directory) storeEntry(namespace string, c containers.Container) Entry {
 	instance := formatInstance(namespace, c)
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	e, known := d.entries[instance]
 	if !known {
 		e = Entry{Instance: instance, Cgroups: parseCgroups(c), Created: c.CreatedAt}
 		d.entries[instance] = e
 	}
-	d.mu.Unlock()
+	return e
+}
+
+// addContainer stores the entry of c, unless it is already named.
+func (d *Directory) addContainer(ctx context.Context, namespace string, c containers.Container) error {
+	e := d.storeEntry(namespace, c)
 	if e.Names != (Names{}) {
 		return nil
 	}
@@ -217,7 +226,7 @@ func (d *Directory) addContainer(ctx context.Context, namespace string, c contai
 	e.Names, e.PodUID = nameContainer(r), r.Labels[criPodUID]
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.entries[instance] = e
+	d.entries[e.Instance] = e
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -52,6 +53,9 @@ type record struct {
 	// HostNetwork is set if Net is containerd's own namespace. A node that runs in a pod
 	// is in a different one.
 	HostNetwork bool `json:"hostNetwork,omitempty"`
+
+	// specMemory is what a specBudget has counted for Env, Mounts, Ports and Files, in bytes.
+	specMemory int
 }
 
 // runtimeID returns the container ID in Kubernetes format, or "" if the container
@@ -94,10 +98,14 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 		}
 	}
 	var out []*record
+	listed, budget := map[key]bool{}, newSpecBudget(s.parsed)
 	for _, ns := range s.cfg.Namespaces {
 		ctx := namespaces.WithNamespace(ctx, ns)
-		all, err := s.client.ContainerService().List(ctx)
-		if err != nil {
+		var all []*record
+		if err := visitContainers(ctx, s.client, ns, func(c containers.Container, cri []byte) {
+			r := *s.parse(ns, c, cri, budget)
+			all, listed[r.key] = append(all, &r), true
+		}); err != nil {
 			return nil, fmt.Errorf("list containers in %s: %w", ns, err)
 		}
 		if len(all) == 0 {
@@ -111,9 +119,8 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 		for _, t := range running.GetTasks() {
 			processes[cmp.Or(t.GetContainerID(), t.GetID())] = t
 		}
-		for _, c := range all {
-			r := newRecord(ns, c, s.byKey[key{ns, c.ID}])
-			switch t := processes[c.ID]; t.GetStatus() {
+		for _, r := range all {
+			switch t := processes[r.ID]; t.GetStatus() {
 			case task.Status_RUNNING, task.Status_PAUSED, task.Status_PAUSING:
 				r.setProcess(int(t.GetPid()))
 				r.HostNetwork = r.Net == hostNet
@@ -124,6 +131,7 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 			out = append(out, r)
 		}
 	}
+	maps.DeleteFunc(s.parsed, func(k key, _ *record) bool { return !listed[k] })
 	return out, nil
 }
 
@@ -133,21 +141,25 @@ const extensionCRI = "io.cri-containerd.container.metadata"
 // annotationPorts is the annotation in which the kubelet lists declared ports.
 const annotationPorts = "io.kubernetes.container.ports"
 
-// newRecord returns the static part of c's record. It reuses parsed data from prev,
-// which may be nil.
-func newRecord(namespace string, c containers.Container, prev *record) *record {
-	r := &record{key: key{namespace, c.ID}, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt}
-	if prev != nil && prev.Env != nil && prev.Updated.Equal(c.UpdatedAt) {
-		r.Ports, r.Mounts, r.Env, r.Files, r.Cgroups = prev.Ports, prev.Mounts, prev.Env, prev.Files, prev.Cgroups
+// parse returns the static part of c's record, which must not be modified.
+func (s *Source) parse(namespace string, c containers.Container, cri []byte, budget *specBudget) *record {
+	k := key{namespace, c.ID}
+	if r := s.parsed[k]; r != nil && r.Updated.Equal(c.UpdatedAt) {
 		return r
 	}
-	if ext := c.Extensions[extensionCRI]; ext != nil {
-		r.Ports = parseCRIPorts(ext.GetValue())
-	}
+	r := &record{key: k, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt, Ports: parseCRIPorts(cri)}
 	if c.Spec != nil {
 		r.Mounts, r.Env = parseSpec(c.Spec.GetValue())
 		r.Files, r.Cgroups = parseFiles(c.Spec.GetValue()), parseCgroups(c)
 	}
+	if !budget.admit(r) {
+		s.cfg.Logger.Warn("ignoring the spec of a container, because those of its namespace are too large",
+			"container", k.String(), "namespace", r.Labels[criPodNamespace])
+	}
+	if s.parsed == nil {
+		s.parsed = map[key]*record{}
+	}
+	s.parsed[k] = r
 	return r
 }
 

@@ -79,6 +79,8 @@ type Source struct {
 	docker  *docker
 	records []*record
 	byKey   map[key]*record
+	// parsed has the results of parse. It also keeps those of a listing that has timed out.
+	parsed  map[key]*record
 	targets map[target]*record
 	paused  map[key]pauseRecord
 	// predecessor is Config.Activated until the paused containers have been inherited.
