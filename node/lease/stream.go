@@ -128,8 +128,11 @@ func (t *Table) apply(resp *carrierv1.HoldAccessResponse) {
 }
 
 func (t *Table) renew(l *lease) {
-	l.renewed, l.denial = time.Now(), nil
+	l.renewed, l.denial, l.expired = time.Now(), nil, false
 	for h := range l.holders {
+		if h.watch != nil {
+			t.setLost(h.watch, false)
+		}
 		if h.confirmed != nil {
 			t.callbacks = append(t.callbacks, h.confirmed)
 		}

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -32,7 +33,8 @@ const (
 	maxDecisionAge = time.Second
 	// maxHolders limits the connections of one user to one workload.
 	maxHolders = 4096
-	// maxOwnerBytes bounds the accesses of one tenant. The same amount is reserved for intercepts.
+	// maxOwnerBytes bounds the accesses of one tenant. The same amount is reserved for intercepts,
+	// of which those of one namespace may take as much as they leave free.
 	maxOwnerBytes = carrier.MaxHeldBytes / 4
 	// maxRequestBytes bounds one access and the additions of one request. A request that
 	// exceeded the servers' limit would prevent all revocations.
@@ -52,7 +54,7 @@ var (
 //   - Client, User, Verb, Namespace and Workload: a user's verb on a workload.
 //   - Client and User: the role in a user's certificate.
 //   - Session and PodUID: a stock client's use of a pod's agent.
-//   - Intercept: the existence of an intercept that has not been revoked.
+//   - Intercept and Namespace: the existence of an intercept that has not been revoked.
 //   - Client, User and Observer: the verb observe on any workload. See [Table.View].
 //
 // The first and the third may add a Destination. [carrierv1.Access] describes the fields.
@@ -68,6 +70,9 @@ type Access struct {
 
 // owner returns the key under which a counts toward maxOwnerBytes.
 func (a Access) owner() string {
+	if a.Intercept != "" {
+		return "intercepts in " + a.Namespace
+	}
 	if t := tenant.Of(a.Client); t != tenant.Anonymous {
 		return t
 	}
@@ -86,11 +91,24 @@ func (a Access) toProto() *carrierv1.Access {
 	}
 }
 
-// A holder is one call of Hold or Confirm.
+// A holder is one call of Hold, Confirm or Watch.
 type holder struct {
 	end       func(cause error)
 	confirmed func() // may be nil
+	// watch, if set, replaces the other fields.
+	watch *Watch
 }
+
+// A Watch follows an access through any number of losses and recoveries.
+type Watch struct {
+	// Release ends the watch. It may be called repeatedly.
+	Release func()
+	lost    atomic.Bool
+	changed func()
+}
+
+// IsLost reports whether the access is denied or unconfirmed.
+func (w *Watch) IsLost() bool { return w.lost.Load() }
 
 // A lease is the state of one access.
 type lease struct {
@@ -99,6 +117,7 @@ type lease struct {
 	size    int
 	holders map[*holder]bool
 	allowed bool            // the decision on the current stream
+	expired bool            // set from an expiry to the next renewal
 	denial  error           // the latest decision on any stream, if it was a denial
 	view    *carrierv1.View // of an observer that is allowed
 
@@ -142,6 +161,20 @@ func (t *Table) Hold(access Access, end func(cause error)) (release func(), err 
 	return t.add(access, &holder{end: end})
 }
 
+// Watch holds access until it is released, even while it is lost. It fails only if a limit is
+// reached. changed is called like the end of Hold, whenever the result of IsLost has changed.
+func (t *Table) Watch(access Access, changed func()) (w *Watch, err error) {
+	w = &Watch{changed: changed}
+	w.Release, err = t.add(access, &holder{watch: w})
+	return w, err
+}
+
+func (t *Table) setLost(w *Watch, lost bool) {
+	if w.lost.Swap(lost) != lost {
+		t.callbacks = append(t.callbacks, w.changed)
+	}
+}
+
 // Confirm waits for a current decision of the manager, and returns nil if access is allowed.
 func (t *Table) Confirm(ctx context.Context, access Access) error {
 	result := make(chan error, 1)
@@ -182,12 +215,15 @@ func (t *Table) add(access Access, h *holder) (release func(), err error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case l.denial != nil:
+	case l.denial != nil && h.watch == nil:
 		return nil, l.denial
 	case len(l.holders) >= maxHolders:
 		return nil, errTooMany
 	}
 	l.holders[h] = true
+	if h.watch != nil {
+		h.watch.lost.Store(l.denial != nil || l.expired)
+	}
 	if h.confirmed != nil && l.allowed && time.Since(l.renewed) < maxDecisionAge {
 		t.callbacks = append(t.callbacks, h.confirmed)
 	}
@@ -211,6 +247,8 @@ func (t *Table) findOrCreate(access Access) (*lease, error) {
 	free := min(maxRequestBytes, maxOwnerBytes-t.ownerBytes[access.owner()], carrier.MaxHeldBytes-t.bytes)
 	if access.Intercept == "" {
 		free = min(free, carrier.MaxHeldBytes-maxOwnerBytes-t.bytes)
+	} else {
+		free = min(free, (carrier.MaxHeldBytes-t.bytes-t.ownerBytes[access.owner()])/2)
 	}
 	if size > free {
 		return nil, errFull
@@ -254,6 +292,10 @@ func (t *Table) remove(l *lease) {
 
 func (t *Table) endHolders(l *lease, cause error) {
 	for h := range l.holders {
+		if h.watch != nil {
+			t.setLost(h.watch, true)
+			continue
+		}
 		t.removeHolder(l, h)
 		t.callbacks = append(t.callbacks, func() { h.end(cause) })
 	}
@@ -270,6 +312,7 @@ func (t *Table) sweep(duration time.Duration) {
 		case len(l.holders) == 0 && now.Sub(l.lastUsed) > idleRetention:
 			t.remove(l)
 		case now.Sub(l.renewed) > duration:
+			l.expired = true
 			t.endHolders(l, ErrExpired)
 		}
 	}

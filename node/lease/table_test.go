@@ -175,3 +175,38 @@ func TestConfirmWaitsForManager(t *testing.T) {
 		}
 	})
 }
+
+func TestNamespaceCannotTakeAllInterceptLeases(t *testing.T) {
+	table, id := newTable(), strings.Repeat("i", 500)
+	for i := 0; ; i++ {
+		if _, err := table.Watch(Access{Intercept: fmt.Sprint(id, i), Namespace: "evil"}, nil); err != nil {
+			break
+		}
+	}
+	open(t, table, Access{Intercept: id + id, Namespace: "shop"}, "")
+}
+
+func TestWatchOutlastsLosses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, a, changes := newTable(), Access{Intercept: "a"}, 0
+		w, err := table.Watch(a, func() { changes++ })
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, step := range []func(){
+			func() { time.Sleep(time.Second); table.sweep(0); table.sweep(0) },
+			func() { table.decide(a, allow); table.apply(confirmation) },
+			func() { table.decide(a, deny) },
+			func() { table.decide(a, allow) },
+		} {
+			step()
+			if w.IsLost() != (i%2 == 0) || changes != i+1 {
+				t.Errorf("step %d: lost = %t after %d changes", i, w.IsLost(), changes)
+			}
+		}
+		w.Release()
+		if len(table.leases) > 0 {
+			t.Error("the lease outlasts its watch")
+		}
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
 	"trivet/internal/fairshare"
@@ -313,10 +314,12 @@ func (p *process) watchDesiredState(ctx context.Context) {
 // flushAgents waits until the agents have acted on the desired states received so far.
 func (p *process) flushAgents(ctx context.Context) error {
 	agents, err := p.listAgents(ctx)
+	// All at once, so that the waits of a busy namespace's agents do not add up.
+	var all errgroup.Group
 	for _, a := range agents {
-		err = errors.Join(err, a.Flush(ctx))
+		all.Go(func() error { return a.Flush(ctx) })
 	}
-	return err
+	return errors.Join(err, all.Wait())
 }
 
 func (p *process) listAgents(ctx context.Context) ([]*agent.Agent, error) {

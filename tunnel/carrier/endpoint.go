@@ -76,7 +76,8 @@ type endpoint struct {
 
 	mu           sync.Mutex
 	sessions     map[sessionID]*session
-	changed      event // a session was added, removed, connected or disconnected
+	byOwner      map[string][]*session // the same sessions
+	changed      event                 // a session was added, removed, connected or disconnected
 	longestStall time.Duration
 }
 
@@ -86,6 +87,7 @@ func (e *endpoint) init(cfg Config) {
 	cfg.TLS = cfg.TLS.Clone()
 	cfg.TLS.DynamicRecordSizingDisabled = true // the pacer sizes writes
 	e.cfg, e.sessions = cfg, map[sessionID]*session{}
+	e.byOwner = map[string][]*session{}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 }
 

@@ -152,8 +152,8 @@ func (n *Node) isSameClient(s *session, l *link) bool {
 // sessionOfLocked returns the newest session of owner that is not absent, or nil.
 func (n *Node) sessionOfLocked(owner string) *session {
 	var newest *session
-	for _, s := range n.sessions {
-		if s.peer.Load().Owner == owner && s.state != stateAbsent && (newest == nil || s.created.After(newest.created)) {
+	for _, s := range n.byOwner[owner] {
+		if s.state != stateAbsent && (newest == nil || s.created.After(newest.created)) {
 			newest = s
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -104,7 +105,7 @@ func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client 
 		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(peerMaxStreams), Budget: s.budget,
 		Now: func() time.Duration { return time.Since(now) }, OnOpen: s.handleOpen,
 	})
-	e.sessions[id] = s
+	e.sessions[id], e.byOwner[owner] = s, append(e.byOwner[owner], s)
 	e.changed.notify()
 	e.wg.Go(s.run)
 	return s
@@ -154,6 +155,11 @@ func (s *session) setStateLocked(state sessionState) {
 	s.state = state
 	if s.err != nil {
 		delete(e.sessions, s.id)
+		owner := s.peer.Load().Owner
+		e.byOwner[owner] = slices.DeleteFunc(e.byOwner[owner], func(other *session) bool { return other == s })
+		if len(e.byOwner[owner]) == 0 {
+			delete(e.byOwner, owner)
+		}
 	}
 	e.changed.notify()
 	e.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/httpcatch"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
@@ -138,8 +139,13 @@ func (all recordings) update(f func(*recording)) {
 
 func (r *recording) isPending() bool { return r.outcome.Ending == carrierv1.Caught_ENDING_PENDING }
 
+func (all recordings) payer() *fairshare.Account { return all[0].tap.Account }
+
 // write appends to a part.
 func (all recordings) write(part int, p []byte) {
+	if len(all) > freeTaps {
+		all.payer().Spend(time.Duration(len(all)) * visitWork)
+	}
 	all.update(func(r *recording) {
 		limit := httpcatch.MaxHead
 		switch {
@@ -163,7 +169,7 @@ func (r *recording) appendLocked(part int, p []byte, limit int) {
 	if need := len(data) + len(p); need > cap(data) {
 		size := min(max(need, 2*cap(data)), limit)
 		crowds := size > largePart && r.tap.bytes.Load() > maxLargeBytes
-		if crowds || !r.tap.reserve(size-cap(data)) {
+		if crowds || !r.tap.Work.TryCharge(time.Duration(size-cap(data))*copiedByteWork) || !r.tap.reserve(size-cap(data)) {
 			r.loseLocked()
 			return
 		}

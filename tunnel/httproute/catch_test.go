@@ -238,6 +238,22 @@ func TestRecordingsAreCharged(t *testing.T) {
 	}
 }
 
+func TestCopiesAreDroppedWithoutCPUTime(t *testing.T) {
+	t.Parallel()
+	work := fairshare.NewPool(fairshare.Cost{}, 1).Open("taps")
+	q := &queue{tap: &Tap{Work: work}, cancel: func() {}}
+	q.changed.L = &q.mu
+	q.push([]byte("a"))
+	if q.err != nil {
+		t.Fatalf("without a debt, the copy ended with %v", q.err)
+	}
+	work.Charge(time.Hour)
+	q.push([]byte("b"))
+	if q.err == nil {
+		t.Error("the copy goes on although its namespace has used up its CPU time")
+	}
+}
+
 func TestUndecidedTapsAreCharged(t *testing.T) {
 	t.Parallel()
 	const memory, size = 4 << 20, 50 << 10

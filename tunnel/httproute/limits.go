@@ -25,9 +25,17 @@ const (
 	frameWork   = 2 * time.Microsecond
 	// tapWork is for offering a request to one tap.
 	tapWork = 2 * time.Microsecond
+	// copyWork is for starting a copy, chunkWork for passing some bytes on to it, and
+	// copiedByteWork for each of those bytes.
+	copyWork, chunkWork, copiedByteWork = 50 * time.Microsecond, 2 * time.Microsecond, time.Nanosecond
+	// visitWork is for offering some bytes to one tap, even if that has given up the copy.
+	visitWork = 30 * time.Nanosecond
 	// headByteWork is for a byte of a head. One of a compressed head can stand for many.
 	headByteWork, compressedByteWork = 5 * time.Nanosecond, 50 * time.Nanosecond
 )
+
+// freeTaps is the number of taps whose visitWork is not worth charging.
+const freeTaps = 16
 
 // totalWork returns the CPU time for making d and for starting its copies.
 func (d Decision) totalWork() time.Duration { return d.Work + time.Duration(len(d.Taps))*tapWork }

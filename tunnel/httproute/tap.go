@@ -39,6 +39,8 @@ type Tap struct {
 	OnDrop func()
 	// Account pays for the copies. They never take the room that other traffic needs.
 	Account *fairshare.Account
+	// Work pays for the CPU time of copying. While it is in debt, copies are dropped.
+	Work *fairshare.Account
 	// Catch, if set, replaces the connections with [Router.SendCaught]. OnDrop is then called
 	// only for exchanges that match, or that there is no memory to follow.
 	Catch *Catch
@@ -146,8 +148,9 @@ func refuseLargeHead(h head) error {
 	return nil
 }
 
-// copies are the receivers of one request or connection. Their methods never block.
+// copies are the receivers of one request or connection. Their methods never wait for a tap.
 type copies []interface {
+	payer() *fairshare.Account
 	push(p []byte)
 	finish(err error)
 }
@@ -160,7 +163,7 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 			continue
 		}
 		check := d.claimCheck(tap)
-		if tap.copies.Add(1) > MaxTapCopies || !tap.Account.Take(cost, fairshare.Optional) {
+		if tap.copies.Add(1) > MaxTapCopies || !tap.Work.TryCharge(copyWork) || !tap.Account.Take(cost, fairshare.Optional) {
 			check.release()
 			tap.copies.Add(-1)
 			tap.OnDrop()
@@ -182,8 +185,11 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 	return c
 }
 
-// Write never blocks or fails.
+// Write never fails.
 func (c copies) Write(p []byte) (int, error) {
+	if len(c) > freeTaps {
+		c[0].payer().Spend(time.Duration(len(c)) * visitWork)
+	}
 	for _, q := range c {
 		q.push(p)
 	}
@@ -222,13 +228,15 @@ func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error
 	return send(ctx, conn, q)
 }
 
+func (q *queue) payer() *fairshare.Account { return q.tap.Account }
+
 func (q *queue) push(p []byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.err != nil {
 		return
 	}
-	if !q.tap.reserve(len(p)) {
+	if !q.tap.Work.TryCharge(chunkWork+time.Duration(len(p))*copiedByteWork) || !q.tap.reserve(len(p)) {
 		q.discardLocked(errTapFull)
 		q.cancel()
 		return

@@ -1,9 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"sync"
+	"slices"
 	"time"
 
 	"trivet/internal/actor"
@@ -30,6 +31,15 @@ type message interface{ isMessage() }
 // changed reports that an input of decide may have changed.
 type changed struct{}
 
+// carriersChanged reports that some client has gained or lost its carrier.
+type carriersChanged struct{}
+
+// wake only causes a step.
+type wake struct{}
+
+// reviewsDue reports that a review may be repeated.
+type reviewsDue struct{}
+
 // advance enters a phase, unless the agent is past it. The reply follows when the driver
 // has caught up.
 type advance struct {
@@ -50,48 +60,45 @@ type connected bool
 // sessionEnded reports that the session's worker has returned.
 type sessionEnded struct{}
 
-// leaseChanged reports that the manager has stopped or resumed confirming an intercept.
-type leaseChanged struct {
-	intercept *interceptState
-	lost      bool
-}
-
 // reviewed reports the result of sending a review.
 type reviewed struct {
 	intercept *interceptState
 	err       error
 }
 
-func (changed) isMessage()      {}
-func (advance) isMessage()      {}
-func (applied) isMessage()      {}
-func (connected) isMessage()    {}
-func (sessionEnded) isMessage() {}
-func (leaseChanged) isMessage() {}
-func (reviewed) isMessage()     {}
+func (changed) isMessage()         {}
+func (advance) isMessage()         {}
+func (applied) isMessage()         {}
+func (connected) isMessage()       {}
+func (sessionEnded) isMessage()    {}
+func (carriersChanged) isMessage() {}
+func (wake) isMessage()            {}
+func (reviewsDue) isMessage()      {}
+func (reviewed) isMessage()        {}
 
-// interceptState is the actor's record of an intercept.
-type interceptState struct {
-	*nodev1.Intercept
-	// resolve remembers the result of resolveRule for Intercept.
-	resolve      resolveFunc
-	leaseLost    bool
-	releaseLease context.CancelCauseFunc
-	review       reviewState
+// A waiter is the reply to an advance. It is due when the driver has applied the plan of version,
+// which is 0 until that plan exists.
+type waiter struct {
+	reply   actor.Reply[struct{}]
+	version uint64
 }
 
 // agentActor holds the state that a restart discards.
 type agentActor struct {
 	*Agent
-	stock  *telepresence.Pod
-	states map[string]*interceptState // by ID
+	stock    *telepresence.Pod
+	admitted *admissions
+	reviews  reviewer
+	// present is as in the inputs of the latest plan.
+	present map[string]bool
 
 	// plan is the latest plan, and plans holds it until the driver takes it.
 	plan    plan
 	plans   chan plan
 	applied applied
-	// waiting holds the replies to advance.
-	waiting []actor.Reply[struct{}]
+	// planAt is zero unless a stale plan waits for the namespace's share of the CPUs.
+	planAt  time.Time
+	waiting []waiter
 
 	// stopSession is nil unless the session's worker is running.
 	stopSession context.CancelCauseFunc
@@ -101,15 +108,15 @@ type agentActor struct {
 	disconnectedAt time.Time
 	// activatedAt is zero unless the agent has taken over from another process.
 	activatedAt time.Time
-	// expiry fires at the next deadline of an intercept.
+	// expiry fires when time alone may change the plan.
 	expiry *actor.Timer
 }
 
 // Start implements actor.Behavior.
 func (a *agentActor) Start(ctx *actor.Ctx[message]) error {
 	a.stock = a.cfg.Telepresence.NewPod(a.cfg.Pod, a.sessionID, a.cfg.Logger)
-	a.states, a.plans = map[string]*interceptState{}, make(chan plan, 1)
 	self, d := ctx.Self(), newDriver(&a.cfg, a.stock.OpenTunnel, a.currentPhase())
+	a.admitted, a.plans = newAdmissions(&a.cfg, func() { a.markStale(self) }), make(chan plan, 1)
 	ctx.Go("driver", func(ctx context.Context) message {
 		d.run(ctx, a.plans, self)
 		return changed{}
@@ -127,18 +134,27 @@ func (a *agentActor) Handle(ctx *actor.Ctx[message], m message) error {
 	switch m := m.(type) {
 	case advance:
 		a.phase.Store(int32(max(a.currentPhase(), m.to)))
-		a.waiting = append(a.waiting, m.reply)
+		a.waiting = append(a.waiting, waiter{reply: m.reply})
 	case applied:
-		a.applied = m
+		a.applied, a.reviews.again = m, true
 	case connected:
 		a.setConnected(ctx, bool(m))
 	case sessionEnded:
 		a.stopSession, a.connected = nil, false
-	case leaseChanged:
-		m.intercept.leaseLost = m.lost
 	case reviewed:
-		a.onReviewed(ctx, m)
+		a.onReviewed(m)
+	case reviewsDue:
+		a.reviews.again, a.reviews.dueAt = true, time.Time{}
+	case carriersChanged:
+		// Most carriers belong to the clients of other pods.
+		for client, was := range a.present {
+			if present, _ := a.cfg.Forwarder.Present(client); present != was {
+				a.stale.Store(true)
+			}
+		}
 	case changed:
+		a.stale.Store(true)
+	case wake:
 	}
 	a.step(ctx)
 	return nil
@@ -147,45 +163,82 @@ func (a *agentActor) Handle(ctx *actor.Ctx[message], m message) error {
 // Stop implements actor.Behavior. The driver has already released the pod.
 func (a *agentActor) Stop(_ *actor.Ctx[message], reason actor.Reason) {
 	a.setClaims(nil)
+	a.admitted.close()
 	err := actor.ErrStopped
 	if reason == actor.ReasonRestarting {
 		err = actor.ErrFailed
 	}
-	for _, reply := range a.waiting {
-		reply.Fail(err)
+	for _, w := range a.waiting {
+		w.reply.Fail(err)
 	}
 }
 
-// step brings the workers, the plan and the manager's records in line with the inputs.
+// step brings the workers, the plan and the manager's records in line with the inputs. Unless
+// those have changed, its cost does not depend on the number of intercepts.
 func (a *agentActor) step(ctx *actor.Ctx[message]) {
 	if a.currentPhase() == phaseStandby && isClosed(a.cfg.Activated) {
 		a.phase.Store(int32(phaseActive))
 		a.activatedAt = time.Now()
 		ctx.After(handoverGrace, changed{})
 	}
-	in := a.readInputs(ctx)
+	drain, _ := a.cfg.Drain.Get()
+	in := inputs{
+		pod: a.cfg.Pod, phase: a.currentPhase(), drained: drain != nil,
+		now: time.Now(), activatedAt: a.activatedAt, disconnectedAt: a.disconnectedAt,
+	}
 	a.runWorkers(ctx, in)
+	if a.refreshPlan(ctx, in) {
+		for i := range a.waiting {
+			a.waiting[i].version = cmp.Or(a.waiting[i].version, a.plan.version)
+		}
+	}
+	if a.applied.version == a.plan.version {
+		if in.phase == phaseActive && a.connected {
+			a.sendReviews(ctx)
+		}
+		if a.plan.known && (a.connected || in.drained) {
+			a.markSynced()
+		}
+	}
+	if in.isLeaving() && a.stopSession != nil {
+		return // the manager has yet to hear of it
+	}
+	a.waiting = slices.DeleteFunc(a.waiting, func(w waiter) bool {
+		done := w.version != 0 && w.version <= a.applied.version
+		if done {
+			w.reply.Send(struct{}{})
+		}
+		return done
+	})
+}
+
+// refreshPlan reports whether the plan reflects the inputs. If it does not, another step follows
+// once the namespace has paid for its earlier plans.
+func (a *agentActor) refreshPlan(ctx *actor.Ctx[message], in inputs) (current bool) {
+	// These happen a few times in an agent's life, and others wait for them.
+	urgent := a.plan.version == 0 || in.phase != a.plan.phase || in.isLeaving() != a.plan.leaving
+	if !urgent && !a.stale.Load() {
+		return true
+	}
+	if a.planAt.IsZero() {
+		wait := a.cfg.planning.Charge(0)
+		a.planAt = in.now.Add(wait)
+		if wait > 0 {
+			ctx.After(wait, wake{})
+		}
+	}
+	if !urgent && in.now.Before(a.planAt) {
+		return false
+	}
+	a.planAt, a.reviews.again = time.Time{}, true
+	a.stale.Store(false)
+	current = a.addIntercepts(ctx, &in)
 	a.updatePlan(ctx, in)
 	// After a handover, the last requests to this process still get the right answers.
 	if in.phase != phaseYielded {
 		a.setClaims(listClaims(in, a.plan))
 	}
-	if a.applied.version != a.plan.version {
-		return // the driver's result causes another step
-	}
-	if in.phase == phaseActive && a.connected {
-		a.sendReviews(ctx)
-	}
-	if a.plan.known && (a.connected || in.drained) {
-		a.markSynced()
-	}
-	if in.isLeaving() && a.stopSession != nil {
-		return // the manager has yet to hear of it
-	}
-	for _, reply := range a.waiting {
-		reply.Send(struct{}{})
-	}
-	a.waiting = nil
+	return current
 }
 
 func (a *Agent) setClaims(claims []podapi.Claim) {
@@ -194,16 +247,16 @@ func (a *Agent) setClaims(claims []podapi.Claim) {
 	}
 }
 
-// watchInputs sends changed whenever a carrier, the drain or the activation may have
-// changed.
+// watchInputs causes a step whenever a carrier, the drain or the activation may have changed.
+// Every step looks at the last two.
 func (a *Agent) watchInputs(ctx context.Context, self actor.Ref[message]) {
 	activated := a.cfg.Activated
 	for ctx.Err() == nil {
-		_, carriersChanged := a.cfg.Forwarder.Present("")
+		_, presenceChanged := a.cfg.Forwarder.Present("")
 		_, drainChanged := a.cfg.Drain.Get()
-		_ = self.Push(ctx, changed{}) // fails only if the agent is stopping
+		_ = self.Push(ctx, carriersChanged{}) // fails only if the agent is stopping
 		select {
-		case <-carriersChanged:
+		case <-presenceChanged:
 		case <-drainChanged:
 		case <-activated:
 			activated = nil
@@ -212,57 +265,33 @@ func (a *Agent) watchInputs(ctx context.Context, self actor.Ref[message]) {
 	}
 }
 
-// readInputs collects the inputs of decide.
-func (a *agentActor) readInputs(ctx *actor.Ctx[message]) inputs {
-	drain, _ := a.cfg.Drain.Get()
-	in := inputs{
-		pod: a.cfg.Pod, phase: a.currentPhase(), drained: drain != nil, present: map[string]bool{},
-		now: time.Now(), activatedAt: a.activatedAt, disconnectedAt: a.disconnectedAt,
-	}
+// addIntercepts adds the intercepts that the pod can afford to in. It returns false if some
+// are left to the next plan.
+func (a *agentActor) addIntercepts(ctx *actor.Ctx[message], in *inputs) (complete bool) {
 	listed := a.intercepts.Load()
 	if listed == nil {
-		return in
+		return true
 	}
-	in.known, in.resolvers = true, map[string]resolveFunc{}
-	a.trackIntercepts(ctx, *listed)
+	complete = a.admitted.update(*listed)
+	if !complete {
+		a.markStale(ctx.Self())
+	}
+	if !complete && !a.plan.known {
+		return false // the first plan must have all that the previous process was serving
+	}
+	a.present = map[string]bool{}
+	in.known, in.resolvers, in.present = true, map[string]resolveFunc{}, a.present
 	for _, intercept := range *listed {
-		if s := a.states[intercept.GetId()]; !s.leaseLost {
+		if s := a.admitted.states[intercept.GetId()]; s != nil && !s.lease.IsLost() {
 			in.resolvers[intercept.GetId()] = s.resolve
 			in.intercepts = append(in.intercepts, intercept)
-			in.present[intercept.GetSessionId()], _ = a.cfg.Forwarder.Present(intercept.GetSessionId())
+			in.present[intercept.GetSessionId()] = false
 		}
 	}
-	return in
-}
-
-// trackIntercepts keeps a record and a lease for exactly the listed intercepts.
-func (a *agentActor) trackIntercepts(ctx *actor.Ctx[message], listed []*nodev1.Intercept) {
-	next := make(map[string]*interceptState, len(listed))
-	for _, intercept := range listed {
-		id := intercept.GetId()
-		s := a.states[id]
-		if s == nil {
-			s = a.newIntercept(ctx, id)
-		}
-		if s.Intercept != intercept {
-			s.resolve = sync.OnceValues(func() (forward.Rule, error) { return resolveRule(a.cfg.Pod, intercept) })
-		}
-		s.Intercept, next[id] = intercept, s
-		delete(a.states, id)
+	for client := range in.present {
+		in.present[client], _ = a.cfg.Forwarder.Present(client)
 	}
-	for _, ended := range a.states {
-		ended.releaseLease(nil)
-	}
-	a.states = next
-}
-
-func (a *agentActor) newIntercept(ctx *actor.Ctx[message], id string) *interceptState {
-	s, self := new(interceptState), ctx.Self()
-	s.releaseLease = goCancelable(ctx, "lease", func(ctx context.Context) message {
-		a.holdLease(ctx, id, func(lost bool) { _ = self.Push(ctx, leaseChanged{s, lost}) })
-		return changed{}
-	})
-	return s
+	return complete
 }
 
 // updatePlan gives the driver a new plan if the inputs call for one.
@@ -278,6 +307,8 @@ func (a *agentActor) updatePlan(ctx *actor.Ctx[message], in inputs) {
 			wait = min(wait, left)
 		}
 		a.expiry = ctx.After(wait, changed{})
+	} else if a.admitted.shortage != nil {
+		a.expiry = ctx.After(retryInterval, changed{}) // there may be room by then
 	}
 	if a.plan.version > 0 && next.equal(a.plan) {
 		return
@@ -321,11 +352,12 @@ func (a *agentActor) runWorkers(ctx *actor.Ctx[message], in inputs) {
 
 func (a *agentActor) setConnected(ctx *actor.Ctx[message], connected bool) {
 	a.connected = connected
+	a.stale.Store(true)
 	switch {
 	case connected:
 		a.disconnectedAt = time.Time{}
 		// Reviews sent to the previous server may have been lost.
-		for _, s := range a.states {
+		for _, s := range a.admitted.states {
 			s.review.notBefore = time.Time{}
 		}
 	case a.disconnectedAt.IsZero():

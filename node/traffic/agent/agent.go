@@ -10,9 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"trivet/internal/actor"
+	"trivet/internal/fairshare"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/control"
@@ -53,6 +52,16 @@ type Config struct {
 	Heartbeat    *heartbeat.Monitor
 	Logger       *slog.Logger
 	Metrics      *Metrics
+
+	// Spawn sets the remaining fields. planning pays for the CPU time of the namespace's agents,
+	// and moving for that of their movers. Each is a tenant of its own, so that neither the
+	// namespace's traffic nor its older connections can hold up a change of its intercepts.
+	planning, moving *fairshare.Account
+}
+
+// openAccount returns a new account for memory that the pod's namespace pays for.
+func (c *Config) openAccount() *fairshare.Account {
+	return c.Forwarder.Resources().Open(c.Pod.Tenant())
 }
 
 // A phase is a step in the life of an agent. It only ever increases.
@@ -79,6 +88,8 @@ type Agent struct {
 	phase      atomic.Int32                        // written only by the actor
 	intercepts atomic.Pointer[[]*nodev1.Intercept] // nil until they are known
 	session    atomic.Value                        // the ID, or ""
+	// stale is set if an input of decide may have changed since the last plan.
+	stale      atomic.Bool
 	synced     chan struct{}
 	markSynced func()
 }
@@ -87,6 +98,8 @@ type Agent struct {
 func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
 	level := loglevel.New(slog.LevelError)
 	cfg.Logger = slog.New(loglevel.Include(cfg.Logger.Handler(), level)).With("pod", cfg.Pod.Namespace+"/"+cfg.Pod.Name)
+	resources := cfg.Forwarder.Resources()
+	cfg.planning, cfg.moving = resources.Open("intercepts in "+cfg.Pod.Tenant()), resources.Open("older connections in "+cfg.Pod.Tenant())
 	a := &Agent{cfg: cfg, level: level, synced: make(chan struct{})}
 	a.markSynced = sync.OnceFunc(func() { close(a.synced) })
 	a.session.Store("")
@@ -122,14 +135,22 @@ func (a *Agent) Done() <-chan struct{} { return a.ref.Done() }
 
 // SetIntercepts replaces the intercepts of the pod's workload, which must not be
 // modified afterward. One that is missing has ended, and its carrier streams are closed.
+// Those that have not changed should be the same pointers as before, in all pods.
 // SetIntercepts does not block; calls must not overlap.
 func (a *Agent) SetIntercepts(intercepts []*nodev1.Intercept) {
 	old := a.intercepts.Load()
-	if old != nil && slices.EqualFunc(*old, intercepts, func(a, b *nodev1.Intercept) bool { return proto.Equal(a, b) }) {
+	if old != nil && slices.Equal(*old, intercepts) {
 		return
 	}
 	a.intercepts.Store(&intercepts)
-	_ = a.ref.Offer(changed{}) // if the mailbox is full, any of its messages will do
+	a.markStale(a.ref)
+}
+
+// markStale asks for a new plan. It does not block.
+func (a *Agent) markStale(self actor.Ref[message]) {
+	if !a.stale.Swap(true) {
+		_ = self.Offer(wake{}) // if the mailbox is full, any of its messages will do
+	}
 }
 
 // Flush waits until the agent has acted on its current intercepts and drain, or has

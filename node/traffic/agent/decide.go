@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"trivet/internal/fault"
+	"trivet/internal/http/httpfilter"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/podapi"
 	"trivet/node/workload"
@@ -25,8 +26,8 @@ type inputs struct {
 	pod     *workload.Pod
 	phase   phase
 	drained bool
-	// known is set once the manager has listed the intercepts. Those whose lease is lost
-	// are omitted.
+	// known is set once the manager has listed the intercepts. Those that are not admitted, or
+	// whose lease is lost, are omitted.
 	known      bool
 	intercepts []*nodev1.Intercept
 	// resolvers spare the work of resolveRule for the intercepts that have one, by ID.
@@ -43,7 +44,7 @@ func (in *inputs) resolve(intercept *nodev1.Intercept) (forward.Rule, error) {
 	if resolve := in.resolvers[intercept.GetId()]; resolve != nil {
 		return resolve()
 	}
-	return resolveRule(in.pod, intercept)
+	return resolveRule(in.pod, intercept, func() (*httpfilter.Filter, error) { return compileFilter(intercept, nil, "") })
 }
 
 // isLeaving reports whether the agent must give up its ports and its session.
@@ -163,16 +164,20 @@ func deadlineOf(intercept *nodev1.Intercept) (_ time.Time, limited bool) {
 	return time.Unix(0, until), until != 0 && !fault.Planted(fault.LeaderOnlyLeases)
 }
 
+// isWanted reports whether the manager asks for the traffic of an intercept to be redirected.
+func isWanted(intercept *nodev1.Intercept) bool {
+	return intercept.GetState() == nodev1.Intercept_STATE_WAITING || intercept.GetState() == nodev1.Intercept_STATE_ACTIVE
+}
+
 // decideRoute returns the route that an intercept would have without any others, and
 // whether it claims its port.
 func decideRoute(in inputs, intercept *nodev1.Intercept, prev route, handingOver bool) (_ route, claimed bool) {
 	state := intercept.GetState()
 	waiting := state == nodev1.Intercept_STATE_WAITING
-	wanted := waiting || state == nodev1.Intercept_STATE_ACTIVE
 	// Only a carrier can tell the owner what it missed, and a pod that was not routing
 	// the traffic has nothing to keep.
 	kept := state == nodev1.Intercept_STATE_OWNER_AWAY && intercept.GetGrpcTunnel() == nil && prev.isRouted()
-	if in.phase > phaseActive || in.drained || (!wanted && !kept) {
+	if in.phase > phaseActive || in.drained || (!isWanted(intercept) && !kept) {
 		return route{mode: idle}, false
 	}
 	rule, err := in.resolve(intercept)

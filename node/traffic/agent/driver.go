@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -28,6 +29,8 @@ const (
 	retryInterval = 2 * time.Second
 	// countInterval is the time between readings of the backend's counters.
 	countInterval = 250 * time.Millisecond
+	// routeWork and portWork estimate the CPU time of applying a plan, for each route and port.
+	routeWork, portWork = 10 * time.Microsecond, 20 * time.Microsecond
 )
 
 // An ownership says whose work the pod's armed ports are.
@@ -51,6 +54,10 @@ type driver struct {
 	tunnels forward.TunnelOpener
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))
+	// inspect calls work, whose cost the pod's processes choose, in a turn of the namespace.
+	inspect func(work func())
+	// found holds what inspections have found for the current plan.
+	found findings
 
 	pod     *forward.Pod  // nil until attached
 	standby *probes.Guard // nil except before a handover
@@ -124,6 +131,11 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 	d.start = func(loop func(context.Context)) {
 		loops.Go(func() error { return actor.Catch(func() { loop(ctx) }) })
 	}
+	d.inspect = func(work func()) {
+		if d.cfg.planning.Do(ctx, work) != nil {
+			work() // the driver is stopping, but the plan must not go on without the result
+		}
+	}
 	defer func() {
 		cancel()
 		err := loops.Wait()
@@ -160,8 +172,25 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		case <-ctx.Done():
 			return
 		}
-		_ = self.Push(ctx, applied{p.version, d.apply(ctx, p)}) // fails only if ctx is done
+		if d.payFor(ctx, p) != nil {
+			return
+		}
+		reviews := d.apply(ctx, p)
+		d.found = findings{}
+		_ = self.Push(ctx, applied{p.version, reviews}) // fails only if ctx is done
 	}
+}
+
+// payFor waits until the namespace can afford to apply p. It fails only if ctx is done.
+func (d *driver) payFor(ctx context.Context, p plan) error {
+	wait := d.cfg.planning.Charge(time.Duration(len(p.routes))*routeWork + time.Duration(len(d.ports))*portWork)
+	if wait <= 0 || p.phase != phaseActive || p.leaving {
+		return nil
+	}
+	if d.pod != nil && p.known {
+		d.endMissing(p) // a revocation does not wait
+	}
+	return retry.Sleep(ctx, wait)
 }
 
 // retryAfter has the plan applied again within delay.
@@ -245,9 +274,11 @@ func (d *driver) steer(p plan) {
 	}
 	d.requestPauses()
 	d.endMissing(p)
-	for _, r := range d.routes {
-		d.settleRoute(r, p)
-	}
+	d.cfg.planning.Measure(func() {
+		for _, r := range d.routes {
+			d.settleRoute(r, p)
+		}
+	})
 	d.setMovers()
 }
 
@@ -267,7 +298,7 @@ func (d *driver) trackRoutes(p plan) {
 		}
 		r.route, r.notPaused = planned, nil
 		if r.listener == "" && d.isContainerUnknown(r) {
-			r.listener = findListener(d.cfg.Pod, r.Port.Number)
+			r.listener = d.findListener(r.Port.Number)
 		}
 		r.err = d.checkReplace(r)
 		next[id] = r
@@ -364,16 +395,15 @@ func (d *driver) settleRoute(r *routeState, p plan) {
 
 // endMissing closes the connections of the intercepts that p does not list.
 func (d *driver) endMissing(p plan) {
-	for _, id := range d.pod.Routes.Intercepts() {
-		if _, listed := p.routes[id]; !listed {
-			endIntercept(d.pod.Routes, id)
-		}
-	}
+	endIntercepts(d.pod.Routes, slices.DeleteFunc(d.pod.Routes.Intercepts(), func(id string) bool {
+		_, listed := p.routes[id]
+		return listed
+	})...)
 }
 
-func endIntercept(routes *forward.Routes, id string) {
+func endIntercepts(routes *forward.Routes, ids ...string) {
 	if !fault.Planted(fault.NoRevocationAtNode) {
-		routes.EndIntercept(id)
+		routes.EndIntercept(ids...)
 	}
 }
 
@@ -408,10 +438,19 @@ func (d *driver) close() {
 	routes.Close()
 	d.pod.Release()
 	// Connections outlive the agent, but not their intercept.
+	var releases []func()
 	for _, id := range routes.Intercepts() {
-		end := func(error) { endIntercept(routes, id) }
-		if _, err := d.cfg.Leases.Hold(lease.Access{Intercept: id}, end); err != nil {
+		end := func(error) { endIntercepts(routes, id) }
+		if release, err := d.cfg.Leases.Hold(lease.Access{Intercept: id, Namespace: d.cfg.Pod.Namespace}, end); err != nil {
 			end(err)
+		} else {
+			releases = append(releases, release)
 		}
 	}
+	// Only connections still refer to the pod. Leases that outlasted them would pile up as pods come and go.
+	runtime.AddCleanup(d.pod, func(releases []func()) {
+		for _, release := range releases {
+			release()
+		}
+	}, releases)
 }

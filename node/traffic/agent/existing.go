@@ -2,11 +2,12 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -24,29 +25,14 @@ const (
 	handshakeGrace = time.Second
 	// pollInterval is how often connections are checked for what no event announces.
 	pollInterval = 250 * time.Millisecond
-	// scanTimeout is how long a listing waits for a namespace that is over its share of CPU time.
-	scanTimeout = 5 * time.Second
+	// resetMemory is what resetExisting takes while it waits, remembering up to maxQueued callers.
+	resetMemory, maxQueued = 32 << 10, 256
 )
-
-// startScan waits for a turn at work that grows with the processes and sockets of pods. It gives
-// up after scanTimeout, so that its caller can go on or stop.
-func startScan(pod *forward.Pod) (done func(), err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), scanTimeout)
-	defer cancel()
-	return pod.Account().StartWork(ctx)
-}
 
 // listExisting returns the established connections that some of the rules of a port do not
 // see, except probes.
-// It reads /proc, so the pod's namespace pays and may have to wait.
 func listExisting(pod *forward.Pod, rules ...forward.Rule) ([]steal.ExistingConn, error) {
-	done, err := startScan(pod)
-	if err != nil {
-		return nil, err
-	}
-	defer done()
-	conns, err := pod.Backend.ExistingConns(rules[0].Port.Number)
-	conns = slices.DeleteFunc(conns, func(c steal.ExistingConn) bool { return pod.Probes.IsProbe(c.Cookie) })
+	conns, err := listDirect(pod, rules[0].Port)
 	return append(conns, pod.SplicedConns(rules...)...), err
 }
 
@@ -57,20 +43,27 @@ func (d *driver) handleExisting(r *routeState) string {
 		return ""
 	}
 	rule, to := r.Rule, d.lookupRoute(r)
-	conns, err := listExisting(d.pod, rule)
+	count, err := d.countExisting(rule)
 	action := "moved between requests"
 	if r.Existing == killExisting {
 		action = "closed"
-		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })
+		account := d.cfg.openAccount()
+		if !account.Take(fairshare.Bytes(resetMemory), fairshare.Urgent) {
+			return "existing connections stay with the application"
+		}
+		d.start(func(ctx context.Context) {
+			defer account.Close()
+			d.resetExisting(ctx, to, rule)
+		})
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, errNotCounted) {
 		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
 		return "existing connections may stay with the application"
 	}
-	if len(conns) == 0 {
+	if count == 0 {
 		return ""
 	}
-	return countOf(len(conns), "existing connection") + ": " + action
+	return countOf(count, "existing connection") + ": " + action
 }
 
 func countOf(n int, noun string) string {
@@ -83,26 +76,11 @@ func countOf(n int, noun string) string {
 // resetExisting resets the application's connections for handshakeGrace. It runs beside the
 // driver and changes none of its state.
 func (d *driver) resetExisting(ctx context.Context, to *forward.Route, r forward.Rule) {
-	logger := d.cfg.Logger.With("port", r.Port)
 	var queued map[netip.AddrPort]bool
 	for start := time.Now(); ; {
-		conns, err := listExisting(d.pod, r)
-		if err != nil {
-			logger.Warn("failed to list existing connections", "err", err)
-			return
-		}
-		if !r.Replace && d.pod.CheckOverload() {
-			return // the list may have connections that were let through
-		}
-		conns, queued = connsToReset(conns, queued)
-		for _, c := range conns {
-			if err := c.Reset(); err != nil {
-				logger.Warn("failed to close existing connection", "source", c.From, "err", err)
-				continue
-			}
-			d.cfg.Metrics.existing.WithLabelValues(endedByReset).Inc()
-		}
-		if time.Since(start) > handshakeGrace {
+		var again bool
+		last := time.Since(start) > handshakeGrace
+		if d.cfg.moving.Do(ctx, func() { queued, again = d.resetListed(to, r, queued) }) != nil || !again || last {
 			return
 		}
 		select {
@@ -115,12 +93,38 @@ func (d *driver) resetExisting(ctx context.Context, to *forward.Route, r forward
 	}
 }
 
+// resetListed is one round of resetExisting. queued and next are those of connsToReset.
+func (d *driver) resetListed(to *forward.Route, r forward.Rule, queued map[netip.AddrPort]bool) (next map[netip.AddrPort]bool, again bool) {
+	if isClosed(to.Done()) {
+		return nil, false
+	}
+	conns, err := listExisting(d.pod, r)
+	if err != nil {
+		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
+		return nil, false
+	}
+	if !r.Replace && d.pod.CheckOverload() {
+		return nil, false // the list may have connections that were let through
+	}
+	conns, next = connsToReset(conns, queued)
+	for _, c := range conns {
+		if err := c.Reset(); err != nil {
+			d.cfg.Logger.Warn("failed to close existing connection", "port", r.Port, "source", c.From, "err", err)
+			continue
+		}
+		d.cfg.Metrics.existing.WithLabelValues(endedByReset).Inc()
+	}
+	return next, true
+}
+
 // connsToReset skips a connection in an accept queue the first time, because it may be a
 // stolen one. Pass next as queued to the following call.
 func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (due []steal.ExistingConn, next map[netip.AddrPort]bool) {
 	next = map[netip.AddrPort]bool{}
 	for _, c := range conns {
-		next[c.From] = c.Queued
+		if c.Queued && len(next) < maxQueued {
+			next[c.From] = true
+		}
 		if !c.Queued || queued[c.From] {
 			due = append(due, c)
 		}

@@ -9,21 +9,33 @@ import (
 	"sync"
 	"weak"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/http/httpfilter"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-// compiledFilters maps the digest of a filter's text to a weak pointer to the filter. An entry
-// lasts as long as a plan or a route uses it.
+// A compileFunc returns the result of compileFilter for some intercept.
+type compileFunc func() (*httpfilter.Filter, error)
+
+// A filterKey identifies a filter, by the digest of its text, and who pays for it.
+type filterKey struct {
+	digest    [sha256.Size]byte
+	resources *fairshare.Pool
+	tenant    string
+}
+
+// compiledFilters maps a filterKey to a weak pointer to the filter. An entry lasts as long as a
+// plan or a route uses it.
 var compiledFilters sync.Map
 
-// compileFilter returns the filter of an intercept. All pods, ports and plans share one copy.
-func compileFilter(in *nodev1.Intercept) (*httpfilter.Filter, error) {
+// compileFilter returns the filter of an intercept, or errNoRoom. All pods, ports and plans of a
+// tenant share one copy, which the tenant pays for until it is garbage collected.
+func compileFilter(in *nodev1.Intercept, resources *fairshare.Pool, tenant string) (*httpfilter.Filter, error) {
 	headers, paths := in.GetHeaderFilters(), in.GetPathFilters()
 	if len(headers)+len(paths) == 0 {
 		return nil, nil
 	}
-	key := digestFilter(headers, paths)
+	key := filterKey{digestFilter(headers, paths), resources, tenant}
 	for {
 		entry, found := compiledFilters.Load(key)
 		if found {
@@ -36,11 +48,20 @@ func compileFilter(in *nodev1.Intercept) (*httpfilter.Filter, error) {
 		if err != nil {
 			return nil, err
 		}
-		ref := weak.Make(f)
-		if _, lost := compiledFilters.LoadOrStore(key, ref); !lost {
-			runtime.AddCleanup(f, func(key [sha256.Size]byte) { compiledFilters.CompareAndDelete(key, ref) }, key)
-			return f, nil
+		account := resources.Open(tenant)
+		if !account.Take(fairshare.Bytes(f.Memory()), fairshare.Optional) {
+			return nil, errNoRoom
 		}
+		ref := weak.Make(f)
+		if _, lost := compiledFilters.LoadOrStore(key, ref); lost {
+			account.Close()
+			continue
+		}
+		runtime.AddCleanup(f, func(key filterKey) {
+			compiledFilters.CompareAndDelete(key, ref)
+			account.Close()
+		}, key)
+		return f, nil
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -32,23 +33,26 @@ const (
 	maxHolds = 5
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
-	// stepWork is the CPU time for checking a connection that has spoken.
+	// stepWork is the CPU time of looking at one connection.
 	stepWork = 2 * time.Microsecond
 )
 
+// What a mover holds. A watcher's cost is mostly the kernel's: a ring, two hash tables and a record
+// for each CPU.
 var (
-	// watcherCost is mostly the kernel's: a ring, two hash tables and a record for each CPU.
-	watcherCost = fairshare.Cost{Bytes: 2 << 20, Files: 8}
-	oldConnCost = fairshare.Bytes(1 << 10)
-
-	errNoRoom = errors.New("the pod has used up its share of the node's memory")
+	watcherCost = fairshare.Cost{Bytes: 1152<<10 + int64(runtime.NumCPU())*(20<<10), Files: 8}
+	oldConnCost = fairshare.Bytes(2 << 10)
+	movedCost   = fairshare.Bytes(128)
 )
+
+var errNoMemory = errors.New("the namespace has used up its share of the node's memory")
 
 // A mover brings the connections that bypass the routes of a port onto the routing path, in
 // the ways that package takeover describes. It runs beside the driver.
 type mover struct {
-	cfg *Config
-	pod *forward.Pod
+	cfg     *Config
+	pod     *forward.Pod
+	account *fairshare.Account
 	// routes identifies what the mover serves, and rules has a copy of their rules. Of a
 	// route, the mover uses only the field warned.
 	routes []*routeState
@@ -63,6 +67,8 @@ type mover struct {
 	// The remaining fields belong to run. watcher is nil unless there are connections.
 	watcher *takeover.Watcher
 	conns   map[uint64]*oldConn // by cookie
+	// skipped counts the connections of the last listing that there was no memory for.
+	skipped int
 	// moved keeps a connection that fell back to the application from being moved forever.
 	moved map[netip.AddrPort]bool
 }
@@ -101,7 +107,7 @@ func (c *oldConn) isStuck() bool { return c.err != nil || c.busyScans > 1 }
 
 func (d *driver) startMover(routes []*routeState) *mover {
 	m := &mover{
-		cfg: d.cfg, pod: d.pod, routes: routes, rescan: make(chan struct{}, 1), changed: d.moversChanged,
+		cfg: d.cfg, pod: d.pod, account: d.cfg.openAccount(), routes: routes, rescan: make(chan struct{}, 1), changed: d.moversChanged,
 		conns: map[uint64]*oldConn{}, moved: map[netip.AddrPort]bool{},
 	}
 	m.bypassing.Store(new(""))
@@ -117,6 +123,7 @@ func (d *driver) startMover(routes []*routeState) *mover {
 	}
 	d.start(func(ctx context.Context) {
 		defer close(done)
+		defer m.account.Close()
 		defer context.AfterFunc(ctx, stop)()
 		m.run(stopped)
 	})
@@ -124,7 +131,11 @@ func (d *driver) startMover(routes []*routeState) *mover {
 }
 
 func (m *mover) serves(routes []*routeState) bool {
-	return len(routes) == len(m.routes) && !slices.ContainsFunc(routes, func(r *routeState) bool { return !slices.Contains(m.routes, r) })
+	served := make(map[*routeState]bool, len(m.routes))
+	for _, r := range m.routes {
+		served[r] = true
+	}
+	return len(routes) == len(served) && !slices.ContainsFunc(routes, func(r *routeState) bool { return !served[r] })
 }
 
 func signal(c chan<- struct{}) {
@@ -139,7 +150,10 @@ func (m *mover) run(ctx context.Context) {
 	defer m.forgetAll()
 	start, interval := time.Now(), pollInterval
 	for ctx.Err() == nil {
-		err := m.scan()
+		var err error
+		if m.cfg.moving.Do(ctx, func() { err = m.scan() }) != nil {
+			return
+		}
 		if err != nil {
 			m.cfg.Logger.Warn("failed to list existing connections; retrying", "port", m.rules[0].Port, "err", err)
 		}
@@ -147,7 +161,7 @@ func (m *mover) run(ctx context.Context) {
 		if time.Since(start) > reportDelay {
 			m.warn()
 		}
-		if err == nil && len(m.conns) == 0 && time.Since(start) > handshakeGrace {
+		if err == nil && len(m.conns)+m.skipped == 0 && time.Since(start) > handshakeGrace {
 			m.forgetAll()
 			select {
 			case <-m.rescan:
@@ -157,6 +171,7 @@ func (m *mover) run(ctx context.Context) {
 			continue
 		}
 		for next, end := m.poll(), time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
+			_ = m.cfg.moving.Pace(ctx, time.Duration(len(m.conns))*stepWork) // the loop checks ctx
 			m.serve(ctx, next)
 			next = m.poll()
 			m.publish()
@@ -171,13 +186,8 @@ func (m *mover) scan() error {
 	if err != nil {
 		return err
 	}
-	// The first use of a socket searches for its owner.
-	done, err := startScan(m.pod)
-	if err != nil {
-		return err
-	}
-	defer done()
 	open := map[uint64]bool{}
+	m.skipped = 0
 	for _, existing := range listed {
 		// On the host network, the port is intercepted only at the pod's address.
 		foreign := m.cfg.Pod.Net.Host && existing.To.Addr() != m.cfg.Pod.IP
@@ -186,10 +196,11 @@ func (m *mover) scan() error {
 		}
 		open[existing.Cookie] = true
 		c, known := m.conns[existing.Cookie]
+		if !known && !m.admitConn() {
+			m.skipped++
+			continue
+		}
 		if !known {
-			if !m.pod.Account().Take(oldConnCost, fairshare.Normal) {
-				return errNoRoom
-			}
 			c = new(oldConn)
 			m.conns[existing.Cookie] = c
 		}
@@ -215,14 +226,20 @@ func (m *mover) scan() error {
 	return nil
 }
 
+// admitConn pays for a connection, unless there would be no room to watch it.
+func (m *mover) admitConn() bool {
+	watchable := m.watcher != nil || m.account.Fits(watcherCost, fairshare.Normal)
+	return watchable && m.account.Take(oldConnCost, fairshare.Normal)
+}
+
 func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
 	if m.watcher == nil {
-		if !m.pod.Account().Take(watcherCost, fairshare.Normal) {
-			return errNoRoom
+		if !m.account.Take(watcherCost, fairshare.Normal) {
+			return errNoMemory
 		}
 		m.watcher, err = takeover.NewWatcher()
 		if err != nil {
-			m.pod.Account().Give(watcherCost)
+			m.account.Give(watcherCost)
 			return err
 		}
 	}
@@ -259,9 +276,9 @@ func (m *mover) leave(c *oldConn) {
 
 func (m *mover) forget(c *oldConn) {
 	m.leave(c)
-	if m.conns[c.Cookie] != nil {
+	if m.conns[c.Cookie] == c {
 		delete(m.conns, c.Cookie)
-		m.pod.Account().Give(oldConnCost)
+		m.account.Give(oldConnCost)
 	}
 }
 
@@ -280,7 +297,7 @@ func (m *mover) forgetAll() {
 	if m.watcher != nil {
 		m.watcher.Close()
 		m.watcher = nil
-		m.pod.Account().Give(watcherCost)
+		m.account.Give(watcherCost)
 	}
 }
 
@@ -314,18 +331,12 @@ func (m *mover) serve(ctx context.Context, deadline time.Time) {
 
 // poll steps all connections and returns when to do so again.
 func (m *mover) poll() time.Time {
-	wait, work := pollInterval, time.Duration(0)
+	wait := pollInterval
 	for _, c := range m.conns {
 		m.step(c)
-		if c.stage == watched && c.kind != takeover.Silent {
-			work += stepWork
-		}
 		if c.stage == held {
 			wait = settleTime
 		}
-	}
-	if work > 0 {
-		m.pod.Account().Spend(work)
 	}
 	return time.Now().Add(wait)
 }
@@ -383,8 +394,10 @@ func (m *mover) move(c *oldConn, s takeover.Socket) error {
 	if err := m.countEnded(c, endedByMove, m.cfg.Forwarder.Adopt(m.pod, c.To, s, certain)); err != nil {
 		return err
 	}
-	m.moved[c.From] = true
 	m.forget(c)
+	if m.account.Take(movedCost, fairshare.Urgent) {
+		m.moved[c.From] = true
+	}
 	return nil
 }
 
@@ -394,6 +407,7 @@ func (m *mover) match(req *http1.Request) []forward.Rule {
 		return m.rules
 	}
 	budget := httpfilter.NewBudget(httpfilter.PortSteps, len(m.rules))
+	defer func() { m.cfg.moving.Charge(time.Duration(budget.Steps) * httpfilter.StepTime) }()
 	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool {
 		matched, _ := budget.Match(r.Filter, req)
 		return !matched
@@ -443,6 +457,9 @@ func (m *mover) publish() {
 	if len(waiting) > 0 {
 		parts = append(parts, describeConns(waiting)+" (until the next request)")
 	}
+	if m.skipped > 0 {
+		parts = append(parts, countOf(m.skipped, "older connection")+" (no memory to move them)")
+	}
 	if text := strings.Join(parts, " and "); *m.bypassing.Swap(&text) != text {
 		signal(m.changed)
 	}
@@ -451,6 +468,11 @@ func (m *mover) publish() {
 // warn tells each owner about the stuck connections, once.
 func (m *mover) warn() {
 	stuck, _ := m.split()
+	if m.skipped > 0 {
+		for _, r := range m.rules {
+			m.pod.Warn(r.Target, forward.Warning{Message: "some older connections stay with the application, because " + errNoMemory.Error()})
+		}
+	}
 	if len(stuck) == 0 {
 		return
 	}
@@ -462,10 +484,11 @@ func (m *mover) warn() {
 	if err != nil {
 		cause = "not movable: " + err.Error()
 	}
+	described := describeConns(stuck)
 	for i, r := range m.rules {
 		if !m.routes[i].warned.Swap(true) {
 			m.pod.Warn(r.Target, forward.Warning{
-				Message: fmt.Sprintf("the intercept does not get %s to port %d of pod %s (%s)", describeConns(stuck), r.Port.Number, m.cfg.Pod.Name, cause),
+				Message: fmt.Sprintf("the intercept does not get %s to port %d of pod %s (%s)", described, r.Port.Number, m.cfg.Pod.Name, cause),
 				Hint:    "to reset them, which interrupts their callers, start again with --existing kill",
 			})
 		}

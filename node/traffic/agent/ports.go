@@ -3,7 +3,6 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -61,9 +60,12 @@ func (d *driver) wantedPorts(kept []forward.Port) map[forward.Port]portMode {
 
 // shedPorts leaves the armed ports to the application, unless that has been replaced.
 func (d *driver) shedPorts(wanted map[forward.Port]portMode) {
+	replaced := map[forward.Port]bool{}
+	for _, r := range d.portRoutes() {
+		replaced[r.Port] = replaced[r.Port] || r.Replace
+	}
 	for port, mode := range wanted {
-		replaced := slices.ContainsFunc(d.portRoutes(), func(r *routeState) bool { return r.Port == port && r.Replace })
-		if mode == armed && !replaced {
+		if mode == armed && !replaced[port] {
 			wanted[port] = shed
 		}
 	}
@@ -85,15 +87,15 @@ func (d *driver) takeOwnership(wanted map[forward.Port]portMode) {
 // reportLate tells the owner of r what this pod received before its port was armed. Connections
 // that have ended since cannot be counted.
 func (d *driver) reportLate(r *routeState) {
-	var open []steal.ExistingConn
+	var open int
 	if r.Port.Protocol == steal.TCP {
 		// A new pod is usually armed before its application has started.
-		if d.cfg.Pod.Kubernetes && findListener(d.cfg.Pod, r.Port.Number) == "" {
+		if d.cfg.Pod.Kubernetes && d.findListener(r.Port.Number) == "" {
 			return
 		}
-		open, _ = listExisting(d.pod, r.Rule) // without them, the number is reported as unknown
+		open, _ = d.countExisting(r.Rule) // 0 is reported as unknown
 	}
-	d.pod.RecordBypassed(r.Target, forward.BypassAgentStarting, uint64(len(open)))
+	d.pod.RecordBypassed(r.Target, forward.BypassAgentStarting, uint64(open))
 }
 
 // disarmInherited disarms the ports of the previous process that must not stay armed.
@@ -224,8 +226,8 @@ func (d *driver) reportPassed(port forward.Port, count uint64) {
 	if m := d.movers[port]; m != nil {
 		signal(m.rescan)
 	}
-	for _, r := range d.usableRoutes() {
-		if r.Port == port {
+	for _, r := range d.routes {
+		if r.err == nil && r.Port == port {
 			d.pod.RecordBypassed(r.Target, cause, count)
 		}
 	}

@@ -44,16 +44,6 @@ func (d *driver) isContainerUnknown(r *routeState) bool {
 	return !r.named && r.Transport == forward.Carrier && r.Port.Protocol == steal.TCP && !declared && len(d.cfg.Pod.Containers) > 1
 }
 
-// findListener returns the name of the container that listens on port, or "".
-func findListener(pod *workload.Pod, port uint16) string {
-	for _, c := range pod.Containers {
-		if ports, _ := probes.ListeningPorts(pod, c); slices.Contains(ports, port) {
-			return c.Name
-		}
-	}
-	return ""
-}
-
 // checkReplace refuses a new intercept whose container can never be paused.
 func (d *driver) checkReplace(r *routeState) error {
 	if !r.Replace || !r.waiting {
@@ -109,7 +99,7 @@ func (d *driver) preparePause(r *routeState, p plan) (ports pausePorts, err erro
 	if err := d.pod.Probes.CheckPause(); err != nil {
 		return ports, fmt.Errorf("its probes cannot be recognized: %w", err)
 	}
-	ports.listening, ports.answered, err = d.pod.Probes.ReplacedPorts(c)
+	ports, err = d.findReplacedPorts(c)
 	if err != nil {
 		return ports, fmt.Errorf("its ports are unknown: %w", err)
 	}
@@ -177,11 +167,13 @@ func (d *driver) onPaused(err error) {
 		return
 	}
 	for name, ports := range d.pause.chosen {
-		if err := resetOutbound(d.cfg.Pod, findContainer(d.cfg.Pod, name), ports.listening); err != nil {
+		d.inspect(func() { err = resetOutbound(d.cfg.Pod, findContainer(d.cfg.Pod, name), ports.listening) })
+		if err != nil {
 			d.warnConnected(name, err)
 		}
 		for _, port := range ports.listening {
-			if err := d.resetAccepted(port); err != nil {
+			d.inspect(func() { err = d.resetAccepted(port) })
+			if err != nil {
 				d.cfg.Logger.Warn("failed to close connections to paused container", "port", port, "err", err)
 			}
 		}

@@ -20,9 +20,11 @@ const (
 	reviewCooldown = 2 * time.Second
 	// reviewRetryDelay is the delay after the first failure.
 	reviewRetryDelay = 100 * time.Millisecond
-	// maxSending is the number of reviews in flight at which those with an environment wait,
-	// because each is encoded separately.
+	// maxSending limits the reviews that a pod has in flight. Those of a namespace are also limited
+	// by fairshare.MaxCalls.
 	maxSending = 4
+	// reviewWork is the CPU time of a review and of the desired state that answers it.
+	reviewWork = 500 * time.Microsecond
 )
 
 // reviewState tracks the reviews of an intercept. At most one is in flight, so they
@@ -33,6 +35,22 @@ type reviewState struct {
 	sent      nodev1.PodState
 	notBefore time.Time
 	backoff   retry.Backoff
+}
+
+// A reviewer goes through the listed intercepts in passes, and pauses while maxSending reviews
+// are in flight.
+type reviewer struct {
+	// left is the number of intercepts that the current pass has yet to look at.
+	left    int
+	sending int
+	// again asks for another pass. dueAt is zero unless timer will set it.
+	again bool
+	dueAt time.Time
+	timer *actor.Timer
+	// The intercepts that are not admitted have no reviewState. A pass includes them, and sets
+	// refusing, unless it begins before refuseAt.
+	refusing bool
+	refuseAt time.Time
 }
 
 // needsReview reports whether the manager has yet to learn that a pod is in state.
@@ -52,28 +70,60 @@ func isOutdated(intercept *nodev1.Intercept, pod string, review *nodev1.ReviewIn
 	return intercept.GetState() == nodev1.Intercept_STATE_ACTIVE && intercept.GetBypassing()[pod] != review.GetBypassing()
 }
 
-// sendReviews sends those of the driver's reviews that the manager needs.
+// sendReviews sends those of the driver's reviews that the manager needs, and the refusals of
+// the intercepts that are not admitted.
 func (a *agentActor) sendReviews(ctx *actor.Ctx[message]) {
-	sending := 0
-	for _, s := range a.states {
-		if s.review.sending {
-			sending++
+	r, listed := &a.reviews, a.admitted.listed
+	for r.left = min(r.left, len(listed)); r.sending < maxSending && (r.left > 0 || r.again); {
+		if r.left == 0 {
+			r.left, r.again, r.refusing = len(listed), false, !time.Now().Before(r.refuseAt)
+			continue
+		}
+		intercept := listed[len(listed)-r.left]
+		r.left--
+		if s := a.admitted.states[intercept.GetId()]; s != nil {
+			a.reviewAdmitted(ctx, s)
+		} else {
+			a.reviewRefused(ctx, intercept)
 		}
 	}
-	for id, s := range a.states {
-		review := a.applied.reviews[id]
-		needed := needsReview(s.Intercept, a.cfg.Pod.UID, review.GetState()) || isOutdated(s.Intercept, a.cfg.Pod.UID, review)
-		switch {
-		case s.review.sending:
-		case review == nil || !needed:
-			// The next difference is a new one and need not wait.
-			s.review = reviewState{}
-		case review.GetContainer() != nil && sending >= maxSending:
-			// The end of another review causes another step.
-		case review.GetState() != s.review.sent || !time.Now().Before(s.review.notBefore):
-			a.sendReview(ctx, s, shallowCopy(review))
-			sending++
+}
+
+func (a *agentActor) reviewAdmitted(ctx *actor.Ctx[message], s *interceptState) {
+	review := a.applied.reviews[s.GetId()]
+	needed := needsReview(s.Intercept, a.cfg.Pod.UID, review.GetState()) || isOutdated(s.Intercept, a.cfg.Pod.UID, review)
+	switch {
+	case s.review.sending:
+	case review == nil || !needed:
+		// The next difference is a new one and need not wait.
+		s.review = reviewState{}
+	case review.GetState() != s.review.sent || !time.Now().Before(s.review.notBefore):
+		a.sendReview(ctx, s, shallowCopy(review))
+	default:
+		a.reviewAt(ctx, s.review.notBefore)
+	}
+}
+
+func (a *agentActor) reviewRefused(ctx *actor.Ctx[message], intercept *nodev1.Intercept) {
+	switch err := a.admitted.refusalOf(intercept); {
+	case err == nil || !needsReview(intercept, a.cfg.Pod.UID, nodev1.PodState_POD_STATE_FAILED):
+	case a.reviews.refusing:
+		a.reviews.refuseAt = time.Now().Add(reviewCooldown)
+		a.sendReview(ctx, &interceptState{Intercept: intercept}, describeFailure(asRefusal(err)))
+	default:
+		a.reviewAt(ctx, a.reviews.refuseAt)
+	}
+}
+
+// reviewAt asks for another pass at about the given time.
+func (a *agentActor) reviewAt(ctx *actor.Ctx[message], at time.Time) {
+	if r := &a.reviews; r.dueAt.IsZero() || at.Before(r.dueAt.Add(-reviewRetryDelay)) {
+		wait := max(time.Until(at), reviewRetryDelay)
+		r.dueAt = time.Now().Add(wait)
+		if r.timer != nil {
+			r.timer.Stop()
 		}
+		r.timer = ctx.After(wait, reviewsDue{})
 	}
 }
 
@@ -89,18 +139,31 @@ func shallowCopy(review *nodev1.ReviewInterceptRequest) *nodev1.ReviewInterceptR
 
 func (a *agentActor) sendReview(ctx *actor.Ctx[message], s *interceptState, review *nodev1.ReviewInterceptRequest) {
 	s.review.sending, s.review.sent = true, review.GetState()
+	a.reviews.sending++
 	review.SessionId, review.Intercept = a.sessionID(), s.GetId()
 	a.cfg.Metrics.reviews.WithLabelValues(stateLabels[review.GetState()]).Inc()
 	a.cfg.Logger.Info("reviewing intercept", "intercept", s.GetId(), "state", stateLabels[review.GetState()], "message", review.GetMessage())
 	ctx.Go("review", func(ctx context.Context) message {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		_, err := nodesvc.NewNodeControlClient(a.cfg.Pool).ReviewIntercept(ctx, review)
-		return reviewed{s, err}
+		return reviewed{s, a.callReview(ctx, review)}
 	})
 }
 
-func (a *agentActor) onReviewed(ctx *actor.Ctx[message], m reviewed) {
+func (a *Agent) callReview(ctx context.Context, review *nodev1.ReviewInterceptRequest) error {
+	done, err := a.cfg.planning.StartCall(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if err := a.cfg.planning.Pace(ctx, reviewWork); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	_, err = nodesvc.NewNodeControlClient(a.cfg.Pool).ReviewIntercept(ctx, review)
+	return err
+}
+
+func (a *agentActor) onReviewed(m reviewed) {
 	r, wait := &m.intercept.review, reviewCooldown
 	// NotFound means that the intercept is about to leave the desired state.
 	if m.err != nil && errs.Code(m.err) != codes.NotFound {
@@ -109,5 +172,6 @@ func (a *agentActor) onReviewed(ctx *actor.Ctx[message], m reviewed) {
 		wait = r.backoff.Next()
 	}
 	r.sending, r.notBefore = false, time.Now().Add(wait)
-	ctx.After(wait, changed{})
+	a.reviews.sending--
+	a.reviews.again = true
 }

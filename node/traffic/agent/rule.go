@@ -36,7 +36,7 @@ func asRefusal(err error) refusal {
 var protocols = map[string]steal.Protocol{"": steal.TCP, workload.TCP: steal.TCP, workload.UDP: steal.UDP}
 
 // resolveRule maps an intercept to a port of pod and its target.
-func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err error) {
+func resolveRule(pod *workload.Pod, in *nodev1.Intercept, compile compileFunc) (r forward.Rule, err error) {
 	protocol, known := protocols[strings.ToUpper(in.GetProtocol())]
 	switch {
 	case pod.Refusal != "":
@@ -56,7 +56,7 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err e
 	if err != nil {
 		return r, err
 	}
-	r.Filter, err = compileFilter(in)
+	r.Filter, err = compile()
 	if err != nil {
 		return r, err
 	}

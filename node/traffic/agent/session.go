@@ -10,9 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
-	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
-	"trivet/node/lease"
 	"trivet/node/traffic/telepresence"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
@@ -45,6 +43,10 @@ func (a *Agent) runSession(ctx context.Context, stock *telepresence.Pod, self ac
 
 // serveSession registers the agent at server and serves its streams until one fails.
 func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock *telepresence.Pod, onRegistered func()) error {
+	var agent *nodev1.Agent
+	if err := a.cfg.planning.Do(ctx, func() { agent = a.describe(stock) }); err != nil {
+		return err
+	}
 	// An abandoned registration could leave a session whose ID the agent does not know,
 	// so it gets endTimeout to finish.
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -52,7 +54,7 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock
 	timeout := time.AfterFunc(callTimeout, cancel)
 	stopWatching := context.AfterFunc(ctx, func() { timeout.Reset(endTimeout) })
 	clients, changed := stock.DialClients()
-	stream, id, err := register(streamCtx, server, &nodev1.AgentReport{Agent: a.describe(stock), SessionId: a.sessionID(), DialClients: clients})
+	stream, id, err := register(streamCtx, server, &nodev1.AgentReport{Agent: agent, SessionId: a.sessionID(), DialClients: clients})
 	stopWatching()
 	timeout.Stop()
 	if err != nil {
@@ -133,33 +135,5 @@ func (a *Agent) endSession(ctx context.Context) {
 	defer cancel()
 	if _, err := nodesvc.NewNodeControlClient(a.cfg.Pool).EndAgent(ctx, &nodev1.EndAgentRequest{SessionId: id}); err != nil {
 		a.cfg.Logger.Debug("failed to end agent session", "session", id, "err", err)
-	}
-}
-
-// holdLease holds the lease of an intercept until ctx is done, and reports each loss and
-// recovery. Leases end the intercepts of an agent that gets no desired state.
-func (a *Agent) holdLease(ctx context.Context, intercept string, report func(lost bool)) {
-	access := lease.Access{Intercept: intercept}
-	for {
-		held, end := context.WithCancelCause(ctx)
-		release, err := a.cfg.Leases.Hold(access, end)
-		if err == nil {
-			<-held.Done()
-			release()
-		}
-		end(err)
-		if ctx.Err() != nil {
-			return
-		}
-		a.cfg.Logger.Info("intercept lease ended", "intercept", intercept, "err", context.Cause(held))
-		report(true)
-		// After an outage the intercept may turn out to exist still, and the desired state
-		// need not change to say so.
-		for a.cfg.Leases.Confirm(ctx, access) != nil {
-			if retry.Sleep(ctx, retryInterval) != nil {
-				return
-			}
-		}
-		report(false)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"runtime"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -65,8 +64,6 @@ type Forwarder struct {
 	metrics *metrics
 	ref     actor.Ref[message]
 	legs    *admission.Quota[string] // by session ID
-	// matchers is a semaphore for the filters of wiretaps, which get a quarter of the CPUs.
-	matchers chan struct{}
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 	// tasks counts the unfinished functions passed to Go.
@@ -133,7 +130,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	}
 	f := &Forwarder{
 		cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), dialer: new(compat.Dialer),
-		legs: admission.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt), matchers: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/4)),
+		legs: admission.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt),
 	}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
@@ -165,6 +162,9 @@ func maxLegs(resources *fairshare.Pool) int {
 	_, total := resources.Usage()
 	return int(max(1, min(total.Bytes/connMemory, total.Files)/legShare))
 }
+
+// Resources returns [Config.Resources].
+func (f *Forwarder) Resources() *fairshare.Pool { return f.cfg.Resources }
 
 // Dialer returns the dialer shared by all outbound connections from pods.
 func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }

@@ -38,7 +38,7 @@ func (r *requestRouter) matchFilters(filters []*ruleRoute, req *http1.Request) (
 }
 
 // matchTaps adds the wiretaps that may want req to d, whose destination is decided. It leaves
-// all but the cheapest decisions until the copy is sent.
+// all but the cheapest decisions until the copy is sent, and adds its own CPU time to d.Work.
 func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *httproute.Decision) {
 	for _, rr := range taps {
 		// The response of a colleague's process is neither the workload's nor theirs to show.
@@ -50,6 +50,7 @@ func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *http
 		}
 		budget := httpfilter.NewBudget(inlineTapSteps, 1)
 		matched, decided := budget.Match(rr.Filter, req)
+		d.Work += time.Duration(budget.Steps) * httpfilter.StepTime
 		if matched {
 			r.countCopy(rr)
 			d.Taps = append(d.Taps, rr.tap)
@@ -58,6 +59,9 @@ func (r *requestRouter) matchTaps(taps []*ruleRoute, req *http1.Request, d *http
 			continue
 		}
 		size, affordable := rr.measure(req, len(taps))
+		if size > 0 {
+			d.Work += time.Duration(rr.Filter.CopySteps(req, size)) * httpfilter.StepTime
+		}
 		if !affordable {
 			r.recordTooCostly(rr)
 			continue
@@ -80,14 +84,10 @@ func (rr *ruleRoute) measure(req *http1.Request, tapsOfPort int) (size int, affo
 // confirmTap returns a function that applies the filter of rr to the parts of a request.
 func (r *requestRouter) confirmTap(rr *ruleRoute, parts *http1.Request) httproute.ConfirmFunc {
 	return func(ctx context.Context) bool {
-		select {
-		case r.forwarder.matchers <- struct{}{}:
-			defer func() { <-r.forwarder.matchers }()
-		case <-ctx.Done():
+		var matched bool
+		if r.pod.tapWork.Do(ctx, func() { matched = rr.Filter.Match(parts) }) != nil {
 			rr.tap.OnDrop()
-			return false
 		}
-		matched := rr.Filter.Match(parts)
 		if matched {
 			r.countCopy(rr)
 		}

@@ -102,7 +102,7 @@ func (f *Forwarder) Report(ctx context.Context, pod *Pod) {
 		for key, count := range pod.missed.snapshot() {
 			missed := &carrierv1.Missed{Intercept: key.intercept, Count: count, Reason: string(key.cause), Dropped: key.dropped}
 			report := &carrierv1.Open{Target: &carrierv1.Open_Missed{Missed: missed}}
-			if !slices.Contains(pod.Routes.Intercepts(), key.intercept) || f.sendReport(ctx, key.client, report) {
+			if !pod.Routes.hasIntercept(key.intercept) || f.sendReport(ctx, key.client, report) {
 				pod.missed.subtract(key, count)
 			}
 		}

@@ -54,6 +54,9 @@ type Pod struct {
 	meter           *Meter
 	// account is the pod's share of the process. Its tenant is the pod's namespace.
 	account *fairshare.Account
+	// tapWork pays for the CPU time of wiretaps that is not on the path of a request. It is a
+	// tenant of its own, so that a debt delays and drops only the namespace's copies.
+	tapWork *fairshare.Account
 	// reserve is a semaphore for the reservedSlots.
 	reserve         chan struct{}
 	overloadedUntil atomic.Pointer[time.Time]
@@ -76,6 +79,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
 		meter: f.cfg.Meter, account: f.cfg.Resources.Open(pod.Tenant()),
+		tapWork: f.cfg.Resources.Open("wiretaps in " + pod.Tenant()), warnings: warningLog{account: f.cfg.Resources.Open(pod.Tenant())},
 		reserve: make(chan struct{}, reservedSlots), overloadBegan: make(chan struct{}, 1),
 	}
 }
@@ -111,6 +115,7 @@ func (p *Pod) Release() {
 	if !last {
 		return
 	}
+	p.warnings.account.Close()
 	if err := errors.Join(p.Probes.Close(), p.Backend.Close()); err != nil {
 		p.Logger.Warn("failed to close steal backend", "err", err)
 	}

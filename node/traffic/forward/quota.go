@@ -23,6 +23,9 @@ const (
 	flowMemory = 160 << 10
 	// connWork is the CPU time for accepting a connection and dialing its destination.
 	connWork = 200 * time.Microsecond
+	// What each rule of a port adds to a connection, which it may have to count or warn about,
+	// and to a request, besides the steps of its filter.
+	ruleConnWork, ruleRequestWork = time.Microsecond, 50 * time.Nanosecond
 )
 
 // legShare is the inverse of the share of the node's connections that one client's filters may
@@ -71,9 +74,6 @@ func (s inbound) release() {
 		<-s.pod.reserve
 	}
 }
-
-// Account returns the pod's share of the process.
-func (p *Pod) Account() *fairshare.Account { return p.account }
 
 // markOverloaded makes the pod count as overloaded for overloadHold.
 func (p *Pod) markOverloaded() {

@@ -102,6 +102,7 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 	if taker != nil {
 		d.To, d.Diverted = taker.route, true
 	}
+	d.Work += rules.workOf(ruleRequestWork)
 	r.matchTaps(rules.requestTaps, req, &d)
 	if taker != nil {
 		r.forwarder.cfg.Meter.countRequest(taker.Intercept)

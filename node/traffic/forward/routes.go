@@ -158,7 +158,7 @@ func (r *Routes) SetAway(to *Route, away bool) bool {
 	defer r.mu.Unlock()
 	changed := to.away.Swap(away) != away
 	if changed {
-		r.notifyLocked()
+		r.wakeLocked()
 	}
 	return changed
 }
@@ -170,23 +170,35 @@ func (r *Routes) Intercepts() []string {
 	return slices.Collect(maps.Keys(r.lifetimes))
 }
 
-// EndIntercept deletes an intercept's routes and closes its carrier streams.
-func (r *Routes) EndIntercept(intercept string) {
+func (r *Routes) hasIntercept(intercept string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	_, found := r.lifetimes[intercept]
+	return found
+}
+
+// EndIntercept deletes the routes of intercepts and closes their carrier streams.
+func (r *Routes) EndIntercept(intercepts ...string) {
+	if len(intercepts) == 0 {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, intercept := range intercepts {
+		if rr := r.rules[intercept]; rr != nil {
+			rr.route.cancel()
+			delete(r.rules, intercept)
+		}
+		if l, ok := r.lifetimes[intercept]; ok {
+			l.cancel()
+			delete(r.lifetimes, intercept)
+		}
+	}
 	for port, to := range r.byPort {
-		if to.Intercept == intercept {
+		if to.interceptCtx.Err() != nil {
 			to.cancel()
 			delete(r.byPort, port)
 		}
-	}
-	if rr := r.rules[intercept]; rr != nil {
-		rr.route.cancel()
-		delete(r.rules, intercept)
-	}
-	if l, ok := r.lifetimes[intercept]; ok {
-		l.cancel()
-		delete(r.lifetimes, intercept)
 	}
 	r.notifyLocked()
 }
@@ -214,6 +226,10 @@ func (r *Routes) replaceLocked(next map[Port]*Route) {
 
 func (r *Routes) notifyLocked() {
 	r.publishLocked()
+	r.wakeLocked()
+}
+
+func (r *Routes) wakeLocked() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }

@@ -71,6 +71,11 @@ var noRules = new(portRules)
 // routesAll reports whether all new connections are routed per request.
 func (p *portRules) routesAll() bool { return p.kept || len(p.filters)+len(p.requestTaps) > 0 }
 
+// workOf returns the CPU time for something that takes each for every rule that shares the port.
+func (p *portRules) workOf(each time.Duration) time.Duration {
+	return each * time.Duration(len(p.filters)+len(p.requestTaps)+len(p.connTaps))
+}
+
 // rulesOf takes no lock, because it is called for every request.
 func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
 
@@ -93,7 +98,7 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 		}
 		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
 		if rule.Wiretap {
-			rr.tap = &httproute.Tap{To: rr, Account: p.account, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
+			rr.tap = &httproute.Tap{To: rr, Account: p.account, Work: p.tapWork, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
 			rr.steps = rate.NewLimiter(portTapRate, maxTapSteps)
 		}
 		if rule.Catch != nil {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -12,6 +14,8 @@ const (
 	maxWarnings = 32
 	// maxWarningText bounds a message or hint in bytes, since pods influence them.
 	maxWarningText = 500
+	// warningMemory is what a recorded warning takes besides its text.
+	warningMemory = 128
 )
 
 // A Warning tells the owner of an intercept about a limitation. Message states it and
@@ -24,6 +28,11 @@ func (w Warning) String() string {
 		return w.Message
 	}
 	return w.Message + " (" + w.Hint + ")"
+}
+
+// cost includes the copy of w in a review.
+func (w Warning) cost() fairshare.Cost {
+	return fairshare.Bytes(warningMemory + 2*(len(w.Message)+len(w.Hint)))
 }
 
 // Warn schedules w for the owner of t, which must have a route. It does not block.
@@ -63,6 +72,9 @@ type warningEntry struct {
 
 // A warningLog holds the warnings about a pod's intercepts.
 type warningLog struct {
+	// account pays for the entries.
+	account *fairshare.Account
+
 	mu      sync.Mutex
 	entries map[string][]*warningEntry // guarded by mu; by intercept
 }
@@ -75,7 +87,7 @@ func (l *warningLog) add(t Target, w Warning) bool {
 	switch {
 	case slices.ContainsFunc(list, func(e *warningEntry) bool { return e.Warning == w }):
 		return true
-	case len(list) == maxWarnings:
+	case len(list) == maxWarnings, !l.account.Take(w.cost(), fairshare.Urgent):
 		return false
 	case l.entries == nil:
 		l.entries = map[string][]*warningEntry{}
@@ -90,7 +102,10 @@ func (l *warningLog) collect(routes *Routes) []*warningEntry {
 	defer l.mu.Unlock()
 	var out []*warningEntry
 	for intercept, list := range l.entries {
-		if !slices.Contains(routes.Intercepts(), intercept) {
+		if !routes.hasIntercept(intercept) {
+			for _, e := range list {
+				l.account.Give(e.cost())
+			}
 			delete(l.entries, intercept)
 			continue
 		}

@@ -46,6 +46,7 @@ type Guard struct {
 	pod     *workload.Pod
 	backend steal.Backend
 	probes  []*nodev1.Probe // of all containers
+	guesses []guess
 	// hasExec is set if an exec probe may use the network.
 	hasExec bool
 	// inherited knows the probes that connected before g watched any port. It may be nil.
@@ -93,6 +94,7 @@ func NewGuard(pod *workload.Pod, backend steal.Backend) *Guard {
 	for _, c := range pod.Containers {
 		g.probes = append(g.probes, c.Spec.GetProbes()...)
 	}
+	g.guesses = guessAll(g.probes)
 	g.hasExec = slices.ContainsFunc(g.probes, mayConnect)
 	g.ports.Store(new(map[uint16]*portState))
 	return g
@@ -119,7 +121,7 @@ func (g *Guard) Watch(ports map[uint16]Port) error {
 }
 
 func (g *Guard) newPortState(number uint16, ports map[uint16]Port) *portState {
-	s := &portState{answered: ports[number].Answered, rules: deriveRules(g.probes, number, ports[number].UserAgent)}
+	s := &portState{answered: ports[number].Answered, rules: g.deriveRules(number, ports[number].UserAgent)}
 	for _, p := range g.probes {
 		direct := p.GetPort() == int32(number)
 		s.probed = s.probed || direct

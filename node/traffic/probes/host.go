@@ -88,8 +88,8 @@ func hasPrivatePIDs(pod *workload.Pod) (private, known bool) {
 func Sockets(c workload.Container) (map[uint32]bool, error) {
 	_, id, _ := strings.Cut(c.ID(), "://")
 	pids, err := cgroup.Processes(c.PID(), id)
-	owned, _ := sockdiag.Inodes(pids...) // a process may have exited
-	return owned, err
+	owned, searchErr := sockdiag.PodInodes(pids)
+	return owned, cmp.Or(err, searchErr)
 }
 
 // ListeningPorts returns the TCP ports on which a container's processes listen.

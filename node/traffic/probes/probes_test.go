@@ -55,6 +55,17 @@ func TestResponder(t *testing.T) {
 	}
 }
 
+func TestRulesDoNotGrowWithProbes(t *testing.T) {
+	pod := new(workload.Pod)
+	for i := range 256 {
+		probe := &nodev1.Probe{Kind: nodev1.Probe_KIND_HTTPS, Port: 1, Path: "/" + strings.Repeat("a", i)}
+		pod.Containers = append(pod.Containers, workload.Container{Spec: &nodev1.ContainerSpec{Probes: []*nodev1.Probe{probe}}})
+	}
+	if got, want := len(NewGuard(pod, nil).deriveRules(80, "")), len(kubeletAgents)+maxGuesses; got != want {
+		t.Errorf("a port has %d rules, want %d", got, want)
+	}
+}
+
 func TestCommandPaths(t *testing.T) {
 	for command, want := range map[string][]string{
 		"wget -qO- http://127.0.0.1:8000/healthz":                {"/healthz"},
@@ -63,7 +74,11 @@ func TestCommandPaths(t *testing.T) {
 		"curl http://localhost:8080/direct http://localhost:81/": nil,
 		"/usr/bin/pg_isready -h localhost":                       nil,
 	} {
-		if got := commandPaths([]string{"sh", "-c", command}, 8080); !slices.Equal(got, want) {
+		var got []string
+		for _, r := range (&Guard{guesses: commandPaths([]string{"sh", "-c", command})}).deriveRules(8080, "") {
+			got = append(got, r.path)
+		}
+		if !slices.Equal(got, want) {
 			t.Errorf("commandPaths(%q) = %q, want %q", command, got, want)
 		}
 	}

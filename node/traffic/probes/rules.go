@@ -27,6 +27,9 @@ var offlineCommands = []string{"cat", "echo", "grep", "ls", "pgrep", "pidof", "s
 // maxCommandURLs bounds the rules that one exec probe adds.
 const maxCommandURLs = 16
 
+// maxGuesses bounds the rules that all probes of a pod add, which each of its ports repeats.
+const maxGuesses = 64
+
 // urlPattern finds the port and path of local URLs in a command line.
 var urlPattern = regexp.MustCompile(`(?:https?://[^\s/:'"\[]+|localhost|127\.0\.0\.1|\[::1\])(?::([^\s/'"]+))?(/[^\s'"|&;)]*)`)
 
@@ -54,54 +57,74 @@ func (r rule) matches(req *http1.Request) bool {
 	return string(req.Path()) == r.path
 }
 
+// A guess is a rule that requests other than probes can match too.
+type guess struct {
+	rule
+	// direct is the port, if any, that the probe reaches without a proxy. It needs no such rule.
+	direct uint16
+}
+
 // deriveRules returns the rules for Port.UserAgent and for the probes that may
 // reach port through a proxy, the certain ones first.
-func deriveRules(probes []*nodev1.Probe, port uint16, extraAgent string) (rules []rule) {
+func (g *Guard) deriveRules(port uint16, extraAgent string) (rules []rule) {
 	if extraAgent != "" {
 		rules = append(rules, rule{agent: extraAgent, anyCaller: true})
 	}
 	// A transparent proxy also forwards the probes of port itself.
-	if slices.ContainsFunc(probes, sendsRequest) {
+	if slices.ContainsFunc(g.probes, sendsRequest) {
 		for _, agent := range kubeletAgents {
 			rules = append(rules, rule{agent: agent})
 		}
 	}
-	for _, p := range probes {
-		for _, r := range guessRules(p, port) {
-			if !slices.Contains(rules, r) {
-				rules = append(rules, r)
-			}
+	for _, guess := range g.guesses {
+		if guess.direct != port && !slices.Contains(rules, guess.rule) {
+			rules = append(rules, guess.rule)
 		}
 	}
 	return rules
 }
 
-// guessRules returns the rules for p that other requests can match too. A proxy may
-// change the path or the User-Agent, so each is sufficient.
-func guessRules(p *nodev1.Probe, port uint16) (rules []rule) {
+// guessAll returns the first maxGuesses distinct guesses for probes.
+func guessAll(probes []*nodev1.Probe) (all []guess) {
+	for _, p := range probes {
+		for _, g := range guessRules(p) {
+			if len(all) == maxGuesses {
+				return all
+			}
+			if !slices.Contains(all, g) {
+				all = append(all, g)
+			}
+		}
+	}
+	return all
+}
+
+// guessRules returns the guesses for p. A proxy may change the path or the User-Agent, so each
+// is sufficient.
+func guessRules(p *nodev1.Probe) (guesses []guess) {
 	agent, overridden := userAgent(p)
 	if agent != "" {
-		rules = append(rules, rule{agent: agent, subject: fmt.Sprintf("requests with the User-Agent %q", agent)})
+		guesses = append(guesses, guess{rule: rule{agent: agent, subject: fmt.Sprintf("requests with the User-Agent %.100q", agent)}})
 	}
-	var paths []string
-	switch path := requestPath(p.GetPath()); {
+	switch path, port := requestPath(p.GetPath()), uint16(p.GetPort()); {
 	case mayConnect(p):
 		for _, agent := range toolAgents {
-			rules = append(rules, rule{agent: agent, duringExec: true, subject: "requests that coincide with an exec probe"})
+			guesses = append(guesses, guess{rule: rule{agent: agent, duringExec: true, subject: "requests that coincide with an exec probe"}})
 		}
-		paths = append(commandPaths(p.GetCommand(), port), grpcHealthCheck)
+		return append(append(guesses, commandPaths(p.GetCommand())...), guessPath(grpcHealthCheck, 0))
 	case overridden && agent == "":
-		paths = []string{path}
-	case !sendsRequest(p) || p.GetPort() == int32(port):
+		return append(guesses, guessPath(path, 0))
+	case !sendsRequest(p):
+		return guesses
 	case p.GetKind() == nodev1.Probe_KIND_GRPC || path == "/":
-		paths = []string{grpcHealthCheck}
+		return append(guesses, guessPath(grpcHealthCheck, port))
 	default:
-		paths = []string{path, grpcHealthCheck} // a gateway may translate the probe
+		return append(guesses, guessPath(path, port), guessPath(grpcHealthCheck, port)) // a gateway may translate the probe
 	}
-	for _, path := range paths {
-		rules = append(rules, rule{path: path, subject: "requests for " + path})
-	}
-	return rules
+}
+
+func guessPath(path string, direct uint16) guess {
+	return guess{rule{path: path, subject: fmt.Sprintf("requests for %.200s", path)}, direct}
 }
 
 // sendsRequest reports whether p is an HTTP, HTTPS or gRPC probe.
@@ -134,13 +157,16 @@ func requestPath(target string) string {
 	return "/" + strings.TrimPrefix(target, "/")
 }
 
-// commandPaths returns the paths, except "/", that command requests from other ports
-// than port.
-func commandPaths(command []string, port uint16) (paths []string) {
+// commandPaths returns a guess for each path, except "/", that command requests.
+func commandPaths(command []string) (guesses []guess) {
 	for _, m := range urlPattern.FindAllStringSubmatch(strings.Join(command, " "), maxCommandURLs) {
-		if p := requestPath(m[2]); p != "/" && m[1] != strconv.Itoa(int(port)) {
-			paths = append(paths, p)
+		port, err := strconv.ParseUint(m[1], 10, 16)
+		if err != nil {
+			port = 0 // it may be a variable
+		}
+		if path := requestPath(m[2]); path != "/" {
+			guesses = append(guesses, guessPath(path, uint16(port)))
 		}
 	}
-	return paths
+	return guesses
 }

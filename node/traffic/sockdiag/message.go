@@ -21,6 +21,11 @@ const (
 	inodeOffset = 4 + idSize + 16
 )
 
+// maxSockets limits the replies to one request, since a pod chooses their number.
+const maxSockets = 32 << 10
+
+var errTooManySockets = fmt.Errorf("the pod has more than %d such sockets", maxSockets)
+
 // sockID is an encoded inet_diag_sockid.
 type sockID [idSize]byte
 
@@ -66,9 +71,6 @@ func (r request) Serialize() []byte {
 	return append(b, r.id[:]...)
 }
 
-// maxReplies bounds a dump, because a pod chooses the number of its sockets.
-const maxReplies = 1 << 17
-
 // send executes the request in the calling thread's namespace.
 func (r request) send(kind, flags int) ([][]byte, error) {
 	req := nl.NewNetlinkRequest(kind, flags)
@@ -76,10 +78,10 @@ func (r request) send(kind, flags int) ([][]byte, error) {
 	var replies [][]byte
 	err := req.ExecuteIter(unix.NETLINK_SOCK_DIAG, 0, func(reply []byte) bool {
 		replies = append(replies, reply)
-		return len(replies) <= maxReplies
+		return len(replies) <= maxSockets
 	})
-	if len(replies) > maxReplies {
-		return nil, fmt.Errorf("more than %d sockets", maxReplies)
+	if len(replies) > maxSockets {
+		return nil, errTooManySockets
 	}
 	// An interrupted dump only misses or repeats sockets that changed meanwhile.
 	if errors.Is(err, netlink.ErrDumpInterrupted) {

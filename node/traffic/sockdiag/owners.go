@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strconv"
+	"strings"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
@@ -18,48 +20,81 @@ type Owners map[uint32]descriptor
 
 type descriptor struct{ pid, fd int }
 
-// maxDescriptors bounds a search. Descriptors cost their owner almost nothing.
-const maxDescriptors = 1 << 18
+// maxDescriptors limits a search of a pod's processes, which pay little for each descriptor.
+const maxDescriptors = 128 << 10
 
-// visitSockets calls visit for the sockets among the first limit descriptors of a process. It
-// returns what is left of limit.
-func visitSockets(pid, limit int, visit func(fd int, inode uint32)) (left int, err error) {
-	dir, err := os.Open(fmt.Sprintf("/proc/%d/fd", pid))
-	if err != nil {
-		return limit, err
-	}
-	defer dir.Close()
-	for limit > 0 {
-		names, err := dir.Readdirnames(min(limit, 1024))
-		if errors.Is(err, io.EOF) {
-			return limit, nil
-		} else if err != nil {
-			return limit, err
-		}
-		limit -= len(names)
-		for _, name := range names {
-			target, _ := os.Readlink(dir.Name() + "/" + name) // it may have been closed
-			var inode uint32
-			if _, err := fmt.Sscanf(target, "socket:[%d]", &inode); err == nil {
-				fd, _ := strconv.Atoi(name)
-				visit(fd, inode)
-			}
-		}
-	}
-	return 0, fmt.Errorf("process %d has too many open files", pid)
-}
+// ErrTooManyDescriptors reports that a search was given up.
+var ErrTooManyDescriptors = fmt.Errorf("the processes have more than %d open files", maxDescriptors)
 
-// FindOwners searches the processes in ns, up to a limit. It skips those that it cannot read.
-func FindOwners(ns *netns.Handle) Owners {
+// FindOwners searches the processes in ns for the given sockets. It skips those that it cannot
+// read, and the rest once it has seen too many descriptors.
+func FindOwners(ns *netns.Handle, sockets []Socket) Owners {
+	wanted := map[uint32]bool{}
+	for _, s := range sockets {
+		wanted[s.Inode] = true
+	}
 	owners, left := Owners{}, maxDescriptors
 	procs, _ := procfs.AllProcs()
 	for _, proc := range procs {
 		if id, err := netns.Identify(fmt.Sprintf("/proc/%d/ns/net", proc.PID)); err != nil || id != ns.ID() {
 			continue
 		}
-		left, _ = visitSockets(proc.PID, left, func(fd int, inode uint32) { owners[inode] = descriptor{proc.PID, fd} })
+		_ = visitSockets(proc.PID, &left, func(inode uint32, fd int) {
+			if wanted[inode] {
+				owners[inode] = descriptor{proc.PID, fd}
+			}
+		})
 	}
 	return owners
+}
+
+// Inodes returns the inodes of the sockets that a trusted process has open.
+func Inodes(pid int) (map[uint32]bool, error) {
+	inodes := map[uint32]bool{}
+	return inodes, visitSockets(pid, new(math.MaxInt), func(inode uint32, _ int) { inodes[inode] = true })
+}
+
+// PodInodes returns the inodes of the sockets that some processes of a pod have open, or
+// ErrTooManyDescriptors. It skips processes that have exited.
+func PodInodes(pids []int) (map[uint32]bool, error) {
+	inodes, left := map[uint32]bool{}, maxDescriptors
+	for _, pid := range pids {
+		if err := visitSockets(pid, &left, func(inode uint32, _ int) { inodes[inode] = true }); errors.Is(err, ErrTooManyDescriptors) {
+			return nil, err
+		}
+	}
+	return inodes, nil
+}
+
+// visitSockets calls visit for each socket of a process. It subtracts the descriptors that it
+// reads from *left, and fails if that is not enough.
+func visitSockets(pid int, left *int, visit func(inode uint32, fd int)) error {
+	dir, err := os.Open(fmt.Sprintf("/proc/%d/fd", pid))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Readdirnames(1024)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		*left -= len(names)
+		if *left < 0 {
+			return ErrTooManyDescriptors
+		}
+		for _, name := range names {
+			target, _ := os.Readlink(dir.Name() + "/" + name) // it may have been closed
+			number, isSocket := strings.CutPrefix(strings.TrimSuffix(target, "]"), "socket:[")
+			if inode, err := strconv.ParseUint(number, 10, 32); isSocket && err == nil {
+				fd, _ := strconv.Atoi(name)
+				visit(uint32(inode), fd)
+			}
+		}
+	}
 }
 
 // Dup returns a new descriptor of s, or os.ErrClosed if its owner has closed it.

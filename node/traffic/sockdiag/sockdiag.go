@@ -121,19 +121,6 @@ func dump(ns *netns.Handle, states uint32, local, remote uint16) (out []Socket, 
 	return out, err
 }
 
-// Inodes returns the inodes of the sockets that processes have open, up to a limit. It goes on
-// after an error, such as that for a process that has exited, and returns the first.
-func Inodes(pids ...int) (inodes map[uint32]bool, firstErr error) {
-	inodes = map[uint32]bool{}
-	left := maxDescriptors
-	for _, pid := range pids {
-		var err error
-		left, err = visitSockets(pid, left, func(_ int, inode uint32) { inodes[inode] = true })
-		firstErr = cmp.Or(firstErr, err)
-	}
-	return inodes, firstErr
-}
-
 // Destroy resets a connection at both ends. It returns nil if the connection is
 // already closed.
 func Destroy(ns *netns.Handle, s Socket) error {

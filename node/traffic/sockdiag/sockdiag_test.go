@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"syscall"
 	"testing"
 
@@ -101,5 +102,14 @@ func TestListenerIsFound(t *testing.T) {
 	}
 	if s, err := Listener(p.ns, netip.AddrPortFrom(p.end.V4, 8081)); !errors.Is(err, ErrNoListener) {
 		t.Errorf("Listener() = %+v, %v; want ErrNoListener", s, err)
+	}
+}
+
+func TestSearchOfDescriptorsIsLimited(t *testing.T) {
+	if _, err := PodInodes([]int{os.Getpid()}); err != nil {
+		t.Fatal(err)
+	}
+	if err := visitSockets(os.Getpid(), new(1), nil); !errors.Is(err, ErrTooManyDescriptors) {
+		t.Errorf("a search of one descriptor returned %v", err)
 	}
 }

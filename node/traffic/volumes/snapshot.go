@@ -58,20 +58,23 @@ func (s *Server) Snapshot(ctx context.Context, owner string, c workload.Containe
 type walker struct {
 	session *session
 	// boundaries holds the paths at which a walk stops.
-	boundaries []string
+	boundaries map[string]bool
 	// files holds the current volume, and free is the rest of maxSnapshotBytes.
 	files []*carrierv1.VolumeFile
 	free  int64
 }
 
 func (w *walker) readVolumes(ctx context.Context, c workload.Container, skip []string, complete chan<- []*carrierv1.VolumeFile) {
-	w.boundaries = slices.Clone(skip)
-	for _, v := range c.Volumes() {
-		w.boundaries = append(w.boundaries, v.GetPath())
+	w.boundaries = map[string]bool{}
+	skipped := map[string]bool{}
+	for _, dir := range skip {
+		w.boundaries[dir], skipped[strings.TrimSuffix(dir, "/")] = true, true
 	}
 	for _, v := range c.Volumes() {
-		within := func(dir string) bool { return strings.HasPrefix(v.GetPath()+"/", strings.TrimSuffix(dir, "/")+"/") }
-		if v.GetHostPath() || slices.ContainsFunc(skip, within) || ctx.Err() != nil {
+		w.boundaries[v.GetPath()] = true
+	}
+	for _, v := range c.Volumes() {
+		if ctx.Err() != nil || v.GetHostPath() || isWithin(v.GetPath(), skipped) {
 			continue
 		}
 		free := w.free
@@ -82,6 +85,16 @@ func (w *walker) readVolumes(ctx context.Context, c workload.Container, skip []s
 			w.free = free
 		}
 	}
+}
+
+// isWithin reports whether name is one of dirs, which have no final slash, or lies below one.
+func isWithin(name string, dirs map[string]bool) bool {
+	for end := len(name); end >= 0; end = strings.LastIndexByte(name[:end], '/') {
+		if dirs[name[:end]] {
+			return true
+		}
+	}
+	return false
 }
 
 // add reads a file, or a directory with everything below it.
@@ -109,7 +122,7 @@ func (w *walker) add(ctx context.Context, name string, info fs.FileInfo) error {
 		return err
 	}
 	for _, child := range children {
-		if full := name + "/" + child.Name(); !slices.Contains(w.boundaries, full) {
+		if full := name + "/" + child.Name(); !w.boundaries[full] {
 			if err := w.add(ctx, full, child); err != nil {
 				return err
 			}

@@ -27,6 +27,8 @@ const (
 	// lateTunnelGrace is how long a request is kept after its timeout, so that a late
 	// tunnel is not mistaken for an outbound connection.
 	lateTunnelGrace = 10 * time.Second
+	// maxPending is the number of requests beyond which none is kept for that.
+	maxPending = 4096
 	// maxDialTimeout caps client-supplied timeouts.
 	maxDialTimeout = time.Minute
 	// sweepInterval is the minimum time between scans for expired requests.
@@ -193,6 +195,9 @@ func (o *dialTable) stopWaiting(key dialKey) (late *dialResult) {
 	}
 	a.results = nil
 	o.pending[key] = a
+	if len(o.pending) > maxPending {
+		delete(o.pending, key)
+	}
 	return late
 }
 

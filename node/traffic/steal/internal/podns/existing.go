@@ -25,7 +25,7 @@ func (p *Pod) ExistingConns(port uint16) ([]steal.ExistingConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the node's sockets: %w", err)
 	}
-	findOwners := sync.OnceValue(func() sockdiag.Owners { return sockdiag.FindOwners(p.NS) })
+	findOwners := sync.OnceValue(func() sockdiag.Owners { return sockdiag.FindOwners(p.NS, open) })
 	var out []steal.ExistingConn
 	for _, s := range open {
 		if !ours[s.Inode] && !ours[s.PeerInode] {
