@@ -349,10 +349,11 @@ __noinline int note_record(struct call *call)
 	return 0;
 }
 
-/* ssl_frame identifies the current call of OpenSSL. A return pops the stack only on amd64. */
-static __always_inline u64 ssl_frame(bool returned)
+/* ssl_frame identifies the current call of OpenSSL. A return probe runs before or after amd64
+ * has popped the return address, which is the upper half of 16 aligned bytes. */
+static __always_inline u64 ssl_frame(void)
 {
-	return STACK_POINTER - (returned && is_amd64() ? sizeof(u64) : 0);
+	return (STACK_POINTER - sizeof(u64)) & ~15ULL;
 }
 
 SEC("uprobe")
@@ -366,7 +367,7 @@ int on_ssl_call(void *ctx)
 	else if (!pair_by_hello(call.ssl, read_word(call.ssl + SSL_S3) + S3_RANDOM))
 		for (u64 at = SSL_RANDOM_FIRST; at <= SSL_RANDOM_LAST && !pair_by_hello(call.ssl, call.ssl + at); at += 4)
 			;
-	bpf_map_update_elem(&ssl_calls, LOCAL(ssl_frame(false)), &call, BPF_ANY);
+	bpf_map_update_elem(&ssl_calls, LOCAL(ssl_frame()), &call, BPF_ANY);
 	return 0;
 }
 
@@ -405,7 +406,7 @@ __noinline int pair_by_clue(struct ssl_call *call, bool received, u64 size)
  * store the size. */
 static __always_inline int end_ssl_call(bool received, bool ex)
 {
-	struct local *frame = LOCAL(ssl_frame(true));
+	struct local *frame = LOCAL(ssl_frame());
 	struct ssl_call call, *saved = bpf_map_lookup_elem(&ssl_calls, frame);
 	int result = RESULT;
 	struct session *s;

@@ -26,7 +26,7 @@ func (h *uprobeHost) Attach(decl modbundle.Program, fd int) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &uprobe.Probe{Name: decl.Name, Binary: decl.Binary, Symbol: decl.Target, Return: decl.Attach == modbundle.Uretprobe}
+	p := uprobe.NewProbe(new(modbundle.Manifest), decl)
 	p.Program, err = cilium.NewProgramFromFD(fd)
 	h.pending = append(h.pending, p)
 	return io.NopCloser(nil), err

@@ -116,7 +116,7 @@ var programs = []struct {
 }{
 	// Perf event arrays.
 	{name: "execsnoop", low: 1, high: 1, act: func(t *testing.T) Row {
-		return Row{"pid": runCommand(t, "", "/bin/true", "a", "", "b\xff"), "ppid": self, "comm": "true", "args": "/bin/true a  b\xff"}
+		return Row{"pid": runCommand(t, "", "/bin/true", "a", "", "b\xff"), "ppid": self, "comm": "true", "args": "/bin/true a '' b\xff"}
 	}},
 	{name: "sigsnoop", flags: modinfer.Overrides{Programs: []string{"sig_trace"}}, low: 1, high: 1, act: func(t *testing.T) Row {
 		pid := runCommand(t, "", "sh", "-c", "kill -USR1 $$")

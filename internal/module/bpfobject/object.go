@@ -27,18 +27,21 @@ const maxExpanded = 128 << 20
 // IsELF reports whether data starts like an ELF file.
 func IsELF(data []byte) bool { return bytes.HasPrefix(data, []byte(elf.ELFMAG)) }
 
-// Parse decodes a little-endian eBPF object.
+// Parse decodes a little-endian eBPF object. In the result, bpf_printk writes to [PrintMap].
 func Parse(object []byte) (_ *ebpf.CollectionSpec, err error) {
 	defer recoverMalformed(&err)
-	if _, err := openELF(object); err != nil {
+	f, err := openELF(object)
+	if err != nil {
 		return nil, err
 	}
-	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
-	if err != nil && strings.Contains(err.Error(), "__bpf_usdt") {
-		return nil, errors.New("USDT probes are not supported; use a uprobe")
-	}
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(bindWeakMaps(f, object)))
 	if err == nil && spec.Types != nil {
 		unwrapKernelVersion(spec.Types)
+		makeHiddenStatic(f, spec)
+		provideCookieFlag(spec)
+	}
+	if err == nil {
+		redirectPrints(spec)
 	}
 	return spec, err
 }

@@ -47,8 +47,17 @@ func isVolatile(t btf.Type) bool {
 }
 
 // SetParam parses text as a value of the named variable's type, and makes it the
-// variable's initial value in spec. Array elements are separated by commas.
+// variable's initial value in spec. Array elements are separated by commas. name may also be an
+// array map with one entry, which objects for kernels without global variables use.
 func SetParam(spec *ebpf.CollectionSpec, name, text string) error {
+	if m := spec.Maps[name]; m != nil && m.Type == ebpf.Array && m.MaxEntries == 1 && m.Value != nil && m.ValueSize <= 8 {
+		value := make([]byte, m.ValueSize)
+		if err := encodeValue(value, m.Value, text); err != nil {
+			return fmt.Errorf("parameter %s: invalid value %q: %w", name, text, err)
+		}
+		m.Contents = []ebpf.MapKV{{Key: uint32(0), Value: value}}
+		return nil
+	}
 	var names []string
 	for _, v := range Params(spec) {
 		names = append(names, v.Name)

@@ -56,7 +56,7 @@ var scalars = map[Type]typeInfo{
 
 var elements = map[string]typeInfo{
 	"text": {1, rowset.Text}, "args": {1, rowset.Text}, "json": {1, rowset.JSON}, "bytes": {1, rowset.Bytes},
-	"ipList": {16, rowset.Text},
+	"ipList":  {16, rowset.Text},
 	UserStack: {8, rowset.Stack}, KernelStack: {8, rowset.Stack},
 }
 

@@ -3,17 +3,28 @@ package modbundle
 import (
 	"strconv"
 	"strings"
+	"unicode"
 )
 
-// IsUprobe reports whether p attaches to a user-space function.
-func (p *Program) IsUprobe() bool { return p.Attach == Uprobe || p.Attach == Uretprobe }
+// IsUprobe reports whether p attaches to a user-space function or USDT marker.
+func (p *Program) IsUprobe() bool {
+	return p.Attach == Uprobe || p.Attach == Uretprobe || p.Attach == USDT
+}
 
 // Function splits a target of the form NAME or NAME+OFFSET.
 func (p *Program) Function() (name string, offset uint64) {
-	name, suffix, _ := strings.Cut(p.Target, "+")
-	offset, err := strconv.ParseUint(suffix, 0, 64)
-	if err != nil {
+	i := strings.LastIndex(p.Target, "+") // a name such as operator+ has its own
+	offset, err := strconv.ParseUint(p.Target[i+1:], 0, 64)
+	if i < 0 || err != nil {
 		return p.Target, 0
 	}
-	return name, offset
+	return p.Target[:i], offset
+}
+
+func (p *Program) hasValidTarget() bool {
+	if !p.IsUprobe() {
+		return isPathSafe(p.Target)
+	}
+	// Names of functions reach no file system, and are as varied as "<T as Trait>::f" and "F[...]".
+	return len(p.Target) <= maxText && !strings.ContainsFunc(p.Target, func(r rune) bool { return !unicode.IsPrint(r) })
 }

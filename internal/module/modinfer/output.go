@@ -18,9 +18,9 @@ func isEventMap(m *ebpf.MapSpec) bool {
 }
 
 // outputs lists the candidates for a module's tables, most likely first.
-type outputs struct{ events, counters, others []string }
+type outputs struct{ events, counters, prints, others []string }
 
-func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.others) }
+func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.prints, o.others) }
 
 // reportUnfilledMaps warns about filters and settings that the object's own loader
 // would store in maps.
@@ -56,7 +56,11 @@ func (r *resolver) analyze() (found outputs) {
 
 func (r *resolver) findOutputs() (found outputs) {
 	for _, e := range r.facts.Emits {
-		found.events = append(found.events, e.Output)
+		if e.Output == bpfobject.PrintMap {
+			found.prints = []string{e.Output}
+		} else {
+			found.events = append(found.events, e.Output)
+		}
 	}
 	slices.Sort(found.events)
 	found.events = slices.Compact(found.events)

@@ -19,7 +19,7 @@ var sectionKinds = map[string]modbundle.Kind{
 	"raw_tp": modbundle.RawTracepoint, "raw_tracepoint": modbundle.RawTracepoint,
 	"kprobe": modbundle.Kprobe, "kretprobe": modbundle.Kretprobe, "ksyscall": modbundle.Ksyscall, "kretsyscall": modbundle.Kretsyscall,
 	"fentry": modbundle.Fentry, "fexit": modbundle.Fexit, "uprobe": modbundle.Uprobe, "uretprobe": modbundle.Uretprobe,
-	"iter": modbundle.Iterator, "lsm": modbundle.LSM,
+	"usdt": modbundle.USDT, "iter": modbundle.Iterator, "lsm": modbundle.LSM,
 }
 
 // parseSection returns as much of a declaration as the program's section name gives.
@@ -30,6 +30,9 @@ func parseSection(name string, prog *ebpf.ProgramSpec) modbundle.Program {
 	case p.Attach != "":
 		if binary, function, ok := strings.Cut(target, ":"); ok && p.IsUprobe() {
 			p.Binary, target = binary, function
+			if isLoaderRelative(binary) {
+				p.Binary = ""
+			}
 		}
 		// In the name of a Go method, "(*" is no wildcard.
 		pattern := strings.ContainsAny(strings.ReplaceAll(target, "(*", ""), "*?")
@@ -73,7 +76,7 @@ func (r *resolver) resolvePrograms() error {
 		section := parseSection(p.Name, r.spec.Programs[p.Name])
 		p.Attach, p.Target = cmp.Or(p.Attach, section.Attach), cmp.Or(p.Target, section.Target)
 		switch p.Attach {
-		case modbundle.Uprobe, modbundle.Uretprobe:
+		case modbundle.Uprobe, modbundle.Uretprobe, modbundle.USDT:
 			p.Binary = cmp.Or(p.Binary, section.Binary)
 		case modbundle.Perf:
 			p.Target, p.Hertz = "", cmp.Or(p.Hertz, 99) // out of step with periodic work
@@ -150,7 +153,7 @@ func (r *resolver) applyTargets() error {
 	targets := make(map[string][]string)
 	for _, pair := range r.Targets {
 		name, target, ok := strings.Cut(pair, "=")
-		if !ok {
+		if !ok || strings.Contains(name, ":") { // as in app:operator==
 			name, target = "", pair
 		}
 		if !slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Name == name || (name == "" && lacksTarget(p)) }) {
@@ -185,8 +188,12 @@ func (r *resolver) applyTargets() error {
 var directions = map[string]modbundle.Kind{"ingress": modbundle.TCXIngress, "egress": modbundle.TCXEgress}
 
 func withTarget(p modbundle.Program, target string) modbundle.Program {
+	// Both have the same program type, and a loader such as that of funclatency chooses.
+	if kind := userKinds[p.Attach]; kind != "" && strings.Contains(target, ":") {
+		p.Attach = kind
+	}
 	if p.IsUprobe() {
-		p.Binary, target, _ = strings.Cut(target, ":")
+		return withUserTarget(p, target)
 	}
 	if device, direction, _ := strings.Cut(target, ":"); p.Attach == "" && directions[direction] != "" {
 		p.Attach, target = directions[direction], device
@@ -327,6 +334,8 @@ func describeTarget(p modbundle.Program) string {
 	switch p.Attach {
 	case modbundle.Uprobe, modbundle.Uretprobe:
 		return "BINARY:FUNCTION"
+	case modbundle.USDT:
+		return "BINARY:PROVIDER:NAME"
 	case modbundle.XDP, modbundle.TCXIngress, modbundle.TCXEgress:
 		return "INTERFACE"
 	case modbundle.Tracepoint:

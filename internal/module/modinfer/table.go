@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 )
 
@@ -32,6 +33,7 @@ func (r *resolver) resolveTables() error {
 	if err != nil {
 		return err
 	}
+	plans = r.planPrints(plans, found)
 	r.reportUnfilledMaps()
 	r.m.Output, r.m.Tables = modbundle.Output{}, nil
 	var failures []error
@@ -88,6 +90,15 @@ func (r *resolver) planTables(found outputs) (plans []plan, err error) {
 	return plans, nil
 }
 
+// planPrints adds a table for the output of bpf_printk, which a manifest need not declare.
+func (r *resolver) planPrints(plans []plan, found outputs) []plan {
+	planned := slices.ContainsFunc(plans, func(p plan) bool { return p.source == bpfobject.PrintMap })
+	if len(found.prints) == 0 || planned || r.Output != "" || len(plans) >= modbundle.MaxTables {
+		return plans
+	}
+	return append(plans, plan{Table: modbundle.Table{Name: r.nameTable(bpfobject.PrintMap)}, source: bpfobject.PrintMap, optional: true})
+}
+
 // selectTable makes the output that [Overrides.Output] names the module's own table.
 func (r *resolver) selectTable(declared []plan) plan {
 	for _, p := range declared {
@@ -113,6 +124,8 @@ func (r *resolver) chooseTables(found outputs) (plans []plan, err error) {
 	switch {
 	case len(best) == 0 && len(rest) > 0:
 		best, rest = rest, nil
+	case len(best) == 0 && len(found.prints) > 0:
+		best = found.prints // the maps of a program that prints hold its temporary state
 	case len(best) == 0:
 		best = found.others
 	case r.usesHeader():
@@ -122,7 +135,7 @@ func (r *resolver) chooseTables(found outputs) (plans []plan, err error) {
 	switch {
 	case len(best) == 0:
 		return nil, incomplete("found no ring buffer, perf event array, map or variable that the programs write to").
-			WithHint("name one with --map; the output of bpf_printk is not collected")
+			WithHint("name one with --map")
 	case len(best) == 1:
 		plans = []plan{{Table: modbundle.Table{Output: r.m.Output}, source: best[0]}}
 	case describesOne || len(best) > modbundle.MaxTables:

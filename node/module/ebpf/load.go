@@ -141,6 +141,7 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 		if err := setProgramType(prog, decl); err != nil {
 			return err
 		}
+		addDirectCallers(spec, prog, decl)
 		// The kernel removes such links together, and other uprobes one after another, at about
 		// 100 ms each. A tail call needs the same attach type at both ends.
 		if decl.IsUprobe() && !makesTailCalls(prog) && features.HaveBPFLinkUprobeMulti() == nil {
@@ -159,7 +160,7 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 
 func makesTailCalls(prog *ebpf.ProgramSpec) bool {
 	return slices.ContainsFunc(prog.Instructions, func(ins asm.Instruction) bool {
-		return ins.IsBuiltinCall() && asm.BuiltinFunc(ins.Constant) == asm.FnTailCall
+		return bpfobject.CallsHelper(ins, asm.FnTailCall)
 	})
 }
 

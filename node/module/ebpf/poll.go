@@ -239,7 +239,7 @@ func (p *Probe) LookupStack(stacks string, id int32) []byte {
 	if m == nil || id < 0 {
 		return nil
 	}
-	frames, err := m.LookupBytes(id)
+	frames, err := p.lookupStack(m, id)
 	if err != nil {
 		p.warnf("read stacks from map %s: %v", stacks, err)
 		return nil

@@ -1,6 +1,7 @@
 package uprobe
 
 import (
+	"bytes"
 	"debug/elf"
 	"encoding/binary"
 	"errors"
@@ -23,6 +24,10 @@ const (
 	opJumpBelow
 	// opBranch is any other conditional jump.
 	opBranch
+	// opJumpIndirect takes its target from a register or from memory.
+	opJumpIndirect
+	// opAdd adds two registers.
+	opAdd
 	// opReadGuard reads the stack limit of the goroutine, g.stackguard0.
 	opReadGuard
 )
@@ -47,6 +52,9 @@ func decodeAMD64(code []byte) (ins instruction, err error) {
 			err = errUnknownInstruction
 		}
 	}()
+	if endbr64 := "\xf3\x0f\x1e\xfa"; bytes.HasPrefix(code, []byte(endbr64)) { // x86asm lacks it
+		return instruction{size: len(endbr64)}, nil
+	}
 	x, err := x86asm.Decode(code, 64)
 	if err != nil || x.Op == 0 { // x86asm returns a prefix without an instruction as such
 		return ins, errUnknownInstruction
@@ -59,11 +67,16 @@ func decodeAMD64(code []byte) (ins instruction, err error) {
 	relative, isRelative := x.Args[0].(x86asm.Rel)
 	ins.distance = x.Len + int(relative)
 	memory, _ := x.Args[1].(x86asm.Mem)
+	_, fromRegister := x.Args[1].(x86asm.Reg)
 	switch {
 	case x.Op == x86asm.RET:
 		ins.op = opReturn
 	case x.Op == x86asm.CMP && memory.Base == x86asm.R14 && memory.Index == 0 && memory.Disp == 16:
 		ins.op = opReadGuard
+	case x.Op == x86asm.ADD && fromRegister:
+		ins.op = opAdd
+	case x.Op == x86asm.JMP && !isRelative:
+		ins.op = opJumpIndirect
 	case !isRelative || x.Op == x86asm.CALL:
 	case x.Op == x86asm.JMP:
 		ins.op = opJump
@@ -89,6 +102,10 @@ func decodeARM64(code []byte) (instruction, error) {
 	switch {
 	case word&0xfffffc1f == 0xd65f0000: // RET
 		return instruction{op: opReturn, size: size}, nil
+	case word&0xfefff000 == 0xd61f0000, word&0xfffffbff == 0xd65f0bff: // BR, BRAA; RETAA is refused too
+		return instruction{op: opJumpIndirect, size: size}, nil
+	case word&0xff000000 == 0x8b000000: // ADD Xd, Xn, Rm
+		return instruction{op: opAdd, size: size}, nil
 	case word&^0x1f == 0xf9400b80: // LDR Xn, [X28, #16]
 		return instruction{op: opReadGuard, size: size}, nil
 	case word&0xfc000000 == 0x14000000: // B
@@ -160,4 +177,34 @@ func findReturns(code []byte, decode decoder) (returns []int, err error) {
 		return nil, errors.New("it has none")
 	}
 	return returns, nil
+}
+
+// findNativeReturns is like findReturns for code other than that of Go, whose compilers also
+// leave a function through a pointer.
+func findNativeReturns(code []byte, decode decoder) ([]int, error) {
+	returns, err := findReturns(code, decode)
+	var previous instruction
+	for at := 0; err == nil && at < len(code); at += previous.size {
+		var ins instruction
+		ins, err = decode(code[at:])
+		// A switch statement adds an entry of its table to a base, and stays in the function.
+		if ins.op == opJumpIndirect && previous.op != opAdd {
+			return nil, errors.New("it may jump to another function")
+		}
+		previous = ins
+	}
+	return returns, err
+}
+
+// isInsideInstruction reports whether an offset is known not to be the start of an instruction.
+func isInsideInstruction(code []byte, offset int, decode decoder) bool {
+	at := 0
+	for at < offset {
+		ins, err := decode(code[at:])
+		if err != nil {
+			return false
+		}
+		at += ins.size
+	}
+	return at > offset
 }

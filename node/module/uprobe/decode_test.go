@@ -45,6 +45,34 @@ func TestDecodeGoFunction(t *testing.T) {
 	}
 }
 
+func TestDecodeNativeFunction(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		decode decoder
+		code   string
+		want   string
+	}{
+		{"ENDBR64", decodeAMD64, "f30f1efa c3", "[4]"},
+		// JE; RET; ADD RAX, RDX; JMP RAX
+		{"switch", decodeAMD64, "7401 c3 4801d0 ffe0", "[2]"},
+		// JE; RET; POP RBX; JMP RAX
+		{"tail call through a pointer", decodeAMD64, "7401 c3 5b ffe0", "another function"},
+		// RET; ADD X1, X2, W1, SXTH #2; BR X1
+		{"arm64 switch", decodeARM64, "c0035fd6 41a8218b 20001fd6", "[0]"},
+		{"arm64 tail call through a pointer", decodeARM64, "c0035fd6 00021fd6", "another function"},
+	} {
+		code, err := hex.DecodeString(strings.ReplaceAll(c.code, " ", ""))
+		check(t, err)
+		if got := fmt.Sprint(findNativeReturns(code, c.decode)); !strings.Contains(got, c.want) {
+			t.Errorf("%s: returns %s, want %s", c.name, got, c.want)
+		}
+	}
+	const movAndRet = "\xb8\x01\x00\x00\x00\xc3"
+	if !isInsideInstruction([]byte(movAndRet), 2, decodeAMD64) || isInsideInstruction([]byte(movAndRet), 5, decodeAMD64) {
+		t.Error("isInsideInstruction is wrong about offset 2 or 5")
+	}
+}
+
 func FuzzFindReturns(f *testing.F) {
 	f.Add([]byte("\x49\x3b\x66\x10\x76\x01\xc3\xe8\x00\x10\x00\x00\xeb\xf2"))
 	f.Fuzz(func(t *testing.T, code []byte) {

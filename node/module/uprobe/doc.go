@@ -11,7 +11,7 @@
 // remembered, and costs one stat call from then on.
 //
 // A probe replaces the first byte of an instruction, so a wrong offset corrupts the traced
-// program. Go code is therefore decoded strictly, and a lease on each file holds back a
+// program. Code is therefore decoded strictly, and a lease on each file holds back a
 // writer until the probes are gone.
 //
 // Containers control these files. Paths cannot leave the container's root, only

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
 )
 
@@ -113,7 +114,7 @@ func (f *file) awaited() bool {
 }
 
 // attach attaches the probes that were located, in order.
-func (f *file) attach(probes []*Probe) {
+func (f *file) attach(probes []*Probe, specs *specTable) {
 	probes = slices.DeleteFunc(slices.Clone(probes), func(p *Probe) bool {
 		_, located := f.results[p]
 		return !located
@@ -126,7 +127,7 @@ func (f *file) attach(probes []*Probe) {
 	}
 	for _, p := range probes {
 		if f.results[p] == nil && p.Program != nil && (!allOrNone || failure == nil) {
-			f.results[p] = f.attachProbe(p)
+			f.results[p] = f.attachProbe(p, specs)
 			failure = cmp.Or(failure, f.results[p])
 		}
 	}
@@ -139,18 +140,24 @@ func (f *file) attach(probes []*Probe) {
 	}
 }
 
-func (f *file) attachProbe(p *Probe) error {
+func (f *file) attachProbe(p *Probe, specs *specTable) error {
 	executable, err := link.OpenExecutable(descriptorPath(f.source))
 	if err != nil {
 		return err
 	}
 	sites := f.sites[p]
 	attachAll, attachOne := executable.UprobeMulti, executable.Uprobe
+	cookies, semaphores := make([]uint64, len(sites.offsets)), make([]uint64, len(sites.offsets))
 	if sites.hijack {
 		attachAll, attachOne = executable.UretprobeMulti, executable.Uretprobe
+		cookies = slices.Repeat([]uint64{kernel.CookieReturned}, len(cookies))
+	}
+	copy(semaphores, sites.semaphores)
+	if err := specs.store(p.Program, sites.arguments, cookies); err != nil {
+		return err
 	}
 	// This needs Linux 6.6, and a program that was loaded for it.
-	l, err := attachAll(nil, p.Program, &link.UprobeMultiOptions{Addresses: sites.offsets})
+	l, err := attachAll(nil, p.Program, &link.UprobeMultiOptions{Addresses: sites.offsets, Cookies: cookies, RefCtrOffsets: semaphores})
 	if err == nil {
 		f.links = append(f.links, l)
 		return nil
@@ -158,8 +165,8 @@ func (f *file) attachProbe(p *Probe) error {
 	if !errors.Is(err, unix.EINVAL) && !errors.Is(err, link.ErrNotSupported) {
 		return err
 	}
-	for _, offset := range sites.offsets {
-		l, err := attachOne(p.Symbol, p.Program, &link.UprobeOptions{Address: offset})
+	for i, offset := range sites.offsets {
+		l, err := attachOne(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
 		if err != nil {
 			return err
 		}

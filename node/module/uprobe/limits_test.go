@@ -63,14 +63,15 @@ func TestSeccompDetection(t *testing.T) {
 	compileC(t, `#include <linux/filter.h>
 		#include <linux/seccomp.h>
 		#include <sys/prctl.h>
-		int traced(void) { return 0; }
+		#include <unistd.h>
+		__attribute__((optimize("O2"))) int traced(void) { return getpid(); } /* has no RET to probe */
 		int main(void) {
 			struct sock_filter f[] = {
 				BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0), BPF_JUMP(BPF_JMP | BPF_JEQ, 335, 0, 1),
 				BPF_STMT(BPF_RET, SECCOMP_RET_ERRNO | 1), BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW)};
-			return prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, f}) || traced();
+			return prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, f}) || !traced();
 		}`, "-o", path)
-	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: path, Symbol: "traced", Return: true, Program: prog}})
+	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: path, Symbol: "traced", Return: true, Privileged: true, Program: prog}})
 	check(t, err)
 	defer s.Close()
 	if err := exec.Command(path).Run(); (err == nil) != (verdict == nil) {

@@ -1,6 +1,7 @@
 package uprobe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,14 +31,25 @@ const (
 var (
 	errMissing = errors.New("not in the symbol tables")
 	errUnsafe  = errors.New("a uretprobe would crash the program")
+	errRisky   = errors.New("a uretprobe needs a privileged module, because it would crash the program if an exception or a switch of coroutines passed through the function")
 )
 
 // irregularFunctions have no return address or save it for later use.
 var irregularFunctions = []string{"_start", "setjmp", "_setjmp", "sigsetjmp", "__sigsetjmp", "getcontext", "swapcontext"}
 
+// plainFunctions may have their return address replaced by any module, because nothing unwinds
+// or switches the stack while they run. For OpenSSL that holds unless a callback does so.
+var plainFunctions = []string{
+	"malloc", "calloc", "realloc", "reallocarray", "free", "posix_memalign", "aligned_alloc", "memalign", "valloc", "pvalloc",
+	"mmap", "mremap", "munmap", "SSL_new", "SSL_read", "SSL_read_ex", "SSL_write", "SSL_write_ex",
+}
+
 // sites are the places in a file at which a program runs.
 type sites struct {
 	offsets []uint64
+	// For markers, these have an element for each offset.
+	semaphores []uint64
+	arguments  []argumentSpec
 	// hijack makes the kernel replace the return address there, and run the program when
 	// the function returns.
 	hijack bool
@@ -67,7 +79,7 @@ func (r *meteredReader) ReadAt(p []byte, offset int64) (int, error) {
 func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
 	var names []string
 	for _, p := range probes {
-		if !slices.Contains(names, p.Symbol) {
+		if !p.USDT && !slices.Contains(names, p.Symbol) {
 			names = append(names, p.Symbol)
 		}
 	}
@@ -80,10 +92,15 @@ func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error)
 	total := 0
 	for _, p := range probes {
 		results[p] = err
-		if err == nil {
-			var offsets []uint64
-			offsets, results[p] = locateProbe(r, b, p, functions[p.Symbol])
-			found[p] = sites{offsets, p.Return && !b.HasGo}
+		switch {
+		case err != nil:
+		case p.USDT:
+			found[p], results[p] = locateMarkers(r, b, p)
+		default:
+			found[p], results[p] = locateProbe(r, b, p, functions[p.Symbol])
+		}
+		if len(found[p].offsets) > maxSites {
+			found[p], results[p] = sites{}, fmt.Errorf("%s needs more than %d probes", p.Symbol, maxSites)
 		}
 		total += len(found[p].offsets)
 		if results[p] == nil && total > maxFileSites {
@@ -93,62 +110,89 @@ func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error)
 	return found, results
 }
 
-func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (all []uint64, err error) {
+func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (found sites, err error) {
 	if len(functions) == 0 {
-		return nil, fmt.Errorf("function %s is %w", p.Symbol, errMissing)
+		return found, fmt.Errorf("function %s is %w", p.Symbol, errMissing)
 	}
-	if p.Return && (p.Offset != 0 || slices.Contains(irregularFunctions, p.Symbol)) {
-		return nil, fmt.Errorf("%w: %s+%d is not the start of an ordinary function", errUnsafe, p.Symbol, p.Offset)
+	if p.Return && (p.Offset != 0 || slices.Contains(irregularFunctions, p.Symbol) || symbols.IsFragment(p.Symbol)) {
+		return found, fmt.Errorf("%w: %s+%d is not the start of an ordinary function", errUnsafe, p.Symbol, p.Offset)
 	}
-	if p.Return && !b.HasGo {
-		if err := checkReturnProbes(); err != nil {
-			return nil, fmt.Errorf("%w: %w", errUnsafe, err)
-		}
+	decode := decoders[b.Machine]
+	if decode == nil {
+		return found, fmt.Errorf("cannot decode the instructions of %v", b.Machine)
 	}
+	var starts []uint64
+	var noReturns error // why the RET instructions of some function cannot be probed
 	for _, fn := range functions {
-		switch {
-		case fn.Indirect:
-			return nil, fmt.Errorf("%s is an indirect function, whose implementation is chosen at run time", p.Symbol)
-		case p.Offset >= max(fn.Size, 1): // a symbol of unknown size can be probed only at its start
-			return nil, fmt.Errorf("%s+%d is outside the function's code", p.Symbol, p.Offset)
-		case !b.HasGo || p.Offset != 0:
-			all = append(all, fn.Offset+p.Offset)
-			continue
-		}
-		offsets, err := locateInGo(r, b, p, fn)
+		code, err := readCode(r, p, fn)
 		if err != nil {
-			return nil, err
+			return sites{}, err
+		}
+		offsets := []int{int(p.Offset)}
+		switch {
+		case p.Return:
+			offsets, err = locateReturns(b, fn, code, decode)
+			noReturns = cmp.Or(noReturns, err)
+		case b.HasGo && p.Offset == 0:
+			offsets[0] = skipStackCheck(code, decode)
+		case isInsideInstruction(code, offsets[0], decode):
+			return sites{}, fmt.Errorf("%s+%d is inside an instruction", p.Symbol, p.Offset)
 		}
 		for _, offset := range offsets {
-			all = append(all, fn.Offset+uint64(offset))
+			found.offsets = append(found.offsets, fn.Offset+uint64(offset))
 		}
+		starts = append(starts, fn.Offset)
 	}
-	if len(all) > maxSites {
-		return nil, fmt.Errorf("%s needs more than %d probes", p.Symbol, maxSites)
+	if p.Return && len(found.offsets) > maxSites {
+		noReturns = errors.New("it has too many")
 	}
-	return all, nil
+	if noReturns == nil {
+		return found, nil
+	}
+	if err := checkHijack(b, p); err != nil {
+		return sites{}, fmt.Errorf("%w, and the RET instructions of %s cannot be probed instead: %w", err, p.Symbol, noReturns)
+	}
+	return sites{offsets: starts, hijack: true}, nil
 }
 
-// locateInGo returns offsets within a function of a file that contains Go code. The Go
-// runtime inspects and moves its stacks, and crashes if a return address was replaced.
-func locateInGo(r io.ReaderAt, b *symbols.Binary, p *Probe, fn symbols.Function) ([]int, error) {
+// readCode returns up to maxFunctionSize bytes of a function that p can be attached to.
+func readCode(r io.ReaderAt, p *Probe, fn symbols.Function) ([]byte, error) {
+	if fn.Indirect {
+		return nil, fmt.Errorf("%s is an indirect function, whose implementation is chosen at run time", p.Symbol)
+	}
+	if p.Offset >= max(fn.Size, 1) { // a symbol of unknown size can be probed only at its start
+		return nil, fmt.Errorf("%s+%d is outside the function's code", p.Symbol, p.Offset)
+	}
 	code := make([]byte, min(fn.Size, maxFunctionSize))
 	if _, err := r.ReadAt(code, int64(fn.Offset)); err != nil {
 		return nil, fmt.Errorf("read the code of %s: %w", p.Symbol, err)
 	}
-	decode := decoders[b.Machine]
-	if decode == nil {
-		return nil, fmt.Errorf("cannot decode the instructions of %v", b.Machine)
+	return code, nil
+}
+
+// locateReturns returns the offsets of all instructions at which a function returns. Probes
+// there leave the stack as it is.
+func locateReturns(b *symbols.Binary, fn symbols.Function, code []byte, decode decoder) ([]int, error) {
+	switch {
+	case fn.Size > maxFunctionSize:
+		return nil, errors.New("it is too large")
+	case b.HasGo:
+		return findReturns(code, decode)
 	}
-	if !p.Return {
-		return []int{skipStackCheck(code, decode)}, nil
+	return findNativeReturns(code, decode)
+}
+
+// checkHijack returns an error unless the kernel may replace the return address of p's function.
+// No property of a file makes that safe: an exception also passes through C code that calls back.
+func checkHijack(b *symbols.Binary, p *Probe) error {
+	if b.HasGo {
+		return fmt.Errorf("%w: the Go runtime inspects and moves its stacks", errUnsafe)
 	}
-	offsets, err := findReturns(code, decode)
-	if fn.Size > maxFunctionSize {
-		err = errors.New("it is too large")
+	if err := checkReturnProbes(); err != nil {
+		return fmt.Errorf("%w: %w", errUnsafe, err)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%w: the Go runtime inspects and moves its stacks, and the RET instructions of %s cannot be probed instead: %w", errUnsafe, p.Symbol, err)
+	if !p.Privileged && !slices.Contains(plainFunctions, p.Symbol) {
+		return errRisky
 	}
-	return offsets, nil
+	return nil
 }

@@ -47,11 +47,12 @@ func compileC(t *testing.T, source string, args ...string) {
 	}
 }
 
-// compileEcho builds a program for startEcho that calls uniqueName for each newline.
+// compileEcho builds a program for startEcho that calls uniqueName for each newline. That
+// function ends with a tail call.
 func compileEcho(t *testing.T, path string) {
 	t.Helper()
 	compileC(t, fmt.Sprintf(`#include <unistd.h>
-		void %s(void) {}
+		__attribute__((optimize("O2"))) void %s(void) { getpid(); }
 		int main(void) { for (char c; read(0, &c, 1) > 0; write(1, &c, 1)) %[1]s(); }`, uniqueName(t)), "-o", path)
 }
 

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/modbundle"
 	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
 )
@@ -46,16 +47,30 @@ type Probe struct {
 	// Binary is an absolute path, or names separated by commas: those of programs and
 	// libraries, such as libssl, and [Running]. With Running, a file need not have the function.
 	Binary string
+	// Symbol is the name of a function or, with USDT, the PROVIDER:NAME of a marker.
 	Symbol string
+	USDT   bool
 	// Offset is in bytes from the start of the function.
 	Offset uint64
-	// Return runs the program when the function returns. In a file with Go code it runs at
-	// each RET instruction, where the return address is still in place.
+	// Return runs the program when the function returns. If possible it runs at each RET
+	// instruction, where the return address is still in place.
 	Return bool
+	// Privileged otherwise lets the kernel replace the return address, which can crash the process.
+	Privileged bool
 	// Optional turns the errors of [Attach] into warnings.
 	Optional bool
 	// Program may be nil, to resolve the function without attaching to it.
 	Program *ebpf.Program
+}
+
+// NewProbe returns a probe without a program for a uprobe of the manifest.
+func NewProbe(m *modbundle.Manifest, decl modbundle.Program) *Probe {
+	p := &Probe{
+		Name: decl.Name, Binary: decl.Binary, USDT: decl.Attach == modbundle.USDT, Return: decl.Attach == modbundle.Uretprobe,
+		Privileged: m.Privileged, Optional: decl.Optional,
+	}
+	p.Symbol, p.Offset = decl.Function()
+	return p
 }
 
 // A Set keeps probes attached to all matching files. It is safe for concurrent use.
@@ -74,6 +89,7 @@ type Set struct {
 	// changing serializes the comparison, attachment and removal of files. Unlike mu,
 	// it is held during I/O.
 	changing sync.Mutex
+	specs    specTable // guarded by changing
 	// An owner reads one process or root at a time, and detaches one file at a time.
 	reading, detaching ownerLock
 	readers            chan struct{} // a semaphore
@@ -271,7 +287,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	if err := candidate.lease(); err != nil {
 		return nil, err
 	}
-	candidate.attach(probes)
+	candidate.attach(probes, &s.specs)
 	s.addReferences(candidate, 1)
 	if candidate.awaited() {
 		// The signal came before the file was listed.
@@ -371,9 +387,14 @@ func (s *Set) checkHost() error {
 			if !n.host || p.probe.Optional || matchesRunning(p.probe.Binary) || s.attachedLocked(p.probe) {
 				continue
 			}
-			reason, hint := kernel.ReasonTarget, "list the file's functions with nm or nm -D; if only containers have the function, set optional: true"
-			if errors.Is(p.err, errUnsafe) {
+			reason, hint := kernel.ReasonTarget, "list the file's functions with nm -C or nm -DC; if only containers have the function, set optional: true"
+			switch {
+			case errors.Is(p.err, errUnsafe):
 				reason, hint = kernel.ReasonSupport, "use a uprobe instead"
+			case errors.Is(p.err, errRisky):
+				reason, hint = kernel.ReasonSupport, "if the program does neither there, pass --privileged or set privileged: true in module.yaml"
+			case p.probe.USDT:
+				hint = "list the file's markers with readelf -n; if only containers have the marker, set optional: true"
 			}
 			return errs.New(codes.FailedPrecondition, reason, "attach %s to %w", p.probe.Name, p.err).WithHint("%s", hint)
 		}

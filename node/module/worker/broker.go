@@ -85,7 +85,7 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		b.counter.Store(&counter)
 		return nil, err
 	case opUprobe:
-		p := newProbe(b.manifest.Programs[req.Program])
+		p := uprobe.NewProbe(b.manifest, b.manifest.Programs[req.Program])
 		if b.checking {
 			closeFD(fd)
 		} else {
@@ -208,10 +208,4 @@ func (b *broker) detach() {
 		_ = p.Program.Close()
 	}
 	b.pending = nil
-}
-
-func newProbe(decl modbundle.Program) *uprobe.Probe {
-	p := &uprobe.Probe{Name: decl.Name, Binary: decl.Binary, Return: decl.Attach == modbundle.Uretprobe, Optional: decl.Optional}
-	p.Symbol, p.Offset = decl.Function()
-	return p
 }

@@ -1,0 +1,36 @@
+package modinfer
+
+import (
+	"cmp"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"trivet/internal/module/modbundle"
+)
+
+// isLoaderRelative reports whether a path means something only to the object's own loader.
+func isLoaderRelative(binary string) bool {
+	return isRelativePath(binary) || strings.HasPrefix(binary, "/proc/self/")
+}
+
+func isRelativePath(binary string) bool { return strings.Contains(binary, "/") && binary[0] != '/' }
+
+var userKinds = map[modbundle.Kind]modbundle.Kind{modbundle.Kprobe: modbundle.Uprobe, modbundle.Kretprobe: modbundle.Uretprobe}
+
+// namedAfterFunction matches the names of programs such as malloc_enter and malloc_exit.
+var namedAfterFunction = regexp.MustCompile(`^(\w+)_(enter|entry|exit|return)$`)
+
+// withUserTarget applies a target of the form BINARY[:FUNCTION] or BINARY[:PROVIDER:NAME].
+func withUserTarget(p modbundle.Program, target string) modbundle.Program {
+	p.Binary, target, _ = strings.Cut(target, ":")
+	if absolute, err := filepath.Abs(p.Binary); err == nil && isRelativePath(p.Binary) {
+		p.Binary = absolute
+	}
+	p.Target, p.Optional = cmp.Or(target, p.Target), false
+	// The module fails to attach if the file has no such function.
+	if match := namedAfterFunction.FindStringSubmatch(p.Name); match != nil && p.Attach != modbundle.USDT {
+		p.Target = cmp.Or(p.Target, match[1])
+	}
+	return p
+}

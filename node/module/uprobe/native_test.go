@@ -1,0 +1,108 @@
+package uprobe
+
+import (
+	"debug/elf"
+	"errors"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"trivet/test/kit/needs"
+)
+
+// Each function returns three times. A replaced return address aborts this program.
+const unwindingSource = `
+#include <ucontext.h>
+namespace shop {
+int parse(int n) { if (n % 2) throw n; return n; }
+int parse(const char *) { return 0; }
+struct Cart { bool operator==(int) { return true; } };
+template <class T> T total(T n) { return n; }
+namespace { int hidden() { return 1; } }
+}
+extern "C" int apply(int (*f)(int), int n) { return f(n) + 1; }
+
+ucontext_t a, b;
+char stack[1 << 16];
+void yield(ucontext_t *from, ucontext_t *to) { swapcontext(from, to); }
+void coroutine() { for (;;) yield(&b, &a); }
+
+int main() {
+	for (int i = 0; i < 4; i++)
+		try { apply(shop::parse, i); } catch (int) {}
+	apply([](int n) { return n; }, shop::parse(""));
+	getcontext(&b);
+	b.uc_stack = {stack, 0, sizeof(stack)};
+	makecontext(&b, coroutine, 0);
+	for (int i = 0; i < 3; i++) {
+		shop::Cart() == shop::hidden();
+		if (i) yield(&a, &b), shop::total(1); else shop::total(1.0);
+	}
+}`
+
+func TestReturnProbesLeaveTheStackAlone(t *testing.T) {
+	needs.Programs(t, "g++")
+	path := t.TempDir() + "/app"
+	cmd := exec.Command("g++", "-x", "c++", "-o", path, "-")
+	cmd.Stdin = strings.NewReader(unwindingSource)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("g++: %v\n%s", err, out)
+	}
+	var probes []*Probe
+	counts := make(map[string]func() uint64)
+	for _, name := range []string{"shop::parse", "apply", "yield", "shop::total", "shop::Cart::operator==", "shop::(anonymous namespace)::hidden"} {
+		p := &Probe{Name: name, Binary: path, Symbol: name, Return: true}
+		p.Program, counts[name] = newCounter(t)
+		probes = append(probes, p)
+	}
+	s, err := Attach(t.Context(), probes)
+	check(t, err)
+	defer s.Close()
+	check(t, exec.Command(path).Run())
+	for name, take := range counts {
+		if got := take(); got != 3 {
+			t.Errorf("%s returned %d times, want 3", name, got)
+		}
+	}
+}
+
+// An exception can pass through this C code, although its file has no .gcc_except_table.
+func TestTailCallNeedsPrivilege(t *testing.T) {
+	path := t.TempDir() + "/libapply.so"
+	compileC(t, "int apply(int (*f)(int), int n) { return n ? f(n) : 0; }", "-O2", "-shared", "-o", path)
+	f, err := os.Open(path)
+	check(t, err)
+	defer f.Close()
+	plain, privileged := &Probe{Symbol: "apply", Return: true}, &Probe{Symbol: "apply", Return: true, Privileged: true}
+	found, results := locate(f, []*Probe{plain, privileged})
+	if want := checkReturnProbes() == nil; errors.Is(results[plain], errRisky) != want || found[privileged].hijack != want || found[plain].hijack {
+		t.Errorf("got %v without privileges, and %+v with them", results[plain], found[privileged])
+	}
+}
+
+func TestParseMarkerArguments(t *testing.T) {
+	for _, c := range []struct {
+		machine elf.Machine
+		text    string
+		want    []argument // nil for an error
+	}{
+		{elf.EM_X86_64, "-4@%eax 8@-8(%rbp) 1@$-5 2@(%rsp)", []argument{
+			{0, inRegister, 80, true, 32}, {-8, inMemory, 32, false, 0}, {-5, inConstant, 0, false, 56}, {0, inMemory, 152, false, 48},
+		}},
+		{elf.EM_AARCH64, "-4@x1 8@[sp, 16] 4@5 8@[x2]", []argument{
+			{0, inRegister, 8, true, 32}, {16, inMemory, 248, false, 0}, {5, inConstant, 0, false, 32}, {0, inMemory, 16, false, 0},
+		}},
+		{elf.EM_X86_64, "8@total(%rip)", nil},
+		{elf.EM_X86_64, "8@%xmm0", nil},
+		{elf.EM_X86_64, "4@(%rax,%rbx,4)", nil},
+		{elf.EM_X86_64, strings.Repeat("8@$1 ", 13), nil},
+	} {
+		got, err := syntaxes[c.machine].parseArguments(c.text)
+		want := argumentSpec{Count: int16(len(c.want))}
+		copy(want.Arguments[:], c.want)
+		if (err != nil) != (c.want == nil) || (err == nil && got != want) {
+			t.Errorf("parseArguments(%q) = %v, %v, want %v", c.text, got, err, c.want)
+		}
+	}
+}

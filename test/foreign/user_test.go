@@ -1,0 +1,103 @@
+package foreign
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+
+	"trivet/internal/module/modinfer"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
+)
+
+var compileUser = sync.OnceValues(exec.Command("sh", "-c", `clang -O2 -g -target bpfel -I/usr/include/$(uname -m)-linux-gnu -c testdata/user.bpf.c -o - `+
+	map[string]string{"amd64": "-D__TARGET_ARCH_x86 -D__x86_64__", "arm64": "-D__TARGET_ARCH_arm64"}[runtime.GOARCH]).Output)
+
+// traceUser runs testdata/user.c under one program of user.bpf.c, until there are n rows. It
+// returns them and the process ID.
+func traceUser(t *testing.T, program, function string, privileged bool, n uint64) (*Rows, int) {
+	t.Helper()
+	needs.Programs(t, "clang", "gcc")
+	app := filepath.Join(t.TempDir(), "app")
+	must(t, exec.Command("gcc", "-o", app, "testdata/user.c").Run())
+	object, err := compileUser()
+	must(t, err)
+	o := modinfer.Overrides{Programs: []string{program}, Targets: []string{app + ":" + function}, Privileged: privileged}
+	if program == "left" {
+		o.Output = "events" // it also prints
+	}
+	b, err := Resolve(object, o)
+	must(t, err)
+	rows := new(Rows)
+	w := start(t, b, rows.Append)
+	cmd := exec.Command(app)
+	input, err := cmd.StdinPipe()
+	must(t, err)
+	must(t, cmd.Start())
+	// Stacks have names only while the process lives.
+	wait.Until(t, "the rows arrive", func() bool { return rows.Sum("", nil) >= n })
+	input.Close()
+	must(t, cmd.Wait())
+	stop(t, w)
+	rows.Check(t, "", nil, n, n)
+	return rows, cmd.Process.Pid
+}
+
+func TestPrintk(t *testing.T) {
+	t.Parallel()
+	rows, pid := traceUser(t, "print", "leaf", false, 12)
+	for message, n := range map[string]uint64{
+		"plain": 2, "stack 1 of 2": 1, "stack 2 of 2": 1, "many -1 ff one 4": 1, "many -1 ff two 4": 1,
+		"[invalid format] float %f": 2, "first 1": 1, "later 2": 1,
+	} {
+		rows.Check(t, "", Row{"pid": pid, "tid": pid, "command": "app", "message": message, "truncated": false}, n, n)
+	}
+	rows.Check(t, "", Row{"message": strings.Repeat(" ", 515), "truncated": true}, 2, 2)
+}
+
+func TestPrintkBesideEvents(t *testing.T) {
+	needs.Programs(t, "clang")
+	object, err := compileUser()
+	must(t, err)
+	b, err := Resolve(object, modinfer.Overrides{Programs: []string{"left"}, Targets: []string{"./app:shop::Cart::operator=="}})
+	must(t, err)
+	m := b.Manifest
+	if m.Events != "events" || len(m.Tables) != 1 || m.Tables[0].Name != "printk" {
+		t.Errorf("got events %q and tables %+v, want events and printk", m.Events, m.Tables)
+	}
+	if p := m.Programs[0]; !filepath.IsAbs(p.Binary) || p.Target != "shop::Cart::operator==" {
+		t.Errorf("got %+v, want an absolute path and the whole name", p)
+	}
+}
+
+func TestUSDT(t *testing.T) {
+	t.Parallel()
+	rows, _ := traceUser(t, "marker", "shop:order", false, 2)
+	rows.Check(t, "", Row{"message": "-3 in memory -7"}, 1, 1)
+	rows.Check(t, "", Row{"message": "4 again -7"}, 1, 1)
+}
+
+func TestStacksHaveTheDirectCaller(t *testing.T) {
+	for _, c := range []struct {
+		program, function string
+		want              []string
+	}{
+		{"entered", "leaf", []string{"main;first;leaf", "main;second;leaf"}},
+		{"entered", "framed", []string{"main;first;framed"}},
+		{"left", "leaf", []string{"main;first;leaf", "main;second;leaf"}},
+		{"left", "tail", []string{"main;first"}}, // its return address is replaced
+	} {
+		t.Run(c.program+" "+c.function, func(t *testing.T) {
+			t.Parallel()
+			rows, _ := traceUser(t, c.program, c.function, c.function == "tail", uint64(len(c.want)))
+			for _, want := range c.want {
+				stack := regexp.MustCompile(";" + want + "$")
+				rows.Check(t, "", Row{"frames": stack, "by_id": stack}, 1, 1)
+			}
+		})
+	}
+}
