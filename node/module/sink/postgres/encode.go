@@ -27,9 +27,14 @@ var be = binary.BigEndian
 
 // appendRows appends a tuple for each row. first is the ID of the first row.
 func appendRows(dst []byte, node string, store uuid.UUID, first uint64, b rowset.Block) []byte {
-	id := first
+	id, fields := first, len(b.Columns)+len(trailingColumns)
+	for _, c := range b.Columns {
+		if c.Type == rowset.Duration {
+			fields++
+		}
+	}
 	for row := range b.Rows() {
-		dst = be.AppendUint16(dst, uint16(len(row)+len(trailingColumns)))
+		dst = be.AppendUint16(dst, uint16(fields))
 		for i := range row {
 			dst = be.AppendUint32(dst, math.MaxUint32) // the length of NULL
 			start := len(dst)
@@ -37,9 +42,12 @@ func appendRows(dst []byte, node string, store uuid.UUID, first uint64, b rowset
 				dst = appendValue(dst, b.Columns[i].Type, &row[i])
 				be.PutUint32(dst[start-4:], uint32(len(dst)-start))
 			}
+			if b.Columns[i].Type == rowset.Duration {
+				dst = appendNanos(dst, row[i])
+			}
 		}
 		dst = append(be.AppendUint32(dst, uint32(len(node))), node...)
-		dst = be.AppendUint16(be.AppendUint32(dst, 2), uint16(int64(row[0].Number)%1000))
+		dst = appendNanos(dst, row[0])
 		dst = append(be.AppendUint32(dst, 16), store[:]...)
 		dst = be.AppendUint64(be.AppendUint32(dst, 8), id)
 		id++
@@ -47,16 +55,26 @@ func appendRows(dst []byte, node string, store uuid.UUID, first uint64, b rowset
 	return dst
 }
 
+// appendNanos appends the field for the part of a time or a duration below a microsecond.
+func appendNanos(dst []byte, v rowset.Value) []byte {
+	if !v.Valid {
+		return be.AppendUint32(dst, math.MaxUint32)
+	}
+	return be.AppendUint16(be.AppendUint32(dst, 2), uint16(int64(v.Number)%1000))
+}
+
 func appendValue(dst []byte, t rowset.Type, v *rowset.Value) []byte {
 	switch t {
 	case rowset.Uint:
 		return appendNumeric(dst, v.Number)
-	case rowset.Int, rowset.Duration, rowset.Float:
+	case rowset.Int, rowset.Float:
 		return be.AppendUint64(dst, v.Number)
 	case rowset.Bool:
 		return append(dst, byte(min(v.Number, 1)))
 	case rowset.Time:
 		return be.AppendUint64(dst, uint64(int64(v.Number)/1000-epochMicros))
+	case rowset.Duration:
+		return be.AppendUint64(be.AppendUint64(dst, uint64(int64(v.Number)/1000)), 0) // no days or months
 	case rowset.Text, rowset.Stack:
 		return sink.AppendText(dst, v.Bytes)
 	case rowset.IP:

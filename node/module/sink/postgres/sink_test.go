@@ -46,7 +46,7 @@ func testValues(f *fixture) {
 	}{
 		{rowset.Uint, []rowset.Value{number(0), number(1e8), {}, number(math.MaxUint64)}, "0 100000000  18446744073709551615"},
 		{rowset.Int, []rowset.Value{number(1 << 63)}, "-9223372036854775808"},
-		{rowset.Duration, []rowset.Value{number(1001)}, "1001"},
+		{rowset.Duration, []rowset.Value{number(1002), {}, number(math.MaxUint64 - 2000)}, "00:00:00.000001  -00:00:00.000002"},
 		{rowset.Float, []rowset.Value{number(math.Float64bits(0.1)), number(math.MaxUint64)}, "0.1 NaN"},
 		{rowset.Bool, []rowset.Value{number(0), number(256)}, "f t"},
 		{rowset.Time, []rowset.Value{number(0), number(1 << 63)}, "1970-01-01 00:00:00+00 1677-09-21 00:12:43.145225+00"},
@@ -73,10 +73,13 @@ func testValues(f *fixture) {
 	n.start().awaitExport("all-types")
 	offset := 0
 	for _, c := range cases {
-		f.want(fmt.Sprintf(`SELECT of_%s FROM "all-types" ORDER BY trivet_row OFFSET %d LIMIT %d`, c.typ, offset, len(c.values)), c.want)
+		f.want(fmt.Sprintf(`SELECT of_%s FROM all_types ORDER BY trivet_row OFFSET %d LIMIT %d`, c.typ, offset, len(c.values)), c.want)
 		offset += len(c.values)
 	}
-	f.want(`SELECT DISTINCT time, trivet_nanos, node FROM "all-types"`, `2023-11-14 22:13:20.123456+00 789 it's\`)
+	f.want(`SELECT DISTINCT time, trivet_nanos, node FROM all_types`, `2023-11-14 22:13:20.123456+00 789 it's\`)
+	f.want(`SELECT of_duration$nanos FROM all_types WHERE of_duration$nanos IS NOT NULL ORDER BY trivet_row`, "2 -1")
+	n.write("all_types", counter, number(1))
+	n.awaitError("all_types", "holds the rows of all-types")
 	n.awaitExport("user")
 	f.want(`SELECT count(*), max(xmin$int8), max("select"), max(select$text) FROM "user"`, "6 1 1 one")
 }

@@ -9,10 +9,11 @@ import (
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-// sqlTypes gives PostgreSQL's internal name for the type of each column.
+// sqlTypes gives PostgreSQL's internal name for the type of each column. Queries of the
+// local stores use the same types, so that one statement serves both.
 var sqlTypes = map[rowset.Type]string{
 	rowset.Uint: "numeric", rowset.Int: "int8", rowset.Float: "float8", rowset.Bool: "bool",
-	rowset.Time: "timestamptz", rowset.Duration: "int8", // an interval has only microseconds
+	rowset.Time: "timestamptz", rowset.Duration: "interval",
 	rowset.Text: "text", rowset.Stack: "text", rowset.Bytes: "bytea", rowset.IP: "inet", rowset.JSON: "jsonb",
 }
 
@@ -30,6 +31,9 @@ const createCursorsSQL = `CREATE TABLE trivet_cursors (
 	next_row bigint NOT NULL, skipped_rows bigint NOT NULL DEFAULT 0, updated timestamptz NOT NULL DEFAULT now(),
 	PRIMARY KEY (node, store));`
 
+// tableName returns the name of a module's table, which needs no quotes.
+func tableName(module string) string { return strings.ReplaceAll(module, "-", "_") }
+
 // matchColumns returns the quoted column names for COPY, and the definitions of those that
 // the table lacks.
 func matchColumns(t pgdb.Table, columns rowset.Columns) (names, missing []string, err error) {
@@ -39,6 +43,10 @@ func matchColumns(t pgdb.Table, columns rowset.Columns) (names, missing []string
 	var all []pgdb.Column
 	for _, c := range columns {
 		all = append(all, pgdb.Column{Name: strings.ToLower(c.Name), Type: sqlTypes[c.Type]})
+		if c.Type == rowset.Duration {
+			// An interval has only microseconds.
+			all = append(all, pgdb.Column{Name: strings.ToLower(c.Name) + "$nanos", Type: "int2"})
+		}
 	}
 	for _, c := range append(all, trailingColumns...) {
 		c, exists, err := t.Place(c)
@@ -64,16 +72,16 @@ func migrate(ctx context.Context, c *conn, module string, columns rowset.Columns
 	if err != nil {
 		return err
 	}
-	return pgdb.ChangeTable(ctx, c.PgConn, module, func(t pgdb.Table) (string, error) {
+	return pgdb.ChangeTable(ctx, c.PgConn, tableName(module), func(t pgdb.Table) (string, error) {
 		_, missing, err := matchColumns(t, columns)
 		switch {
 		case len(missing) == 0:
 			return "", err
 		case len(t.Types) > 0:
-			return fmt.Sprintf("ALTER TABLE %s ADD %s;", pgdb.QuoteName(module), strings.Join(missing, ", ADD ")), nil
+			return fmt.Sprintf("ALTER TABLE %s ADD %s;", pgdb.QuoteName(t.Name), strings.Join(missing, ", ADD ")), nil
 		}
 		// A BRIN index serves time ranges and costs COPY almost nothing.
 		return fmt.Sprintf(`CREATE TABLE %[1]s (%[2]s); CREATE INDEX ON %[1]s USING brin ("time");`,
-			pgdb.QuoteName(module), strings.Join(missing, ", ")), nil
+			pgdb.QuoteName(t.Name), strings.Join(missing, ", ")), nil
 	})
 }

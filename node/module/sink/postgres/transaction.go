@@ -54,7 +54,7 @@ func (e *exporter) copyBatch(ctx context.Context, c *conn) error {
 	id := e.log.Position().ID
 	table, cursor, err := e.lockCursor(ctx, c, id)
 	if err != nil {
-		return fmt.Errorf("lock table %q and its cursor: %w", e.module, err)
+		return fmt.Errorf("lock table %q and its cursor: %w", tableName(e.module), err)
 	}
 	if cursor > e.log.Position().Next {
 		e.logger.Warn("the row store is older than its export, as after a restore from a backup; giving it a new identity")
@@ -78,18 +78,18 @@ func (e *exporter) copyBatch(ctx context.Context, c *conn) error {
 		b, err = e.writeBatch(ctx, w, id, cursor, end)
 		w.CloseWithError(err) // an error aborts the COPY, which then reports it
 	})
-	_, err = c.CopyFrom(ctx, r, fmt.Sprintf("COPY %s (%s) FROM STDIN (FORMAT binary)", pgdb.QuoteName(e.module), strings.Join(names, ", ")))
+	_, err = c.CopyFrom(ctx, r, fmt.Sprintf("COPY %s (%s) FROM STDIN (FORMAT binary)", pgdb.QuoteName(table.Name), strings.Join(names, ", ")))
 	r.Close()
 	encoder.Wait()
 	if err != nil {
-		return fmt.Errorf("copy rows to %q: %w", e.module, err)
+		return fmt.Errorf("copy rows to %q: %w", table.Name, err)
 	}
 	e.mu.Lock()
 	e.sent = b
 	e.mu.Unlock()
 	if err := c.exec(ctx, fmt.Sprintf(`UPDATE trivet_cursors SET next_row = %d, skipped_rows = skipped_rows + %d
 		WHERE node = %s AND store = '%s'; COMMIT`, b.next, b.skipped, pgdb.QuoteText(e.sink.cfg.Node), id)); err != nil {
-		return fmt.Errorf("commit rows to %q: %w", e.module, err)
+		return fmt.Errorf("commit rows to %q: %w", table.Name, err)
 	}
 	e.observeCursor(b.next)
 	return nil
@@ -98,11 +98,14 @@ func (e *exporter) copyBatch(ctx context.Context, c *conn) error {
 // lockCursor begins a transaction in which neither the cursor nor the table's columns
 // can change. The columns are read every time, because binary COPY does not check types.
 func (e *exporter) lockCursor(ctx context.Context, c *conn, id uuid.UUID) (t pgdb.Table, cursor uint64, err error) {
+	name := tableName(e.module)
 	results, err := c.Exec(ctx, pgdb.BeginSQL+fmt.Sprintf(`SET LOCAL application_name = 'trivet %[1]s';
 		LOCK TABLE ONLY %[2]s IN ROW EXCLUSIVE MODE;
 		INSERT INTO trivet_cursors (store, node, module, next_row) VALUES ('%[1]s', %[3]s, %[4]s, %[5]d)
-		ON CONFLICT (node, store) DO UPDATE SET updated = now() RETURNING next_row;`,
-		id, pgdb.QuoteName(e.module), pgdb.QuoteText(e.sink.cfg.Node), pgdb.QuoteText(e.module), e.log.Position().Exported)+pgdb.DescribeSQL(e.module)).ReadAll()
+		ON CONFLICT (node, store) DO UPDATE SET updated = now() RETURNING next_row,
+			(SELECT min(module) FROM trivet_cursors WHERE module <> %[4]s AND replace(module, '-', '_') = %[6]s);`,
+		id, pgdb.QuoteName(name), pgdb.QuoteText(e.sink.cfg.Node), pgdb.QuoteText(e.module), e.log.Position().Exported,
+		pgdb.QuoteText(name))+pgdb.DescribeSQL(name)).ReadAll()
 	if err != nil {
 		return t, 0, err
 	}
@@ -110,8 +113,12 @@ func (e *exporter) lockCursor(ctx context.Context, c *conn, id uuid.UUID) (t pgd
 	if n < 2 || len(results[n-2].Rows) != 1 {
 		return t, 0, errors.New("the database returned no cursor")
 	}
+	if other := results[n-2].Rows[0][1]; other != nil {
+		// The module a-b and the table b of the module a have the same name here.
+		return t, 0, fmt.Errorf("the table holds the rows of %s; deploy the module under another name", other)
+	}
 	cursor, err = strconv.ParseUint(string(results[n-2].Rows[0][0]), 10, 64)
-	return pgdb.NewTable(e.module, results[n-1]), cursor, err
+	return pgdb.NewTable(name, results[n-1]), cursor, err
 }
 
 // writeBatch writes stored rows from the IDs [from, to) as the input of COPY.
