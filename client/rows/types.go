@@ -65,7 +65,7 @@ const (
 	WarningGap WarningKind = "gap"
 	// WarningDegraded means that a module or a sink is not working fully.
 	WarningDegraded WarningKind = "degraded"
-	// WarningInexact means that a query may have computed inexact numbers.
+	// WarningInexact means that some numbers are estimates.
 	WarningInexact WarningKind = "inexact"
 )
 

@@ -69,7 +69,7 @@ func TestModuleWatchAndQuery(t *testing.T) {
 		return nil
 	})
 	// An oversized query fails for its caller and leaves the watch connected.
-	if r := c.Trivet(t, harness.OperatorContext, "module", "query", "SELECT length(randomblob(200000000))"); r.Code == 0 || !strings.Contains(r.Err, "for one value") {
+	if r := c.Trivet(t, harness.OperatorContext, "module", "query", "SELECT length(repeat('x', 200000000))"); r.Code == 0 || !strings.Contains(r.Err, "for one value") {
 		t.Errorf("oversized query: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	if text := watch.Stderr(); strings.Contains(text, "disconnected") {

@@ -3,12 +3,15 @@ package query
 import (
 	"errors"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/ncruces/go-sqlite3"
 
 	"trivet/client/rows"
-	"trivet/internal/rows/rowfilter"
+	"trivet/client/rows/query/internal/sqlcompile"
+	"trivet/client/rows/query/internal/sqlvalue"
+
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -67,12 +70,6 @@ func (p *plan) setOperands(args []sqlite3.Value) error {
 	for i := range p.constraints {
 		c := &p.constraints[i]
 		changed, err := c.setOperands(args[i])
-		if err == nil && !p.started {
-			err = c.checkOperands()
-			if c.Type == rowset.Uint && c.operator == rowfilter.Match {
-				p.lossy = true
-			}
-		}
 		if err != nil {
 			return err
 		}
@@ -108,7 +105,7 @@ func (c *cursor) EOF() bool { return c.eof }
 
 // Column returns a value of the current row to SQLite.
 func (c *cursor) Column(ctx sqlite3.Context, column int) error {
-	c.source.cell(column).setResult(ctx)
+	setResult(ctx, c.source.cell(column))
 	return nil
 }
 
@@ -138,12 +135,13 @@ type nodeScan struct {
 	scratch   [64]byte
 }
 
-// scanNodes starts a scan. If top is positive, it limits the rows of each node.
-func (p *plan) scanNodes(top int64) (source, error) {
-	req := rows.ScanRequest{Module: p.module, Columns: []string{rowset.ColumnRow}}
+// scanNodes starts a scan with further conditions. If top is positive, it limits the rows
+// of each node.
+func (p *plan) scanNodes(top int64, conditions ...rows.Condition) (source, error) {
+	req := rows.ScanRequest{Module: p.Module, Columns: []string{rowset.ColumnRow}, Scope: rows.Scope{Conditions: conditions}}
 	for _, i := range p.used {
-		if i > 0 {
-			req.Columns = append(req.Columns, p.columns[i].Name)
+		if name := p.Columns[i].Name; i > 0 && !slices.Contains(req.Columns, name) {
+			req.Columns = append(req.Columns, name)
 		}
 	}
 	size := 0
@@ -157,13 +155,13 @@ func (p *plan) scanNodes(top int64) (source, error) {
 		}
 	}
 	if top > 0 {
-		req.Top = &rowv1.Top{Column: p.columns[p.order.Column].Name, Descending: p.order.Desc, Rows: uint32(top)}
+		req.Top = &rowv1.Top{Column: p.Columns[p.order.Column].Name, Descending: p.order.Desc, Rows: uint32(top)}
 	}
 	stream, err := p.snapshot.Scan(p.ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	return &nodeScan{plan: p, stream: stream, positions: make([]int, len(p.columns))}, nil
+	return &nodeScan{plan: p, stream: stream, positions: make([]int, len(p.Columns))}, nil
 }
 
 func (s *nodeScan) next() (bool, error) {
@@ -177,15 +175,15 @@ func (s *nodeScan) next() (bool, error) {
 		}
 		s.batch, s.node, s.row = batch, []byte(batch.Node), make([]rowset.Value, len(batch.Columns))
 		s.idColumn = batch.Columns.Index(rowset.ColumnRow)
-		for i, c := range s.columns {
+		for i, c := range s.Columns {
 			s.positions[i] = batch.Columns.Index(c.Name)
 		}
 		s.scanned += int64(batch.Len)
 	}
 	s.received++
 	if s.received > s.limits.ScanRows {
-		return false, tooLarge("%d matching rows in %s", s.limits.ScanRows, s.module).
-			WithHint("select less with WHERE or --since, or raise --max-scan; %s", postgresHint)
+		return false, sqlvalue.TooLarge("%d matching rows in %s", s.limits.ScanRows, s.Module).
+			WithHint("select less with WHERE or --since, or raise --max-scan; %s", sqlvalue.PostgresHint)
 	}
 	s.batch.Data, _ = rowset.DecodeRow(s.batch.Data, s.row) // the stream has validated it
 	s.batch.Len--
@@ -194,12 +192,15 @@ func (s *nodeScan) next() (bool, error) {
 
 func (s *nodeScan) cell(column int) cell {
 	if column == 0 {
-		return cell{kind: sqlite3.TEXT, bytes: s.node}
+		return cell{Class: sqlvalue.ClassText, Bytes: s.node}
 	}
-	if i := s.positions[column]; i >= 0 {
-		return s.newCell(s.batch.Columns[i].Type, s.row[i], s.scratch[:0])
+	if i := s.positions[column]; i >= 0 && s.row[i].Valid {
+		return newCell(s.batch.Columns[i].Type, s.row[i], s.Columns[column].Type, s.scratch[:0])
 	}
-	return null
+	if s.Columns[column].SortKey {
+		return sqlcompile.LargestValue
+	}
+	return cell{}
 }
 
 // rowID leaves 48 bits to the node, which last nine years at a million rows a second.

@@ -3,178 +3,320 @@
 package query
 
 import (
+	"encoding/json"
+	"errors"
+	"flag"
 	"fmt"
+	"log/slog"
+	"maps"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"net/netip"
+	"os"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/ncruces/go-sqlite3"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
+	"trivet/internal/errs"
+	"trivet/internal/rows/pgdb"
+	"trivet/node/module/sink/postgres"
+	"trivet/node/module/sink/sqlite"
+	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/pgtest"
+	"trivet/test/kit/rowtest"
+	"trivet/test/kit/wait"
 )
 
-// newReference fills three nodes and one plain SQLite database with the same rows.
-func newReference(t *testing.T) (*fleet, *sqlite3.Conn) {
-	f, random := newFleet(t), rand.New(rand.NewPCG(1, 2))
-	db, err := sqlite3.Open(":memory:")
+var seed = flag.Uint64("seed", 1, "seed of the generated rows and queries")
+
+var differentialTables = map[string]string{
+	"events":     "id:int pid:uint address:uint code:int latency:duration started:time peer:ip ratio:float ok:bool command:text",
+	"peer-stats": "id:int pid:uint code:int timeout:duration peer:ip ratio:float ok:bool command:text",
+	"documents":  "id:int data:json list:json mac:bytes",
+}
+
+// A comparison has the same rows on three nodes and, through their sinks, in PostgreSQL.
+type comparison struct {
+	*testing.T
+	snapshot *rows.Snapshot
+	db       *pgx.Conn
+}
+
+func newComparison(t *testing.T) *comparison {
+	server, f := pgtest.Run(t), newFleet(t)
+	_, err := server.Query(t.Context(), "CREATE DATABASE unicode TEMPLATE template0 LC_CTYPE 'C.UTF-8'")
 	must(t, err)
-	t.Cleanup(func() { must(t, db.Close()) })
-	must(t, db.CreateCollation(addressCollation, compareAddresses))
-	must(t, db.Exec(`CREATE TABLE e (node TEXT, time TEXT, pid INTEGER, n INTEGER, s TEXT, f REAL, b BLOB, ip TEXT COLLATE address, v, extra INTEGER);
-		CREATE TABLE "o-x" (node TEXT, time TEXT, pid INTEGER, s TEXT, j TEXT)`))
-	pick := func(values ...any) any { return values[random.IntN(len(values))] }
-	text := func() any {
-		return pick(nil, "", "3", "03", "12", "!", "curl", "CURL", "curl ", "a.b", "a\nb", "é", "zsh")
-	}
-	insert := func(table, node string, at time.Time, values ...any) {
-		quoted := []string{sqlite3.Quote(node), sqlite3.Quote(at.Format(timeLayout))}
-		for _, v := range values {
-			if addr, ok := v.(netip.Addr); ok {
-				v = addr.String()
-			}
-			quoted = append(quoted, sqlite3.Quote(v))
-		}
-		must(t, db.Exec(fmt.Sprintf("INSERT INTO %q VALUES (%s)", table, strings.Join(quoted, ","))))
-	}
-	seconds := random.Perm(120) // unique and out of order
+	url := strings.Replace(server.URL, "/postgres?", "/unicode?", 1)
+	urlFile, err := server.WriteFile("unicode", []byte(url))
+	must(t, err)
+	db, err := pgx.Connect(t.Context(), url+"&timezone=UTC&jit=off&default_query_exec_mode=simple_protocol")
+	must(t, err)
+	t.Cleanup(func() { db.PgConn().Conn().Close() })
+
+	g, logger, id := &generator{Rand: rand.New(rand.NewPCG(*seed, 0))}, slog.New(slog.DiscardHandler), 0
 	for _, name := range []string{"a", "b", "c"} {
-		node := f.addNode(name)
-		const common = "pid:uint n:int s:text f:float b:bytes ip:ip "
-		e, o := node.Start("e", common+"v:int"), node.Start("o-x", "pid:uint s:text j:json")
-		for i := range 40 {
-			at := epoch.Add(time.Duration(seconds[0])*time.Second + 5)
-			seconds = seconds[1:]
-			row := []any{
-				at, pick(nil, 0, 1, 3, 12, random.IntN(20)), pick(nil, -5, 0, 3, 1<<53+1), text(), pick(nil, -0.5, 3.0, 0.25, math.NaN()),
-				pick(nil, []byte{}, []byte("3"), []byte{255}), pick(nil, netip.MustParseAddr("10.0.0.7"), netip.MustParseAddr("9.0.0.1"), netip.IPv6Loopback()),
-				pick(3, 12), nil,
-			}
-			if name == "b" && i == 20 {
-				e = node.Start("e", common+"v:text extra:uint")
-			}
-			if name == "b" && i >= 20 {
-				row[7], row[8] = text(), i%5
-				e.Add(row...)
-			} else {
-				e.Add(row[:8]...)
-			}
-			insert("e", name, at, row[1:]...)
-			if i%4 == 0 {
-				row = []any{at, pick(nil, 3, 99, random.IntN(20)), text(), fmt.Sprintf("[%d,7]", i)}
-				o.Add(row...)
-				insert("o-x", name, at, row[1:]...)
+		store, err := sqlite.Open(t.TempDir(), sqlite.Options{Export: true, Logger: logger})
+		must(t, err)
+		t.Cleanup(func() { must(t, store.Close()) })
+		node := rowtest.AddNode(t, f.manager, name, store)
+		for _, table := range []string{"events", "peer-stats", "documents"} {
+			m := node.Start(table, differentialTables[table])
+			for range map[string]int{"events": 14, "peer-stats": 4, "documents": 3}[table] {
+				id++
+				row := []any{g.time(), id}
+				for _, c := range rowtest.ParseColumns(differentialTables[table])[1:] {
+					row = append(row, g.value(c))
+				}
+				m.Add(row...)
 			}
 		}
+		store.Flush()
+		sink := postgres.New(postgres.Config{Node: name, Store: store, Logger: logger, Settings: pgdb.Settings{URLFile: urlFile}})
+		defer sink.Close()
 	}
-	return f, db
-}
-
-// statements holds one query per line. Those that end in an ORDER BY have a total order.
-const statements = `SELECT count(*), count(pid), sum(pid), avg(f), min(s), max(time), count(DISTINCT s) FROM e
-SELECT node, time, pid, n, s, f, b, ip, v, extra FROM e
-SELECT DISTINCT s, ip FROM e
-SELECT s, count(*) c FROM e GROUP BY s HAVING c > 3 ORDER BY c DESC, s LIMIT 2
-SELECT time, s FROM e ORDER BY time DESC LIMIT 7 OFFSET 3
-SELECT n FROM e ORDER BY n LIMIT 50
-SELECT extra FROM e ORDER BY extra DESC LIMIT 30
-SELECT pid FROM e ORDER BY pid NULLS LAST LIMIT 5
-SELECT time FROM e WHERE s = 'Curl' COLLATE NOCASE ORDER BY time LIMIT 4
-SELECT time FROM e WHERE (pid, n) > (3, 0) ORDER BY time LIMIT 9
-SELECT time FROM e WHERE pid IN (1, 3) AND s LIKE '_' ORDER BY time DESC LIMIT 3
-SELECT count(DISTINCT time) FROM (SELECT time FROM e WHERE v = 3 ORDER BY pid LIMIT 30)
-SELECT time FROM e WHERE pid = 3 OR s = 'curl' OR n = 0
-SELECT time FROM e WHERE time BETWEEN '2026-01-02 03:04:20' AND '2026-01-02 03:05' AND node != 'b'
-SELECT time FROM e WHERE time LIKE '2026-01-02 03:05%' OR time GLOB '2026-01-02 03:04:1*'
-SELECT e.time, o.time FROM e JOIN "o-x" o USING (node, pid)
-SELECT e.time, o.time FROM e LEFT JOIN "o-x" o ON e.pid = o.pid AND o.s = 'curl'
-SELECT e.time FROM e LEFT JOIN "o-x" o USING (pid) WHERE o.s IS NULL
-SELECT e.time, o.time FROM e FULL JOIN "o-x" o ON e.pid = o.pid AND e.n = 3
-SELECT e.time, o.time FROM "o-x" o CROSS JOIN e ON e.s = o.pid
-SELECT e.time, o.time FROM "o-x" o CROSS JOIN e ON e.pid = o.s
-SELECT e.time, o.time FROM "o-x" o CROSS JOIN e ON e.v = o.pid OR e.v = o.s
-SELECT count(*) FROM "o-x" o CROSS JOIN e ON e.s < o.pid
-SELECT count(*) FROM "o-x" o CROSS JOIN e ON e.s = o.s COLLATE NOCASE AND e.pid IS o.pid
-SELECT count(*) FROM e a JOIN e b ON a.pid = b.pid AND a.time < b.time JOIN "o-x" o ON o.pid IN (a.pid, b.n)
-SELECT time, (SELECT time FROM e WHERE e.pid = o.pid AND e.time < o.time ORDER BY time DESC LIMIT 1) FROM "o-x" o
-SELECT time FROM e WHERE NOT EXISTS (SELECT 1 FROM "o-x" o WHERE o.s = e.s AND o.node = e.node)
-SELECT time FROM e WHERE s IN (SELECT pid FROM "o-x")
-SELECT time FROM e WHERE s IN (SELECT 'Curl' COLLATE NOCASE)
-SELECT time FROM e WHERE (pid, s) IN (SELECT pid, s FROM "o-x")
-SELECT time FROM e WHERE (node, s) IN (SELECT 'a', 'Curl' COLLATE NOCASE)
-SELECT time FROM e WHERE (node, s) IN (SELECT node, pid FROM "o-x")
-SELECT time FROM e WHERE pid IN (SELECT value FROM generate_series(-1500, 3))
-SELECT time FROM e WHERE (node, pid) IN (SELECT node, s FROM "o-x")
-SELECT time FROM e WHERE pid IN (SELECT s FROM "o-x")
-SELECT time FROM e WHERE s = 'Curl' COLLATE NOCASE OR s = 'zsh'
-SELECT time FROM e WHERE (s, pid) >= ('Curl' COLLATE NOCASE, 3)
-SELECT time FROM e WHERE (pid, s) < (3, 'Curl' COLLATE NOCASE)
-SELECT time FROM e WHERE 'Curl' COLLATE NOCASE = s
-SELECT time FROM e WHERE pid > (SELECT avg(pid) FROM e)
-SELECT pid FROM e EXCEPT SELECT pid FROM "o-x"
-SELECT time FROM e UNION ALL SELECT time FROM "o-x" ORDER BY time DESC LIMIT 12 OFFSET 2
-WITH RECURSIVE up(p) AS (SELECT 12 UNION SELECT n FROM e JOIN up ON pid = p) SELECT p FROM up
-SELECT time, rank() OVER (PARTITION BY node ORDER BY pid), sum(pid) OVER (ORDER BY time ROWS 3 PRECEDING) FROM e ORDER BY time DESC LIMIT 20
-SELECT j ->> 0, sum(value) FROM "o-x", json_each(j) GROUP BY 1`
-
-// predicates returns comparisons of each column with operands of every type.
-func predicates() (all []string) {
-	operands := []string{"3", "'3'", "'03'", "3.0", "0.25", "-5", "9007199254740992.0", "NULL", "''", "x'33'", "'curl'", "'Curl' COLLATE NOCASE", "'curl' COLLATE RTRIM", "'10.0.0.7'", "CAST(3 AS INTEGER)", "'b'"}
-	for _, column := range strings.Fields("node pid n s f b ip v extra") {
-		for _, test := range []string{"IS NULL", "IS NOT NULL", "IN (3, 12)", "IN ('3', 'curl', NULL)", "LIKE 'cu_l%'", "LIKE 'a%b'", "LIKE '%É'", "LIKE '1%'", "GLOB '[cC]*'", "GLOB 'a.?'"} {
-			all = append(all, column+" "+test)
+	wait.For(t, time.Minute, "the rows are exported", func() error {
+		var complete bool
+		const count = "SELECT (SELECT count(*) FROM events) + (SELECT count(*) FROM peer_stats) + (SELECT count(*) FROM documents) = $1"
+		if err := db.QueryRow(t.Context(), count, id).Scan(&complete); !complete {
+			return errors.Join(errors.New("rows are missing"), err)
 		}
-		for _, operand := range operands {
-			if column == "b" && operand == "'03'" {
-				continue // rejected, because it looks like the column's printed form
-			}
-			for _, operator := range strings.Fields("= != < >= IS") {
-				all = append(all, column+" "+operator+" "+operand)
-			}
-		}
-	}
-	return append(all, "s REGEXP '^(cu|z)'")
-}
-
-func TestMatchesPlainSQLite(t *testing.T) {
-	t.Parallel()
-	f, db := newReference(t)
-	queries := strings.Split(statements, "\n")
-	for part := range slices.Chunk(predicates(), 90) {
-		for i, p := range part {
-			part[i] = fmt.Sprintf("SELECT %s, count(*) FROM e WHERE node = 'b' AND %s", sqlite3.Quote(p), p)
-		}
-		queries = append(queries, strings.Join(part, " UNION ALL "))
-	}
+		return nil
+	})
 	snapshot, err := f.reader.Snapshot(t.Context(), rows.Scope{})
 	must(t, err)
-	defer snapshot.Close()
-	for _, sql := range queries {
-		stmt, _, err := db.Prepare(sql)
-		must(t, err)
-		var want []string
-		for stmt.Step() {
-			values := make([]any, stmt.ColumnCount())
-			must(t, stmt.Columns(values...))
-			want = append(want, formatRow(values))
+	t.Cleanup(snapshot.Close)
+	return &comparison{t, snapshot, db}
+}
+
+// time returns whole microseconds, because PostgreSQL has no more.
+func (g *generator) time() time.Time {
+	return epoch.Add(time.Duration(pick(g, []int{15e6, 55e6, g.IntN(90e6), g.IntN(90e6), g.IntN(90e6), g.IntN(2e11) - 1e11})) * time.Microsecond)
+}
+
+func (g *generator) value(c rowset.Column) any {
+	oneOf := func(values ...any) any { return pick(g, values) }
+	switch {
+	case g.chance(15):
+		return nil
+	case c.Name == "address":
+		return oneOf(3, uint64(math.MaxUint64), uint64(1<<63), math.MaxInt64, uint64(0xffff888000000001), 0xffff888000000000+g.Uint64N(9000), g.Uint64())
+	case c.Name == "list":
+		return oneOf(`[1, 2, 3]`, `[]`, `["a", null, 7]`)
+	}
+	switch c.Type {
+	case rowset.Uint:
+		return oneOf(0, 3, 12, g.IntN(20), g.IntN(1<<22))
+	case rowset.Int:
+		return oneOf(-5, 0, 3, 12, g.IntN(20), g.IntN(1000), -g.IntN(1<<31), 1<<53+1)
+	case rowset.Duration:
+		return 1000 * pick(g, []int{0, 100e3, 1e6, g.IntN(1000), g.IntN(1e6), g.IntN(1e6), g.IntN(200e6)})
+	case rowset.Time:
+		return g.time()
+	case rowset.IP:
+		return netip.MustParseAddr(pick(g, strings.Fields("10.0.0.7 10.0.0.7 10.3.0.1 10.20.0.1 9.255.0.1 192.168.1.5 ::1 2001:db8::1 ::ffff:10.0.0.7")))
+	case rowset.Float:
+		// Sums of these are exact in any order.
+		return oneOf(-0.5, 3.0, 0.25, 0.0, float64(g.IntN(4000))/8, float64(g.IntN(4000))/8, float64(g.IntN(40)), oneOf(math.NaN(), 1.0))
+	case rowset.Bool:
+		return g.IntN(2)
+	case rowset.JSON:
+		return oneOf(`{"name": "a\n", "n": 3, "inner": {"x": true}}`, `{"name": null, "n": 18446744073709551615}`, `{}`, `[4, 5]`)
+	case rowset.Bytes:
+		return oneOf([]byte{}, []byte("3"), []byte{0, 255})
+	}
+	return oneOf("", "3", "03", "12", "curl", "curl", "CURL", "curl ", "a.b", "a\nb", "é", "Zsh", "/a", "/a/b_c")
+}
+
+// canonical returns a value of either database as text that shows its kind.
+func canonical(value any) string {
+	switch v := value.(type) {
+	case int32, int64, uint64:
+		return fmt.Sprint(v)
+	case float64:
+		if r, ok := new(big.Rat).SetString(fmt.Sprint(v)); ok {
+			return r.RatString()
 		}
-		must(t, stmt.Close())
-		result, err := newExecution(t.Context(), snapshot, Limits{}).run(sql)
-		if err != nil {
-			t.Errorf("%.200s: %v", sql, err)
+	case pgtype.Numeric:
+		text, _ := v.MarshalJSON()
+		return canonical(json.RawMessage(text))
+	case json.RawMessage:
+		if r, ok := new(big.Rat).SetString(string(v)); ok {
+			return r.RatString()
+		}
+	case pgtype.Interval:
+		return canonical(time.Duration(v.Microseconds)*time.Microsecond + time.Duration(v.Days+30*v.Months)*24*time.Hour)
+	case time.Duration:
+		return "interval " + v.String()
+	case time.Time:
+		return "time " + v.UTC().Format(timeLayout)
+	case netip.Prefix:
+		if v.IsSingleIP() {
+			return canonical(v.Addr())
+		}
+		return canonical(v.String())
+	case netip.Addr:
+		return canonical(v.String()) // a column with a network is text
+	case string:
+		return strconv.Quote(v)
+	}
+	return fmt.Sprint(value)
+}
+
+func canonicalRow(values []any) string {
+	texts := make([]string, len(values))
+	for i, v := range values {
+		texts[i] = canonical(v)
+	}
+	return strings.Join(texts, " | ")
+}
+
+// sameRow allows for two ways in which PostgreSQL's rounding depends on more than the values.
+// It divides the days of an interval apart from the rest, which can move the last microsecond,
+// and DISTINCT keeps trailing zeros, which give a later quotient more than 16 digits.
+func sameRow(got, want string) bool {
+	return got == want || slices.EqualFunc(strings.Split(got, " | "), strings.Split(want, " | "), func(got, want string) bool {
+		if text, ok := strings.CutPrefix(want, "interval "); ok {
+			a, err := time.ParseDuration(strings.TrimPrefix(got, "interval "))
+			b, _ := time.ParseDuration(text)
+			return err == nil && got[0] == 'i' && (a-b).Abs() <= time.Microsecond
+		}
+		a, gotNumber := new(big.Rat).SetString(got)
+		b, wantNumber := new(big.Rat).SetString(want)
+		if !gotNumber || !wantNumber || b.IsInt() {
+			return got == want
+		}
+		ratio, _ := a.Quo(a, b).Float64()
+		return math.Abs(ratio-1) < 1e-15
+	})
+}
+
+func (c *comparison) askPostgres(sql string) ([]string, error) {
+	result, _ := c.db.Query(c.Context(), sql) // the rows report the error
+	return pgx.CollectRows(result, func(row pgx.CollectableRow) (string, error) {
+		values, err := row.Values()
+		return canonicalRow(values), err
+	})
+}
+
+// check compares the answer to a query with PostgreSQL's. It returns the error
+// with which the query was refused.
+func (c *comparison) check(sql string, ordered bool, want []string) *errs.Error {
+	e := newExecution(c.Context(), c.snapshot, Limits{})
+	e.resolution = time.Microsecond
+	result, err := e.run(sql)
+	if err != nil {
+		if errs.From(err).Code != codes.InvalidArgument {
+			c.Errorf("%s\nfailed with %v", sql, err)
+		}
+		return errs.From(err)
+	}
+	got := mapRows(result, canonicalRow)
+	if !ordered {
+		slices.Sort(got)
+		slices.Sort(want)
+	}
+	if !slices.EqualFunc(got, want, sameRow) {
+		c.Errorf("%s\n(-PostgreSQL +got):\n%.1500s", sql, cmp.Diff(want, got))
+	}
+	return nil
+}
+
+func TestGeneratedQueries(t *testing.T) {
+	t.Parallel()
+	newComparison(t).checkGenerated(1, 500)
+}
+
+func TestManyGeneratedQueries(t *testing.T) {
+	needs.Long(t)
+	t.Parallel()
+	newComparison(t).checkGenerated(2, 10_000)
+}
+
+// checkGenerated checks n queries that PostgreSQL can answer.
+func (c *comparison) checkGenerated(stream uint64, n int) {
+	g := &generator{Rand: rand.New(rand.NewPCG(*seed, stream))}
+	var checked, skipped, answered, withRows int
+	refusals := make(map[string]int)
+	for checked < n {
+		sql, ordered := g.statement()
+		want, err := c.askPostgres(sql)
+		if _, ok := errors.AsType[*pgconn.PgError](err); ok {
+			skipped++ // such as an overflow
 			continue
 		}
-		got := formatRows(result)
-		if strings.LastIndex(sql, "ORDER BY") <= strings.LastIndex(sql, ")") {
-			slices.Sort(got)
-			slices.Sort(want)
+		must(c.T, err)
+		if len(want) == 0 && g.chance(75) {
+			continue // it would show little
 		}
-		if diff := cmp.Diff(want, got); diff != "" || len(want) == 0 {
-			t.Errorf("%.200s: want %d rows (-want +got):\n%s", sql, len(want), diff)
+		checked++
+		if refusal := c.check(sql, ordered, want); refusal != nil {
+			refusals[fmt.Sprintf("%.70s", quotedText.ReplaceAllString(refusal.Message, "..."))]++
+			continue
+		}
+		answered++
+		withRows += min(len(want), 1)
+	}
+	c.Logf("%d of %d queries answered, %d of them with rows; PostgreSQL failed %d more", answered, n, withRows, skipped)
+	for _, message := range slices.Sorted(maps.Keys(refusals)) {
+		c.Logf("%5d %s", refusals[message], message)
+	}
+	if answered < n*9/10 || withRows < n*4/5 {
+		c.Error("want answers to 90% of the queries, and rows in 80%")
+	}
+}
+
+var quotedText = regexp.MustCompile(`".*"|\(.*`)
+
+// TestWrittenQueries covers the forms that the generator lacks. None may be refused.
+func TestWrittenQueries(t *testing.T) {
+	t.Parallel()
+	c := newComparison(t)
+	text, err := os.ReadFile("testdata/queries.sql")
+	must(t, err)
+	queries := slices.DeleteFunc(strings.Split(string(text), "\n"), func(s string) bool { return s == "" || s[0] == '-' })
+	for _, sql := range append(queries, listPredicates()...) {
+		want, err := c.askPostgres(sql)
+		if err != nil || len(want) == 0 {
+			t.Errorf("%.300s\nPostgreSQL returned %d rows, %v", sql, len(want), err)
+		} else if refusal := c.check(sql, strings.LastIndex(sql, "ORDER BY") > strings.LastIndex(sql, ")"), want); refusal != nil {
+			t.Errorf("%.300s\nrefused: %v", sql, refusal)
 		}
 	}
+}
+
+// listPredicates returns queries with the conditions that nodes may apply, for each column.
+func listPredicates() (queries []string) {
+	numbers := []string{"3", "'3'", "3.0", "0.25", "-5", "9007199254740992.0", "9223372036854775808", "18446744073709551615", "1e30", "3::float8"}
+	for column, operands := range map[string][]string{
+		"pid": numbers, "address": numbers, "code": numbers, "ratio": append(numbers[:5:5], "'NaN'", "'-Infinity'"),
+		"node": {"'b'", "''"}, "command": quoted["text"], "ok": {"true", "false"}, "latency": quoted["dur"],
+		"peer": append(quoted["ip"], "'10.0.0.7/8'::inet", "'::ffff:10.0.0.7'"), "time": append(quoted["time"], "'0001-01-01'", "'9999-01-01'"),
+	} {
+		tests := []string{"IS NULL", "IS NOT NULL", "IN (" + strings.Join(operands[:2], ", ") + ")", "IN (" + operands[0] + ", NULL)"}
+		for _, operand := range append(operands, "NULL") {
+			for _, operator := range []string{"=", "<>", "<", ">=", "IS NOT DISTINCT FROM"} {
+				tests = append(tests, operator+" "+operand)
+			}
+		}
+		if column == "command" {
+			tests = append(tests, "LIKE 'cu_l%'", "LIKE 'a%b'", "ILIKE '%É'", "LIKE '%'", "LIKE ''", "LIKE '%!_%' ESCAPE '!'", "~ '^(cu|Z)'", "~* 'L$'")
+		}
+		for i, test := range tests {
+			tests[i] = fmt.Sprintf("SELECT %d, count(*) FROM events WHERE %s %s", i, column, test)
+		}
+		queries = append(queries, strings.Join(tests, " UNION ALL "))
+	}
+	return queries
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -13,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
+	"trivet/client/rows/query/internal/sqlcompile"
+	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
 )
 
@@ -20,12 +21,9 @@ import (
 const DefaultScanRows = 10_000_000
 
 const (
-	maxSQLBytes   = 256 << 10
-	maxValueBytes = 4 << 20
+	maxSQLBytes = 256 << 10
 	// interruptGrace is how long Run waits for SQLite to notice a cancellation.
 	interruptGrace = time.Second
-
-	postgresHint = "for larger queries, use the PostgreSQL sink (docs/guides/modules/sinks.md)"
 )
 
 // Limits bounds the resources of one query. Zero fields select the defaults.
@@ -33,7 +31,7 @@ type Limits struct {
 	// ScanRows limits the rows that all nodes together send for one use of a table.
 	ScanRows int64
 	// MemoryBytes limits SQLite's heap. The default is 256 MiB, and the maximum 4 GiB.
-	// The same amount is available to median and percentile.
+	// The same amount is available to percentiles.
 	MemoryBytes int64
 	// TempBytes limits the temporary files of sorts and joins. The default is 4 GiB.
 	TempBytes int64
@@ -43,7 +41,7 @@ type Limits struct {
 
 // A Request is a query.
 type Request struct {
-	// SQL is one SELECT statement in SQLite's dialect. Tables are named after modules.
+	// SQL is one SELECT statement in PostgreSQL's dialect. Tables are named after modules.
 	SQL string
 	// Scope restricts the rows of every table.
 	rows.Scope
@@ -52,9 +50,9 @@ type Request struct {
 
 // A Result is the complete answer to a query.
 type Result struct {
-	// Columns may repeat a name. A column that is selected from a table keeps its type.
-	// Other columns have the first type that represents all their values exactly, of
-	// int, uint, float, time, bytes, json (for mixed numbers) and text.
+	// Columns may repeat a name. A column of SQL's type numeric has the first type that
+	// represents all its values exactly, of uint, int, float and json. Dates and networks
+	// are text.
 	Columns rows.Columns
 	// Blocks holds the rows in order. It is empty if there are none.
 	Blocks []rows.Block
@@ -66,10 +64,10 @@ type Result struct {
 // Run runs a query on the reader's nodes. It is safe for concurrent use. The statement
 // can neither write nor read files, but it can run forever, so ctx needs a deadline.
 //
-// Run fails with one of this package's reasons, or with [rows.ReasonIncomplete] if a
+// Run fails with InvalidArgument or ResourceExhausted, or with [rows.ReasonIncomplete] if a
 // node cannot be read and req.Partial is not set.
 //
-// SQLite cannot be interrupted within one call of a function such as instr. If ctx
+// SQLite cannot be interrupted within one call of a function such as a match. If ctx
 // ends during such a call, Run returns, and a goroutine remains until the call ends.
 func Run(ctx context.Context, r *rows.Reader, req Request) (*Result, error) {
 	snapshot, err := r.Snapshot(ctx, req.Scope)
@@ -100,7 +98,7 @@ func Run(ctx context.Context, r *rows.Reader, req Request) (*Result, error) {
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return nil, errs.Errorf(codes.DeadlineExceeded, "query timed out").
-			WithHint("narrow it with WHERE or --since, or raise --timeout; %s", postgresHint)
+			WithHint("narrow it with WHERE or --since, or raise --timeout; %s", sqlvalue.PostgresHint)
 	}
 	return nil, context.Cause(ctx)
 }
@@ -110,22 +108,19 @@ type execution struct {
 	ctx      context.Context // SQLite's callbacks take none
 	snapshot *rows.Snapshot
 	limits   Limits
-	text     statement
-	vfsName  string
+	// resolution is the precision of computed intervals.
+	resolution time.Duration
+	vfsName    string
 
 	plans   []*plan // by SQLite's index number
 	spools  int
-	samples int64 // numbers held by percentiles
 	scanned int64
 	// err is the first error of a callback, of which SQLite keeps only the text.
 	err error
-	// sawLarge is set if the query involved a large integer, and lossy if it has an
-	// operation that would not handle one exactly.
-	sawLarge, lossy bool
 }
 
 func newExecution(ctx context.Context, snapshot *rows.Snapshot, l Limits) *execution {
-	return &execution{ctx: ctx, snapshot: snapshot, limits: Limits{
+	return &execution{ctx: ctx, snapshot: snapshot, resolution: time.Nanosecond, limits: Limits{
 		ScanRows:    cmp.Or(l.ScanRows, DefaultScanRows),
 		MemoryBytes: cmp.Or(l.MemoryBytes, 256<<20),
 		TempBytes:   cmp.Or(l.TempBytes, 4<<30),
@@ -150,10 +145,13 @@ func (e *execution) run(sql string) (_ *Result, err error) {
 		}
 	}()
 	if len(sql) > maxSQLBytes || strings.ContainsRune(sql, 0) {
-		return nil, invalid("the statement exceeds %d KiB or contains a NUL byte", maxSQLBytes>>10)
+		return nil, sqlvalue.Invalid("the statement exceeds %d KiB or contains a NUL byte", maxSQLBytes>>10)
 	}
-	e.text = rewriteLiterals(sql)
-	e.sawLarge, e.lossy = e.text.hasLarge, e.text.hasRounded
+	library := sqlvalue.NewLibrary(sqlvalue.Options{Now: time.Now(), Resolution: e.resolution, MemoryBytes: e.limits.MemoryBytes})
+	program, err := sqlcompile.Compile(sql, e.snapshot, library)
+	if err != nil {
+		return nil, err
+	}
 	e.vfsName = registerTempVFS(e.limits.TempBytes)
 	defer vfs.Unregister(e.vfsName)
 	defer func() {
@@ -166,13 +164,10 @@ func (e *execution) run(sql string) (_ *Result, err error) {
 		return nil, err
 	}
 	defer db.Close()
-	if err := errors.Join(e.createTables(db), e.createFunctions(db), db.SetAuthorizer(allowReads)); err != nil {
+	if err := errors.Join(e.createTables(db, program.Tables), e.createFunctions(db, program)); err != nil {
 		return nil, err
 	}
-	if err := checkDateCalls(db, sql); err != nil {
-		return nil, err
-	}
-	return e.selectRows(db)
+	return e.selectRows(db, program)
 }
 
 // openDatabase opens an empty database that spills to a temporary file.
@@ -183,47 +178,21 @@ func (e *execution) openDatabase(memory int64) (*sqlite3.Conn, error) {
 	}
 	db.SetInterrupt(e.ctx)
 	db.Limit(sqlite3.LIMIT_ATTACHED, 0)
-	db.Limit(sqlite3.LIMIT_LENGTH, maxValueBytes)
+	db.Limit(sqlite3.LIMIT_LENGTH, sqlvalue.MaxBytes)
 	// The cache, in KiB, is also the size of a sort's runs.
-	err = errors.Join(db.Exec("PRAGMA journal_mode = OFF; PRAGMA cache_size = -8192"),
-		db.CreateCollation(timeCollation, new(timeOrder).compare), db.CreateCollation(addressCollation, compareAddresses))
-	if err != nil {
+	if err := db.Exec("PRAGMA journal_mode = OFF; PRAGMA cache_size = -8192"); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
 }
 
-func allowReads(action sqlite3.AuthorizerActionCode, name, _, _, _ string) sqlite3.AuthorizerReturnCode {
-	switch action {
-	case sqlite3.AUTH_SELECT, sqlite3.AUTH_READ, sqlite3.AUTH_FUNCTION, sqlite3.AUTH_RECURSIVE:
-		return sqlite3.AUTH_OK
-	case sqlite3.AUTH_PRAGMA:
-		if strings.EqualFold(name, "table_info") {
-			return sqlite3.AUTH_OK
-		}
-	}
-	return sqlite3.AUTH_DENY
-}
-
-func (e *execution) selectRows(db *sqlite3.Conn) (*Result, error) {
-	stmt, tail, err := db.Prepare(e.text.sql)
+func (e *execution) selectRows(db *sqlite3.Conn, program *sqlcompile.Program) (*Result, error) {
+	stmt, _, err := db.Prepare(program.SQL)
 	if err != nil {
 		return nil, err
 	}
 	defer stmt.Close()
-	next, _, err := db.Prepare(tail) // nil for semicolons and comments
-	if next != nil {
-		defer next.Close()
-	}
-	switch {
-	case stmt == nil || next != nil || err != nil:
-		return nil, invalid("want exactly one statement")
-	case !stmt.ReadOnly():
-		return nil, sqlite3.AUTH // reported like any other forbidden operation
-	case stmt.BindCount() > 0:
-		return nil, invalid("the statement has a parameter without a value")
-	}
-	buffer := newResultBuffer(stmt, e.text, e.limits.ResultBytes)
+	buffer := newResultBuffer(program.Columns, e.limits.ResultBytes)
 	for stmt.Step() {
 		if err := buffer.addRow(stmt); err != nil {
 			return nil, err
@@ -234,11 +203,5 @@ func (e *execution) selectRows(db *sqlite3.Conn) (*Result, error) {
 	}
 	result := buffer.finish()
 	result.Scanned, result.Warnings = e.scanned, e.snapshot.Warnings()
-	if e.sawLarge && (e.lossy || hasLossyOperation(db, e.text.sql)) {
-		result.Warnings = append(result.Warnings, rows.Warning{Kind: rows.WarningInexact, Message: inexactMessage})
-	}
-	if column := e.findTimeArithmetic(); column != "" {
-		result.Warnings = append(result.Warnings, rows.Warning{Kind: rows.WarningInexact, Message: fmt.Sprintf(timeArithmeticMessage, column)})
-	}
 	return result, nil
 }

@@ -38,6 +38,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
+const timeLayout = "2006-01-02 15:04:05.000000000"
+
 var (
 	epoch     = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	tableRows = flag.Int("rows", 6000, "number of rows in the large table, a multiple of 3000")
@@ -100,14 +102,16 @@ func formatRow(values []any) string {
 	return strings.TrimSuffix(fmt.Sprintln(values...), "\n")
 }
 
-func formatRows(r *Result) (lines []string) {
+func formatRows(r *Result) []string { return mapRows(r, formatRow) }
+
+func mapRows(r *Result, format func([]any) string) (lines []string) {
 	for _, b := range r.Blocks {
 		for row := range b.Rows() {
 			values := make([]any, len(row))
 			for i, v := range row {
 				values[i] = v.Any(b.Columns[i].Type)
 			}
-			lines = append(lines, formatRow(values))
+			lines = append(lines, format(values))
 		}
 	}
 	return lines
@@ -123,28 +127,21 @@ func TestLargeIntegers(t *testing.T) {
 	for _, tt := range [][2]string{
 		{"SELECT seq FROM m ORDER BY seq", "5; 9223372036854775807; 9223372036854775808; 18446612682070032385; 18446612682070032386"},
 		{"SELECT seq FROM m ORDER BY seq DESC LIMIT 1", "18446612682070032386"},
-		{"SELECT count(DISTINCT seq), min(seq), max(seq), decimal_sum(seq) FROM m", "5 5 18446612682070032386 55339969437849616391"},
+		{"SELECT count(DISTINCT seq), min(seq), max(seq), sum(seq) FROM m", "5 5 18446612682070032386 55339969437849616391"},
 		{"SELECT seq FROM m WHERE seq = 0xFFFF888000000001", "18446612682070032385"},
 		{"SELECT count(*) FROM m WHERE seq<18446612682070032386 AND seq > -9223372036854775808", "4"},
-		{"SELECT to_hex(seq), to_signed(seq) FROM m WHERE +seq IN (5, 0x8000000000000000)", "5 5; 8000000000000000 -9223372036854775808"},
+		{"SELECT to_hex(seq) FROM m WHERE +seq IN (5, 0x8000000000000000)", "5; 8000000000000000"},
 		{"SELECT count(*) FROM m a JOIN m b USING (seq)", "5"},
-		{"SELECT decimal_sub(max(seq), 0xffff888000000000), to_unsigned(-1) FROM m", "2 18446744073709551615"},
-		{"SELECT 'it''s 18446612682070032385' /* ' */, 0.18446612682070032385 < 1, 18446612682070032385", "it's 18446612682070032385 1 18446612682070032385"},
+		{"SELECT max(seq) - 0xffff888000000000, to_hex(max(seq) & ~0xfff), max(seq) >> 60 FROM m", "2 ffff888000000000 15"},
+		{"SELECT 'it''s 18446612682070032385' /* ' */, 0.18446612682070032385 < 1, 18446612682070032385", "it's 18446612682070032385 true 18446612682070032385"},
 		{"SELECT -1 UNION SELECT max(seq) FROM m", "-1; 18446612682070032386"},
 		{"SELECT seq + 1 FROM m WHERE seq < 10", "6"},
+		{"SELECT avg(seq), bool_and(seq < 1e20) FROM m", "11067993887569923278 true"},
+		{"SELECT count(*) FROM m WHERE seq = '18446612682070032385'", "1"},
 	} {
-		if r := f.want(Request{SQL: tt[0]}, tt[1]); len(r.Warnings) > 0 {
-			t.Errorf("%s: warnings %v", tt[0], r.Warnings)
-		}
+		f.want(Request{SQL: tt[0]}, tt[1])
 	}
-	for _, expr := range []string{"sum(seq)", "seq - 1", "seq & 255", "printf('%x', seq)", "median(seq)", "seq < 1e20", "CAST(seq AS INTEGER)"} {
-		r, err := Run(t.Context(), f.reader, Request{SQL: "SELECT " + expr + " FROM m"})
-		if err != nil || len(r.Warnings) != 1 || r.Warnings[0].Kind != rows.WarningInexact {
-			t.Errorf("%s = %v, %v; want a warning", expr, r, err)
-		}
-	}
-	f.wantError(Request{SQL: "SELECT sum(seq) FROM m WHERE seq < 0x8000000000000000"}, "INVALID_ARGUMENT: invalid query", "decimal_sum")
-	f.wantError(Request{SQL: "SELECT 1 FROM m WHERE seq = '18446612682070032385'"}, "INVALID_ARGUMENT: invalid query", "without quotes")
+	f.wantError(Request{SQL: "SELECT CAST(seq AS bigint) FROM m"}, "INVALID_ARGUMENT: invalid query", "bigint out of range")
 }
 
 func TestTimesAndTypes(t *testing.T) {
@@ -158,40 +155,78 @@ func TestTimesAndTypes(t *testing.T) {
 	recent.Add(time.Now().Add(-3 * time.Second))
 	recent.Add(time.Now().Add(time.Hour))
 	for _, tt := range [][2]string{
-		{"SELECT count(*) FROM recent WHERE time > datetime('now', '-1 seconds'); -- end", "1"},
+		{"SELECT count(*) FROM recent WHERE time > now() - '1 second'; -- end", "1"},
 		{"SELECT count(*) FROM m WHERE time > '2026-01-02T03:04:05Z';; ", "2"},
 		{"SELECT count(*) FROM m WHERE time <= '2026-01-02T05:04:05.000000001+02:00'", "3"},
-		{"SELECT count(*) FROM m WHERE time = datetime('2026-01-02 03:04:05') AND time BETWEEN '0001-01-01' AND '9999-01-01'", "1"},
-		{"SELECT max(time) > '2026-01-02T03:04:05Z', unixnano(max(time)) - unixnano(min(time)), date(time) FROM m", "1 3 2026-01-02"},
-		{"SELECT 'date(''x'')', date(NULL) -- date('x')", "date('x') <nil>"},
-		{"SELECT median(took), percentile(took, 25), percentile_disc(took, 0.5), median(NULL) FROM m", "1500 750 1000 <nil>"},
-		{"SELECT median(took) OVER (ORDER BY time DESC ROWS 1 PRECEDING) FROM m", "3000; 2500; 1500; 500"},
-		{"SELECT name FROM sqlite_schema UNION ALL SELECT name FROM pragma_table_info('recent')", "m; recent; node; time"},
+		{"SELECT count(*) FROM m WHERE time = timestamp '2026-01-02 03:04:05' AND time BETWEEN '0001-01-01' AND '9999-01-01'", "1"},
+		{"SELECT max(time) > '2026-01-02T03:04:05Z', max(time) - min(time), date(min(time)) FROM m", "true 3ns 2026-01-02"},
+		{"SELECT median(took), percentile(took, 25), percentile_disc(took, 0.5), median(NULL::int) FROM m", "1.5µs 750ns 1µs <nil>"},
+		{"SELECT median(took) OVER (ORDER BY time DESC ROWS 1 PRECEDING) FROM m", "3µs; 2.5µs; 1.5µs; 500ns"},
+		{"SELECT avg(took) / 7, stddev(took), max(took) / interval '1us', max(took)::bigint, extract(epoch FROM max(time)) FROM m", "214ns 1.291µs 3 3000 1767323045.000000002"},
+		{"SELECT count(*) AS n, group_concat(ifnull(iif(ok, 'y', NULL), 'n')) FROM m WHERE took > 0 AND took < '2500ns' HAVING n > 1", "2 y,n"},
+		{`SELECT ('{"n": ' || took::bigint || '}') ->> 'n', round(2.675::float8, 2), log2(8), x'00ff' = '\x00ff' FROM m ORDER BY took DESC LIMIT 1`, "3000 2.68 3 true"},
+		{"SELECT length(s), s = E'a\\xff\\x00b', s || s LIKE '%b' FROM m ORDER BY random() LIMIT 1", "4 true true"},
+		{"SELECT table_name FROM information_schema.tables UNION ALL SELECT column_name FROM information_schema.columns WHERE table_name = 'recent'", "m; recent; node; time"},
 	} {
 		f.want(Request{SQL: tt[0]}, tt[1])
 	}
 	f.want(Request{SQL: "SELECT took FROM m", Scope: rows.Scope{Since: epoch, Until: epoch.Add(2)}}, "1µs; 2µs")
-	r := f.want(Request{SQL: "SELECT max(time), took, ok, ip, s, 0xffffffffffffffff FROM m"}, "2026-01-02 03:04:05.000000002 3µs true ::1 a\xff\x00b 18446744073709551615")
+	r := f.want(Request{SQL: "SELECT max(time), took, ok, ip, s, 0xffffffffffffffff FROM m GROUP BY 2, 3, 4, 5 ORDER BY 1 DESC LIMIT 1"}, "2026-01-02 03:04:05.000000002 3µs true ::1 a\xff\x00b 18446744073709551615")
 	if want := rowtest.ParseColumns("max(time):time took:duration ok:bool ip:ip s:text 0xffffffffffffffff:uint"); !slices.Equal(r.Columns, want) {
 		t.Errorf("columns = %v, want %v", r.Columns, want)
 	}
 }
 
-func TestTimeArithmeticWarns(t *testing.T) {
+// TestDurationsKeepTheirType has 904 latencies above 100 ms among 1,000.
+func TestDurationsKeepTheirType(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
-	f.addNode("a").Start("m", "runtime:int").Add(epoch, 1)
-	for expression, want := range map[string]bool{
-		`MAX(time) - MIN(time)`: true, `m."time" / 60`: true, `1 + lag(m.time) OVER ()`: true, `avg(time)`: true,
-		`unixnano(max(time)) - unixnano(time)`: false, `time, runtime - 1`: false, `time /* c */ AS "time-1", 'time-1'`: false, `*, time`: false,
-		`b - 1 FROM (SELECT min(time) a, max(time) AS b FROM m) UNION SELECT 1`: true,
-		`b - 1 FROM (SELECT time a, unixnano(time) b FROM m) UNION SELECT 1`:    false,
+	m := f.addNode("a").Start("gen", "route:text latency:duration")
+	for i := range 1000 {
+		m.Add(epoch.Add(time.Duration(i)*time.Second), fmt.Sprint("/", i%50), (i+5)*int(time.Millisecond))
+	}
+	for _, tt := range [][2]string{
+		{"SELECT count(*) FROM (SELECT route FROM gen GROUP BY route HAVING max(latency) > '100ms')", "50"},
+		{"SELECT sum(latency > '100ms'), count(*) FILTER (WHERE latency > '100ms') FROM gen", "904 904"},
+		{"WITH t(a,b) AS (SELECT min(time), max(time) FROM gen) SELECT b-a FROM t", "16m39s"},
+		{"SELECT max(latency), avg(latency), percentile(latency,99), max(time)-min(time) FROM gen", "1.004s 504.5ms 994.01ms 16m39s"},
+		{"SELECT min(latency) FROM gen UNION ALL SELECT max(latency) FROM gen", "5ms; 1.004s"},
 	} {
-		r, err := Run(t.Context(), f.reader, Request{SQL: "SELECT " + expression + " FROM m"})
-		must(t, err)
-		if got := strings.Contains(fmt.Sprint(r.Warnings), "use unixnano("); got != want {
-			t.Errorf("%s: warnings = %v, want one: %t", expression, r.Warnings, want)
+		if r := f.want(Request{SQL: tt[0]}, tt[1]); len(r.Warnings) > 0 {
+			t.Errorf("%s: warnings %v", tt[0], r.Warnings)
 		}
+	}
+}
+
+func TestTableNames(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	node := f.addNode("a")
+	for i, name := range []string{"dns-snoop", "top-2x_by-pod", "a-b", "a_b", "x-y_z", "x_y-z"} {
+		node.Start(name, "Offset:int").Add(epoch, i)
+	}
+	for from, want := range map[string]string{
+		`dns_snoop`: "0", `DNS-snoop WHERE dns_snoop.offset-1 < 0`: "0", `"dns-snoop" WHERE "dns-snoop".offset = 0`: "0", `dns-snoop--comment`: "0",
+		`top-2x_by-pod t`: "1", `top_2x_by_pod`: "1", `a-b`: "2", `a_b`: "3",
+	} {
+		f.want(Request{SQL: "SELECT offset FROM " + from}, want)
+	}
+	f.wantError(Request{SQL: "SELECT 1 FROM x_y_z"}, "INVALID_ARGUMENT: ambiguous", `"x-y_z" or "x_y-z"`)
+}
+
+func TestVersionsOfAModule(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	node := f.addNode("a")
+	node.Start("m", "size:int code:int").Add(epoch, -1, 3)
+	node.Start("m", "size:uint code:text extra:uint").Add(epoch, uint64(1<<63), "x", 7)
+	for _, tt := range [][2]string{
+		{"SELECT size, code, extra FROM m ORDER BY size LIMIT 5", "-1 3 <nil>; 9223372036854775808 x 7"},
+		{"SELECT size FROM m WHERE code = '3' AND size < 0 AND extra IS NULL", "-1"},
+		{"SELECT extra FROM m ORDER BY extra DESC LIMIT 1", "<nil>"},
+		{"SELECT extra FROM m ORDER BY extra LIMIT 1", "7"},
+	} {
+		f.want(Request{SQL: tt[0]}, tt[1])
 	}
 }
 
@@ -206,7 +241,7 @@ func TestAddressesCompareByValue(t *testing.T) {
 		{"SELECT ip FROM m ORDER BY ip", "9.0.0.1; 10.3.0.1; 10.20.0.1; ::1"},
 		{"SELECT count(*), max(ip) FROM m WHERE ip BETWEEN '10.0.0.0' AND '10.255.255.255'", "2 10.20.0.1"},
 		{"SELECT count(*) FROM m WHERE ip LIKE '10.%'", "2"},
-		{"SELECT count(*) FROM m WHERE ip GLOB '10.*'", "2"},
+		{"SELECT count(*) FROM m WHERE ip << '10.0.0.0/8'", "2"},
 		{"SELECT ip FROM m WHERE ip = '0::0001'", "::1"},
 		{"SELECT count(*) FROM m a JOIN m b ON a.ip = b.ip", "4"},
 		{"SELECT count(*) FROM m a JOIN m b ON a.ip < b.ip", "6"},
@@ -224,16 +259,49 @@ func TestBadQueries(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "out.db")
 	for _, tt := range [][2]string{
 		{`SELECT "tok" FROM "exec-snoop"`, "node, time, took"},
-		{`SELECT * FROM exec-snoop`, `FROM "exec-snoop"`},
-		{`SELECT * FROM none`, "tables: exec-snoop"},
-		{`SELECT 1 FROM "exec-snoop" WHERE time > 1700000000`, "not a time"},
-		{`SELECT 1 FROM "exec-snoop" WHERE took > '1ms'`, "1000000"},
-		{`SELECT 1 FROM "exec-snoop" WHERE took != '1ms'`, "1000000"},
-		{`SELECT 1 FROM "exec-snoop" WHERE ok = 'true'`, "true without quotes"},
-		{`SELECT 1 FROM "exec-snoop" WHERE ok != 'f'`, "false without quotes"},
-		{`SELECT 1 FROM "exec-snoop" WHERE mac = 'aa'`, "x'aa'"},
-		{`SELECT 1 FROM "exec-snoop" WHERE ip = '10.0.0.0/8'`, "BETWEEN"},
-		{`SELECT 1 FROM "exec-snoop" WHERE time > DATETIME('now', '-5m')`, "'-5 minutes'"},
+		{`SELECT * FROM none`, "tables: exec_snoop"},
+		{`SELECT 1 FROM exec_snoop WHERE time > 1700000000`, "to_timestamp(n)"},
+		{`SELECT 1 FROM exec_snoop WHERE time > 'noon'`, "now() - interval"},
+		{`SELECT 1 FROM exec_snoop HAVING max(took) > 1000000`, "'100ms'"},
+		{`SELECT 1 FROM exec_snoop WHERE took > '100'`, "'100ms'"},
+		{`SELECT 1 FROM exec_snoop WHERE took > 100ms`, "in quotes"},
+		{`SELECT 1 FROM exec_snoop WHERE ok = 1`, "true and false"},
+		{`SELECT 1 FROM exec_snoop WHERE mac = 'aa'`, `'\x00ff'`},
+		{`SELECT 1 FROM exec_snoop WHERE ip = '10.0.0.0/8'`, "<<= '10.0.0.0/8'"},
+		{`SELECT 1 FROM exec_snoop WHERE node = 3`, "single quotes"},
+		{`SELECT 1 FROM exec_snoop WHERE time > DATETIME('now', '-5m')`, "now() - interval '5 minutes'"},
+		{`SELECT 1 FROM exec_snoop WHERE count(*) > 1`, "HAVING"},
+		{`SELECT time + time FROM exec_snoop`, "operator + does not take"},
+		{`SELECT avg(time) FROM exec_snoop`, "extract(epoch FROM time)"},
+		{`SELECT coalesce(node, ip) FROM exec_snoop`, "host(x)"},
+		{`SELECT extract(milliseconds FROM took) FROM exec_snoop`, "* 1000"},
+		{`SELECT node, max(took) FROM exec_snoop`, "node must appear in GROUP BY"},
+		{`SELECT took FROM exec_snoop GROUP BY took * 2`, "took must appear in GROUP BY"},
+		{`SELECT (SELECT e.took) FROM exec_snoop e GROUP BY node`, "took must appear in GROUP BY"},
+		{`SELECT sum(took) OVER () FROM exec_snoop GROUP BY node`, "took must appear in GROUP BY"},
+		{`SELECT (SELECT max(e.took)) FROM exec_snoop e`, "outer query"},
+		{`SELECT took FROM exec_snoop a, exec_snoop b`, "ambiguous"},
+		{`SELECT DISTINCT node FROM exec_snoop ORDER BY took`, "select list"},
+		{`SELECT 1 FROM exec_snoop ORDER BY 'took'`, "without single quotes"},
+		{`SELECT (SELECT NULL UNION ALL SELECT 1)`, "more than one row"},
+		{`SELECT ok::int / 0 FROM exec_snoop`, "division by zero"},
+		{`SELECT 1.5::float8 / 0`, "division by zero"},
+		{`SELECT 9223372036854775807 + ok::int FROM exec_snoop`, "bigint out of range"},
+		{`SELECT -9223372036854775808 / -1`, "bigint out of range"},
+		{`SELECT 1 << 40`, "integer out of range"},
+		{`SELECT 1e308::float8 * 10`, "out of range"},
+		{`SELECT time + interval '200000 days' FROM exec_snoop`, "292 years"},
+		{`SELECT time + interval '100000 days' FROM exec_snoop`, "2262"},
+		{`SELECT interval '1 month'`, "ns to weeks"},
+		{`SELECT interval '-1m30s'`, "not a valid interval"},
+		{`SELECT '12abc'::text::int`, "not a valid integer"},
+		{`SELECT '{}'::jsonb = '{ }'`, "->>"},
+		{`SELECT 1 < 2 < 3`, "syntax error"},
+		{`SELECT 'a' GLOB 'a'`, "use LIKE"},
+		{`SELECT 'a`, "no end"},
+		{`PRAGMA table_info(exec_snoop)`, "information_schema.columns"},
+		{"SELECT " + strings.Repeat("(", 5000), "too large"},
+		{"SELECT " + strings.Repeat("(", 40) + "ok" + strings.Repeat(" BETWEEN ok AND ok)", 40) + " FROM exec_snoop", "too large"},
 		{`SELECT 1; SELECT 2`, "one statement"},
 		{` `, "one statement"},
 		{`SELECT ?`, "parameter"},
@@ -253,11 +321,11 @@ func TestBadQueries(t *testing.T) {
 		sql, text string
 		limits    Limits
 	}{
-		{"SELECT length(randomblob(200000000))", "one value", Limits{}},
-		{`SELECT hex(zeroblob(2000000 + a.took)) FROM "exec-snoop" a`, "memory", Limits{MemoryBytes: 2 << 20}},
+		{"SELECT length(repeat('x', 200000000))", "one value", Limits{}},
+		{`SELECT repeat('x', 4000000 + ok::int) FROM exec_snoop`, "memory", Limits{MemoryBytes: 2 << 20}},
 		{endless + "SELECT median(x) FROM c", "memory", Limits{MemoryBytes: 1 << 20}},
-		{endless + "SELECT zeroblob(100000) FROM c", "result", Limits{ResultBytes: 1 << 20}},
-		{endless + "SELECT zeroblob(100000) FROM c ORDER BY -x", "temporary", Limits{TempBytes: 1 << 20}},
+		{endless + "SELECT repeat('x', 100000) FROM c", "result", Limits{ResultBytes: 1 << 20}},
+		{endless + "SELECT repeat('x', 100000) FROM c ORDER BY -x", "temporary", Limits{TempBytes: 1 << 20}},
 	} {
 		f.wantError(Request{SQL: tt.sql, Limits: tt.limits}, "RESOURCE_EXHAUSTED: query", tt.text)
 	}
@@ -276,9 +344,9 @@ func TestLargeTable(t *testing.T) {
 	f, n := newFleet(t), *tableRows
 	for first, name := range []string{"a", "b", "c"} {
 		node := f.addNode(name)
-		m := node.Start("m", "seq:uint parent:uint command:text")
+		m := node.Start("m", "seq:uint parent:uint command:text id:int")
 		for i := first; i < n; i += 3 {
-			m.Add(epoch.Add(time.Duration(i)*time.Second), i, i+1, fmt.Sprintf("command-%03d", i%1000))
+			m.Add(epoch.Add(time.Duration(i)*time.Second), i, i+1, fmt.Sprintf("command-%03d", i%1000), i)
 			if i%100_000 < 3 {
 				_, _, err := node.Store.Bounds("m") // drains the queue
 				must(t, err)
@@ -298,7 +366,12 @@ func TestLargeTable(t *testing.T) {
 		{"SELECT count(*) FROM m WHERE seq IN (1, 2) OR parent = 7", 3, 3},
 		{"SELECT count(*) FROM m WHERE command LIKE '%-007' AND node = 'a'", n / 3000, n / 3000},
 		{"SELECT count(*) FROM m WHERE command REGEXP '007$'", n / 1000, n / 1000},
-		{"SELECT count(*) FROM m WHERE time < datetime('2026-01-02 03:04:05', '+5 seconds')", 5, 5},
+		{"SELECT count(*) FROM m WHERE time < timestamp '2026-01-02 03:04:05' + '5 seconds'", 5, 5},
+		{"SELECT seq FROM m ORDER BY seq DESC LIMIT 1", n - 1, 3},
+		{"WITH a AS (SELECT * FROM m) SELECT count(*) FROM a WHERE seq BETWEEN 1e1 AND 19 AND command ILIKE 'C%' AND parent IS NOT NULL", 10, 10},
+		{"SELECT count(*) FROM m a LEFT JOIN m b ON a.parent = b.id", n, 2*n + 1},
+		{"SELECT sum(seq) FROM m", n * (n - 1) / 2, n},
+		{"SELECT count(*) FROM (SELECT date_trunc('second', time) FROM m GROUP BY 1)", n, n},
 	} {
 		start := time.Now()
 		if r := f.want(Request{SQL: tt.sql}, fmt.Sprint(tt.want)); r.Scanned > int64(tt.scanned) {

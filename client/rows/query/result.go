@@ -1,51 +1,49 @@
 package query
 
 import (
-	"cmp"
-	"encoding/json"
 	"math"
 	"net/netip"
 	"slices"
-	"strings"
+	"strconv"
 	"time"
 
 	"github.com/ncruces/go-sqlite3"
 
+	"trivet/client/rows/query/internal/sqlcompile"
+	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // chunkBytes is the approximate size of a result block.
 const chunkBytes = 256 << 10
 
-// inferredTypes lists the types of computed columns in order of preference.
-var inferredTypes = []rowset.Type{rowset.Int, rowset.Uint, rowset.Float, rowset.Time, rowset.Bytes, mixed}
+// resultTypes lists the types for each type of SQL, in order of preference. The last one
+// can represent every value. JSON holds a number with all its digits.
+var resultTypes = map[sqlvalue.Type][]rowset.Type{
+	sqlvalue.Bool: {rowset.Bool}, sqlvalue.Integer: {rowset.Int}, sqlvalue.Bigint: {rowset.Int}, sqlvalue.Float: {rowset.Float},
+	sqlvalue.Numeric: {rowset.Uint, rowset.Int, rowset.Float, rowset.JSON},
+	sqlvalue.Date:    {rowset.Text}, sqlvalue.Time: {rowset.Time}, sqlvalue.Interval: {rowset.Duration},
+	sqlvalue.Text: {rowset.Text}, sqlvalue.Bytes: {rowset.Bytes}, sqlvalue.Inet: {rowset.IP, rowset.Text}, sqlvalue.JSON: {rowset.JSON},
+}
 
-// A resultBuffer holds a result until its column types are known. In SQLite, each
-// value has its own type.
+// A resultBuffer holds a result until its column types are known.
 type resultBuffer struct {
-	columns rowset.Columns
-	// candidates lists, for each column, the types that fit all values so far. Here,
-	// mixed stands for any number.
+	outputs []sqlcompile.Output
+	// candidates lists, for each column, the types that fit all values so far.
 	candidates [][]rowset.Type
-	// chunks holds rows in which a byte with the kind precedes each value.
+	// chunks holds rows in which each column has the last of its candidates.
 	chunks      []rowset.Block
 	size, limit int64
 }
 
-func newResultBuffer(stmt *sqlite3.Stmt, text statement, limit int64) *resultBuffer {
-	b := &resultBuffer{limit: limit}
-	// SQLite reports the declared type of only one side of a UNION, and the values do
-	// not tell a duration from a count.
-	union := strings.Contains(text.unquoted, "union")
-	for i := range stmt.ColumnCount() {
-		var candidates []rowset.Type
-		for t, declared := range declaredTypes {
-			if ambiguous := union && (t == rowset.Duration || t == rowset.Bool || t == rowset.JSON); !ambiguous && declared == stmt.ColumnDeclType(i) {
-				candidates = append(candidates, t)
-			}
+func newResultBuffer(outputs []sqlcompile.Output, limit int64) *resultBuffer {
+	b := &resultBuffer{outputs: outputs, limit: limit}
+	for _, o := range outputs {
+		candidates := slices.Clone(resultTypes[o.Type])
+		if o.Stack {
+			candidates[0] = rowset.Stack
 		}
-		b.candidates = append(b.candidates, append(candidates, inferredTypes...))
-		b.columns = append(b.columns, rowset.Column{Name: text.restore.Replace(stmt.ColumnName(i)), Type: rowset.Text})
+		b.candidates = append(b.candidates, candidates)
 	}
 	return b
 }
@@ -56,21 +54,16 @@ func (b *resultBuffer) addRow(stmt *sqlite3.Stmt) error {
 	}
 	chunk := &b.chunks[len(b.chunks)-1]
 	chunk.Len++
-	for i := range b.columns {
-		c, before := readCell(stmt.ColumnValue(i)), len(chunk.Data)
-		chunk.Data = append(chunk.Data, byte(c.kind))
-		if c.isNumber() {
-			chunk.Data = rowset.AppendNumber(chunk.Data, c.bits)
-		} else {
-			chunk.Data = rowset.AppendBytes(chunk.Data, c.bytes)
-		}
+	for i, candidates := range b.candidates {
+		v, before := newValue(readCell(stmt.ColumnValue(i)), b.outputs[i].Type), len(chunk.Data)
+		chunk.Data = rowset.AppendValue(chunk.Data, candidates[len(candidates)-1], v)
 		b.size += int64(len(chunk.Data) - before)
 		if b.size > b.limit {
-			return tooLarge("%d MiB for the result", b.limit>>20)
+			return sqlvalue.TooLarge("%d MiB for the result", b.limit>>20)
 		}
-		if c.kind != sqlite3.NULL {
-			b.candidates[i] = slices.DeleteFunc(b.candidates[i], func(t rowset.Type) bool {
-				_, ok := c.convert(t)
+		if v.Valid && len(candidates) > 1 {
+			b.candidates[i] = slices.DeleteFunc(candidates, func(t rowset.Type) bool {
+				_, ok := narrow(v.Bytes, t)
 				return !ok
 			})
 		}
@@ -78,70 +71,66 @@ func (b *resultBuffer) addRow(stmt *sqlite3.Stmt) error {
 	return nil
 }
 
-// finish chooses the column types and converts the rows.
+// finish gives each column its best type.
 func (b *resultBuffer) finish() *Result {
-	for i, candidates := range b.candidates {
-		if len(candidates) > 0 {
-			b.columns[i].Type = cmp.Or(candidates[0], rowset.JSON)
-		}
+	columns := make(rowset.Columns, len(b.outputs))
+	for i, o := range b.outputs {
+		columns[i] = rowset.Column{Name: o.Name, Type: b.candidates[i][0]}
 	}
 	for i, chunk := range b.chunks {
-		data, value := make([]byte, 0, len(chunk.Data)), make([]rowset.Value, 1)
-		for n := 0; len(chunk.Data) > 0; n++ {
-			kind, t := sqlite3.Datatype(chunk.Data[0]), b.columns[n%len(b.columns)].Type
-			chunk.Data, _ = rowset.DecodeRow(chunk.Data[1:], value)
-			c := cell{kind, value[0].Number, value[0].Bytes}
-			if v, ok := c.convert(t); ok {
-				data = rowset.AppendValue(data, t, v)
-			} else {
-				data = rowset.AppendBytes(data, c.text())
+		chunk.Columns = columns
+		data := make([]byte, 0, len(chunk.Data))
+		for row := range chunk.Rows() {
+			for j, v := range row {
+				if v.Valid && len(b.candidates[j]) > 1 {
+					v, _ = narrow(v.Bytes, columns[j].Type)
+				}
+				data = rowset.AppendValue(data, columns[j].Type, v)
 			}
 		}
-		b.chunks[i] = rowset.Block{Columns: b.columns, Len: chunk.Len, Data: data}
+		b.chunks[i] = rowset.Block{Columns: columns, Len: chunk.Len, Data: data}
 	}
-	return &Result{Columns: b.columns, Blocks: b.chunks}
+	return &Result{Columns: columns, Blocks: b.chunks}
 }
 
-// convert returns c as a value of type t and reports whether that is exact.
-func (c cell) convert(t rowset.Type) (_ rowset.Value, ok bool) {
-	if c.kind == sqlite3.NULL {
-		return rowset.Value{}, true
+// newValue converts a cell to the last of its result types.
+func newValue(c cell, t sqlvalue.Type) rowset.Value {
+	v := rowset.Value{Number: c.Bits, Bytes: c.Bytes, Valid: !c.IsNull()}
+	switch {
+	case c.IsNull():
+	case t == sqlvalue.Float:
+		v.Number = math.Float64bits(sqlvalue.Decode[float64](c))
+	case t == sqlvalue.Numeric:
+		v.Bytes = []byte(sqlvalue.Decode[sqlvalue.Decimal](sqlvalue.TrimScale(c)).String())
+	case t == sqlvalue.Date:
+		v.Bytes = sqlvalue.Decode[sqlvalue.Day](c).AppendFormat(nil, time.DateOnly)
+	case t == sqlvalue.Inet:
+		v.Bytes = []byte(sqlvalue.FormatInet(sqlvalue.Decode[netip.Prefix](c)))
 	}
-	v := rowset.Value{Number: c.bits, Bytes: c.bytes, Valid: true}
-	isInteger, isText := c.kind == sqlite3.INTEGER, c.kind == sqlite3.TEXT
+	return v
+}
+
+// narrow converts the text of a number or an address to a type, and reports whether that
+// type would print the same digits.
+func narrow(text []byte, t rowset.Type) (_ rowset.Value, ok bool) {
+	v := rowset.Value{Bytes: text, Valid: true}
 	switch t {
-	case rowset.Int, rowset.Duration:
-		return v, isInteger
-	case rowset.Bool:
-		return v, isInteger && c.bits <= 1
 	case rowset.Uint:
-		if isInteger {
-			return v, c.int() >= 0
-		}
-		// SQLite has no integers from 2^63, so those arrive as blobs.
-		v.Number, ok = c.large()
-		return v, ok
+		n, err := strconv.ParseUint(string(text), 10, 64)
+		v.Number = n
+		return v, err == nil
+	case rowset.Int:
+		n, err := strconv.ParseInt(string(text), 10, 64)
+		v.Number = uint64(n)
+		return v, err == nil
 	case rowset.Float:
-		f, ok := c.exactFloat()
+		f, _ := strconv.ParseFloat(string(text), 64)
 		v.Number = math.Float64bits(f)
-		return v, ok
-	case mixed:
-		_, large := c.large()
-		finite := c.kind == sqlite3.FLOAT && !math.IsInf(c.float(), 0)
-		return v, large || isInteger || finite
-	case rowset.Time:
-		at, err := time.Parse(timeLayout, string(c.bytes))
-		v.Number = uint64(at.UnixNano())
-		// The round trip fails for a time outside the range of Unix nanoseconds.
-		return v, isText && err == nil && at.Equal(time.Unix(0, at.UnixNano()))
+		return v, math.Abs(f) <= 1<<53 && strconv.FormatFloat(f, 'f', -1, 64) == string(text)
 	case rowset.IP:
-		addr, err := netip.ParseAddr(string(c.bytes))
+		addr, err := netip.ParseAddr(string(text))
 		v.Bytes = addr.AsSlice()
-		return v, isText && err == nil && addr.Zone() == ""
-	case rowset.JSON:
-		return v, isText && json.Valid(c.bytes)
-	case rowset.Bytes:
-		return v, c.kind == sqlite3.BLOB
+		return v, err == nil
 	}
-	return v, isText
+	return v, true
 }

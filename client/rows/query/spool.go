@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/ncruces/go-sqlite3"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
+	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 )
@@ -54,7 +54,7 @@ func (p *plan) readSpool(top, offset int64) (source, error) {
 		}
 	}
 	for i, operand := range l.operands {
-		if err := operand.bind(s.current, i+1); err != nil {
+		if err := bind(s.current, i+1, operand); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +71,7 @@ var errExpired = errs.New(codes.Aborted, rows.ReasonIncomplete, "rows were delet
 func (p *plan) loadSpool(top int64) error {
 	p.closeSpool()
 	if p.spools == maxSpools {
-		return tooLarge("%d joined or sorted tables", maxSpools)
+		return sqlvalue.TooLarge("%d joined or sorted tables", maxSpools)
 	}
 	db, err := p.openDatabase(spoolMemory)
 	if err != nil {
@@ -81,12 +81,27 @@ func (p *plan) loadSpool(top int64) error {
 	p.spool = &spool{db: db, used: p.used, top: top, lookups: make(map[string]*sqlite3.Stmt)}
 	definitions := []string{"id"}
 	for _, i := range p.used {
-		definitions = append(definitions, fmt.Sprintf("c%d %s", i, declaredTypes[p.columns[i].Type]))
+		definitions = append(definitions, columnName(i))
 	}
 	if err := db.Exec(fmt.Sprintf("BEGIN; CREATE TABLE t (%s)", strings.Join(definitions, ", "))); err != nil {
 		return err
 	}
-	scan, err := p.scanNodes(top)
+	if top == 0 || !p.Columns[p.order.Column].SortKey {
+		return p.copyRows(top)
+	}
+	// Nodes rank NULL at the other end, so they send the first rows with and without it.
+	name := p.Columns[p.order.Column].Name
+	if err := p.copyRows(top, rows.Condition{Column: name, Operator: rowfilter.IsNotNull}); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(p.constraints, func(c constraint) bool { return c.pushed && c.Name == name && c.rejectsNull() }) {
+		return nil
+	}
+	return p.copyRows(top, rows.Condition{Column: name, Operator: rowfilter.IsNull})
+}
+
+func (p *plan) copyRows(top int64, conditions ...rows.Condition) error {
+	scan, err := p.scanNodes(top, conditions...)
 	if err != nil {
 		return err
 	}
@@ -104,7 +119,7 @@ func (s *spool) insertAll(from source) error {
 			return err
 		}
 		for i, column := range s.used {
-			if err := from.cell(column).bind(insert, i+2); err != nil {
+			if err := bind(insert, i+2, from.cell(column)); err != nil {
 				return err
 			}
 		}
@@ -159,27 +174,20 @@ func (p *plan) newLookup() lookup {
 	return l
 }
 
-// lookupKey returns the expression to compare with the operands, or "" if the spool
-// need not or cannot apply the constraint.
+// lookupKey returns the column to compare with the operands, or "" if the spool need not
+// or cannot apply the constraint.
 func (c *constraint) lookupKey() string {
 	indexable := c.operator == rowfilter.Equal || c.isRange()
 	if !indexable || c.pushed || c.ignored || len(c.operands) > maxLookupValues {
 		return ""
 	}
-	column := "c" + strconv.Itoa(c.index)
-	switch {
-	case !slices.ContainsFunc(c.operands, func(v cell) bool { return !c.ignoresAffinity(v) }):
-		return column + " COLLATE " + c.collation
-	case len(c.operands) == 1 && c.operands[0].kind == sqlite3.INTEGER && !c.isRange():
-		return "CAST(" + column + " AS NUMERIC)" // finds both '12' and '012'
-	}
-	return ""
+	return columnName(c.index)
 }
 
 func (s *spool) prepare(l lookup, order *sqlite3.IndexOrderBy) (err error) {
 	sql := "SELECT * FROM t WHERE " + l.where
 	if order != nil {
-		key := "c" + strconv.Itoa(order.Column)
+		key := columnName(order.Column)
 		if order.Desc {
 			key += " DESC"
 		}
@@ -206,5 +214,5 @@ func (s *spool) cell(column int) cell {
 	if i := slices.Index(s.used, column); i >= 0 {
 		return readCell(s.current.ColumnValue(i + 1))
 	}
-	return null
+	return cell{}
 }

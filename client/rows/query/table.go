@@ -7,91 +7,42 @@ import (
 
 	"github.com/ncruces/go-sqlite3"
 
-	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/client/rows/query/internal/sqlcompile"
+	"trivet/client/rows/query/internal/sqlvalue"
 )
 
 const (
-	// mixed is the type of a column whose type differs between versions.
-	mixed rowset.Type = ""
 	// maxTopRows is the nodes' limit for [rowv1.Top].
 	maxTopRows = 100_000
 	// maxPlans limits the alternatives that SQLite's planner may consider.
 	maxPlans = 20_000
 )
 
-// declaredTypes holds the SQL type of each column type. SQLite derives the affinity
-// from the name, and reports the name for result columns.
-var declaredTypes = map[rowset.Type]string{
-	rowset.Uint: "UINT", rowset.Int: "INTEGER", rowset.Float: "REAL", rowset.Bool: "BOOLEAN", rowset.Duration: "DURATION",
-	rowset.Text: "TEXT", rowset.Time: "TIME TEXT", rowset.IP: "IP TEXT", rowset.JSON: "JSON TEXT", rowset.Stack: "STACK TEXT",
-	rowset.Bytes: "BLOB",
-}
-
-func hasNumericAffinity(t rowset.Type) bool { return t.Numeric() && t != rowset.Time }
-
-func defaultCollation(t rowset.Type) string {
-	switch t {
-	case rowset.Time:
-		return timeCollation
-	case rowset.IP:
-		return addressCollation
-	}
-	return "BINARY"
-}
-
 // A table is the virtual table of a module.
 type table struct {
 	*execution
-	module string
-	// columns starts with the node and ends with the row ID.
-	columns rowset.Columns
+	*sqlcompile.Table
 }
 
-func (e *execution) newTable(module string) (*table, error) {
-	stored, err := e.snapshot.Columns(module)
-	columns := rowset.Columns{{Name: rowset.ColumnNode, Type: rowset.Text}}
-	for _, c := range stored.Merge(rowset.Columns{{Name: rowset.ColumnRow, Type: rowset.Uint}}) {
-		if i := columns.Index(c.Name); i >= 0 {
-			columns[i].Type = mixed
-		} else {
-			columns = append(columns, c)
+func (e *execution) createTables(db *sqlite3.Conn, tables []*sqlcompile.Table) error {
+	for _, t := range tables {
+		names := make([]string, len(t.Columns))
+		for i := range names {
+			names[i] = columnName(i)
 		}
-	}
-	return &table{e, module, columns}, err
-}
-
-func (e *execution) createTables(db *sqlite3.Conn) error {
-	connect := func(db *sqlite3.Conn, _, _, module string, _ ...string) (*table, error) {
-		t, err := e.newTable(module)
-		if err != nil {
-			return nil, err
+		connect := func(db *sqlite3.Conn, _, _, _ string, _ ...string) (*table, error) {
+			return &table{e, t}, db.DeclareVTab("CREATE TABLE x (" + strings.Join(names, ", ") + ")")
 		}
-		return t, db.DeclareVTab(t.declaration())
-	}
-	//nolint:staticcheck // The replacement is a generic method, which needs Go 1.27.
-	if err := sqlite3.CreateModule(db, "trivet_rows", connect, connect); err != nil {
-		return err
-	}
-	for _, module := range e.snapshot.Modules() {
-		// An unusable table fails only the queries that name it, as "no such table".
-		if !strings.ContainsRune(module, 0) {
-			_ = db.Exec(fmt.Sprintf("CREATE VIRTUAL TABLE %s USING trivet_rows", sqlite3.QuoteIdentifier(module)))
+		// Without a constructor, the module is itself a table.
+		//nolint:staticcheck // The replacement is a generic method, which needs Go 1.27.
+		if err := sqlite3.CreateModule(db, t.Name, nil, connect); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (t *table) declaration() string {
-	definitions := make([]string, len(t.columns))
-	for i, c := range t.columns {
-		declared := declaredTypes[c.Type]
-		if c.Name == rowset.ColumnRow {
-			declared += " HIDDEN"
-		}
-		definitions[i] = fmt.Sprintf("%s %s COLLATE %s", sqlite3.QuoteIdentifier(c.Name), declared, defaultCollation(c.Type))
-	}
-	return fmt.Sprintf("CREATE TABLE x (%s)", strings.Join(definitions, ", "))
-}
+func columnName(index int) string { return fmt.Sprintf("c%d", index) }
 
 // Open implements [sqlite3.VTab].
 func (t *table) Open() (sqlite3.VTabCursor, error) { return &cursor{execution: t.execution}, nil }
@@ -109,23 +60,11 @@ type plan struct {
 	spool   *spool
 }
 
-// listTimeColumns returns the names of the time columns that the statement reads.
-func (e *execution) listTimeColumns() (names []string) {
-	for _, p := range e.plans {
-		for _, i := range p.used {
-			if c := p.columns[i]; c.Type == rowset.Time && !slices.Contains(names, c.Name) {
-				names = append(names, c.Name)
-			}
-		}
-	}
-	return names
-}
-
 // BestIndex implements [sqlite3.VTab]. It never lets SQLite omit a check, so a cursor
 // may return more rows than the constraints allow.
 func (t *table) BestIndex(info *sqlite3.IndexInfo) error {
 	if len(t.plans) == maxPlans {
-		return t.record(tooLarge("%d query plans", maxPlans))
+		return t.record(sqlvalue.TooLarge("%d query plans", maxPlans))
 	}
 	p := &plan{table: t}
 	// Only the ratios matter: a join must prefer a lookup to a nested scan.
@@ -140,7 +79,7 @@ func (t *table) BestIndex(info *sqlite3.IndexInfo) error {
 	}
 	info.EstimatedRows = max(10, int64(info.EstimatedCost))
 	p.planOrder(info)
-	for i := range t.columns {
+	for i := range t.Columns {
 		constrained := slices.ContainsFunc(p.constraints, func(c constraint) bool { return c.index == i })
 		// The last bit stands for all remaining columns.
 		if constrained || info.ColumnsUsed>>min(i, 63)&1 != 0 {
@@ -164,8 +103,7 @@ func (p *plan) planOrder(info *sqlite3.IndexInfo) {
 	if len(info.OrderBy) != 1 || info.OrderBy[0].Column < 0 || p.limit < 1 || p.limit > maxTopRows {
 		return
 	}
-	switch p.columns[info.OrderBy[0].Column].Type {
-	case rowset.Uint, rowset.Int, rowset.Time, rowset.Duration:
+	if p.Columns[info.OrderBy[0].Column].Rankable() {
 		p.order, info.OrderByConsumed = &info.OrderBy[0], true
 	}
 }

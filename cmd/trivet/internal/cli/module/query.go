@@ -21,9 +21,10 @@ func newQueryCmd(a *cli.App) *cobra.Command {
 		Short: "Query stored module output with SQL",
 		Long: `Query stored module output with SQL.
 
-SQLite runs the SELECT statement once, over the rows of all nodes. Tables are
-named after modules; put double quotes around a name that contains a dash. The
-flags that select rows, including -n, apply to every table.
+The SELECT statement runs once, over the rows of all nodes. It gives the answer
+that PostgreSQL would give, or an error. Times are timestamptz, durations are
+intervals such as '100ms', and addresses are inet. Tables are named after
+modules. The flags that select rows, including -n, apply to every table.
 
 The query fails if a node cannot be read, unless --partial is given. Periods in
 which rows are missing are reported on standard error. The default timeout is
@@ -31,9 +32,10 @@ two minutes.
 
 The verb observe covers the rows of your own workloads, and the operator and
 debug roles all rows.`,
-		Example: `  trivet module query 'SELECT * FROM "exec-snoop" ORDER BY time DESC LIMIT 10'
-  trivet module query 'SELECT pod, count(*) FROM "exec-snoop" GROUP BY pod' -n shop --since 10m
-  trivet module query 'PRAGMA table_info("exec-snoop")'`,
+		Example: `  trivet module query 'SELECT * FROM exec_snoop ORDER BY time DESC LIMIT 10'
+  trivet module query 'SELECT pod, count(*) FROM exec_snoop GROUP BY pod' -n shop --since 10m
+  trivet module query "SELECT name, max(latency) FROM dns_snoop WHERE latency > '100ms' GROUP BY name"
+  trivet module query 'SELECT * FROM information_schema.columns'`,
 		Args: cli.OneArg("a SELECT statement"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return flags.read(a, cmd, args, func(ctx context.Context, r *rows.Reader) error {
