@@ -35,6 +35,7 @@ type runner struct {
 type run struct {
 	*worker.Worker
 	tables    []*table
+	caveats   []string
 	done      chan struct{}
 	stoppedAt atomic.Pointer[time.Time] // set by Stop
 }
@@ -42,7 +43,7 @@ type run struct {
 func (r *run) Done() <-chan struct{} { return r.done }
 
 func (r *run) Warnings() []string {
-	warnings := r.Worker.Warnings()
+	warnings := slices.Concat(r.caveats, r.Worker.Warnings())
 	for _, t := range r.tables {
 		for _, message := range slices.Concat(t.lookup.Warnings(), t.peers.Warnings()) {
 			if !slices.Contains(warnings, message) {
@@ -85,7 +86,7 @@ func (r *run) closeTables() {
 
 // start is a [deploy.StartFunc].
 func (r *runner) start(ctx context.Context, b *modbundle.Bundle) (_ deploy.Running, err error) {
-	current := &run{done: make(chan struct{})}
+	current := &run{caveats: b.Manifest.Caveats, done: make(chan struct{})}
 	var sinks []func(rowset.Block)
 	for _, m := range b.Manifest.Split() {
 		t := r.openTable(m)

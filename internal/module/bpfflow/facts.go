@@ -1,6 +1,9 @@
 package bpfflow
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // Origin is a set of sources of a value. A constant has none.
 type Origin uint32
@@ -139,9 +142,10 @@ func (f *Facts) Key(name string) *Region { return f.regions[regionID{kind: keyRe
 // Value describes the values of a map or a data section. It may be nil.
 func (f *Facts) Value(name string) *Region { return f.regions[regionID{kind: valueRegion, name: name}] }
 
-// EmitsTo returns the calls that write to an output.
-func (f *Facts) EmitsTo(output string) []Emit {
-	return slices.DeleteFunc(slices.Clone(f.Emits), func(e Emit) bool { return e.Output != output })
+// EmitsTo returns the calls that write to any of the outputs, which are separated by commas.
+func (f *Facts) EmitsTo(outputs string) []Emit {
+	names := strings.Split(outputs, ",")
+	return slices.DeleteFunc(slices.Clone(f.Emits), func(e Emit) bool { return !slices.Contains(names, e.Output) })
 }
 
 func (f *Facts) region(kind regionKind, name string, size int) *Region {

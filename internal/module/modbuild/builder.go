@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modinfer"
 )
 
@@ -14,6 +15,8 @@ import (
 type Options struct {
 	// Overrides replaces settings of the manifest.
 	Overrides modinfer.Overrides
+	// Gadget is as in [modinfer.Options].
+	Gadget gadget.Files
 	// Include lists additional header directories.
 	Include []string
 	// Define lists preprocessor macros, as NAME or NAME=VALUE.

@@ -18,7 +18,7 @@ func FromObject(name string, object []byte, o Options) (*modbundle.Bundle, error
 }
 
 func (o Options) inferOptions(name string) modinfer.Options {
-	return modinfer.Options{Name: name, Overrides: o.Overrides, Warn: o.Warn}
+	return modinfer.Options{Name: name, Overrides: o.Overrides, Gadget: o.Gadget, Warn: o.Warn}
 }
 
 func byArchitecture(object []byte) map[string][]byte {

@@ -64,7 +64,7 @@ type NameSource string
 
 // Name sources.
 const (
-	ErrnoNames    NameSource = "errno" // of either sign
+	ErrnoNames    NameSource = "errno" // also negative ones, in a signed column
 	SignalNames   NameSource = "signal"
 	SyscallNames  NameSource = "syscall"
 	OpenFlagNames NameSource = "openFlags"
@@ -101,13 +101,16 @@ type Scale string
 
 // Histogram scales.
 const (
-	Log2    Scale = "log2"   // bucket n holds 2^n to 2^(n+1)-1; bucket 0 also holds 0
-	Linear  Scale = "linear" // bucket n starts at n*Step
-	NoScale Scale = "none"   // overrides an inferred histogram
+	Log2      Scale = "log2"      // bucket n holds 2^n to 2^(n+1)-1; bucket 0 also holds 0
+	BitLength Scale = "bitLength" // bucket n holds 2^(n-1) to 2^n-1; bucket 0 holds 0
+	Linear    Scale = "linear"    // bucket n starts at n*Step
+	NoScale   Scale = "none"      // overrides an inferred histogram
 )
 
 // IsHistogram reports whether c yields bucket bounds.
-func (c Column) IsHistogram() bool { return c.Histogram == Log2 || c.Histogram == Linear }
+func (c Column) IsHistogram() bool {
+	return c.Histogram == Log2 || c.Histogram == BitLength || c.Histogram == Linear
+}
 
 // IsEventTime reports whether c supplies the first column of each row.
 func (c Column) IsEventTime() bool {
@@ -348,7 +351,7 @@ func (m *Manifest) validateReferences(c Column) (p problems) {
 		isBucketArray := !c.Key && Type(elem).IsInteger()
 		p.require(isBucketNumber || isBucketArray, "histogram requires an integer array in the value or an integer in the key")
 	} else {
-		p.require(c.Histogram == "" || c.Histogram == NoScale, "histogram %q: want log2, linear or none", c.Histogram)
+		p.require(c.Histogram == "" || c.Histogram == NoScale, "histogram %q: want log2, bitLength, linear or none", c.Histogram)
 	}
 	p.require(c.Step == 0 || c.Histogram == Linear, "step requires a linear histogram")
 	return p

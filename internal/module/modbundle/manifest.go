@@ -17,6 +17,8 @@ const (
 	// MaxPrograms limits the number of attachments.
 	MaxPrograms = 256
 	maxText     = 1000
+	// MaxCaveats limits [Manifest.Caveats].
+	MaxCaveats = 16
 	// MaxColumns limits the number of columns.
 	MaxColumns = 200
 	// MaxWasmPages is the largest guest memory, in 64 KiB pages.
@@ -38,6 +40,9 @@ type Manifest struct {
 	// Version is informational. Rollouts identify bundles by digest.
 	Version     string `json:"version,omitempty"`
 	Description string `json:"description,omitempty"`
+	// Caveats says what the rows lack. The CLI prints them when it reads the module, and nodes
+	// report them as warnings.
+	Caveats []string `json:"caveats,omitempty"`
 	// Programs lists the eBPF programs. The module fails if a required one cannot be
 	// attached.
 	Programs []Program `json:"programs,omitempty"`
@@ -203,6 +208,9 @@ func (m *Manifest) Validate() error {
 	}
 	if len(m.Description) > maxText {
 		addError("description: longer than %d bytes", maxText)
+	}
+	if len(m.Caveats) > MaxCaveats || slices.ContainsFunc(m.Caveats, func(text string) bool { return len(text) > maxText }) {
+		addError("caveats: want at most %d of at most %d bytes", MaxCaveats, maxText)
 	}
 	if len(m.Programs) == 0 || len(m.Programs) > MaxPrograms {
 		addError("programs: want 1 to %d, got %d", MaxPrograms, len(m.Programs))

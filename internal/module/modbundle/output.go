@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,8 +13,8 @@ import (
 
 // An Output describes where the rows of one table come from, and their columns.
 type Output struct {
-	// Events names the ring buffer, perf event array or iterator program that
-	// delivers events. Exactly one of Events and Poll is set.
+	// Events names the ring buffer, the perf event array, or the iterator programs separated
+	// by commas, that deliver events. Exactly one of Events and Poll is set.
 	Events string `json:"events,omitempty"`
 	Poll   *Poll  `json:"poll,omitempty"`
 	// Struct names the C type of a row: the guest's output or, without a guest, an
@@ -37,6 +38,9 @@ func (o *Output) Source() string {
 	}
 	return cmp.Or(o.Poll.Map, strings.Join(o.Poll.Variables, ","))
 }
+
+// EventSources returns the names in Events.
+func (o *Output) EventSources() []string { return strings.Split(o.Events, ",") }
 
 // Framing tells how the sizes of events relate to [Output.Size]. By default, an
 // event of another size counts as failed.
@@ -63,6 +67,8 @@ type Poll struct {
 	Every config.Duration `json:"every,omitempty"`
 	// Keep prevents the removal of idle counters from a hash map that is half full.
 	Keep bool `json:"keep,omitempty"`
+	// Drain removes each entry of a hash map when it is read, so that a row tells of one interval.
+	Drain bool `json:"drain,omitempty"`
 }
 
 const minPollInterval = 100 * time.Millisecond
@@ -107,12 +113,13 @@ func (m *Manifest) validateOutput() error {
 			"decoder: cannot be combined with poll, wasmFunction, struct, framing or sample")
 	}
 	if m.Poll == nil {
-		p.require(isIdentifier(m.Events), "events %q: want the name of a ring buffer, a perf event array or an iterator", m.Events)
+		p.require(!slices.ContainsFunc(m.EventSources(), func(name string) bool { return !isIdentifier(name) }), "events %q: want the name of a ring buffer, a perf event array or an iterator", m.Events)
 		return errors.Join(p...)
 	}
 	p.require(m.Events == "" && m.Struct == "" && m.Framing == "" && !m.Sample, "poll: cannot be combined with events, struct, framing or sample")
 	p.require((m.Poll.Map == "") != (len(m.Poll.Variables) == 0), "poll: want either map or variables")
 	p.require(m.Poll.Elements == 0 || (m.Poll.Elements > 0 && m.Poll.Map == ""), "poll.elements: want a positive number, with variables")
+	p.require(!m.Poll.Drain || !m.Poll.Keep, "poll: drain cannot be combined with keep")
 	p.require(m.Poll.Interval() >= minPollInterval, "poll.every: must be at least %s", minPollInterval)
 	return errors.Join(p...)
 }

@@ -93,7 +93,7 @@ func (r *resolver) mergeColumns(leaves []leaf) error {
 			leaves[i].refinePolled(r.m.Poll.Map)
 		}
 	}
-	leaves = splitThreadID(leaves)
+	leaves = splitThreadID(r.applyGadgetTypes(leaves))
 	assignNames(leaves, r.m.Poll != nil)
 	for i := range leaves {
 		leaves[i].linkFamily(leaves)
@@ -129,7 +129,7 @@ func (r *resolver) selectAll(leaves []leaf) {
 	hasPID := slices.ContainsFunc(leaves, func(l leaf) bool { return l.Role == rowset.RolePID })
 	hasCount := slices.ContainsFunc(leaves, func(l leaf) bool { return l.Role == rowset.RoleCount })
 	for _, l := range leaves {
-		if l.Type.StackRole() == rowset.RoleUserStack && !hasPID {
+		if l.Type.StackRole() == rowset.RoleUserStack && !hasPID && !l.omitted {
 			r.warnf("stack %s is not resolved because no field holds a process ID", l.Field)
 			l.Type, l.Stacks = rawType(l.Size(), true), ""
 			if l.Size() > 8 {
@@ -144,7 +144,7 @@ func (r *resolver) selectAll(leaves []leaf) {
 				l.Aggregate = modbundle.Counter
 			}
 		}
-		if l.IsHistogram() && (l.cell.Origin|l.cell.Index.Origin)&bpfflow.Shifted == 0 {
+		if l.IsHistogram() && l.gadgetType() == "" && (l.cell.Origin|l.cell.Index.Origin)&bpfflow.Shifted == 0 {
 			scale := string(l.Histogram)
 			if l.Histogram == modbundle.Linear {
 				scale += fmt.Sprint(" with step ", max(l.Step, 1))

@@ -149,12 +149,10 @@ func describeTypes(types []btf.Type) string {
 	return listNames(names)
 }
 
-// findGadgetType returns the struct that Inspektor Gadget's GADGET_TRACER names.
+// findGadgetType returns the struct that a gadget declares for the events.
 func (r *resolver) findGadgetType() string {
-	for _, v := range r.variables {
-		if _, name, ok := strings.Cut(v.Name, "___"+r.m.Events+"___"); ok && strings.HasPrefix(v.Name, "gadget_tracer_") && !r.hasGuest {
-			return name
-		}
+	if source, ok := r.gadget.Find(r.m.Events); ok && !r.hasGuest {
+		return source.Struct
 	}
 	return ""
 }

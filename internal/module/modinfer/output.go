@@ -10,6 +10,7 @@ import (
 	"trivet/internal/config"
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
 
@@ -27,7 +28,7 @@ func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.p
 func (r *resolver) reportUnfilledMaps() {
 	for _, name := range r.mapNames() {
 		if values := r.facts.Value(name); values != nil && len(values.Cells) == 0 && !r.facts.Updated[name] &&
-			len(r.spec.Maps[name].Contents) == 0 && r.spec.Maps[name].Type != ebpf.PerCPUArray && !r.usesHeader() {
+			len(r.spec.Maps[name].Contents) == 0 && r.spec.Maps[name].Type != ebpf.PerCPUArray && !r.usesHeader() && name != gadget.SocketsMap {
 			r.warnf("the programs read map %s, which stays empty because none of them writes to it", name)
 		}
 	}
@@ -55,6 +56,9 @@ func (r *resolver) analyze() (found outputs) {
 }
 
 func (r *resolver) findOutputs() (found outputs) {
+	if r.gadget != nil && len(r.gadget.Sources) > 0 {
+		return r.findGadgetOutputs()
+	}
 	for _, e := range r.facts.Emits {
 		if e.Output == bpfobject.PrintMap {
 			found.prints = []string{e.Output}
@@ -98,7 +102,7 @@ func (r *resolver) iterates() bool {
 
 func (r *resolver) setOutput(name string, found outputs) error {
 	m := r.spec.Maps[name]
-	isIterator := r.iterates() && r.spec.Programs[name] != nil
+	isIterator := r.iterates() && r.spec.Programs[strings.Split(name, ",")[0]] != nil
 	if isEventMap(m) || isIterator {
 		r.m.Events, r.m.Poll = name, nil
 		return nil

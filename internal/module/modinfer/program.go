@@ -168,9 +168,13 @@ func (r *resolver) applyTargets() error {
 			own = targets[""]
 		}
 		if own == nil {
-			if p.Attach == modbundle.Socket && p.Target == "" {
+			switch {
+			case p.Attach != modbundle.Socket || p.Target != "":
+			case r.gadget != nil:
+				p.Target = modbundle.EveryNamespace
+			default:
 				p.Target = modbundle.AnyInterface
-				r.warnf("program %s sees the interfaces of the node but no traffic inside a pod; to run it in every pod too, pass --target %s",
+				r.addCaveat("program %s sees the interfaces of the node but no traffic inside a pod; to run it in every pod too, pass --target %s",
 					p.Name, modbundle.EveryNamespace)
 			}
 			programs = append(programs, p)

@@ -263,7 +263,7 @@ func assignNames(leaves []leaf, polled bool) {
 		if len(times) > 0 && times[0].Field == l.Field {
 			leaves[i].Name = rowset.ColumnTime
 		} else {
-			leaves[i].Name = names.claim(l.Field)
+			leaves[i].Name = names.claim(cmp.Or(l.Name, l.Field))
 		}
 	}
 }

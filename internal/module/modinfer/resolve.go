@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
 
@@ -53,6 +54,8 @@ type Options struct {
 	Name string
 	// GuestRow is the type of the guest's rows, if its source declares one.
 	GuestRow btf.Type
+	// Gadget is used if the object is a gadget of Inspektor Gadget.
+	Gadget gadget.Files
 	// Warn, if set, receives the parts of the object that the module leaves out.
 	Warn func(message string)
 }
@@ -119,7 +122,7 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	}
 	// The eBPF target has the same struct layout on all architectures.
 	object := b.Objects[slices.Min(slices.Collect(maps.Keys(b.Objects)))]
-	r := &resolver{Options: o, m: m, object: object, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
+	r := &resolver{Options: o, m: m, caveats: &m.Caveats, object: object, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
 	r.spec, err = bpfobject.Parse(object)
 	if err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "read eBPF object: %w", err).
@@ -128,7 +131,7 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	r.variables = bpfobject.Variables(r.spec)
 	m.Name, m.Version = cmp.Or(m.Name, deriveName(o.Name)), cmp.Or(m.Version, "0.0.0")
 	m.Privileged = m.Privileged || o.Privileged
-	for _, step := range []func() error{r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
+	for _, step := range []func() error{r.readGadget, r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
 		if err := step(); errs.Reason(err) == ReasonIncomplete {
 			return nil, &DraftError{&modbundle.Bundle{Manifest: m, Objects: b.Objects}, err}
 		} else if err != nil {
@@ -149,6 +152,17 @@ type resolver struct {
 	variables []bpfobject.Variable
 	facts     *bpfflow.Facts
 	hasGuest  bool
+	gadget    *gadget.Object // nil for other objects
+	metadata  gadget.Metadata
+	caveats   *[]string // of the module's manifest, which each table copies
+}
+
+// addCaveat records a lasting limit of the module's rows.
+func (r *resolver) addCaveat(format string, args ...any) {
+	text := fmt.Sprintf("%.240s", fmt.Sprintf(format, args...))
+	if !slices.Contains(*r.caveats, text) && len(*r.caveats) < modbundle.MaxCaveats {
+		*r.caveats = append(*r.caveats, text)
+	}
 }
 
 func (r *resolver) warnf(format string, args ...any) {
@@ -237,6 +251,8 @@ func (r *resolver) chooseSize(name string) (size modbundle.MapSize) {
 		size.ValueSize = stackBytes
 	}
 	switch {
+	case r.isIdleGadgetMap(name):
+		size.Entries = 1
 	case m.Type == ebpf.RingBuf:
 		large := slices.ContainsFunc(r.m.Split(), func(t *modbundle.Manifest) bool { return t.Events == name && t.Size >= largeEvent })
 		tooSmall := large && m.MaxEntries < ringBytes && !r.usesHeader()

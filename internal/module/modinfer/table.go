@@ -29,6 +29,9 @@ func (r *resolver) resolveTables() error {
 		return nil
 	}
 	found := r.analyze()
+	if err := r.checkGadget(); err != nil {
+		return err
+	}
 	plans, err := r.planTables(found)
 	if err != nil {
 		return err
@@ -156,7 +159,9 @@ func (r *resolver) chooseTables(found outputs) (plans []plan, err error) {
 
 // nameTable returns the name of the table that reads source.
 func (r *resolver) nameTable(source string) string {
-	if strings.Contains(source, ",") {
+	if declared, ok := r.gadget.Find(source); ok {
+		source = declared.Name
+	} else if strings.Contains(source, ",") {
 		source = "variables"
 	}
 	name := strings.Join(nameWord.FindAllString(strings.ToLower(source), -1), "_")

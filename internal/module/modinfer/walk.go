@@ -19,8 +19,11 @@ import (
 // A leaf is a field that becomes one column.
 type leaf struct {
 	modbundle.Column
-	cell    bpfflow.Cell
-	written bool
+	// declared is the field's type, or nil, and owner the name of the innermost struct.
+	declared btf.Type
+	owner    string
+	cell     bpfflow.Cell
+	written  bool
 	// omitted leaves the field out unless the manifest names it.
 	omitted bool
 	// fixed means that the field's declaration determines its type.
@@ -43,6 +46,9 @@ type walker struct {
 	key                  bool
 	flexible             bool // found a flexible array member
 	visited              int
+	// declared and owner are those of the next leaf.
+	declared btf.Type
+	owner    string
 	// elements holds the position of the current element in each enclosing array, in bytes.
 	elements []int
 }
@@ -57,13 +63,11 @@ const (
 	maxEnumValues = 512
 )
 
-// namedTypes holds the C types that determine a column: those of the kernel, trivet.h
-// and Inspektor Gadget.
+// namedTypes holds the C types that determine a column: those of the kernel and trivet.h.
 var namedTypes = map[string]modbundle.Column{
 	"__be16": {Type: "be16"}, "__be64": {Type: "be64"},
 	"in_addr": {Type: "ip4"}, "in6_addr": {Type: "ip"}, "trivet_ip": {Type: "ip"},
-	"trivet_time": {Type: "time"}, "gadget_timestamp": {Type: "bootTime"},
-	"trivet_duration": {Type: "duration"}, "gadget_duration": {Type: "duration"},
+	"trivet_time": {Type: "time"}, "trivet_duration": {Type: "duration"},
 	"trivet_pid":    {Type: "u32", Role: rowset.RolePID, NullIf: "0"},
 	"trivet_cgroup": {Type: "u64", Role: rowset.RoleCgroup},
 }
@@ -80,7 +84,7 @@ func (w *walker) add(path string, offset int, c modbundle.Column) *leaf {
 	if path == "" {
 		c.Field = map[bool]string{true: "key", false: "value"}[w.key]
 	}
-	l := leaf{Column: c}
+	l := leaf{Column: c, declared: w.declared, owner: w.owner}
 	for i := range min(max(w.copies, 1), maxUnrolled) {
 		if cell, ok := w.summarize(w.bias+offset+i*w.stride, c.Size()); ok && !l.cell.Incremented {
 			l.cell, l.written = cell, true
@@ -106,6 +110,7 @@ func (w *walker) summarize(offset, size int) (bpfflow.Cell, bool) {
 func (w *walker) walk(path string, declared btf.Type, offset, depth int) {
 	t, names := bpfobject.Unwrap(declared)
 	size := bpfobject.Sizeof(t)
+	w.declared = declared
 	w.visited++
 	if w.visited > maxVisited || depth > bpfobject.MaxDepth {
 		return
@@ -143,6 +148,7 @@ func (w *walker) walkMembers(path string, t btf.Type, offset, depth int) {
 	}
 	for _, m := range members {
 		at := offset + int(m.Offset/8)
+		w.declared, w.owner = m.Type, t.TypeName()
 		if m.BitfieldSize == 0 {
 			w.walk(joinPath(path, m.Name), m.Type, at, depth+1)
 			continue

@@ -18,6 +18,7 @@ import (
 	"oras.land/oras-go/v2/errdef"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
 
@@ -45,12 +46,9 @@ type Artifact struct {
 type Gadget struct {
 	// Name is the last element of the repository or of the layout's path.
 	Name string
-	// Metadata is gadget.yaml, or nil.
-	Metadata []byte
 	// Objects holds the eBPF objects by architecture. It is not empty.
 	Objects map[string][]byte
-	// HasGuest reports that the image has a WASM program, which is not downloaded.
-	HasGuest bool
+	gadget.Files
 }
 
 // Pull reads the artifact that name refers to, as described at [IsArtifact].

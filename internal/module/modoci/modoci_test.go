@@ -20,6 +20,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
 
@@ -179,7 +180,7 @@ func TestGadget(t *testing.T) {
 	r := startRegistry(t)
 	r.addGadget(t, "full", gadgetObjectType, gadgetGuestType)
 	checkPull(t, r.repository+":full", &Artifact{Gadget: &Gadget{
-		Name: "trace_thing", Metadata: []byte("name: thing"), HasGuest: true,
+		Name: "trace_thing", Files: gadget.Files{Metadata: []byte("name: thing"), HasGuest: true},
 		Objects: map[string][]byte{"amd64": []byte("amd64"), "arm64": []byte("arm64")},
 	}})
 	r.addGadget(t, "empty")

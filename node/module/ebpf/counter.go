@@ -9,6 +9,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/gadget"
 )
 
 // Counts holds the event counters that programs maintain with trivet.h.
@@ -67,4 +68,39 @@ func (c Counter) Counts() (sum Counts, err error) {
 		sum.Filtered += binary.NativeEndian.Uint64(fields[16:])
 	}
 	return sum, nil
+}
+
+// findLossCounter returns the map in which a gadget counts the events that do not fit in a
+// ring buffer, or nil unless all programs that write to the buffer use one.
+func (p *Probe) findLossCounter(ring string) *ebpf.Map {
+	name := ring + gadget.LossSuffix
+	m := p.collection.Maps[name]
+	forgets := slices.ContainsFunc(p.hooks, func(h hook) bool {
+		prog := p.spec.Programs[h.Name]
+		return usesMap(prog, ring) && !usesMap(prog, name)
+	})
+	if m == nil || m.Type() != ebpf.PerCPUArray || m.ValueSize() != 8 || forgets {
+		return nil
+	}
+	return m
+}
+
+// A countedReader adds the losses that the programs count to those of a Reader.
+type countedReader struct {
+	Reader
+	losses *ebpf.Map
+	lost   uint64
+}
+
+func (r *countedReader) Stats() ReaderStats {
+	var byCPU []uint64
+	if r.losses.Lookup(uint32(0), &byCPU) == nil { // on failure, the previous count remains
+		r.lost = 0
+		for _, n := range byCPU {
+			r.lost += n
+		}
+	}
+	stats := r.Reader.Stats()
+	stats.Lost += r.lost
+	return stats
 }

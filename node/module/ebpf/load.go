@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
 )
@@ -171,10 +172,14 @@ func usesMap(prog *ebpf.ProgramSpec, name string) bool {
 // loadCollection loads spec without the programs that the kernel refuses and that the
 // module may be able to spare. Attach decides whether it can.
 func (p *Probe) loadCollection(spec *ebpf.CollectionSpec) (err error) {
+	loaderTypes, err := gadget.RelocationTargets(spec)
+	if err != nil {
+		return badBundle(err)
+	}
 	for {
 		p.collection, err = ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{
 			// At the default level, the verifier log of a long loop reaches 140 MB.
-			Programs: ebpf.ProgramOptions{LogLevel: ebpf.LogLevelStats},
+			Programs: ebpf.ProgramOptions{LogLevel: ebpf.LogLevelStats, ExtraRelocationTargets: loaderTypes},
 			Cache:    p.types,
 		})
 		if err == nil {
@@ -232,18 +237,24 @@ func (p *Probe) openPoller(o *Output, spec *ebpf.CollectionSpec) (err error) {
 	return nil
 }
 
+func (p *Probe) lacksIterator(name string) bool {
+	return !slices.ContainsFunc(p.hooks, func(h hook) bool { return h.Name == name && h.Attach == modbundle.Iterator })
+}
+
 func (p *Probe) openEvents(o *Output) (err error) {
 	name, events := o.Table.Events, o.Events
 	switch m := p.collection.Maps[name]; {
 	case m != nil && m.Type() == ebpf.RingBuf:
 		events, err = newRingReader(m, p.manifest.Decoder != "")
-		if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
+		if losses := p.findLossCounter(name); losses != nil {
+			events = &countedReader{Reader: events, losses: losses}
+		} else if p.collection.Maps[bpfobject.CountsMap] == nil || slices.ContainsFunc(p.hooks, func(h hook) bool { return h.writes && !h.counts }) {
 			p.LossUnknown = true
 		}
 	case m != nil && m.Type() == ebpf.PerfEventArray:
 		events, err = newPerfReader(m, int(p.manifest.Maps[name].Entries))
 		o.Padded = true
-	case !slices.ContainsFunc(p.hooks, func(h hook) bool { return h.Name == name && h.Attach == modbundle.Iterator }):
+	case slices.ContainsFunc(o.Table.EventSources(), p.lacksIterator):
 		return badBundle(fmt.Errorf("the object has no ring buffer, perf event array or iterator %s", name))
 	}
 	if err != nil {

@@ -25,6 +25,7 @@ type Poller struct {
 
 	probe     *Probe
 	name      string
+	drain     bool
 	source    *ebpf.Map // nil for variables
 	variables []bpfobject.Variable
 	// previous holds the nonzero values of the last poll, so the map's size bounds it.
@@ -33,7 +34,7 @@ type Poller struct {
 }
 
 func newPoller(probe *Probe, m *modbundle.Manifest, spec *ebpf.CollectionSpec) (*Poller, error) {
-	p := &Poller{probe: probe, name: m.Poll.Map, previous: make(map[string][]byte)}
+	p := &Poller{probe: probe, name: m.Poll.Map, drain: m.Poll.Drain, previous: make(map[string][]byte)}
 	var err error
 	if m.Poll.Map != "" {
 		err = p.openMap(m.Poll.Map)
@@ -166,7 +167,8 @@ func (p *Poller) pollKey(key []byte, evict bool, visit VisitFunc) error {
 		delete(p.previous, string(key))
 		return err
 	}
-	if evict && bytes.Equal(value, p.previous[string(key)]) {
+	idle := evict && bytes.Equal(value, p.previous[string(key)])
+	if idle || (p.drain && p.Shape.Length == 0) {
 		if err := p.take(key, value); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return err
 		}

@@ -33,7 +33,7 @@ type Reader interface {
 
 // ReaderStats describes the events that a [Reader] did not deliver.
 type ReaderStats struct {
-	// Lost counts the events that a perf buffer had no room for.
+	// Lost counts the events that a perf buffer, or a gadget's ring buffer, had no room for.
 	Lost uint64
 	// Discarded counts the ring buffer reservations that the programs gave up.
 	Discarded uint64

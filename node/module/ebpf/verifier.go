@@ -13,6 +13,7 @@ import (
 	"github.com/cilium/ebpf/btf"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modpolicy"
 )
 
@@ -90,7 +91,9 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 func traceVerifier(spec *ebpf.CollectionSpec, prog *ebpf.ProgramSpec, types *btf.Cache) []string {
 	alone := *spec
 	alone.Programs = map[string]*ebpf.ProgramSpec{prog.Name: prog}
-	loaded, err := ebpf.NewCollectionWithOptions(&alone, ebpf.CollectionOptions{Programs: ebpf.ProgramOptions{LogLevel: ebpf.LogLevelBranch}, Cache: types})
+	loaderTypes, _ := gadget.RelocationTargets(spec) // it has succeeded before
+	options := ebpf.ProgramOptions{LogLevel: ebpf.LogLevelBranch, ExtraRelocationTargets: loaderTypes}
+	loaded, err := ebpf.NewCollectionWithOptions(&alone, ebpf.CollectionOptions{Programs: options, Cache: types})
 	if err == nil {
 		loaded.Close()
 	}

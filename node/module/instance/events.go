@@ -183,7 +183,7 @@ func (i *Instance) poll(o *output) error {
 // iterate runs an iterator program. If it is the source of a table, each record or, with
 // variable framing, each line that it writes is an event.
 func (i *Instance) iterate(program string) error {
-	table := slices.IndexFunc(i.outputs, func(o *output) bool { return o.Table.Events == program })
+	table := slices.IndexFunc(i.outputs, func(o *output) bool { return slices.Contains(o.Table.EventSources(), program) })
 	return i.probe.Iterate(program, func(r io.Reader) (err error) {
 		if table < 0 {
 			_, err = io.Copy(io.Discard, r)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/modbundle"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 // setNames fills f.names and f.masks from the column.
@@ -63,7 +64,10 @@ func lookupNames(c *modbundle.Column) map[int64]string {
 		return nil
 	case modbundle.ErrnoNames:
 		for n := range int64(256) {
-			names[n], names[-n] = unix.ErrnoName(unix.Errno(n)), unix.ErrnoName(unix.Errno(n))
+			names[n] = unix.ErrnoName(unix.Errno(n))
+			if c.Type.Logical() == rowset.Int {
+				names[-n] = names[n]
+			}
 		}
 	case modbundle.SignalNames:
 		for n := range int64(32) {

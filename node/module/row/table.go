@@ -138,6 +138,10 @@ func appendBounds(data []byte, c *modbundle.Column, bucket uint64, buckets int) 
 		power := uint64(1) << min(bucket, 63)
 		low, high = power&^1, 2*power-1
 	}
+	if c.Histogram == modbundle.BitLength {
+		high = 1<<min(bucket, 64) - 1
+		low = high - high/2
+	}
 	data = rowset.AppendNumber(data, low)
 	if bucket+1 == uint64(buckets) {
 		return rowset.AppendNull(data)

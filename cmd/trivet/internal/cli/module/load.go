@@ -15,6 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbuild"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
@@ -78,6 +79,11 @@ func (l *Loader) Load(ctx context.Context, name string) (*modbundle.Bundle, modb
 	if err != nil {
 		return nil, modbundle.Digest{}, err
 	}
+	for _, text := range b.Manifest.Caveats {
+		if l.options.Warn != nil {
+			l.options.Warn(text)
+		}
+	}
 	raw, err := b.Pack()
 	return b, modbundle.DigestOf(raw), err
 }
@@ -110,6 +116,9 @@ func (l *Loader) parseFlags() (err error) {
 
 func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, error) {
 	info, err := os.Stat(name)
+	if err == nil {
+		l.options.Gadget = gadget.FindFiles(name)
+	}
 	switch {
 	case modoci.IsArtifact(name):
 		return l.pull(ctx, name)
@@ -146,7 +155,7 @@ func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, er
 		return l.reconfigure(modbundle.Open(l.pulled.Bundle))
 	}
 	return modinfer.Resolve(&modbundle.Bundle{Objects: g.Objects}, modinfer.Options{
-		Name: g.Name, Overrides: l.options.Overrides, Warn: l.options.Warn,
+		Name: g.Name, Overrides: l.options.Overrides, Gadget: g.Files, Warn: l.options.Warn,
 	})
 }
 

@@ -1,0 +1,84 @@
+package gadget
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"sigs.k8s.io/yaml"
+)
+
+// MetadataFile is the name of the file that describes a gadget.
+const MetadataFile = "gadget.yaml"
+
+// Files holds what is known of a gadget apart from its objects.
+type Files struct {
+	// Metadata is the content of [MetadataFile], or nil.
+	Metadata []byte
+	// HasGuest reports that the gadget has a WASM program.
+	HasGuest bool
+}
+
+// FindFiles looks in the directory of a gadget's source or object, or in path if that is one.
+func FindFiles(path string) (f Files) {
+	if info, err := os.Stat(path); err != nil || !info.IsDir() {
+		path = filepath.Dir(path)
+	}
+	// Both files are optional.
+	f.Metadata, _ = os.ReadFile(filepath.Join(path, MetadataFile))
+	build, _ := os.ReadFile(filepath.Join(path, "build.yaml"))
+	var settings struct {
+		WASM string `json:"wasm"`
+	}
+	f.HasGuest = yaml.Unmarshal(build, &settings) == nil && settings.WASM != ""
+	return f
+}
+
+// Metadata holds the parts of [MetadataFile] that trivet uses.
+type Metadata struct {
+	Name        string                `json:"name"`
+	Description string                `json:"description"`
+	Sources     map[string]SourceInfo `json:"datasources"`
+	Params      struct {
+		// EBPF holds the parameters of the object by the names of their variables.
+		EBPF map[string]Param `json:"ebpf"`
+		// WASM holds those of the guest.
+		WASM map[string]Param `json:"wasm"`
+	} `json:"params"`
+}
+
+// SourceInfo describes a [Source], or one that the guest creates.
+type SourceInfo struct {
+	Annotations struct {
+		// Rest names the bytes that follow an event, and RestLength the field with their number.
+		Rest       string `json:"ebpf.rest.name"`
+		RestLength string `json:"ebpf.rest.len"`
+	} `json:"annotations"`
+	// Fields holds the fields by their paths, such as "proc.pid".
+	Fields map[string]Field `json:"fields"`
+}
+
+// A Field describes a field of a source.
+type Field struct {
+	Annotations struct {
+		Description string `json:"description"`
+		Unit        string `json:"metrics.unit"`
+	} `json:"annotations"`
+}
+
+// A Param describes a parameter.
+type Param struct {
+	// Key is the name that users know.
+	Key string `json:"key"`
+	// Default replaces the initial value of the variable, unless it is empty.
+	Default     string `json:"defaultValue"`
+	Description string `json:"description"`
+}
+
+// ParseMetadata decodes [MetadataFile], which may be empty. It ignores unknown keys.
+func ParseMetadata(text []byte) (m Metadata, err error) {
+	if err := yaml.Unmarshal(text, &m); err != nil {
+		return m, fmt.Errorf("%s: %w", MetadataFile, err)
+	}
+	return m, nil
+}
