@@ -44,3 +44,27 @@ func TestBuildTricorderModule(t *testing.T) {
 		t.Errorf("bundle digest = %s, want %s (error %v)", built, fromJSON, err)
 	}
 }
+
+func TestArtifactKeepsItsSignature(t *testing.T) {
+	t.Parallel()
+	fx, dir := clitest.New(t, 1, newTestCommand), t.TempDir()
+	key, bundle, image := filepath.Join(dir, "key"), filepath.Join(dir, "m.trivet"), filepath.Join(dir, "layout:1")
+	for _, step := range []struct {
+		args []string
+		ok   bool
+	}{
+		{[]string{"key", key}, true},
+		{[]string{"build", "exec-snoop", "--file", bundle}, true},
+		{[]string{"push", bundle, image}, true},
+		{[]string{"verify", image, "--key-file", key + ".pub"}, false},
+		{[]string{"sign", image, "--key-file", key}, false},
+		{[]string{"sign", bundle, "--key-file", key}, true},
+		{[]string{"push", bundle, image}, true},
+		{[]string{"verify", image, "--key-file", key + ".pub"}, true},
+		{[]string{"inspect", image}, true},
+	} {
+		if out, stderr, code := fx.Run(append([]string{"module"}, step.args...)...); (code == 0) != step.ok {
+			t.Fatalf("module %s: exit %d: %s%s", step.args, code, out, stderr)
+		}
+	}
+}
