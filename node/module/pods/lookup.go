@@ -88,7 +88,7 @@ func (l *Lookup) appendNames(w *watcher, b rowset.Block) (gaps [gapKinds]int) {
 	// In this order, a delay between the two readings makes no row seem older than it is.
 	wall, now := time.Duration(time.Now().UnixNano()), tasks.Now()
 	data := l.data[:0]
-	for row, raw := range b.Select(0, l.pid, l.cgroup) {
+	for row, raw := range b.Select(0, l.pid, l.cgroup, l.network) {
 		at := now
 		if row[0].Valid {
 			at = min(now, time.Duration(row[0].Number)-wall+now)
