@@ -67,7 +67,7 @@ func (c Container) equal(o Container) bool {
 // identity. A nil Process is not running.
 type Process struct {
 	state atomic.Pointer[processState]
-	env   atomic.Pointer[[]string]
+	env   atomic.Pointer[Env]
 	files atomic.Pointer[Files]
 }
 
@@ -112,13 +112,12 @@ func (p *Process) get() (pid int, id string) {
 	return 0, ""
 }
 
-// SetEnv records the NAME=VALUE entries of the container's runtime spec, or nil if they
-// are unknown. The caller must not modify env afterwards.
-func (p *Process) SetEnv(env []string) { p.env.Store(&env) }
+// SetEnv records the environment of the container's runtime spec.
+func (p *Process) SetEnv(env Env) { p.env.Store(&env) }
 
-func (p *Process) specEnv() []string {
+func (p *Process) specEnv() Env {
 	if p == nil || p.env.Load() == nil {
-		return nil
+		return Env{}
 	}
 	return *p.env.Load()
 }

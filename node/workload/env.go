@@ -2,6 +2,7 @@ package workload
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"trivet/internal/http/appapi"
 )
 
 // maxEnviron is the most that the kernel passes to a program, in bytes.
@@ -17,14 +20,51 @@ const maxEnviron = 6 << 20
 
 var errOverwritten = errors.New("the process has overwritten its environment, and no container spec is available")
 
+// maxAPIPort is the length to which the value of [appapi.PortVariable] is cut, in bytes.
+const maxAPIPort = 64
+
+// An Env is the environment in a container's runtime spec. The zero value is an unknown one.
+type Env struct {
+	// Entries holds NAME=VALUE pairs. If the source sets it to nil, they are loaded on demand.
+	Entries []string
+
+	load    func() ([]string, error)
+	apiPort string
+}
+
+// NewEnv returns an Env with the given entries, which load can read again.
+func NewEnv(entries []string, load func() ([]string, error)) Env {
+	env := Env{Entries: append([]string{}, entries...), load: load}
+	for _, entry := range entries {
+		if value, ok := strings.CutPrefix(entry, appapi.PortVariable+"="); ok {
+			env.apiPort = strings.Clone(value[:min(len(value), maxAPIPort)])
+		}
+	}
+	return env
+}
+
+// APIPort returns the variable [appapi.PortVariable] of [Container.Environment], but never
+// waits for the runtime.
+func (c Container) APIPort() string {
+	if spec := c.process.specEnv(); spec.load != nil {
+		return cmp.Or(c.env[appapi.PortVariable], spec.apiPort)
+	}
+	env, _ := c.Environment() // an incomplete one may still have the variable
+	return env[appapi.PortVariable]
+}
+
 // Environment returns the variables of the container's runtime spec or, without one, of
 // its process, overridden by those that the source declares. The caller owns the map,
-// which is valid but incomplete if there is an error.
+// which is valid but incomplete if there is an error. For a large spec, it may wait some
+// seconds for the runtime.
 func (c Container) Environment() (map[string]string, error) {
 	out := map[string]string{}
 	var err error
-	if spec := c.process.specEnv(); spec != nil {
-		for _, entry := range spec { // the last definition wins, as in runc
+	if spec := c.process.specEnv(); spec.load != nil {
+		if spec.Entries == nil {
+			spec.Entries, err = spec.load()
+		}
+		for _, entry := range spec.Entries { // the last definition wins, as in runc
 			if name, value, ok := strings.Cut(entry, "="); ok && name != "" {
 				out[name] = value
 			}

@@ -5,6 +5,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"trivet/node/module/pods/tasks"
@@ -44,6 +45,11 @@ func (g *group) hasSuffix(suffix string) bool {
 		}
 	}
 	return true
+}
+
+// isBelow reports whether g or one of its ancestors is named after the container with the given ID.
+func (g *group) isBelow(id string) bool {
+	return g != nil && (strings.Contains(g.Name, id) || g.parent.isBelow(id))
 }
 
 // inheritOwner settles g if its name must not be trusted, because a container or an

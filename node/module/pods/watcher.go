@@ -103,7 +103,6 @@ func startWatcher(cfg Config, m *metrics) (*watcher, error) {
 		w.wg.Go(func() { w.runSource(ctx, &w.manager, w.refreshWorkloads) })
 	}
 	if w.directory != nil {
-		w.wg.Go(func() { w.directory.Run(ctx) })
 		w.wg.Go(func() { w.runSource(ctx, &w.runtime, w.refreshContainers) })
 	}
 	if cfg.WorkloadsFile != "" {
@@ -117,6 +116,9 @@ func startWatcher(cfg Config, m *metrics) (*watcher, error) {
 func (w *watcher) close() {
 	w.cancel()
 	w.wg.Wait()
+	if w.directory != nil {
+		_ = w.directory.Close()
+	}
 	w.tracker.Close()
 }
 
@@ -182,22 +184,38 @@ func (w *watcher) runSource(ctx context.Context, s *source, refresh func(context
 func (w *watcher) refreshContainers(ctx context.Context) (again bool, err error) {
 	w.mu.Lock()
 	groups := slices.Clone(w.index.cgroups.unsettled)
+	var ids []string
+	for _, g := range groups {
+		if id := containerID.FindString(g.Name); id != "" {
+			ids = append(ids, id)
+		}
+	}
 	w.mu.Unlock()
-	entries, complete, err := w.directory.List(ctx)
-	if !complete {
+	listing, err := w.directory.List(ctx, ids)
+	if err != nil {
 		return false, err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.dockerErr = err
-	w.index.cgroups.settle(groups, entries)
+	w.dockerErr = listing.DockerErr
+	var postponed []*owner
+	groups = slices.DeleteFunc(groups, func(g *group) bool {
+		unread := slices.ContainsFunc(listing.Unread, g.isBelow)
+		if unread && !g.settled {
+			postponed = append(postponed, g.owner)
+		}
+		return unread
+	})
+	shortenDeadlines(postponed) // the rows of other containers wait behind theirs
+	w.index.cgroups.settle(groups, listing.Entries)
 	w.applyWorkloadsLocked()
 	if len(groups) > 0 && len(w.listRecentLocked(gapWorkload)) > 0 {
 		w.manager.request()
 	}
 	unnamed := w.listRecentLocked(gapContainer)
 	shortenDeadlines(unnamed)
-	return err != nil || slices.ContainsFunc(unnamed, func(o *owner) bool { return time.Since(o.deadline) < 0 }), nil
+	expected := slices.ContainsFunc(unnamed, func(o *owner) bool { return time.Since(o.deadline) < 0 })
+	return expected || listing.DockerErr != nil || len(postponed) > 0, nil
 }
 
 func (w *watcher) refreshWorkloads(ctx context.Context) (again bool, err error) {

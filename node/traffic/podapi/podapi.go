@@ -177,8 +177,7 @@ func listCallers(pod *workload.Pod, port uint16) (names []string, err error) {
 		if c.Name == sidecarContainer {
 			return nil, nil
 		}
-		env, _ := c.Environment() // an incomplete one may still have the variable
-		switch value := env[appapi.PortVariable]; {
+		switch value := c.APIPort(); {
 		case value == "":
 		case value != strconv.Itoa(int(port)):
 			err = fmt.Errorf("container %s sets %s to %.20q, but the cluster's port is %d", c.Name, appapi.PortVariable, value, port)

@@ -1,6 +1,7 @@
 package containerd
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +11,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"trivet/internal/config"
+	"trivet/internal/sys/fsutil"
 )
 
 // Files in Config.Dir.
@@ -18,6 +19,9 @@ const (
 	recordsFile = "containers.yaml"
 	pausedFile  = "paused.yaml"
 )
+
+// maxCachedBytes limits the specBytes of a cached record.
+const maxCachedBytes = 32 << 10
 
 // recordCache stores the last list so that the node can start while containerd is
 // down.
@@ -37,16 +41,14 @@ func bootID() string {
 
 // saveCache writes the running containers to disk.
 func (s *Source) saveCache() {
-	if s.cfg.Dir == "" {
-		return
-	}
 	var running []*record
 	for _, r := range s.records {
-		if r.PID != 0 {
+		// Any container's change writes the file, so large ones stay out.
+		if r.PID != 0 && r.problem == nil && r.specBytes <= maxCachedBytes {
 			running = append(running, r)
 		}
 	}
-	if err := config.Save(filepath.Join(s.cfg.Dir, recordsFile), recordCache{bootID(), running}, 0o600); err != nil {
+	if err := writeStateFile(s.cfg.Dir, recordsFile, recordCache{bootID(), running}); err != nil {
 		s.cfg.Logger.Warn("cannot save container cache", "err", err)
 	}
 }
@@ -54,7 +56,7 @@ func (s *Source) saveCache() {
 // loadCache returns the cached records from this boot.
 func (s *Source) loadCache() []*record {
 	var m recordCache
-	if err := s.readStateFile(recordsFile, &m); err != nil {
+	if err := readStateFile(s.cfg.Dir, recordsFile, &m); err != nil {
 		s.cfg.Logger.Warn("cannot load container cache", "err", err)
 	}
 	if m.Boot == "" || m.Boot != bootID() {
@@ -63,13 +65,28 @@ func (s *Source) loadCache() []*record {
 	return refreshProcesses(m.Records)
 }
 
-// readStateFile decodes a file in Config.Dir into v. A missing file leaves v
-// unchanged.
-func (s *Source) readStateFile(name string, v any) error {
-	if s.cfg.Dir == "" {
+// writeStateFile stores v in a file of dir, which is Config.Dir. It writes JSON, the subset of
+// YAML that is by far the cheapest to encode.
+func writeStateFile(dir, name string, v any) error {
+	if dir == "" {
 		return nil
 	}
-	raw, err := os.ReadFile(filepath.Join(s.cfg.Dir, name))
+	raw, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return fsutil.WriteFile(filepath.Join(dir, name), raw, 0o600)
+}
+
+// readStateFile decodes a file of dir into v. A missing file leaves v unchanged.
+func readStateFile(dir, name string, v any) error {
+	if dir == "" {
+		return nil
+	}
+	raw, err := os.ReadFile(filepath.Join(dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

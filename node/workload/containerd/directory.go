@@ -1,38 +1,26 @@
 package containerd
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
-	"path"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/containerd/containerd/api/events"
-	"github.com/containerd/containerd/v2/client"
-	"github.com/containerd/containerd/v2/core/containers"
-	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/errdefs"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
-
-	"trivet/internal/retry"
 )
 
 const (
 	// removedRetention is the time for which a Directory lists a removed container.
 	removedRetention = time.Minute
 	// maxEntries is the size above which a Directory drops removed containers early and
-	// ignores events. It is far above the kubelet's default of 110 pods.
+	// adds others only in List. It is far above the kubelet's default of 110 pods.
 	maxEntries = 8192
-	// maxRequests limits the concurrent requests for single containers.
-	maxRequests = 16
+	// searchWait is how long List waits for the containers that are older than the connection.
+	searchWait = 5 * time.Second
 )
 
 // Names identifies a container to users. Unknown names are empty.
@@ -56,71 +44,31 @@ type Entry struct {
 }
 
 // A Directory names containers by cgroup. Unlike a [Source], it includes those that
-// never had an address or have already ended, and it never waits for a shim. It is safe
-// for concurrent use.
+// never had an address or have already ended, and does not depend on their shims. It is
+// safe for concurrent use.
 type Directory struct {
-	settings Settings
-	client   *client.Client
-	docker   *docker
+	store  *store
+	docker *docker
 
 	mu      sync.Mutex
 	entries map[string]Entry // guarded by mu; by Instance
 }
 
-// OpenDirectory returns a Directory without waiting for containerd. The caller must call
-// Run, which closes the connection.
+// OpenDirectory returns a Directory without waiting for containerd. The caller must close it.
 func OpenDirectory(settings Settings) (*Directory, error) {
-	conn, err := client.New(settings.Address, client.WithTimeout(redialInterval))
-	if err != nil {
-		return nil, fmt.Errorf("connect to containerd at %s: %w", settings.Address, err)
-	}
-	docker := newDocker(settings.Docker, slog.New(slog.DiscardHandler))
-	return &Directory{settings: settings, client: conn, docker: docker, entries: map[string]Entry{}}, nil
-}
-
-// Run reads each container as soon as it is created, which is well before its first
-// process starts. It returns when ctx is done.
-func (d *Directory) Run(ctx context.Context) {
-	defer d.client.Close()
-	for {
-		d.watchCreations(ctx)
-		if retry.Sleep(ctx, redialInterval) != nil {
-			return
+	d := &Directory{docker: newDocker(settings.Docker, slog.New(slog.DiscardHandler)), entries: map[string]Entry{}}
+	onRead := func(ctx context.Context, r *record) {
+		if d.Len() < maxEntries {
+			_ = d.addContainer(ctx, r) // List tries again
 		}
 	}
+	var err error
+	d.store, err = openStore(storeConfig{Settings: settings, parse: parseIdentity, onRead: onRead})
+	return d, err
 }
 
-// watchCreations returns when the stream fails. It ignores errors, which List reports.
-func (d *Directory) watchCreations(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var requests errgroup.Group
-	requests.SetLimit(maxRequests)
-	envelopes, failed := d.client.Subscribe(ctx, `topic=="/containers/create"`)
-	for {
-		select {
-		case <-failed:
-			_ = requests.Wait()
-			return
-		case e := <-envelopes:
-			var created events.ContainerCreate
-			if e != nil && e.Event != nil && slices.Contains(d.settings.Namespaces, e.Namespace) &&
-				proto.Unmarshal(e.Event.GetValue(), &created) == nil && d.Len() < maxEntries {
-				requests.Go(func() error { return d.fetchContainer(ctx, e.Namespace, created.GetID()) })
-			}
-		}
-	}
-}
-
-func (d *Directory) fetchContainer(ctx context.Context, namespace, id string) error {
-	ctx, cancel := context.WithTimeout(namespaces.WithNamespace(ctx, namespace), DefaultTimeout)
-	defer cancel()
-	c, err := d.client.ContainerService().Get(ctx, id)
-	if err != nil {
-		return err
-	}
-	return d.addContainer(ctx, namespace, c)
-}
+// Close ends the connection to containerd.
+func (d *Directory) Close() error { return d.store.close() }
 
 // Len returns the number of entries.
 func (d *Directory) Len() int {
@@ -129,46 +77,56 @@ func (d *Directory) Len() int {
 	return len(d.entries)
 }
 
-// List returns the containers that exist or were removed recently. complete is false if
-// containerd did not answer. An error with a complete list comes from Docker.
-func (d *Directory) List(ctx context.Context) (entries []Entry, complete bool, err error) {
+// A Listing is the result of [Directory.List].
+type Listing struct {
+	// Entries lists the containers that exist or were removed recently.
+	Entries []Entry
+	// Unread lists the IDs of containers that are so large that a later Listing has them.
+	Unread []string
+	// DockerErr is set if Docker has not named some entries.
+	DockerErr error
+}
+
+// List returns the containers. It also asks for those with the given IDs, whose events may
+// still be on their way. It fails if containerd does not answer.
+func (d *Directory) List(ctx context.Context, ids []string) (Listing, error) {
 	ctx, cancel := context.WithTimeout(ctx, DefaultTimeout)
 	defer cancel()
-	found, err := d.listContainers(ctx)
-	if err != nil {
-		return nil, false, fmt.Errorf("%w at %s: %w", errUnreachable, d.settings.Address, err)
+	if err := d.refresh(ctx, ids); err != nil {
+		return Listing{}, fmt.Errorf("%w at %s: %w", errUnreachable, d.store.Address, err)
 	}
+	l := Listing{Unread: d.store.listLarge()}
 	var requests errgroup.Group
 	requests.SetLimit(maxRequests)
 	existing := map[string]bool{}
-	for namespace, all := range found {
-		for _, c := range all {
-			existing[formatInstance(namespace, c)] = true
-			requests.Go(func() error { return d.addContainer(ctx, namespace, c) })
+	for _, r := range d.store.list() {
+		if r.problem == nil {
+			existing[formatInstance(r)] = true
+			requests.Go(func() error { return d.addContainer(ctx, r) })
 		}
 	}
-	err = requests.Wait()
-	return d.expireEntries(existing), true, err
+	if err := requests.Wait(); err != nil {
+		l.DockerErr = fmt.Errorf("ask Docker at %s: %w", d.store.Docker, err)
+	}
+	l.Entries = d.expireEntries(existing)
+	return l, nil
 }
 
-func (d *Directory) listContainers(ctx context.Context) (map[string][]containers.Container, error) {
-	// Fail fast: the containerd client blocks while the daemon is down.
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", d.settings.Address)
-	if err != nil {
-		return nil, err
+func (d *Directory) refresh(ctx context.Context, ids []string) error {
+	if err := d.store.ping(ctx); err != nil {
+		return err
 	}
-	defer conn.Close()
-	found := map[string][]containers.Container{}
-	for _, ns := range d.settings.Namespaces {
-		if err := visitContainers(ctx, d.client, ns, func(c containers.Container, _ []byte) {
-			d.storeEntry(ns, c)
-			c.Spec = nil
-			found[ns] = append(found[ns], c)
-		}); err != nil {
-			return nil, err
+	var keys []key
+	for _, ns := range d.store.Namespaces {
+		for _, id := range ids {
+			keys = append(keys, key{ns, id})
 		}
 	}
-	return found, nil
+	if err := d.store.refresh(ctx, keys); err != nil {
+		return err
+	}
+	d.store.awaitSearch(ctx, searchWait)
+	return nil
 }
 
 // expireEntries returns all entries and then drops the expired ones.
@@ -190,43 +148,35 @@ func (d *Directory) expireEntries(existing map[string]bool) []Entry {
 	return all
 }
 
-func formatInstance(namespace string, c containers.Container) string {
-	return fmt.Sprintf("%s/%s@%d", namespace, c.ID, c.CreatedAt.UnixNano())
-}
+func formatInstance(r *record) string { return fmt.Sprintf("%s@%d", r.key, r.Created.UnixNano()) }
 
-// storeEntry returns the entry of c. A new one has no names.
-func (d *Directory) storeEntry(namespace string, c containers.Container) Entry {
-	instance := formatInstance(namespace, c)
+// addContainer stores the entry of r, unless it is already named. Errors come from Docker.
+func (d *Directory) addContainer(ctx context.Context, r *record) error {
+	instance := formatInstance(r)
 	d.mu.Lock()
-	defer d.mu.Unlock()
 	e, known := d.entries[instance]
 	if !known {
-		e = Entry{Instance: instance, Cgroups: parseCgroups(c), Created: c.CreatedAt}
+		e = Entry{Instance: instance, Cgroups: r.Cgroups, Created: r.Created}
 		d.entries[instance] = e
 	}
-	return e
-}
-
-// addContainer stores the entry of c, unless it is already named.
-func (d *Directory) addContainer(ctx context.Context, namespace string, c containers.Container) error {
-	e := d.storeEntry(namespace, c)
+	d.mu.Unlock()
 	if e.Names != (Names{}) {
 		return nil
 	}
-	r := &record{key: key{namespace, c.ID}, Labels: c.Labels}
-	if namespace == dockerNamespace {
+	if r.Namespace == dockerNamespace {
+		r = &record{key: r.key, Labels: r.Labels} // that of the store is immutable
 		err := d.docker.addName(ctx, r)
 		if errdefs.IsNotFound(err) {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("ask Docker at %s: %w", d.settings.Docker, err)
+			return err
 		}
 	}
 	e.Names, e.PodUID = nameContainer(r), r.Labels[criPodUID]
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.entries[e.Instance] = e
+	d.entries[instance] = e
 	return nil
 }
 
@@ -240,22 +190,4 @@ func nameContainer(r *record) Names {
 		return Names{Container: r.ID}
 	}
 	return Names{Namespace: id.namespace, Pod: id.pod, Container: containerName(r), Workload: id.workload}
-}
-
-// parseCgroups returns [Entry.Cgroups], following the rules of runc.
-func parseCgroups(c containers.Container) []string {
-	var spec struct{ Linux struct{ CgroupsPath string } }
-	if c.Spec == nil || json.Unmarshal(c.Spec.GetValue(), &spec) != nil {
-		return nil
-	}
-	// The cgroupfs driver takes any path literally.
-	suffixes := []string{path.Join("/", cmp.Or(spec.Linux.CgroupsPath, c.ID))}
-	if parts := strings.Split(spec.Linux.CgroupsPath, ":"); len(parts) == 3 {
-		slice := cmp.Or(parts[0], "system.slice")
-		if slice == "-.slice" { // systemd's name for the root
-			slice = ""
-		}
-		suffixes = append(suffixes, path.Join("/", slice, parts[1]+"-"+parts[2]+".scope"))
-	}
-	return suffixes
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/containerd/containerd/v2/core/containers"
+	"github.com/containerd/containerd/api/services/containers/v1"
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
@@ -19,7 +19,7 @@ func TestParseCgroups(t *testing.T) {
 		"-.slice:docker:ID":        "/-.slice:docker:ID /docker-ID.scope",
 	} {
 		spec := &anypb.Any{Value: fmt.Appendf(nil, `{"linux": {"cgroupsPath": %q}}`, path)}
-		if got := strings.Join(parseCgroups(containers.Container{ID: "ID", Spec: spec}), " "); got != want {
+		if got := strings.Join(parseIdentity(key{ID: "ID"}, &containers.Container{Spec: spec}).Cgroups, " "); got != want {
 			t.Errorf("cgroups for %q = %s, want %s", path, got, want)
 		}
 	}

@@ -17,7 +17,8 @@
 //
 // # Tracking changes
 //
-// A [Source] relists all containers after each event, and every 30 seconds. While
+// A [Source] lists the tasks after each event, and every 30 seconds. It reads each
+// container once, by itself, so one that is too large affects only its pod. While
 // containerd is unreachable it serves the last list, minus exited processes. The
 // list is cached on disk to survive a node restart.
 //
@@ -28,5 +29,6 @@
 //
 // [Source.Replace] pauses containers for intercepts that replace the application.
 // Each pause is recorded on disk first, so the next Source can resume the container
-// after a crash. Neither pausing nor resuming involves containerd.
+// after a crash. Neither pausing nor resuming involves containerd, or waits for
+// another pod.
 package containerd

@@ -5,16 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/containerd/containerd/api/services/tasks/v1"
-	"github.com/containerd/containerd/api/types/task"
-	"github.com/containerd/containerd/v2/core/containers"
-	"github.com/containerd/containerd/v2/pkg/namespaces"
+	containersapi "github.com/containerd/containerd/api/services/containers/v1"
 
 	"trivet/internal/sys/netns"
 	"trivet/node/workload"
@@ -47,16 +43,21 @@ type record struct {
 	// Cgroups is as in [Entry].
 	Cgroups []string `json:"cgroups,omitempty"`
 	// Env is the environment in the spec. It may hold secrets, so it is not cached.
-	Env []string `json:"-"`
+	Env workload.Env `json:"-"`
 	// Files comes from the spec too, and matters once the container has stopped.
 	Files *workload.Files `json:"-"`
 	// HostNetwork is set if Net is containerd's own namespace. A node that runs in a pod
 	// is in a different one.
 	HostNetwork bool `json:"hostNetwork,omitempty"`
 
-	// specMemory is what a specBudget has counted for Env, Mounts, Ports and Files, in bytes.
-	specMemory int
+	// problem is why the record is incomplete, if it is. Even its labels may be missing.
+	problem error
+	// envBytes is the memory that Env takes, and specBytes that of Ports, Mounts and Files.
+	envBytes, specBytes int
 }
+
+// tenant returns the Kubernetes namespace of r, or "" if it has none.
+func (r *record) tenant() string { return r.Labels[criPodNamespace] }
 
 // runtimeID returns the container ID in Kubernetes format, or "" if the container
 // is not running.
@@ -92,113 +93,107 @@ func (s *Source) listContainers(ctx context.Context) ([]*record, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.cfg.OwnPod != "" {
-		if err := CheckOwnPod(ctx, s.client, s.cfg.OwnPod); err != nil {
+	pids, complete, err := s.findProcesses(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.shimsBusy = !complete
+	records := s.store.list()
+	// Ask only if in doubt, because containerd reads all containers to answer.
+	if s.cfg.OwnPod != "" && !slices.ContainsFunc(records, func(r *record) bool { return r.Labels[criPodUID] == s.cfg.OwnPod }) {
+		if err := CheckOwnPod(ctx, s.store.client, s.cfg.OwnPod); err != nil {
 			return nil, err
 		}
 	}
-	var out []*record
-	listed, budget := map[key]bool{}, newSpecBudget(s.parsed)
-	for _, ns := range s.cfg.Namespaces {
-		ctx := namespaces.WithNamespace(ctx, ns)
-		var all []*record
-		if err := visitContainers(ctx, s.client, ns, func(c containers.Container, cri []byte) {
-			r := *s.parse(ns, c, cri, budget)
-			all, listed[r.key] = append(all, &r), true
-		}); err != nil {
-			return nil, fmt.Errorf("list containers in %s: %w", ns, err)
+	for i, stored := range records {
+		r := *stored
+		r.setProcess(pids[r.key])
+		r.HostNetwork = r.Net == hostNet
+		if r.Namespace == dockerNamespace && r.PID != 0 {
+			s.docker.addMetadata(ctx, &r)
 		}
-		if len(all) == 0 {
-			continue
-		}
-		running, err := s.client.TaskService().List(ctx, &tasks.ListTasksRequest{})
-		if err != nil {
-			return nil, fmt.Errorf("list tasks in %s: %w", ns, err)
-		}
-		processes := map[string]*task.Process{}
-		for _, t := range running.GetTasks() {
-			processes[cmp.Or(t.GetContainerID(), t.GetID())] = t
-		}
-		for _, r := range all {
-			switch t := processes[r.ID]; t.GetStatus() {
-			case task.Status_RUNNING, task.Status_PAUSED, task.Status_PAUSING:
-				r.setProcess(int(t.GetPid()))
-				r.HostNetwork = r.Net == hostNet
-			}
-			if ns == dockerNamespace && r.PID != 0 {
-				s.docker.addMetadata(ctx, r)
-			}
-			out = append(out, r)
-		}
+		records[i] = &r
 	}
-	maps.DeleteFunc(s.parsed, func(k key, _ *record) bool { return !listed[k] })
-	return out, nil
+	return records, nil
 }
 
 // extensionCRI is the container extension that holds the CRI configuration.
 const extensionCRI = "io.cri-containerd.container.metadata"
 
-// annotationPorts is the annotation in which the kubelet lists declared ports.
-const annotationPorts = "io.kubernetes.container.ports"
+// A runtimeSpec is a subset of an OCI runtime spec.
+type runtimeSpec struct {
+	Mounts  []struct{ Destination, Type, Source string }
+	Process struct {
+		Env  []string
+		User struct {
+			UID, GID       uint32
+			AdditionalGids []uint32
+		}
+		Capabilities struct{ Effective []string }
+	}
+	Linux linuxSpec
+}
 
-// parse returns the static part of c's record, which must not be modified.
-func (s *Source) parse(namespace string, c containers.Container, cri []byte, budget *specBudget) *record {
-	k := key{namespace, c.ID}
-	if r := s.parsed[k]; r != nil && r.Updated.Equal(c.UpdatedAt) {
-		return r
+type linuxSpec struct{ CgroupsPath string }
+
+// parseIdentity returns a record with only what names c.
+func parseIdentity(k key, c *containersapi.Container) *record {
+	r := newRecord(k, c)
+	var spec struct{ Linux linuxSpec }
+	if json.Unmarshal(c.GetSpec().GetValue(), &spec) == nil {
+		r.Cgroups = spec.Linux.listCgroups(k.ID)
 	}
-	r := &record{key: k, Labels: c.Labels, Created: c.CreatedAt, Updated: c.UpdatedAt, Ports: parseCRIPorts(cri)}
-	if c.Spec != nil {
-		r.Mounts, r.Env = parseSpec(c.Spec.GetValue())
-		r.Files, r.Cgroups = parseFiles(c.Spec.GetValue()), parseCgroups(c)
-	}
-	if !budget.admit(r) {
-		s.cfg.Logger.Warn("ignoring the spec of a container, because those of its namespace are too large",
-			"container", k.String(), "namespace", r.Labels[criPodNamespace])
-	}
-	if s.parsed == nil {
-		s.parsed = map[key]*record{}
-	}
-	s.parsed[k] = r
 	return r
+}
+
+// parseContainer returns the static part of c's record.
+func (s *Source) parseContainer(k key, c *containersapi.Container) *record {
+	r := newRecord(k, c)
+	r.Ports = parseCRIPorts(c.GetExtensions()[extensionCRI].GetValue())
+	var spec runtimeSpec
+	if json.Unmarshal(c.GetSpec().GetValue(), &spec) == nil {
+		r.Mounts, r.Files, r.Cgroups = spec.listVolumes(), spec.describeFiles(), spec.Linux.listCgroups(k.ID)
+		tenant := r.tenant() // the function must not keep r alive
+		r.Env = workload.NewEnv(spec.Process.Env, func() ([]string, error) { return s.loadEnv(k, tenant) })
+	}
+	r.measure()
+	return r
+}
+
+func newRecord(k key, c *containersapi.Container) *record {
+	return &record{key: k, Labels: trimLabels(c.GetLabels()), Created: c.GetCreatedAt().AsTime(), Updated: c.GetUpdatedAt().AsTime()}
 }
 
 // runtimeMounts are added to every container by the runtime.
 var runtimeMounts = []string{"/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/dev/shm", "/dev/termination-log"}
 
-// parseSpec returns the volume paths and the environment in an OCI runtime spec. env is
-// nil only if the spec is invalid.
-func parseSpec(specification []byte) (mounts, env []string) {
-	var spec struct {
-		Mounts  []struct{ Destination, Type string }
-		Process struct{ Env []string }
-	}
-	if json.Unmarshal(specification, &spec) != nil {
-		return nil, nil
-	}
+// listVolumes returns the container paths of the volumes.
+func (spec *runtimeSpec) listVolumes() (mounts []string) {
 	for _, m := range spec.Mounts {
 		if m.Type == "bind" && !slices.Contains(runtimeMounts, m.Destination) {
 			mounts = append(mounts, m.Destination)
 		}
 	}
-	return mounts, append([]string{}, spec.Process.Env...)
+	return mounts
 }
 
-// parseFiles returns the bind mounts and the user in an OCI runtime spec, or nil if it is invalid.
-func parseFiles(specification []byte) *workload.Files {
-	var spec struct {
-		Mounts  []struct{ Destination, Type, Source string }
-		Process struct {
-			User struct {
-				UID, GID       uint32
-				AdditionalGids []uint32
-			}
-			Capabilities struct{ Effective []string }
+// listCgroups returns [Entry.Cgroups] for the container with the given ID, following the
+// rules of runc.
+func (spec linuxSpec) listCgroups(id string) []string {
+	// The cgroupfs driver takes any path literally.
+	suffixes := []string{path.Join("/", cmp.Or(spec.CgroupsPath, id))}
+	if parts := strings.Split(spec.CgroupsPath, ":"); len(parts) == 3 {
+		slice := cmp.Or(parts[0], "system.slice")
+		if slice == "-.slice" { // systemd's name for the root
+			slice = ""
 		}
+		suffixes = append(suffixes, path.Join("/", slice, parts[1]+"-"+parts[2]+".scope"))
 	}
-	if json.Unmarshal(specification, &spec) != nil {
-		return nil
-	}
+	return suffixes
+}
+
+// describeFiles returns the bind mounts and the user.
+func (spec *runtimeSpec) describeFiles() *workload.Files {
 	user, caps := spec.Process.User, spec.Process.Capabilities.Effective
 	readsAll := slices.Contains(caps, "CAP_DAC_OVERRIDE") || slices.Contains(caps, "CAP_DAC_READ_SEARCH")
 	files := &workload.Files{
@@ -219,7 +214,9 @@ func parseCRIPorts(extension []byte) []workload.Port {
 	var metadata struct {
 		Metadata struct {
 			Config struct {
-				Annotations map[string]string `json:"annotations"`
+				Annotations struct {
+					Ports string `json:"io.kubernetes.container.ports"`
+				}
 			}
 		}
 	}
@@ -231,7 +228,7 @@ func parseCRIPorts(extension []byte) []workload.Port {
 		ContainerPort uint16 `json:"containerPort"`
 		Protocol      string `json:"protocol"`
 	}
-	if json.Unmarshal([]byte(metadata.Metadata.Config.Annotations[annotationPorts]), &ports) != nil {
+	if json.Unmarshal([]byte(metadata.Metadata.Config.Annotations.Ports), &ports) != nil {
 		return nil
 	}
 	var out []workload.Port

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/containerd/containerd/api/events"
-	"github.com/containerd/containerd/v2/client"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
@@ -24,8 +23,8 @@ const (
 	relistInterval = 30 * time.Second
 	// relistRetry is the initial delay after a failed or incomplete relist.
 	relistRetry = time.Second
-	// relistDebounce coalesces bursts of events.
-	relistDebounce = 50 * time.Millisecond
+	// After a relist, the next waits for as long as that took, within these limits.
+	minRelistPause, maxRelistPause = 50 * time.Millisecond, time.Second
 	// DefaultTimeout is the default for Config.Timeout.
 	DefaultTimeout = 10 * time.Second
 	// firstTimeout limits the first relist, which delays node startup.
@@ -61,37 +60,26 @@ type Config struct {
 // Source implements [workload.Watcher]. It is safe for concurrent use.
 type Source struct {
 	cfg     Config
-	client  *client.Client
+	store   *store
+	pauser  *pauser
 	latest  *workload.Latest
 	metrics *metrics
 	hostNet netns.ID
-	// changed and requested wake Run.
-	changed, requested chan struct{}
-
-	mu       sync.Mutex
-	requests map[string]*pauseRequest // guarded by mu; keyed by pod UID
-
-	// pauseMu is held while containers are paused or resumed.
-	pauseMu  sync.Mutex
-	released bool // guarded by pauseMu
+	// changed wakes Run.
+	changed chan struct{}
+	// envTurns lets each tenant load one environment at a time.
+	envTurns turns
 
 	// Run owns the remaining fields.
 	docker  *docker
 	records []*record
-	byKey   map[key]*record
-	// parsed has the results of parse. It also keeps those of a listing that has timed out.
-	parsed  map[key]*record
-	targets map[target]*record
-	paused  map[key]pauseRecord
-	// predecessor is Config.Activated until the paused containers have been inherited.
-	predecessor <-chan struct{}
-	// inheritedUntil is the time at which unclaimed inherited pauses end.
-	inheritedUntil time.Time
-	processes      map[processKey]*workload.Process
-	problems       map[key]error
-	lastErr        error         // non-nil while containerd is unreachable
-	wait           time.Duration // until the next relist
-	backoff        retry.Backoff
+	// shimsBusy is set if records may lack the processes of some containers.
+	shimsBusy bool
+	processes map[processKey]*workload.Process
+	problems  map[key]error
+	lastErr   error         // non-nil while containerd is unreachable
+	wait      time.Duration // until the next relist
+	backoff   retry.Backoff
 }
 
 // processKey identifies a container across restarts.
@@ -110,25 +98,29 @@ func Open(ctx context.Context, cfg Config) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := client.New(cfg.Address, client.WithTimeout(redialInterval))
-	if err != nil {
-		return nil, fmt.Errorf("connect to containerd at %s: %w", cfg.Address, err)
-	}
 	s := &Source{
-		cfg: cfg, client: conn, hostNet: hostNet, metrics: newMetrics(cfg.Registry),
-		latest:  workload.NewLatest(workload.NewSet(nil)),
-		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), requests: map[string]*pauseRequest{},
-		docker: newDocker(cfg.Docker, cfg.Logger), paused: map[key]pauseRecord{}, wait: relistRetry,
+		cfg: cfg, hostNet: hostNet, metrics: newMetrics(cfg.Registry),
+		latest: workload.NewLatest(workload.NewSet(nil)), changed: make(chan struct{}, 1),
+		docker: newDocker(cfg.Docker, cfg.Logger), wait: relistRetry,
 		backoff: retry.Backoff{Min: relistRetry, Max: relistInterval},
 	}
-	s.predecessor = cfg.Activated
-	if s.predecessor == nil {
-		if err := s.loadPaused(); err != nil {
-			return nil, errors.Join(err, conn.Close())
-		}
+	s.pauser, err = newPauser(cfg, s.metrics.paused)
+	if err != nil {
+		return nil, err
+	}
+	s.store, err = openStore(storeConfig{Settings: cfg.Settings, parse: s.parseContainer, onChange: s.Reload})
+	if err != nil {
+		return nil, err
 	}
 	s.records = s.loadCache()
 	s.relist(ctx, firstTimeout)
+	if s.lastErr == nil {
+		// Without its stopped and large containers, a pod would seem to change right away.
+		idle, cancel := context.WithTimeout(ctx, firstTimeout)
+		defer cancel()
+		s.store.awaitIdle(idle)
+		s.relist(ctx, firstTimeout)
+	}
 	return s, nil
 }
 
@@ -147,44 +139,31 @@ func (s *Source) Reload() {
 // containers before returning.
 func (s *Source) Run(ctx context.Context) {
 	var wg sync.WaitGroup
-	defer s.client.Close()
-	defer s.resumeAll()
+	defer s.store.close()
 	defer wg.Wait()
-	wg.Go(func() { s.watchEvents(ctx) })
-	next := time.NewTimer(relistInterval)
-	defer next.Stop()
+	wg.Go(func() { s.pauser.run(ctx) })
+	wg.Go(func() { s.watchTasks(ctx) })
 	for {
-		// The first iteration resumes containers left paused by a crash.
-		if !s.reconcilePauses(ctx) {
-			s.wait = relistRetry
-		}
-		next.Reset(s.wait)
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.predecessor:
-			continue
-		case <-s.requested:
-			continue
 		case <-s.changed:
-		case <-next.C:
+		case <-time.After(s.wait):
 		}
+		start := time.Now()
 		s.relist(ctx, s.cfg.Timeout)
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, min(max(time.Since(start), minRelistPause), maxRelistPause)) != nil {
 			return
-		case <-time.After(relistDebounce):
 		}
 	}
 }
 
-// watchEvents requests a relist after each event, and after each reconnect in case
+// watchTasks requests a relist after each event, and after each reconnect in case
 // events were missed.
-func (s *Source) watchEvents(ctx context.Context) {
+func (s *Source) watchTasks(ctx context.Context) {
 	for ctx.Err() == nil {
 		stream, cancel := context.WithCancel(ctx)
-		envelopes, failed := s.client.Subscribe(stream,
-			`topic~="^/tasks/(start|exit|delete|paused|resumed)"`, `topic~="^/containers/"`)
+		envelopes, failed := s.store.client.Subscribe(stream, `topic~="^/tasks/(start|exit|delete|paused|resumed)"`)
 		s.Reload()
 		for open := true; open; {
 			select {
@@ -235,11 +214,8 @@ func (s *Source) relist(ctx context.Context, timeout time.Duration) {
 	changed := !slices.EqualFunc(s.records, records, func(a, b *record) bool {
 		return a.key == b.key && a.PID == b.PID && a.Updated.Equal(b.Updated)
 	})
-	s.records, s.byKey = records, map[key]*record{}
-	for _, r := range records {
-		s.byKey[r.key] = r
-	}
-	incomplete := s.publishSet() || s.docker.unreachable
+	s.records = records
+	incomplete := s.publishSet() || s.docker.unreachable || s.shimsBusy
 	switch {
 	case s.lastErr == nil && !incomplete:
 		s.wait = relistInterval
@@ -315,7 +291,8 @@ func (s *Source) publishSet() (pending bool) {
 			s.cfg.Logger.Warn("invalid container metadata", "container", k.String(), "reason", err)
 		}
 	}
-	s.targets, s.problems = a.targets, a.problems
+	s.problems = a.problems
+	s.pauser.setTargets(a.targets)
 	for _, st := range states {
 		s.metrics.containers.WithLabelValues(string(st)).Set(float64(a.states[st]))
 	}
