@@ -22,6 +22,8 @@ const (
 	execForwardTime = 2 * time.Second
 	// lingerTime matches the time for which a handover holds connections.
 	lingerTime = 3 * time.Second
+	// tracerRetry is the least time between two attempts to start a pod's tracer.
+	tracerRetry = 10 * time.Second
 )
 
 var (
@@ -65,6 +67,8 @@ type hostState struct {
 	// tracer is nil if tracerErr is set.
 	tracer    *tracer.Tracer
 	tracerErr error
+	// retryAt is when the tracer may be started again after a failure, or zero.
+	retryAt time.Time
 	// kubeletErr is set if the kubelet can be recognized only by addrs.
 	kubeletErr error
 	addrs      []netip.Addr
@@ -112,7 +116,11 @@ func (g *Guard) Watch(ports map[uint16]Port) error {
 		states[number] = g.newPortState(number, ports)
 	}
 	if g.HasProbes() && len(ports) > 0 {
-		if err := g.tracePorts(states); err != nil {
+		host, err := g.inspectHost()
+		if err == nil {
+			err = g.tracePorts(host, states)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -135,10 +143,9 @@ func (g *Guard) newPortState(number uint16, ports map[uint16]Port) *portState {
 	return s
 }
 
-func (g *Guard) tracePorts(states map[uint16]*portState) error {
-	host, err := g.inspectHost()
-	if err != nil || host.tracer == nil {
-		return err
+func (g *Guard) tracePorts(host *hostState, states map[uint16]*portState) error {
+	if host.tracer == nil {
+		return nil
 	}
 	traced := make(map[uint16]tracer.Port, len(states))
 	for number, s := range states {
@@ -157,12 +164,14 @@ func (g *Guard) tracePorts(states map[uint16]*portState) error {
 
 // inspectHost finds the kubelet and starts the tracer, the first time that it succeeds.
 func (g *Guard) inspectHost() (_ *hostState, err error) {
-	if h := g.host.Load(); h != nil {
+	if h := g.host.Load(); h != nil && (h.retryAt.IsZero() || time.Now().Before(h.retryAt)) {
 		return h, nil
 	}
 	h := &hostState{kubelet: findKubelet()}
 	h.tracer, h.tracerErr = g.startTracer(h.kubelet)
-	h.kubeletErr = h.tracerErr
+	if h.tracerErr != nil {
+		h.kubeletErr, h.retryAt = h.tracerErr, time.Now().Add(tracerRetry)
+	}
 	if h.kubelet.pid == 0 {
 		h.kubeletErr = errNoKubelet
 	}
@@ -171,6 +180,10 @@ func (g *Guard) inspectHost() (_ *hostState, err error) {
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("recognize probes: %w; list the node's addresses: %w", h.kubeletErr, err), h.close())
 		}
+	}
+	// Ports may have been watched since an earlier failure.
+	if err := g.tracePorts(h, *g.ports.Load()); err != nil {
+		return nil, errors.Join(err, h.close())
 	}
 	g.host.Store(h)
 	return h, nil

@@ -2,6 +2,6 @@
 //
 // Addresses do not identify a probe: masqueraded Service traffic has the kubelet's
 // source address, and a sidecar has that of an exec probe. A [Tracer] instead examines
-// the process that calls connect, with a BPF program on the root cgroup. That works
+// the process that calls connect, with one BPF program for all pods on the root cgroup. That works
 // with any cgroup layout and needs Linux 5.8 with BTF.
 package tracer

@@ -1,8 +1,6 @@
 package tracer
 
 import (
-	"bytes"
-	_ "embed"
 	"errors"
 	"fmt"
 	"os"
@@ -10,18 +8,10 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/link"
-	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/sys/cgroup"
 	"trivet/internal/sys/netns"
 )
-
-// object is bpf/tracer.bpf.c, compiled by bpf/build.sh.
-//
-//go:embed tracer.bpf.o
-var object []byte
 
 // Callers is a set of kinds of process.
 type Callers uint8
@@ -56,77 +46,63 @@ type Config struct {
 // A Tracer recognizes the probes of one pod. It is safe for concurrent use.
 type Tracer struct {
 	mu      sync.RWMutex
-	objects *ebpf.Collection // guarded by mu; nil when closed
-	link    link.Link        // guarded by mu
-	ports   map[uint16]bool  // guarded by mu; the keys of the kernel's map
+	program *program // guarded by mu; nil when detached
+	slot    uint32
+	probes  *ebpf.Map       // guarded by mu; nil when closed
+	ports   map[uint16]bool // guarded by mu; those in the kernel's map
 }
 
-// Start attaches a Tracer that traces no ports yet. The kernel allows 64 at a time.
+// Start returns a Tracer that traces no ports yet. The Tracers of a process share one program.
 func Start(cfg Config) (*Tracer, error) {
-	root, err := cgroup.Open(cgroup.RootID)
+	p, slot, err := acquireSlot()
 	if err != nil {
 		return nil, err
 	}
-	defer root.Close()
-	objects, err := load(cfg)
-	if err != nil {
-		return nil, fmt.Errorf("load probe tracer: %w", err)
+	t := &Tracer{program: p, slot: slot, ports: map[uint16]bool{}}
+	if err := t.fillSlot(cfg); err != nil {
+		return nil, errors.Join(fmt.Errorf("start probe tracer: %w", err), t.Close())
 	}
-	l, err := link.AttachRawLink(link.RawLinkOptions{
-		Target: int(root.Fd()), Program: objects.Programs["trivet_tracer"], Attach: ebpf.AttachCGroupSockOps,
-	})
-	if err != nil {
-		objects.Close()
-		return nil, fmt.Errorf("attach probe tracer: %w", err)
-	}
-	return &Tracer{objects: objects, link: l, ports: map[uint16]bool{}}, nil
+	return t, nil
 }
 
-func load(cfg Config) (*ebpf.Collection, error) {
-	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
+func (t *Tracer) fillSlot(cfg Config) (err error) {
+	t.probes, err = ebpf.NewMap(t.program.probesSpec)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var pidNS unix.Stat_t
-	if err := unix.Stat("/proc/self/ns/pid", &pidNS); err != nil {
-		return nil, fmt.Errorf("identify PID namespace: %w", err)
-	}
-	var name [16]byte
-	copy(name[:], cfg.Kubelet)
-	if err := errors.Join(
-		rlimit.RemoveMemlock(),
-		spec.Variables["node_pid_ns"].Set(uint32(pidNS.Ino)),
-		spec.Variables["pod_net_ns"].Set(uint32(cfg.Pod.ID().Ino)),
-		spec.Variables["kubelet_name"].Set(name),
-	); err != nil {
-		return nil, err
-	}
-	var opts ebpf.CollectionOptions
+	state := podState{NetNS: cfg.Pod.ID().Ino}
+	copy(state.Kubelet[:], cfg.Kubelet)
 	if cfg.Exemptions != nil {
-		opts.MapReplacements = map[string]*ebpf.Map{"trivet_exempt": cfg.Exemptions}
+		err = t.program.Exempts.Put(t.slot, cfg.Exemptions)
 	}
-	return ebpf.NewCollectionWithOptions(spec, opts)
+	return errors.Join(err, t.program.Pods.Put(t.slot, state), t.program.Probes.Put(t.slot, t.probes))
 }
 
 // SetPorts traces exactly the given ports, of which there may be 256.
 func (t *Tracer) SetPorts(ports map[uint16]Port) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.objects == nil {
+	switch {
+	case t.program == nil:
 		return os.ErrClosed
+	case len(ports) > maxPorts:
+		return fmt.Errorf("cannot recognize probes on more than %d ports", maxPorts)
 	}
-	probed := t.objects.Maps["trivet_probed"]
+	return t.setPortsLocked(ports)
+}
+
+func (t *Tracer) setPortsLocked(ports map[uint16]Port) error {
 	for number := range t.ports {
 		if _, ok := ports[number]; ok {
 			continue
 		}
-		if err := probed.Delete(number); err != nil {
+		if err := t.program.Probed.Delete(portKey{uint16(t.slot), number}); err != nil {
 			return fmt.Errorf("stop tracing port %d: %w", number, err)
 		}
 		delete(t.ports, number)
 	}
 	for number, port := range ports {
-		if err := probed.Put(number, port); err != nil {
+		if err := t.program.Probed.Put(portKey{uint16(t.slot), number}, port); err != nil {
 			return fmt.Errorf("trace port %d: %w", number, err)
 		}
 		t.ports[number] = true
@@ -140,40 +116,46 @@ func (t *Tracer) IsProbe(cookie uint64) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	var present uint8
-	return t.objects != nil && t.objects.Maps["trivet_probes"].Lookup(cookie, &present) == nil
+	return t.probes != nil && t.probes.Lookup(cookie, &present) == nil
 }
-
-// execState is struct exec_state of the BPF program.
-type execState struct{ Open, LastConnect int64 }
 
 // IsExecWaiting reports whether an [Exec] process has a connection to an untraced port of
 // the pod, provided that the latest such connection is younger than maxAge.
 func (t *Tracer) IsExecWaiting(maxAge time.Duration) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	var state execState
-	if t.objects == nil || t.objects.Maps["trivet_execs"].Lookup(uint32(0), &state) != nil || state.Open <= 0 {
+	var state podState
+	if t.program == nil || t.program.Pods.Lookup(t.slot, &state) != nil || state.OpenExecs <= 0 {
 		return false
 	}
 	var now unix.Timespec
-	return unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) == nil && time.Duration(now.Nano()-state.LastConnect) < maxAge
+	return unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) == nil && time.Duration(now.Nano()-state.LastExec) < maxAge
 }
 
 // Detach stops tracing, but IsProbe keeps recognizing earlier probes. It is idempotent.
 func (t *Tracer) Detach() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.link.Close()
-}
-
-// Close detaches the program. It is idempotent.
-func (t *Tracer) Close() error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.objects == nil {
+	p := t.program
+	if p == nil {
 		return nil
 	}
-	t.objects.Close()
-	t.objects = nil
-	return t.link.Close()
+	err := t.setPortsLocked(nil)
+	for _, m := range []*ebpf.Map{p.Probes, p.Exempts} {
+		if failure := m.Delete(t.slot); !errors.Is(failure, ebpf.ErrKeyNotExist) {
+			err = errors.Join(err, failure)
+		}
+	}
+	t.program = nil
+	return errors.Join(err, releaseSlot(t.slot))
+}
+
+// Close detaches t and forgets its probes. It is idempotent.
+func (t *Tracer) Close() error {
+	err := t.Detach()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	err = errors.Join(err, t.probes.Close()) // a nil map has nothing to close
+	t.probes = nil
+	return err
 }

@@ -5,7 +5,14 @@
 
 #include "abi.h"
 
+#define __array(name, val) typeof(val) *name[]
+#define __noinline __attribute__((noinline))
+
 #define BPF_ANY 0
+#define BPF_F_NO_PREALLOC 1
+#define BPF_SK_STORAGE_GET_F_CREATE 1
+#define BPF_MAP_TYPE_ARRAY_OF_MAPS 12
+#define BPF_MAP_TYPE_SK_STORAGE 24
 #define BPF_SOCK_OPS_TCP_CONNECT_CB 3
 #define BPF_SOCK_OPS_ACTIVE_ESTABLISHED_CB 4
 #define BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB 5
@@ -33,6 +40,8 @@ struct bpf_sock_ops {
 	__u32 snd_ssthresh;
 	__u32 rcv_nxt;
 	__u32 snd_nxt;
+	__u32 unused[19];
+	struct bpf_sock *sk;
 };
 
 static long (*const bpf_map_update_elem)(void *map, const void *key, const void *value, __u64 flags) = (void *)2;
@@ -40,6 +49,7 @@ static long (*const bpf_map_delete_elem)(void *map, const void *key) = (void *)3
 static struct task_struct *(*const bpf_get_current_task)(void) = (void *)35;
 static __u64 (*const bpf_get_socket_cookie)(void *ctx) = (void *)46;
 static long (*const bpf_sock_ops_cb_flags_set)(void *ctx, int flags) = (void *)59;
+static void *(*const bpf_sk_storage_get)(void *map, struct bpf_sock *sk, void *value, __u64 flags) = (void *)107;
 static long (*const bpf_probe_read_kernel)(void *dst, __u32 size, const void *src) = (void *)113;
 static long (*const bpf_probe_read_kernel_str)(void *dst, __u32 size, const void *src) = (void *)115;
 
