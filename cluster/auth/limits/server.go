@@ -14,6 +14,7 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/internal/rpc/admission"
+	"trivet/internal/rpc/decoded"
 )
 
 const (
@@ -164,7 +165,7 @@ func (m meteredCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ok {
 		return m.CodecV2.Unmarshal(data, v)
 	}
-	e.refusal = e.call.take(data.Len(), decodedSize(data, e.message))
+	e.refusal = e.call.take(data.Len(), decoded.Size(data, e.message))
 	if e.refusal != nil {
 		return nil //nolint:nilerr // see envelope.refusal
 	}

@@ -1,4 +1,5 @@
-package limits
+// Package decoded estimates the memory of a Protocol Buffers message before it is decoded.
+package decoded
 
 import (
 	"math"
@@ -22,9 +23,9 @@ const (
 // maxDepth is deeper than any real message, and keeps the decoder's stack small.
 const maxDepth = 32
 
-// decodedSize estimates the memory that data takes once it is decoded into m. Two bytes can
+// Size estimates the memory that data takes once it is decoded into m. Two bytes can
 // encode a struct of hundreds, so the size on the wire says little.
-func decodedSize(data mem.BufferSlice, m any) int {
+func Size(data mem.BufferSlice, m any) int {
 	message, ok := m.(proto.Message)
 	if !ok {
 		return data.Len()
@@ -38,7 +39,7 @@ func decodedSize(data mem.BufferSlice, m any) int {
 	return measure(buf.ReadOnlyData(), desc, maxDepth)
 }
 
-// measure is decodedSize for one buffer. It stops at malformed input, as the decoder will.
+// measure is Size for one buffer. It stops at malformed input, as the decoder will.
 func measure(b []byte, desc protoreflect.MessageDescriptor, depth int) int {
 	if depth == 0 {
 		return math.MaxInt32
