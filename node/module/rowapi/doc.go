@@ -11,7 +11,7 @@
 // declares observable, and the names of the peers that it observes too. Row IDs are
 // encrypted, and counts of lost rows and the text of warnings are withheld, because they
 // tell of other namespaces. Observers have slots of their own, and each tenant has a share
-// of them and of a CPU.
+// of a CPU and of memory, which includes the responses that it has not read.
 //
 // # Cost
 //

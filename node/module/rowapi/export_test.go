@@ -4,6 +4,8 @@ import "time"
 
 const MaxScans, MaxTenantSlots, MaxTenantCalls = maxSlots, maxTenantSlots, maxTenantCalls
 
+const MaxTenantBytes = maxTenantBytes
+
 func (s *Service) SetScanTimeout(d time.Duration) { s.scanTimeout = d }
 
 // WaitForScans returns once all scans have released their slots.

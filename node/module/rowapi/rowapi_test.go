@@ -61,6 +61,10 @@ func (f *fixture) dial(t *testing.T, role pki.Role) rowsvc.RowsClient {
 }
 
 func (f *fixture) dialAs(t *testing.T, role pki.Role, name string) rowsvc.RowsClient {
+	return rowsvc.NewRowsClient(f.connect(t, role, name))
+}
+
+func (f *fixture) connect(t *testing.T, role pki.Role, name string) *grpc.ClientConn {
 	dir := filepath.Join(t.TempDir(), name)
 	f.manager.Issue(role, name, dir)
 	certs, err := pki.OpenSource(dir)
@@ -81,7 +85,7 @@ func (f *fixture) dialAs(t *testing.T, role pki.Role, name string) rowsvc.RowsCl
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	return rowsvc.NewRowsClient(conn)
+	return conn
 }
 
 func (f *fixture) watch(t *testing.T, req *rowv1.WatchRequest) (next func() *rowv1.WatchResponse) {

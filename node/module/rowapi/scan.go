@@ -32,7 +32,8 @@ var idColumn = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observab
 
 // Scan streams a module's stored rows.
 func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
-	ctx, c, err := s.admit(out.Context(), s.scans, "scan", req)
+	size := scanBytes + rankBytes*int(min(req.GetTop().GetRows(), maxTopRows))
+	ctx, c, err := s.admit(out.Context(), s.scans, size, "scan", req)
 	if err != nil {
 		return errs.Status(err)
 	}
@@ -195,7 +196,12 @@ func (s *scan) flush() error {
 		return nil
 	}
 	s.pending, s.sentAt = rowset.Block{}, time.Now()
-	return s.send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(b, s.req.GetPacked())})
+	for block := range encodeBlock(b, s.req.GetPacked()) {
+		if err := s.send(&rowv1.ScanResponse{Block: block}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *scan) sendGaps() error {

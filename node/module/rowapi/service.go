@@ -5,7 +5,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
+	"math"
 	"net"
 	"slices"
 	"sync"
@@ -36,14 +38,15 @@ import (
 const (
 	// maxSlots limits the concurrent watches, and the scans.
 	maxSlots = 32
-	// Observers have as many again, of which each tenant gets maxTenantSlots of each kind.
-	maxTenantSlots = 8
-	// Limits on all calls of observers, including those whose request has not arrived.
-	maxTenantCalls, maxObserverCalls = 32, 256
+	// Observers are not counted there. Each tenant gets maxTenantSlots of each kind, and
+	// maxTenantCalls including those whose request has not arrived. Memory limits their total.
+	maxTenantSlots, maxTenantCalls = 8, 32
 	// maxCalls is for one connection. It is higher, so that a caller gets an error and does not wait.
 	maxCalls = 4 * maxSlots
 	// Limits on one request.
-	maxRequestBytes, maxConditions = 256 << 10, 64
+	maxRequestBytes, maxConditions, maxValues = 256 << 10, 64, 32_000
+	// maxTypedValues limits a response that is not packed, in which a value takes about 100 bytes.
+	maxTypedValues = 4096
 	// maxLogged limits the logged part of a request, in characters.
 	maxLogged = 1000
 	// exportTimeout is how long a purge waits for the export.
@@ -71,6 +74,7 @@ type Service struct {
 	watches, scans slots
 	observerCalls  *admission.Quota[string] // by tenant
 	cpu            cpuShares
+	memory         memory
 	secret         string // of the ciphers for row IDs
 	scanTimeout    time.Duration
 	activeScans    sync.WaitGroup
@@ -80,7 +84,7 @@ type Service struct {
 func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
-		observerCalls: admission.NewQuota[string](maxTenantCalls, maxObserverCalls), secret: rand.Text(),
+		observerCalls: admission.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
 	}
 }
 
@@ -88,14 +92,14 @@ func New(cfg Config) *Service {
 type slots struct{ observers, others *admission.Quota[string] }
 
 func newSlots() slots {
-	return slots{admission.NewQuota[string](maxTenantSlots, maxSlots), admission.NewQuota[string](maxSlots, maxSlots)}
+	return slots{admission.NewQuota[string](maxTenantSlots, math.MaxInt), admission.NewQuota[string](maxSlots, maxSlots)}
 }
 
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
-	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
+	ln = listener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), &s.memory}
+	server := grpc.NewServer(append(slices.Concat(streamrpc.Limits(maxCalls, maxRequestBytes), chargeResponses()),
 		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.InTapHandle(s.limitCalls))...)
 	rowsvc.RegisterRowsServer(server, s)
 	reflection.Register(server)
@@ -118,7 +122,15 @@ func (s *Service) limitCalls(ctx context.Context, _ *tap.Info) (context.Context,
 	if !s.observerCalls.TryAcquire(user.Tenant()) {
 		return nil, errs.Status(errTooMany(maxTenantCalls))
 	}
-	context.AfterFunc(ctx, func() { s.observerCalls.Release(user.Tenant()) })
+	release, err := findConn(ctx).charge(callBytes)
+	if err != nil {
+		s.observerCalls.Release(user.Tenant())
+		return nil, errs.Status(err)
+	}
+	context.AfterFunc(ctx, func() {
+		release()
+		s.observerCalls.Release(user.Tenant())
+	})
 	return ctx, nil
 }
 
@@ -126,8 +138,9 @@ func errTooMany(limit int) error {
 	return errs.Errorf(codes.ResourceExhausted, "too many concurrent row requests on this node (limit %d)", limit).WithHint("try again later")
 }
 
-// admit is beginCall for a call that needs one of slots. It logs the caller.
-func (s *Service) admit(ctx context.Context, slots slots, kind string, req selection) (context.Context, *call, error) {
+// admit is beginCall for a call that needs one of slots, and size bytes besides those of its
+// conditions. It logs the caller.
+func (s *Service) admit(ctx context.Context, slots slots, size int, kind string, req selection) (context.Context, *call, error) {
 	user := findPeer(ctx).ID
 	quota, limit := slots.others, maxSlots
 	if user.Role == pki.RoleClient {
@@ -136,8 +149,14 @@ func (s *Service) admit(ctx context.Context, slots slots, kind string, req selec
 	if !quota.TryAcquire(user.Tenant()) {
 		return nil, nil, errTooMany(limit)
 	}
+	release, err := findConn(ctx).charge(size + valueBytes*countValues(req))
+	if err != nil {
+		quota.Release(user.Tenant())
+		return nil, nil, err
+	}
 	ctx, c, err := s.beginCall(ctx)
 	if err != nil {
+		release()
 		quota.Release(user.Tenant())
 		return nil, nil, err
 	}
@@ -145,6 +164,7 @@ func (s *Service) admit(ctx context.Context, slots slots, kind string, req selec
 	endCall := c.release
 	c.release = func() {
 		endCall()
+		release()
 		quota.Release(user.Tenant())
 	}
 	return ctx, c, nil
@@ -167,11 +187,39 @@ type selection interface {
 	GetAllowMissing() bool
 }
 
+func countValues(req selection) (n int) {
+	for _, c := range req.GetConditions() {
+		n += len(c.GetValues())
+	}
+	return n
+}
+
+// encodeBlock yields the messages for b, of which there is at least one.
+func encodeBlock(b rowset.Block, packed bool) iter.Seq[*rowv1.Block] {
+	return func(yield func(*rowv1.Block) bool) {
+		rest, rows := b, max(1, maxTypedValues/max(1, len(b.Columns)))
+		for !packed && rest.Len > rows {
+			part, size := rowset.Block{Columns: b.Columns, Len: rows, Data: rest.Data}, 0
+			for _, encoded := range part.Rows() {
+				size += len(encoded)
+			}
+			part.Data, rest.Data, rest.Len = rest.Data[:size], rest.Data[size:], rest.Len-rows
+			if !yield(rowproto.EncodeBlock(part, false)) {
+				return
+			}
+		}
+		yield(rowproto.EncodeBlock(rest, packed))
+	}
+}
+
 // newFilter validates a request and returns its filter. The request may also name
 // the extra columns.
 func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {
 	if len(req.GetConditions()) > maxConditions {
 		return nil, errs.Errorf(codes.InvalidArgument, "request has more than %d conditions", maxConditions)
+	}
+	if countValues(req) > maxValues {
+		return nil, errs.Errorf(codes.InvalidArgument, "request has more than %d values in its conditions", maxValues)
 	}
 	filter := rowfilter.New(rowproto.DecodeConditions(req.GetConditions()), req.GetColumns())
 	if req.GetAllowMissing() {

@@ -9,7 +9,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
-	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -23,7 +22,7 @@ const (
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
-	ctx, c, err := s.admit(out.Context(), s.watches, "watch", req)
+	ctx, c, err := s.admit(out.Context(), s.watches, watchBytes, "watch", req)
 	if err != nil {
 		return errs.Status(err)
 	}
@@ -105,31 +104,32 @@ func (w *watch) sendBlocks(ctx context.Context, blocks []rowset.Block, missed ui
 		}
 	}
 	for _, b := range blocks {
-		selected, err := w.selectRows(ctx, b)
-		if err == nil && selected != nil {
-			err = w.send(&rowv1.WatchResponse{Block: selected})
-		}
-		if err != nil {
+		if err := w.sendRows(ctx, b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// selectRows returns the part of b to send, or nil. It is valid until the next call.
-func (w *watch) selectRows(ctx context.Context, b rowset.Block) (*rowv1.Block, error) {
+// sendRows sends the part of b that the call selects.
+func (w *watch) sendRows(ctx context.Context, b rowset.Block) error {
 	if err := w.meter.start(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	defer w.meter.stop()
 	visible := w.observer.restrict(b)
 	if visible.Columns == nil {
-		return nil, nil
+		return nil
 	}
 	selected, err := w.filter.Apply(visible)
 	announcesColumns := b.Len == 0
 	if err != nil || (selected.Len == 0 && !announcesColumns) {
-		return nil, err
+		return err
 	}
-	return rowproto.EncodeBlock(selected, w.req.GetPacked()), nil
+	for block := range encodeBlock(selected, w.req.GetPacked()) {
+		if err := w.meter.pause(ctx, func() error { return w.send(&rowv1.WatchResponse{Block: block}) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }

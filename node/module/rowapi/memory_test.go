@@ -1,0 +1,125 @@
+package rowapi_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
+
+	"trivet/internal/auth/pki"
+	"trivet/node/module/rowapi"
+	rowv1 "trivet/proto/trivet/row/v1"
+	"trivet/proto/trivet/row/v1/rowsvc"
+	"trivet/test/kit/errtest"
+	"trivet/test/kit/wait"
+)
+
+func TestUnreadResponsesAreCharged(t *testing.T) {
+	f, _ := newObserved(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	// Reflection echoes the host twice, which is far more than a stream's window.
+	req := &reflectionv1.ServerReflectionRequest{
+		Host: strings.Repeat("h", 250<<10), MessageRequest: new(reflectionv1.ServerReflectionRequest_ListServices),
+	}
+	leaveUnread := func(conn *grpc.ClientConn) bool {
+		stream, err := reflectionv1.NewServerReflectionClient(conn).ServerReflectionInfo(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = stream.Send(req), stream.CloseSend() // a refused call has no header
+		header, _ := stream.Header()
+		return header != nil
+	}
+	var conn *grpc.ClientConn
+	for n := 0; ; n++ {
+		if n%100 == 0 {
+			conn = f.connect(t, pki.RoleClient, "hostile")
+		}
+		if !leaveUnread(conn) {
+			break
+		}
+		if n*2*len(req.Host) > rowapi.MaxTenantBytes {
+			t.Fatalf("the node holds %d unread responses", n)
+		}
+	}
+	if _, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest)); err != nil {
+		t.Errorf("call of another tenant: %v", err)
+	}
+	cancel()
+	wait.For(t, time.Minute, "canceled calls give their memory back", func() error {
+		_, err := first(rowsvc.NewRowsClient(conn).Watch(t.Context(), &rowv1.WatchRequest{Module: "m"}))
+		return err
+	})
+}
+
+func TestNewcomerDisplacesLargestTenant(t *testing.T) {
+	f, _ := newObserved(t)
+	ended := make(chan error, 100)
+	for tenant := range 8 {
+		for n := range rowapi.MaxTenantSlots {
+			api := f.dialAs(t, pki.RoleClient, fmt.Sprint("user-", tenant))
+			stream, err := api.Watch(t.Context(), &rowv1.WatchRequest{Module: "m"})
+			_, err = first(stream, err)
+			// An equal share has room for four.
+			if err != nil && (n < 3 || !errtest.Is(err, "RESOURCE_EXHAUSTED: their share")) {
+				t.Fatalf("watch %d of tenant %d: %v", n, tenant, err)
+			}
+			if err != nil {
+				break
+			}
+			go func() {
+				for err == nil {
+					_, err = stream.Recv()
+				}
+				ended <- err
+			}()
+		}
+	}
+	if err := <-ended; !strings.Contains(err.Error(), "their share") {
+		t.Errorf("displaced watch: %v", err)
+	}
+}
+
+func TestRequestsAreBounded(t *testing.T) {
+	f, _ := newObserved(t)
+	for want, req := range map[string]*rowv1.ScanRequest{
+		"too many elements":      {Conditions: where("namespace", "in", make([]string, 128_000)...)},
+		"more than 32000 values": {Conditions: where("namespace", "in", make([]string, 32_001)...)},
+		"xxx...":                 {Columns: []string{strings.Repeat("x", 200_000)}},
+	} {
+		req.Module = "m"
+		if _, _, err := f.scan(t, req); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Scan() = %.200v, want %q", err, want)
+		}
+	}
+}
+
+func TestTypedRowsComeInSmallMessages(t *testing.T) {
+	f := newFixture(t)
+	m := f.Start("m", "n:uint")
+	const rows = 5000
+	for n := range rows {
+		m.Add(1, n)
+	}
+	stream, err := f.api.Scan(t.Context(), &rowv1.ScanRequest{Module: "m"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for n := uint64(0); n < rows; {
+		resp, err := stream.Recv()
+		if got := len(resp.GetBlock().GetRows()); err != nil || got > 2048 {
+			t.Fatalf("Recv() = %d rows, %v", got, err)
+		}
+		for _, row := range resp.GetBlock().GetRows() {
+			if got := row.GetValues()[1].GetUnsigned(); got != n {
+				t.Fatalf("row %d has the value %d", n, got)
+			}
+			n++
+		}
+	}
+}
