@@ -3,6 +3,7 @@ package rowapi_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -12,11 +13,29 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/node/module/rowapi"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
+	"trivet/tunnel/carrier"
+	"trivet/tunnel/streamrpc"
 )
+
+// connectWithSmallWindows returns an observer's connection that takes 64 KiB of each stream.
+func (f *fixture) connectWithSmallWindows(t *testing.T, name string) *grpc.ClientConn {
+	client := carrier.NewClient(f.configureCarrier(t, pki.RoleClient, name))
+	t.Cleanup(func() { client.Close() })
+	conn, err := grpc.NewClient("passthrough:///a", grpc.WithTransportCredentials(streamrpc.Credentials()),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return client.Open(ctx, &carrierv1.Open{Target: &carrierv1.Open_Grpc{Grpc: new(carrierv1.Grpc)}})
+		}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
 
 func TestUnreadResponsesAreCharged(t *testing.T) {
 	f, _ := newObserved(t)
@@ -38,7 +57,7 @@ func TestUnreadResponsesAreCharged(t *testing.T) {
 	var conn *grpc.ClientConn
 	for n := 0; ; n++ {
 		if n%100 == 0 {
-			conn = f.connect(t, pki.RoleClient, "hostile")
+			conn = f.connectWithSmallWindows(t, "hostile")
 		}
 		if !leaveUnread(conn) {
 			break

@@ -61,17 +61,22 @@ func (f *fixture) dial(t *testing.T, role pki.Role) rowsvc.RowsClient {
 }
 
 func (f *fixture) dialAs(t *testing.T, role pki.Role, name string) rowsvc.RowsClient {
-	return rowsvc.NewRowsClient(f.connect(t, role, name))
+	conn, err := streamrpc.NewClient("a", f.configureCarrier(t, role, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return rowsvc.NewRowsClient(conn)
 }
 
-func (f *fixture) connect(t *testing.T, role pki.Role, name string) *grpc.ClientConn {
+func (f *fixture) configureCarrier(t *testing.T, role pki.Role, name string) carrier.ClientConfig {
 	dir := filepath.Join(t.TempDir(), name)
 	f.manager.Issue(role, name, dir)
 	certs, err := pki.OpenSource(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := streamrpc.NewClient("a", carrier.ClientConfig{
+	return carrier.ClientConfig{
 		Config: carrier.Config{
 			TLS:    pki.ClientConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleNode}}),
 			Budget: &flow.Budget{Bytes: 1 << 20}, Logger: slog.New(slog.DiscardHandler),
@@ -80,12 +85,7 @@ func (f *fixture) connect(t *testing.T, role pki.Role, name string) *grpc.Client
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", f.Addr)
 			return conn, "direct", err
 		},
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn
 }
 
 func (f *fixture) watch(t *testing.T, req *rowv1.WatchRequest) (next func() *rowv1.WatchResponse) {
