@@ -23,14 +23,15 @@ const (
 	printTime, printCgroup, printTID, printPID, printCommand, printTruncated, printMessage, printSize = 0, 8, 16, 20, 24, 40, 44, 560
 )
 
-func describePrint() btf.Type {
+// describePrint returns the type of an event.
+func describePrint(hasProcess bool) btf.Type {
 	integer := func(name string, size uint32) btf.Type {
 		return &btf.Typedef{Name: name, Type: &btf.Int{Name: "unsigned", Size: size}}
 	}
 	text := func(n uint32) btf.Type {
 		return &btf.Array{Index: integer("u32", 4), Type: &btf.Int{Name: "char", Size: 1, Encoding: btf.Signed}, Nelems: n}
 	}
-	return &btf.Struct{Size: printSize, Members: []btf.Member{
+	members := []btf.Member{
 		{Name: "time", Type: integer("trivet_time", 8), Offset: 8 * printTime},
 		{Name: "cgroup", Type: integer("trivet_cgroup", 8), Offset: 8 * printCgroup},
 		{Name: "tid", Type: integer("u32", 4), Offset: 8 * printTID},
@@ -38,7 +39,11 @@ func describePrint() btf.Type {
 		{Name: "command", Type: text(printTruncated - printCommand), Offset: 8 * printCommand},
 		{Name: "truncated", Type: &btf.Int{Name: "_Bool", Size: 1, Encoding: btf.Bool}, Offset: 8 * printTruncated},
 		{Name: "message", Type: text(printSize - printMessage), Offset: 8 * printMessage},
-	}}
+	}
+	if !hasProcess {
+		members = slices.DeleteFunc(members, func(m btf.Member) bool { return m.Offset >= 8*printCgroup && m.Offset < 8*printTruncated })
+	}
+	return &btf.Struct{Size: printSize, Members: members}
 }
 
 // redirectPrints replaces the calls of bpf_trace_printk and bpf_trace_vprintk with functions that
@@ -48,6 +53,7 @@ func redirectPrints(spec *ebpf.CollectionSpec) {
 		return // the object has its own use for the name
 	}
 	var formats []byte
+	hasProcess := false
 	for _, name := range slices.Sorted(maps.Keys(spec.Programs)) {
 		prog := spec.Programs[name]
 		for _, call := range findPrints(spec, prog.Instructions) {
@@ -60,7 +66,8 @@ func redirectPrints(spec *ebpf.CollectionSpec) {
 			}
 			body := slices.Concat(asm.Instructions{source}, call.collectArguments(count), emitPrint(prog.Type))
 			RedirectCall(prog, call.index, function, body)
-			spec.Maps[PrintMap] = &ebpf.MapSpec{Name: PrintMap, Type: ebpf.RingBuf, MaxEntries: printMapSize, Value: describePrint()}
+			hasProcess = hasProcess || slices.Contains(processTypes, prog.Type)
+			spec.Maps[PrintMap] = &ebpf.MapSpec{Name: PrintMap, Type: ebpf.RingBuf, MaxEntries: printMapSize, Value: describePrint(hasProcess)}
 		}
 	}
 	if formats != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/btf"
 
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
@@ -86,6 +87,9 @@ func (r *resolver) resolvePrograms() error {
 	}
 	if err := r.applyTargets(); err != nil {
 		return err
+	}
+	if !declared {
+		r.orderChains()
 	}
 	r.pairTwins()
 	if declared || len(r.Programs) > 0 {
@@ -191,6 +195,24 @@ func (r *resolver) applyTargets() error {
 // directions completes the section "tc", which has none.
 var directions = map[string]modbundle.Kind{"ingress": modbundle.TCXIngress, "egress": modbundle.TCXEgress}
 
+func isTCX(p modbundle.Program) bool {
+	return p.Attach == modbundle.TCXIngress || p.Attach == modbundle.TCXEgress
+}
+
+// orderChains puts TCX programs in the order of their source, because the verdict of one can
+// keep the later ones from running.
+func (r *resolver) orderChains() {
+	line := func(p modbundle.Program) int {
+		if insns := r.spec.Programs[p.Name].Instructions; isTCX(p) && len(insns) > 0 {
+			if source, ok := insns[0].Source().(*btf.Line); ok {
+				return int(source.LineNumber())
+			}
+		}
+		return 0
+	}
+	slices.SortStableFunc(r.m.Programs, func(a, b modbundle.Program) int { return line(a) - line(b) })
+}
+
 func withTarget(p modbundle.Program, target string) modbundle.Program {
 	// Both have the same program type, and a loader such as that of funclatency chooses.
 	if kind := userKinds[p.Attach]; kind != "" && strings.Contains(target, ":") {
@@ -199,7 +221,7 @@ func withTarget(p modbundle.Program, target string) modbundle.Program {
 	if p.IsUprobe() {
 		return withUserTarget(p, target)
 	}
-	if device, direction, _ := strings.Cut(target, ":"); p.Attach == "" && directions[direction] != "" {
+	if device, direction, _ := strings.Cut(target, ":"); (p.Attach == "" || isTCX(p)) && directions[direction] != "" {
 		p.Attach, target = directions[direction], device
 	}
 	p.Target, p.Optional = cmp.Or(target, p.Target), false

@@ -95,9 +95,14 @@ func classify(program string, err error) *errs.Error {
 		// These files are absent if the kernel was built without the probe type.
 		if strings.Contains(text, "kprobe_events") || strings.Contains(text, "uprobe_events") {
 			reason = ReasonSupport
+			err = fmt.Errorf("it was built without this type of probe: %w", err)
 		}
 	case errors.Is(err, unix.EPERM):
 		reason = ReasonPolicy
+		// The library suspects a limit that Load has removed.
+		if cause, _, found := strings.Cut(text, " (MEMLOCK"); found {
+			err = errors.New(cause)
+		}
 	}
 	return newError(reason, program, err)
 }

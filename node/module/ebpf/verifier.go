@@ -71,9 +71,13 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 		switch {
 		case modpolicy.IsPoison(it.Ins):
 			message, hint = "it reaches code that must not run with this kernel or these parameters", "change the parameters that enable this line"
-		case errors.Is(e, errMissingField):
+		// The library does not recognize its own marker in the logs of all kernels.
+		case errors.Is(e, errMissingField), btf.CORERelocationMetadata(it.Ins) != nil && strings.Contains(message, "invalid func"):
 			message = fmt.Sprintf("%v: %s", errMissingField, relocationName(spec.Types, it.Ins))
 			hint = "guard the access with bpf_core_field_exists or its equivalent for types and enums"
+			if strings.HasPrefix(prog.SectionName, "u") { // uprobe, uretprobe or usdt
+				hint = "only the kernel's types are relocated; declare those of the traced program without preserve_access_index"
+			}
 		case errors.Is(e, errTooComplex):
 			message = fmt.Sprintf("%v: %s", errTooComplex, message)
 		case it.Ins.IsKfuncCall() && strings.Contains(message, "invalid func"):
