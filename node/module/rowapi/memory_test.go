@@ -107,8 +107,8 @@ func TestNewcomerDisplacesLargestTenant(t *testing.T) {
 func TestRequestsAreBounded(t *testing.T) {
 	f, _ := newObserved(t)
 	for want, req := range map[string]*rowv1.ScanRequest{
-		"too many elements":      {Conditions: where("namespace", "in", make([]string, 128_000)...)},
-		"more than 32000 values": {Conditions: where("namespace", "in", make([]string, 32_001)...)},
+		"too many elements":      {Conditions: where("namespace", "=", make([]string, 128_000)...)},
+		"more than 32000 values": {Conditions: where("namespace", "=", make([]string, 32_001)...)},
 		"xxx...":                 {Columns: []string{strings.Repeat("x", 200_000)}},
 	} {
 		req.Module = "m"
