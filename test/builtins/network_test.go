@@ -86,18 +86,21 @@ func TestAcceptQueue(t *testing.T) {
 func TestPacketDrop(t *testing.T) {
 	t.Parallel()
 	s := newSandbox(t)
-	b := loadModule(t, "packet-drop")
-	closed, filtered := startModule(t, b, "destination_port", 7701).stop, startModule(t, b, "destination_port", 7702).stop
+	trace := func(port uint64) func() []row {
+		return startModule(t, loadModule(t, "packet-drop", fmt.Sprint("port=", port)), "destination_port", port).stop
+	}
+	closed, filtered, v6 := trace(7701), trace(7702), trace(7703)
 	s.run(activity, "drop")
-	for want, rows := range map[string][]row{"3 NO_SOCKET UDP 127.0.0.1 127.0.0.77": closed(), "2 SOCKET_FILTER UDP ::1 ::1": filtered()} {
-		packets, want, _ := strings.Cut(want, " ")
-		wantDistinct(t, rows, "reason protocol source_ip destination_ip", want)
-		var sum uint64
+	wantDistinct(t, closed(), "reason protocol source_ip destination_ip", "NO_SOCKET UDP 127.0.0.1 127.0.0.77")
+	wantDistinct(t, filtered(), "reason", "SOCKET_FILTER")
+	wantDistinct(t, v6(), "protocol source_ip destination_ip", "UDP ::1 ::1")
+	for want, rows := range map[uint64][]row{3: closed(), 2: filtered(), 1: v6()} {
+		var packets uint64
 		for _, r := range rows {
-			sum += r["packets"].(uint64)
+			packets += r["packets"].(uint64)
 		}
-		if fmt.Sprint(sum) != packets || !strings.Contains(fmt.Sprint(project(rows, "location")), "udp") {
-			t.Errorf("got %v, want %s packets that a function of UDP has dropped", rows, packets)
+		if packets != want || !strings.Contains(fmt.Sprint(project(rows, "location")), "udp") {
+			t.Errorf("got %v, want %d packets that a function of UDP has dropped", rows, want)
 		}
 	}
 }

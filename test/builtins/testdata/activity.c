@@ -198,17 +198,18 @@ static void do_overflow(char *recover)
 	raise(SIGSTOP);
 }
 
-/* do_drop sends three datagrams to a closed port, and two to a socket that filters them. */
+/* do_drop sends three datagrams to a closed port, two to a socket that filters them, and one over IPv6. */
 static void do_drop(char *unused)
 {
-	struct addrinfo *closed = parse("127.0.0.77", "7701"), *filtered = parse("::1", "7702");
-	int v4 = MUST(socket(AF_INET, SOCK_DGRAM, 0)), v6 = drop_packets(MUST(socket(AF_INET6, SOCK_DGRAM, 0)));
+	struct addrinfo *closed = parse("127.0.0.77", "7701"), *filtered = parse("127.0.0.1", "7702"), *v6 = parse("::1", "7703");
+	int fd = drop_packets(MUST(socket(AF_INET, SOCK_DGRAM, 0)));
 
-	MUST(bind(v6, filtered->ai_addr, filtered->ai_addrlen));
+	MUST(bind(fd, filtered->ai_addr, filtered->ai_addrlen));
 	for (int i = 0; i < 3; i++)
-		MUST(sendto(v4, "x", 1, 0, closed->ai_addr, closed->ai_addrlen));
+		MUST(sendto(fd, "x", 1, 0, closed->ai_addr, closed->ai_addrlen));
 	for (int i = 0; i < 2; i++)
-		MUST(sendto(v6, "x", 1, 0, filtered->ai_addr, filtered->ai_addrlen));
+		MUST(sendto(fd, "x", 1, 0, filtered->ai_addr, filtered->ai_addrlen));
+	MUST(sendto(MUST(socket(AF_INET6, SOCK_DGRAM, 0)), "x", 1, 0, v6->ai_addr, v6->ai_addrlen));
 }
 
 static void await_retransmit(int fd)
