@@ -3,6 +3,11 @@ version: 1.0.0
 description: Executed programs and failed attempts, with their arguments
 observable: true
 framing: variable
+programs:
+  - {name: on_exec}
+  - {name: on_result, target: syscalls/sys_exit_execve}
+  - {name: on_result, target: syscalls/sys_exit_execveat}
+  - {name: on_return, fallbackFor: on_result}
 paramHelp:
   uid: Only this real user ID; -1 for all
   max_arguments: Bytes of the command line to record, at most 4096

@@ -2,7 +2,7 @@
 /* Reports each execve and execveat. */
 #include "trivet/errno.h"
 #include "trivet/file.h"
-#include "trivet/syscall.h"
+#include "trivet/result.h"
 
 #define MAX_PATH 512
 #define MAX_ARGUMENTS 4096
@@ -133,9 +133,7 @@ __noinline int append_argument(u64 element, bool narrow)
 	return false;
 }
 
-/* No tracepoint reports a failure, so this program runs for every system call. */
-SEC("tp_btf/sys_exit")
-int BPF_PROG(on_return, void *regs, long result)
+static __always_inline int report_failure(void *regs, long result)
 {
 	struct syscall_args a;
 	int number, count = 0;
@@ -165,5 +163,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	trivet_output(&events, e, offsetof(struct event, arguments) + (size < MAX_ARGUMENTS ? size : MAX_ARGUMENTS));
 	return 0;
 }
+
+ON_RESULT(report_failure)
 
 char LICENSE[] SEC("license") = "GPL";

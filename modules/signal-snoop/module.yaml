@@ -2,6 +2,14 @@ name: signal-snoop
 version: 1.0.0
 description: Signals from processes and from the kernel
 observable: true
+programs:
+  - {name: on_signal}
+  - {name: on_result, target: syscalls/sys_exit_kill}
+  - {name: on_result, target: syscalls/sys_exit_tkill}
+  - {name: on_result, target: syscalls/sys_exit_tgkill}
+  - {name: on_result, target: syscalls/sys_exit_rt_sigqueueinfo}
+  - {name: on_result, target: syscalls/sys_exit_pidfd_send_signal}
+  - {name: on_return, fallbackFor: on_result}
 paramHelp:
   pid: Only signals to this process; 0 for all
   signal: Only this signal number; 0 for all

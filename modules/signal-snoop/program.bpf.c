@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0 */
 /* Reports signals as the kernel generates them, whatever their source, and failed attempts to send one. */
 #include "trivet/errno.h"
-#include "trivet/syscall.h"
+#include "trivet/result.h"
 
 /* Special siginfo pointers, from include/linux/sched/signal.h. */
 #define SEND_SIG_NOINFO 0
@@ -109,9 +109,7 @@ int BPF_PROG(on_signal, int number, struct kernel_siginfo *info, struct task_str
 	return 0;
 }
 
-/* No tracepoint reports a failure, so this program runs for every system call. */
-SEC("tp_btf/sys_exit")
-int BPF_PROG(on_return, void *regs, long result)
+static __always_inline int report_failure(void *regs, long result)
 {
 	int call, code = SI_USER;
 	struct syscall_args a;
@@ -157,5 +155,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	trivet_end(&events, e);
 	return 0;
 }
+
+ON_RESULT(report_failure)
 
 char LICENSE[] SEC("license") = "GPL";

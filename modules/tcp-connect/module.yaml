@@ -2,6 +2,10 @@ name: tcp-connect
 version: 1.0.0
 description: Outbound TCP handshakes, with their latency and result
 observable: true
+programs:
+  - {name: on_state}
+  - {name: on_result, target: syscalls/sys_exit_connect}
+  - {name: on_return, fallbackFor: on_result}
 paramHelp:
   port: Only this remote port; 0 for all
   min_latency_us: Omit handshakes that took fewer microseconds

@@ -2,7 +2,7 @@
 /* Reports each outbound TCP handshake when it succeeds or fails, and each connect that cannot start one. */
 #include "trivet/errno.h"
 #include "trivet/file.h"
-#include "trivet/syscall.h"
+#include "trivet/result.h"
 
 const volatile u16 port = 0;
 const volatile u32 min_latency_us = 0;
@@ -137,9 +137,7 @@ static __always_inline bool is_local_error(long error)
 	       error == EINVAL;
 }
 
-/* No tracepoint reports these failures, so this program runs for every system call. */
-SEC("tp_btf/sys_exit")
-int BPF_PROG(on_return, void *regs, long result)
+static __always_inline int report_failure(void *regs, long result)
 {
 	struct event e = {.error = -result};
 	struct syscall_args a;
@@ -169,5 +167,7 @@ int BPF_PROG(on_return, void *regs, long result)
 	trivet_output(&events, &e, sizeof(e));
 	return 0;
 }
+
+ON_RESULT(report_failure)
 
 char LICENSE[] SEC("license") = "GPL";

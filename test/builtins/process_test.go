@@ -227,3 +227,20 @@ func TestCPUProfile(t *testing.T) {
 	}
 	wantDistinct(t, spinning, "pid tid command", fmt.Sprint(pid, pid, " activity"))
 }
+
+// Without tracefs, these modules find failed calls among all system calls.
+func TestFailuresWithoutTracefs(t *testing.T) {
+	for module, c := range map[string]struct{ scenario, error string }{
+		"exec-snoop": {"fail_exec", "ENOEXEC"}, "tcp-connect": {"connect", "ENETUNREACH"},
+	} {
+		s, b := newSandbox(t), loadModule(t, module)
+		for i, p := range b.Manifest.Programs {
+			if p.Name == "on_result" {
+				b.Manifest.Programs[i].Target += "_missing"
+			}
+		}
+		rows := startModule(t, b, "cgroup", s.cgroupID).stop
+		s.run(activity, c.scenario)
+		wantRows(t, where(rows(), "error", c.error), "command", "activity")
+	}
+}
