@@ -11,6 +11,9 @@
 // depend on the number or size of the programs. Files are read in the background, and
 // the caller waits for at most half of its time.
 //
+// The names of a stripped program come from the function table of Go, or from a debug file
+// that its build ID or its debug link leads to, in the file system of the process.
+//
 // A frame has one of these forms:
 //
 //	name           a function whose symbol covers the address

@@ -2,6 +2,8 @@ package symbols
 
 import (
 	"errors"
+	"io"
+	"os"
 	"slices"
 	"sort"
 	"syscall"
@@ -29,11 +31,17 @@ type fileID struct {
 	size, changed int64
 }
 
+// A cacheKey identifies a source of names. Containers that share a program may each have
+// their own debug file, or none.
+type cacheKey struct{ program, debug fileID }
+
 // A span is a range [start, end) that belongs to one function, or to none if its
 // name is empty.
 type span struct {
 	start, end uint64
 	name       string
+	// entry is the file offset of a function without a name, or 0 if it is unknown.
+	entry uint64
 }
 
 // A file holds the spans of file offsets that have been resolved.
@@ -78,13 +86,14 @@ func (t *Table) findUnresolved(p *process, stack []uint64) (offsets map[*mapping
 
 // updateSymbols resolves offsets in the file of m. The caller must hold t.mu.
 func (t *Table) updateSymbols(p *process, m *mapping, offsets []uint64) {
-	var id fileID
+	var id cacheKey
 	var spans []span
 	err := errBusyDevice
 	// A file system that hangs may hold up only a few readers.
 	if t.readers[m.device] < maxReaders && !t.closed {
 		t.readers[m.device]++
-		t.runUnlocked(func() { id, spans, err = t.readSymbols(p.pid, m.region, offsets) })
+		copied := *m
+		t.runUnlocked(func() { id, spans, err = t.readSymbols(p.pid, &copied, offsets) })
 		t.readers[m.device]--
 		if t.readers[m.device] == 0 {
 			delete(t.readers, m.device)
@@ -112,24 +121,41 @@ func (t *Table) updateSymbols(p *process, m *mapping, offsets []uint64) {
 	t.files.put(id, f, f.size)
 }
 
-// readSymbols does not keep the file open, which would prevent unmounting it.
-func (t *Table) readSymbols(pid uint32, r region, offsets []uint64) (id fileID, spans []span, err error) {
-	f, err := t.open(Request{Kind: KindFile, PID: pid, Start: r.start, End: r.end})
+// readSymbols does not keep the files open, which would prevent unmounting them. m is a copy.
+func (t *Table) readSymbols(pid uint32, m *mapping, offsets []uint64) (key cacheKey, spans []span, err error) {
+	f, err := t.open(Request{Kind: KindFile, PID: pid, Start: m.start, End: m.end})
 	if err != nil {
-		return id, nil, err
+		return key, nil, err
 	}
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return id, nil, err
+	if key.program, err = identify(f); err != nil {
+		return key, nil, err
 	}
-	stat := info.Sys().(*syscall.Stat_t)
-	id = fileID{stat.Dev, stat.Ino, stat.Size, stat.Ctim.Nano()}
-	t.mu.Lock() // another process may have used the same file
-	offsets = slices.DeleteFunc(offsets, func(offset uint64) bool { return t.files.get(id).find(offset) != nil })
+	var names io.ReaderAt = f
+	if searchedBefore := m.file == key; !searchedBefore {
+		var debug *os.File
+		if debug, key, err = t.openDebugFile(pid, m, f, key); err != nil {
+			return key, nil, err
+		}
+		if debug != nil {
+			defer debug.Close()
+			names = debug
+		}
+	}
+	t.mu.Lock() // another process may have used the same files
+	offsets = slices.DeleteFunc(offsets, func(offset uint64) bool { return t.files.get(key).find(offset) != nil })
 	t.mu.Unlock()
 	if len(offsets) > 0 {
-		spans, err = resolveOffsets(f, offsets, t.largeScans)
+		spans, err = resolveOffsets(f, names, offsets, t.largeScans)
 	}
-	return id, spans, err
+	return key, spans, err
+}
+
+func identify(f *os.File) (fileID, error) {
+	info, err := f.Stat()
+	if err != nil {
+		return fileID{}, err
+	}
+	stat := info.Sys().(*syscall.Stat_t)
+	return fileID{stat.Dev, stat.Ino, stat.Size, stat.Ctim.Nano()}, nil
 }

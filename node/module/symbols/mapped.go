@@ -19,20 +19,31 @@ var errUserFileSystem = errors.New("files on FUSE and on other file systems that
 // openMapped opens a mapped ELF file of the process in dir. It uses no path that the
 // process can influence, so it also finds deleted files and files in containers.
 func openMapped(dir string, start, end uint64) (*os.File, error) {
-	// With these flags, neither call reaches a device driver or a file server.
+	// With O_PATH, the call reaches neither a device driver nor a file server.
 	handle, err := unix.Open(fmt.Sprintf("%s/map_files/%x-%x", dir, start, end), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %s/map_files: %w", dir, err)
 	}
 	defer unix.Close(handle)
-	var stat unix.Statx_t
-	if err := unix.Statx(handle, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_MNT_ID, &stat); err != nil {
+	return reopenELF(dir, handle)
+}
+
+// statHandle returns the type and the mount of a file without asking a file server.
+func statHandle(handle int) (*unix.Statx_t, error) {
+	stat := new(unix.Statx_t)
+	return stat, unix.Statx(handle, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_MNT_ID, stat)
+}
+
+// reopenELF opens an O_PATH descriptor for reading if that cannot block and it is an ELF file.
+func reopenELF(dir string, handle int) (*os.File, error) {
+	stat, err := statHandle(handle)
+	if err != nil {
 		return nil, err
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG {
 		return nil, ErrNotELF
 	}
-	if err := checkFileSystem(dir, &stat); err != nil {
+	if err := checkFileSystem(dir, stat); err != nil {
 		return nil, err
 	}
 	// O_NONBLOCK fails instead of waiting for the holder of a lease.

@@ -20,8 +20,9 @@ const (
 var overdueNames atomic.Int32
 
 // demangleName returns a C++ or Rust name without parameters and template arguments,
-// as pprof shows it. It returns other names unchanged.
+// as pprof shows it. It returns other names unchanged, except for a version.
 func demangleName(name string) string {
+	name, _, _ = strings.Cut(name, "@") // as in memcpy@@GLIBC_2.14
 	mangled := strings.HasPrefix(name, "_Z") || strings.HasPrefix(name, "_R")
 	if !mangled || overdueNames.Load() > 0 {
 		return name

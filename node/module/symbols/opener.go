@@ -35,6 +35,8 @@ var (
 	ErrGone      = errors.New("the process or mapping no longer exists")
 	errInvisible = errors.New("the process is outside this PID namespace")
 	errStuck     = errors.New("the process or its file system does not respond")
+
+	errTooManyMappings = fmt.Errorf("more than %d executable mappings", maxMappings)
 )
 
 // Kind selects the file that a [Request] opens.
@@ -46,6 +48,7 @@ const (
 	KindCommand Kind = "command" // /proc/PID/comm
 	KindMaps    Kind = "maps"    // a copy of the executable lines of /proc/PID/maps
 	KindFile    Kind = "file"    // the ELF file that is mapped from Start to End
+	KindDebug   Kind = "debug"   // the ELF file at Path that describes the one from Start to End
 )
 
 // A Request names a file that a [Table] needs.
@@ -55,6 +58,8 @@ type Request struct {
 	PID   uint32 `json:"pid,omitempty"`
 	Start uint64 `json:"start,omitempty"`
 	End   uint64 `json:"end,omitempty"`
+	// Path is resolved in the root of the process.
+	Path string `json:"path,omitempty"`
 }
 
 // An Opener opens files for Tables. It needs CAP_SYS_PTRACE, CAP_SYS_ADMIN,
@@ -98,6 +103,8 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 		f, err = o.runBounded(dir, func() (*os.File, error) { return copyMaps(dir) })
 	case KindFile:
 		f, err = o.runBounded(dir, func() (*os.File, error) { return openMapped(dir, r.Start, r.End) })
+	case KindDebug:
+		f, err = o.runBounded(dir, func() (*os.File, error) { return openDebug(dir, r) })
 	default:
 		err = fmt.Errorf("unknown kind of request %q", r.Kind)
 	}
@@ -220,7 +227,7 @@ func copyMaps(dir string) (*os.File, error) {
 	case count == 0:
 		return nil, ErrGone
 	case count > maxMappings:
-		return nil, fmt.Errorf("more than %d executable mappings", maxMappings)
+		return nil, errTooManyMappings
 	}
 	fd, err := unix.MemfdCreate("maps", unix.MFD_CLOEXEC)
 	if err != nil {

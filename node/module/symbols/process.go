@@ -54,7 +54,7 @@ type region struct {
 
 type mapping struct {
 	region
-	file    fileID // zero until the file has been opened
+	file    cacheKey // zero until the file has been opened
 	retryAt time.Time
 }
 
@@ -124,7 +124,7 @@ func (t *Table) updateMaps(p *process) {
 	command := p.command
 	if err == nil {
 		start := time.Now()
-		t.runUnlocked(func() { maps, err = t.readMaps(p.pid) })
+		t.runUnlocked(func() { maps, err = readMaps(t.open, p.pid) })
 		if took := time.Since(start); took > slowMaps {
 			p.restUntil = time.Now().Add(min(restFactor*took, maxAge))
 		}
@@ -175,8 +175,8 @@ func (t *Table) openComm(p *process) (err error) {
 // isError is like errors.Is for an error that has crossed a process boundary.
 func isError(err, target error) bool { return strings.Contains(err.Error(), target.Error()) }
 
-func (t *Table) readMaps(pid uint32) (maps []*mapping, err error) {
-	f, err := t.open(Request{Kind: KindMaps, PID: pid})
+func readMaps(open func(Request) (*os.File, error), pid uint32) (maps []*mapping, err error) {
+	f, err := open(Request{Kind: KindMaps, PID: pid})
 	if err != nil {
 		return nil, err
 	}

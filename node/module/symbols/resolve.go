@@ -63,8 +63,9 @@ func (q *query) consider(s symbol) {
 	}
 }
 
-// resolveOffsets returns a span for each offset in an ELF file, in the same order.
-func resolveOffsets(r io.ReaderAt, offsets []uint64, largeScans *rate.Limiter) ([]span, error) {
+// resolveOffsets returns a span for each offset in an ELF file, in the same order. The
+// symbols are read from names, which is that file or its debug file.
+func resolveOffsets(r, names io.ReaderAt, offsets []uint64, largeScans *rate.Limiter) ([]span, error) {
 	f, err := openELF(r)
 	if err != nil {
 		return nil, err
@@ -86,13 +87,22 @@ func resolveOffsets(r io.ReaderAt, offsets []uint64, largeScans *rate.Limiter) (
 		}
 	}
 	if len(remaining) > 0 {
-		if err := f.scanSymbols(remaining, largeScans); err != nil {
+		symbols, err := openELF(names)
+		if err == nil {
+			err = symbols.scanSymbols(remaining, largeScans)
+		}
+		if err != nil {
 			return nil, err
+		}
+	}
+	for _, q := range remaining {
+		if q.name == "" {
+			f.findEntry(q)
 		}
 	}
 	spans := make([]span, len(queries))
 	for i, q := range queries {
-		spans[i] = (span{q.start - q.bias, q.end - q.bias, cleanName(q.name)})
+		spans[i] = span{q.start - q.bias, q.end - q.bias, cleanName(q.name), q.entry}
 		if offsets[i] < spans[i].start || offsets[i] >= spans[i].end {
 			return nil, errMalformed // a range wraps around
 		}

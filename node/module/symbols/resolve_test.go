@@ -37,7 +37,7 @@ func compareSymbols(t *testing.T, original, stripped, prefix string) {
 	for _, s := range symbols {
 		section := reference.Sections[s.Section]
 		offset := s.Value - section.Addr + section.Offset
-		got, err := resolveOffsets(bytes.NewReader(data), []uint64{offset, offset + s.Size - 1}, unlimited)
+		got, err := resolveOffsets(bytes.NewReader(data), bytes.NewReader(data), []uint64{offset, offset + s.Size - 1}, unlimited)
 		if err != nil || got[0] != got[1] || got[0].name != s.Name || got[0].start != offset {
 			t.Fatalf("%s at %#x: got %+v, %v", s.Name, offset, got, err)
 		}
@@ -103,7 +103,7 @@ func TestDamagedELF(t *testing.T) {
 		saved := order.Uint32(rest)
 		for _, word := range []uint32{1, 1<<32 - 1} {
 			order.PutUint32(rest, word)
-			if spans, err := resolveOffsets(bytes.NewReader(data), []uint64{offset}, unlimited); err == nil && (&file{spans: spans}).find(offset) == nil {
+			if spans, err := resolveOffsets(bytes.NewReader(data), bytes.NewReader(data), []uint64{offset}, unlimited); err == nil && (&file{spans: spans}).find(offset) == nil {
 				t.Fatalf("%+v does not contain %#x", spans, offset)
 			}
 		}

@@ -41,7 +41,7 @@ type Table struct {
 
 	mu        sync.Mutex // guards the following fields and their contents
 	processes *lru[uint32, *process]
-	files     *lru[fileID, *file]
+	files     *lru[cacheKey, *file]
 	updates   int
 	readers   map[string]int  // by device
 	warned    map[string]bool // by format
@@ -56,7 +56,7 @@ func NewTable(open func(Request) (*os.File, error), warn func(string)) *Table {
 		open: open, warn: warn,
 		largeScans: rate.NewLimiter(scanRate, scanBurst),
 		processes:  newLRU[uint32](processCacheSize, (*process).evict),
-		files:      newLRU[fileID, *file](fileCacheSize, nil),
+		files:      newLRU[cacheKey, *file](fileCacheSize, nil),
 		readers:    make(map[string]int), warned: make(map[string]bool),
 	}
 }
@@ -87,12 +87,7 @@ func (t *Table) AppendUser(dst []byte, pid uint32, stack []uint64, truncated boo
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.processes.get(pid)
-	if p == nil {
-		p = &process{pid: pid}
-		t.processes.put(pid, p, p.size())
-	}
-	p.checkIdentity()
+	p := t.findProcess(pid)
 	if !p.updating && (p.needsMaps(stack) || len(t.findUnresolved(p, stack)) > 0) {
 		t.startUpdate(p, slices.Clone(stack))
 	}
@@ -110,6 +105,17 @@ func (t *Table) AppendUser(dst []byte, pid uint32, stack []uint64, truncated boo
 		}
 		return strconv.AppendUint(append(append(dst, m.name...), "+0x"...), offset, 16)
 	})
+}
+
+// findProcess returns the cached process, or adds one. The caller must hold t.mu.
+func (t *Table) findProcess(pid uint32) *process {
+	p := t.processes.get(pid)
+	if p == nil {
+		p = &process{pid: pid}
+		t.processes.put(pid, p, p.size())
+	}
+	p.checkIdentity()
+	return p
 }
 
 // appendFrames merges adjacent unknown frames. Code without frame pointers yields runs of

@@ -1,0 +1,209 @@
+package symbols
+
+import (
+	"bytes"
+	"debug/elf"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/fsutil"
+)
+
+// Separate debug files are found as in the section of that name in the GDB manual.
+
+const (
+	debugDir = "/usr/lib/debug"
+	// origin stands for the directory of the mapped file in [Request.Path].
+	origin = "$ORIGIN"
+	// maxSteps limits the components of a path, including those of its symbolic links.
+	maxSteps = 128
+	// maxChecksummed limits the size of a debug file that only its checksum identifies.
+	maxChecksummed = 1 << 30
+)
+
+// readBuildID returns the GNU build ID, or nil.
+func (f *elfFile) readBuildID() []byte {
+	const header, maxID = 16, 64 // the header ends with "GNU\0"
+	note := f.sections[".note.gnu.build-id"]
+	if note.size < header+2 || note.size > header+maxID {
+		return nil
+	}
+	return f.read(note.offset+header, note.size-header)
+}
+
+// readDebugLink returns the base name and the checksum of the debug file, if there is one.
+func (f *elfFile) readDebugLink() (name string, checksum uint32) {
+	link := f.sections[".gnu_debuglink"]
+	if name = f.readName(link, 0); link.size < 4 || strings.Contains(name, "/") {
+		return "", 0
+	}
+	return name, uint32(f.readUint32(link.offset + link.size - 4))
+}
+
+// listDebugPaths returns the places of the debug file, or none if f has its own symbols.
+func (f *elfFile) listDebugPaths() (paths []string) {
+	if f.sections[".symtab"].size > 0 {
+		return nil
+	}
+	if id := f.readBuildID(); id != nil {
+		paths = append(paths, fmt.Sprintf("%s/.build-id/%x/%x.debug", debugDir, id[:1], id[1:]))
+	}
+	if name, _ := f.readDebugLink(); name != "" {
+		paths = append(paths, origin+"/"+name, origin+"/.debug/"+name, debugDir+origin+"/"+name)
+	}
+	return paths
+}
+
+// openDebugFile returns the debug file of the program that m maps, or nil, and the key of
+// the names that the two give together.
+func (t *Table) openDebugFile(pid uint32, m *mapping, program *os.File, key cacheKey) (*os.File, cacheKey, error) {
+	f, err := openELF(program)
+	if err != nil {
+		return nil, key, err
+	}
+	for _, path := range f.listDebugPaths() {
+		debug, err := t.open(Request{Kind: KindDebug, PID: pid, Start: m.start, End: m.end, Path: path})
+		if err != nil {
+			if isError(err, errStuck) {
+				return nil, key, err // a later attempt may find the file
+			}
+			continue
+		}
+		pair := key
+		pair.debug, err = identify(debug)
+		t.mu.Lock()
+		matched := t.files.get(pair) != nil
+		t.mu.Unlock()
+		if err == nil && (matched || t.describes(debug, pair.debug.size, f)) {
+			return debug, pair, nil
+		}
+		debug.Close()
+	}
+	return nil, key, nil
+}
+
+// describes reports whether debug has the symbols of program. Those of another build would
+// give wrong names.
+func (t *Table) describes(debug io.ReaderAt, size int64, program *elfFile) bool {
+	d, err := openELF(debug)
+	if err != nil || d.sections[".symtab"].size == 0 {
+		return false
+	}
+	if id := program.readBuildID(); id != nil {
+		return bytes.Equal(id, d.readBuildID())
+	}
+	if size > maxChecksummed || !t.largeScans.AllowN(time.Now(), int(size)) {
+		return false
+	}
+	_, want := program.readDebugLink()
+	sum := crc32.NewIEEE()
+	_, err = io.Copy(sum, io.NewSectionReader(debug, 0, size))
+	return err == nil && sum.Sum32() == want
+}
+
+// openDebug answers a request of [KindDebug] about the process in dir.
+func openDebug(dir string, r Request) (*os.File, error) {
+	mapped, err := os.Readlink(fmt.Sprintf("%s/map_files/%x-%x", dir, r.Start, r.End))
+	if err != nil {
+		return nil, err
+	}
+	// After chroot, both links begin with the path of the new root.
+	root, _ := os.Readlink(dir + "/root")
+	parent := strings.TrimPrefix(mapped[:max(strings.LastIndexByte(mapped, '/'), 0)], strings.TrimSuffix(root, "/"))
+	w := walk{dir: dir}
+	defer w.leave(0)
+	if err := w.follow(strings.Replace(r.Path, origin, parent, 1)); err != nil {
+		return nil, err
+	}
+	handle := w.handles[len(w.handles)-1]
+	var mount unix.Statfs_t
+	// /proc/kcore is an ELF file.
+	if err := unix.Fstatfs(handle, &mount); err != nil || fsutil.IsKernelFileSystem(&mount) {
+		return nil, ErrNotELF
+	}
+	f, err := reopenELF(dir, handle)
+	if err != nil {
+		return nil, err
+	}
+	// So is a core dump, which holds the secrets of a process.
+	const typeAt = 16
+	kind := make([]byte, 2)
+	if _, err := f.ReadAt(kind, typeAt); err != nil || elf.Type(order.Uint16(kind)) == elf.ET_CORE {
+		return nil, errors.Join(ErrNotELF, f.Close())
+	}
+	return f, nil
+}
+
+// A walk resolves a path in the root of the process in dir. Unlike openat2, it checks each
+// file system before it looks up a name there.
+type walk struct {
+	dir string
+	// handles holds O_PATH descriptors, from the root to the current file.
+	handles []int
+	checked uint64 // a mount ID
+}
+
+func (w *walk) follow(path string) error {
+	if _, err := w.enter(unix.AT_FDCWD, w.dir+"/root", 0); err != nil {
+		return err
+	}
+	for rest, steps := strings.Split(path, "/"), 0; len(rest) > 0; steps++ {
+		name, depth := rest[0], len(w.handles)
+		rest = rest[1:]
+		switch {
+		case steps == maxSteps:
+			return unix.ELOOP
+		case name == "" || name == ".":
+			continue
+		case name == "..":
+			w.leave(max(depth-1, 1))
+			continue
+		}
+		target, err := w.enter(w.handles[depth-1], name, unix.O_NOFOLLOW)
+		if err != nil {
+			return err
+		}
+		if strings.HasPrefix(target, "/") {
+			depth = 1
+		}
+		if target != "" {
+			w.leave(depth)
+			rest = append(strings.Split(target, "/"), rest...)
+		}
+	}
+	return nil
+}
+
+// enter appends a file to w.handles, and returns its target if it is a symbolic link.
+func (w *walk) enter(parent int, name string, flags int) (target string, err error) {
+	handle, err := unix.Openat(parent, name, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
+	if err != nil {
+		return "", err
+	}
+	w.handles = append(w.handles, handle)
+	stat, err := statHandle(handle)
+	if err == nil && stat.Mnt_id != w.checked {
+		w.checked, err = stat.Mnt_id, checkFileSystem(w.dir, stat)
+	}
+	if err != nil || stat.Mode&unix.S_IFMT != unix.S_IFLNK {
+		return "", err
+	}
+	buf := make([]byte, unix.PathMax)
+	n, err := unix.Readlinkat(handle, "", buf)
+	return string(buf[:max(n, 0)]), err
+}
+
+// leave closes all but the first depth handles.
+func (w *walk) leave(depth int) {
+	for _, handle := range w.handles[depth:] {
+		unix.Close(handle)
+	}
+	w.handles = w.handles[:depth]
+}
