@@ -3,7 +3,7 @@
 //
 //	trivet node run      Run         package supervisor  restarts children, owns listeners
 //	  ├─ node traffic    RunTraffic  package traffic     intercepts and tunnels
-//	  ├─ node modules    RunModules  package module      eBPF and WASM modules (optional)
+//	  ├─ node modules    RunModules  package module      modules and profiles (optional)
 //	  └─ node debug      RunDebug    package debug       logs, traces, images (optional)
 //
 // The children do not import each other. They reach the supervisor through package

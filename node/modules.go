@@ -45,6 +45,8 @@ func (m *ModulesConfig) validate(report func(key, format string, args ...any)) {
 const (
 	// moduleProcess is the worker process of a single module.
 	moduleProcess = "module"
+	// profilerProcess is the worker process of the profiler.
+	profilerProcess = "profiler"
 	// modulesMemory is the soft memory limit of the modules process, in bytes.
 	modulesMemory = 512 << 20
 )
@@ -84,23 +86,24 @@ func RunModules(ctx context.Context, socket *os.File) error {
 		defer stopActors()
 		listener := relayclient.Listen(ctx, in.wg, pool, in.logger, carrierv1.Service_SERVICE_ROWS)
 		return module.Run(ctx, module.Config{
-			Actors:        actors,
-			StateDir:      in.cfg.StateDir,
-			Limits:        in.cfg.Modules.Limits,
-			TrustedKeys:   in.cfg.Modules.Trust,
-			Sinks:         in.cfg.Modules.SinkSettings,
-			WorkerCommand: func() *exec.Cmd { return childCommand(nil, moduleProcess) },
-			Memory:        limited.memory,
-			Network:       network,
-			Pool:          pool,
-			Containerd:    in.cfg.Containerd,
-			WorkloadsFile: in.cfg.WorkloadsFile,
-			Certs:         certs,
-			Listener:      listener,
-			HoldView:      listener.HoldView,
-			Checks:        []report.Check{report.CheckCrashes(modulesProcess, in.welcome.Crashes), report.CheckCgroup(limited.err)},
-			Registry:      in.registry,
-			Logger:        in.logger,
+			Actors:          actors,
+			StateDir:        in.cfg.StateDir,
+			Limits:          in.cfg.Modules.Limits,
+			TrustedKeys:     in.cfg.Modules.Trust,
+			Sinks:           in.cfg.Modules.SinkSettings,
+			WorkerCommand:   func() *exec.Cmd { return childCommand(nil, moduleProcess) },
+			ProfilerCommand: func() *exec.Cmd { return childCommand(nil, profilerProcess) },
+			Memory:          limited.memory,
+			Network:         network,
+			Pool:            pool,
+			Containerd:      in.cfg.Containerd,
+			WorkloadsFile:   in.cfg.WorkloadsFile,
+			Certs:           certs,
+			Listener:        listener,
+			HoldView:        listener.HoldView,
+			Checks:          []report.Check{report.CheckCrashes(modulesProcess, in.welcome.Crashes), report.CheckCgroup(limited.err)},
+			Registry:        in.registry,
+			Logger:          in.logger,
 		})
 	})
 }

@@ -2,7 +2,8 @@
 // nodes and connects to them through the relays.
 //
 // [Reader.Watch] follows live rows, [Reader.Scan] reads stored rows, and
-// [Reader.Status] returns counters. Package [trivet/client/rows/query] runs SQL,
+// [Reader.Status] returns counters. [Reader.Profile] records a CPU profile over the same
+// connections. Package [trivet/client/rows/query] runs SQL,
 // and package [trivet/client/rows/requeststats] summarizes requests.
 //
 // The operator and debug roles read all rows. A client reads those of the workloads on

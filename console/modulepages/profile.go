@@ -7,14 +7,19 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/client/rows"
 	"trivet/console"
+	"trivet/console/flamegraph"
 	"trivet/console/modview"
-	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/stackprof"
+	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
 const (
@@ -22,7 +27,14 @@ const (
 	maxProfiles = 4
 	// maxStacks keeps a flame graph, which the browser receives whole, usable.
 	maxStacks = 200_000
+	// maxFunctions limits the list of a workload's hottest functions.
+	maxFunctions = 20
+	// maxDuration leaves half of a page's timeout to the nodes.
+	maxDuration = modview.ScanTimeout / 2
 )
+
+// durations lists the choices for a recording.
+var durations = []string{"3s", "10s", "30s", "60s"}
 
 // A profileCache keeps recent profiles, so that the flame graph and the downloads of a
 // page have the same samples and need no further scan.
@@ -40,24 +52,46 @@ type savedProfile struct {
 type profileView struct {
 	Outcome
 	Unsupported bool
-	Undeployed  bool   // only on the page of a workload
 	ID          string // empty without samples
 	Samples     int64
 }
 
-func (c *profileCache) loadProfile(r *console.Request) (any, error) {
-	return c.read(r, r.PathValue("name")), nil
+// A recordingView is the data of workload-profile.html.
+type recordingView struct {
+	profileView
+	Duration  string
+	Durations []string
+	Recording *modview.Recording // nil until the form is submitted
 }
 
 func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	r.Title = r.PathValue("name")
-	v := c.read(r, "cpu-profile")
-	v.Undeployed = errs.Reason(v.Err) == modview.ReasonModuleNotFound
+	v := &recordingView{Duration: cmp.Or(r.Param("for"), modview.ProfileDuration.String()), Durations: durations}
+	if r.Param("for") == "" {
+		return v, nil
+	}
+	duration, err := time.ParseDuration(v.Duration)
+	if err != nil || duration > maxDuration {
+		v.Err = render.Usagef("invalid duration %q", v.Duration).WithHint("select up to %s, or use trivet profile", maxDuration)
+		return v, nil
+	}
+	req := &profilev1.RecordRequest{
+		Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name")), Pod: strings.TrimSpace(r.Param("pod")),
+		Duration: durationpb.New(duration), Hertz: modview.ProfileHertz,
+	}
+	v.Recording, v.Err = modview.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
+	if rec := v.Recording; rec != nil {
+		v.Samples, v.Warnings = rec.Samples, rec.Profile.Comments
+		rec.Functions = rec.Functions[:min(len(rec.Functions), maxFunctions)]
+		if rec.Samples > 0 {
+			v.ID, v.Err = c.add(req.Workload, rec.Profile)
+		}
+	}
 	return v, nil
 }
 
-func (c *profileCache) read(r *console.Request, module string) *profileView {
-	v, p := new(profileView), new(stackprof.Profile)
+func (c *profileCache) loadProfile(r *console.Request) (any, error) {
+	v, p, module := new(profileView), new(stackprof.Profile), r.PathValue("name")
 	err := v.scan(r, module, "profile", func(b rows.Block) error {
 		if len(p.Samples()) > maxStacks {
 			return stackprof.ErrTooLarge
@@ -76,9 +110,9 @@ func (c *profileCache) read(r *console.Request, module string) *profileView {
 			v.Samples += s.Count
 		}
 		p.Comments = v.Warnings
-		v.ID, v.Err = c.add(console.ObjectName(r.PathValue("name")), p)
+		v.ID, v.Err = c.add(module, p)
 	}
-	return v
+	return v, nil
 }
 
 func (c *profileCache) add(name string, p *stackprof.Profile) (id string, err error) {
@@ -121,5 +155,5 @@ func (c *profileCache) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return
 	}
-	servePprof(w, r, r.PathValue("view"), file.Content)
+	flamegraph.Serve(w, r, r.PathValue("view"), file.Content)
 }

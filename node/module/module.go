@@ -4,6 +4,7 @@
 // module. Each actor starts a child process (package worker), in which package
 // instance connects the eBPF programs to the WASM guest. Rows flow from the worker
 // to package sink, bypassing the actor, and package rowapi serves them to users.
+// Package profiler records CPU profiles, with an actor and a worker of its own.
 package module
 
 import (
@@ -32,6 +33,7 @@ import (
 	"trivet/node/module/deploy"
 	"trivet/node/module/peernames"
 	"trivet/node/module/pods"
+	"trivet/node/module/profiler"
 	"trivet/node/module/rowapi"
 	"trivet/node/module/worker"
 	"trivet/node/report"
@@ -62,6 +64,8 @@ type Config struct {
 	Limits modpolicy.Limits
 	// WorkerCommand returns an unstarted command that calls [worker.Run].
 	WorkerCommand func() *exec.Cmd
+	// ProfilerCommand is as in [profiler.Config].
+	ProfilerCommand func() *exec.Cmd
 	// Memory and Network are as in [worker.Config].
 	Memory  func() worker.Memory
 	Network *netns.Handle
@@ -128,11 +132,17 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer agent.Close()
 
+	profiles, err := profiler.New(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
+	if err != nil {
+		return err
+	}
+	defer profiles.Close()
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
 		// Modules keep recording even if their rows cannot be served.
-		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, HoldView: cfg.HoldView, Logger: cfg.Logger})
+		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, HoldView: cfg.HoldView, Record: profiles.Record, Logger: cfg.Logger})
 		if err := service.Serve(ctx, cfg.Listener, cfg.Certs); err != nil {
 			cfg.Logger.Error("rows service failed", "err", err)
 		}

@@ -215,19 +215,6 @@ func TestOOMKillAtLimitOfParent(t *testing.T) {
 	}
 }
 
-func TestCPUProfile(t *testing.T) {
-	s := newSandbox(t)
-	rows := s.trace("cpu-profile")
-	pid := s.runUntilStopped("spin").Process.Pid
-	var spinning []row
-	for _, r := range rows() {
-		if strings.HasSuffix(fmt.Sprint(r["user_stack"]), ";main;do_spin") {
-			spinning = append(spinning, r)
-		}
-	}
-	wantDistinct(t, spinning, "pid tid command", fmt.Sprint(pid, pid, " activity"))
-}
-
 // Without tracefs, these modules find failed calls among all system calls.
 func TestFailuresWithoutTracefs(t *testing.T) {
 	for module, c := range map[string]struct{ scenario, error string }{

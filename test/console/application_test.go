@@ -90,13 +90,15 @@ func (f *fixture) testApplication(t *testing.T) {
 }
 
 func (f *fixture) checkWorkloadProfile(t *testing.T, b *tab) {
-	f.MustRun(t, "module", "deploy", "cpu-profile", "--skip-preflight")
-	defer f.MustRun(t, "module", "undeploy", "cpu-profile")
-	wait.Until(t, "the workload has samples", func() bool {
+	b.follow("workloads/default/web/profile")
+	b.awaitText("main .empty", "Record a CPU profile")
+	b.await(`document.querySelector("#field-for").value = "3s"`)
+	b.click("#record")
+	wait.Until(t, "the profile has been recorded under load", func() bool {
 		f.Curl(harness.Deadline(t, waitTimeout), t, f.V4.URL("?[1-2000]"))
-		b.follow("workloads/default/web/profile")
 		return b.count("#profile") > 0
 	})
+	b.awaitText("#functions", "from 1 pod on 1 node")
 	b.await(`document.querySelector("iframe").contentDocument.querySelector(".boxtext")`)
 	b.screenshot("workload-profile")
 	if stacks := fetchLink(b, "#folded"); !strings.Contains(stacks, "nginx") || strings.Contains(stacks, "curl") {

@@ -57,12 +57,9 @@ func (f *fixture) testModuleAggregates(t *testing.T) {
 	if status, body := b.fetch("POST", "builtins/runq-latency/deploy", ""); !strings.Contains(body, "already deploy") {
 		t.Errorf("a second deployment, which would reset the parameters: %d %s", status, body)
 	}
-	b.follow("workloads/default/web/profile")
-	b.awaitText("#deploy button", "cpu-profile")
-	b.screenshot("workload-profile-undeployed")
-	f.MustRun(t, "module", "deploy", "cpu-profile", "--skip-preflight")
+	f.MustRun(t, "module", "deploy", "../system/testdata/stacks", "--skip-preflight")
 	checkProfile(t, b, runHostileSymbol(t))
-	f.MustRun(t, "module", "undeploy", "cpu-profile")
+	f.MustRun(t, "module", "undeploy", "stacks")
 	checkHistograms(t, b)
 	b.follow("modules/runq-latency")
 	b.click("#undeploy")
@@ -253,7 +250,7 @@ func checkHistograms(t *testing.T, b *tab) {
 		"runq-latency/histograms?by=typo":    "group by none",
 		"runq-latency/histograms?since=soon": "invalid time",
 		"runq-latency/profile":               "records no stacks",
-		"cpu-profile/histograms":             "records no histograms",
+		"stacks/histograms":                  "records no histograms",
 	} {
 		if _, body := b.fetch("GET", "modules/"+page, ""); !strings.Contains(body, want) {
 			t.Errorf("%s lacks %q:\n%s", page, want, body)
@@ -286,7 +283,7 @@ func runHostileSymbol(t *testing.T) (command string) {
 
 func checkProfile(t *testing.T, b *tab, command string) {
 	const frame = `document.querySelector("iframe").contentDocument`
-	b.visit("modules/cpu-profile/profile?filter=user_stack~onerror&filter=command%3D" + command)
+	b.visit("modules/stacks/profile?filter=user_stack~onerror&filter=command%3D" + command)
 	resubmit(b, "#profile", "samples")
 	b.await(frame + `.querySelector("#stack-chart").innerText.includes("onerror=alert")`)
 	if got := fetchLink(b, "#folded"); !strings.Contains(got, ";main;"+rowScript) {
@@ -301,7 +298,7 @@ func checkProfile(t *testing.T, b *tab, command string) {
 	eval[bool](b, frame+`.querySelector("#topbtn").click(), true`)
 	b.await(frame + `.querySelector("#toptable").innerText.includes(` + quote(rowScript) + `)`)
 
-	b.visit("modules/cpu-profile/profile")
+	b.visit("modules/stacks/profile")
 	b.await(frame + `.querySelector(".boxtext")`)
 	b.screenshot("module-profile")
 }

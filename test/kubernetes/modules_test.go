@@ -68,6 +68,40 @@ func TestPodsOnRows(t *testing.T) {
 	admin.mustTrivet(t, "module", "deploy", "tcp-connect")
 	checkPeerNames(t, ns, other, dev)
 	admin.mustTrivet(t, "module", "undeploy", "tcp-connect")
+	checkProfile(t, ns, other, dev)
+}
+
+// checkProfile needs a developer who is bound to ns and not to other, and no module.
+func checkProfile(t *testing.T, ns, other namespace, dev *user) {
+	ns.apply(t, deployment("busy", 2, `
+containers: [{name: app, image: $IMAGE, command: [sample, -spin]}]`))
+	ns.awaitRollout(t, "deployment/busy")
+	defer ns.kubectl(t, "delete", "deployment/busy", "--wait=false")
+	var profile struct {
+		Samples     int
+		Nodes, Pods []string
+		Functions   []struct {
+			Name  string
+			Total int
+		}
+	}
+	wait.For(t, timeout, "the profile names the hot function", func() error {
+		r := dev.trivet(t, "profile", "-w", "busy", "--for", "2s", "-o", "json")
+		if r.Code != 0 {
+			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
+		}
+		must(t, json.Unmarshal([]byte(r.Out), &profile))
+		if profile.Samples < 20 || profile.Functions[0].Name != "main.spin" || profile.Functions[0].Total < profile.Samples*9/10 {
+			return fmt.Errorf("got %s%s", r.Out, r.Err)
+		}
+		return nil
+	})
+	if len(profile.Pods) != 2 || len(profile.Nodes) != 2 {
+		t.Errorf("the profile covers the pods %q on %q, want two on two nodes", profile.Pods, profile.Nodes)
+	}
+	if r := dev.trivet(t, "profile", "-n", other.name, "-w", "api"); r.Code != render.ExitDenied {
+		t.Errorf("profile of another namespace: exit %d, %s", r.Code, r.Err)
+	}
 }
 
 // checkPeerNames needs the Deployments web in ns and api in other, and a developer of ns.

@@ -58,10 +58,10 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 		}
 		return w, nil
 	}})
-	// Mostly use cpu-profile, which starts fastest and always produces rows.
+	// Mostly use runq-latency, which starts fast and always has counts.
 	var bundles [20][]byte
 	for i := range bundles {
-		name := "cpu-profile"
+		name := "runq-latency"
 		if i < len(modules.Names()) {
 			name = modules.Names()[i]
 		}

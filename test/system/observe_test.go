@@ -26,6 +26,7 @@ import (
 type shellPod struct {
 	entry string
 	stdin io.Writer
+	pid   int
 }
 
 func startShellPod(t *testing.T, namespace, name string, ns *netnstest.Namespace, end netnstest.End) *shellPod {
@@ -35,14 +36,18 @@ func startShellPod(t *testing.T, namespace, name string, ns *netnstest.Namespace
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Wait() }) // it is killed
-	return &shellPod{stdin: stdin, entry: fmt.Sprintf(
+	return &shellPod{stdin: stdin, pid: cmd.Process.Pid, entry: fmt.Sprintf(
 		"\n- {namespace: %s, name: %s, pods: [{name: %[2]s-0, netns: %s, ip: %s, containers: [{name: sh, pid: %d}]}]}",
 		namespace, name, ns.Path, end.V4, cmd.Process.Pid)}
 }
 
 // connect tries a port at which nothing listens.
 func (p *shellPod) connect(t *testing.T, address any, port int) {
-	if _, err := fmt.Fprintf(p.stdin, "(: </dev/tcp/%s/%d) 2>/dev/null\n", address, port); err != nil {
+	p.run(t, fmt.Sprintf("(: </dev/tcp/%s/%d) 2>/dev/null", address, port))
+}
+
+func (p *shellPod) run(t *testing.T, command string) {
+	if _, err := fmt.Fprintln(p.stdin, command); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -79,7 +79,7 @@ func (o *Options) validate() error {
 func (o *Options) Check(columns rowset.Columns) error {
 	switch {
 	case o.WantsProfile() && !stackprof.Supports(columns):
-		return render.Usagef("a profile requires stack traces, but the rows have no stack column").WithHint("try the cpu-profile module")
+		return render.Usagef("a profile requires stack traces, but the rows have no stack column").WithHint("for a CPU profile, use 'trivet profile'")
 	case o.wantsHistogram() && !histogram.Supports(columns):
 		return render.Usagef("the rows are not histogram buckets").WithHint("to aggregate other rows, use 'trivet module query'")
 	case o.Top > 0 && !histogram.Supports(columns) && rankColumn(columns) < 0:

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 
@@ -35,13 +34,14 @@ func (o *Options) CheckProfileFiles(out *render.Printer) error {
 	case (o.Pprof == "-" || o.Folded == "-") && out.Format.Structured():
 		return render.Usagef("a profile cannot be printed as %s", out.Format).WithHint("use --pprof FILE or --folded FILE, or omit -o")
 	}
-	if err := cmp.Or(checkWritable(o.Pprof), checkWritable(o.Folded)); err != nil {
+	if err := cmp.Or(CheckWritable(o.Pprof), CheckWritable(o.Folded)); err != nil {
 		return render.Usagef("write profile: %w", err)
 	}
 	return nil
 }
 
-func checkWritable(path string) error {
+// CheckWritable returns an error if a file cannot be created at path, unless that is "" or "-".
+func CheckWritable(path string) error {
 	if path == "" || path == "-" {
 		return nil
 	}
@@ -64,29 +64,27 @@ func (o *Options) SaveProfile(out *render.Printer, p *stackprof.Profile) error {
 	if len(p.Samples()) == 0 {
 		return errs.Errorf(codes.NotFound, "no samples were recorded, so no profile was written").WithHint("select a longer time or fewer filters")
 	}
-	if err := errors.Join(saveFile(out, o.Pprof, p.WritePprof), saveFile(out, o.Folded, p.WriteFolded)); err != nil {
-		return fmt.Errorf("write profile: %w", err)
-	}
-	var total, unknown, truncated int64
-	for _, s := range p.Samples() {
-		total += s.Count
-		frames := s.User + s.Kernel
-		if frames == "" || strings.Contains(frames, "[unknown]") {
-			unknown += s.Count
-		}
-		if strings.Contains(frames, "[truncated]") {
-			truncated += s.Count
-		}
+	if err := o.WriteProfile(out, p); err != nil {
+		return err
 	}
 	for _, comment := range p.Comments {
 		out.Notef("Warning: %s", comment)
 	}
-	out.Notef("wrote %d samples (%d with unknown frames, %d truncated)", total, unknown, truncated)
-	if unknown > total/10 {
-		out.Notef("unknown frames usually come from short-lived processes, or from code built without -fno-omit-frame-pointer")
+	q := p.Quality()
+	out.Notef("wrote %d samples: %s", q.Samples, q)
+	if q.Unnamed > q.Samples/10 {
+		out.Notef("the stacks of modules need frame pointers and symbols; for CPU time, 'trivet profile' also reads other programs")
 	}
 	if o.Pprof != "" && o.Pprof != "-" {
 		out.Notef("to see the flame graph, run: go tool pprof -http=localhost: %s", errs.ShellQuote(o.Pprof))
+	}
+	return nil
+}
+
+// WriteProfile is like [Options.SaveProfile], but neither checks nor describes p.
+func (o *Options) WriteProfile(out *render.Printer, p *stackprof.Profile) error {
+	if err := errors.Join(saveFile(out, o.Pprof, p.WritePprof), saveFile(out, o.Folded, p.WriteFolded)); err != nil {
+		return fmt.Errorf("write profile: %w", err)
 	}
 	return nil
 }

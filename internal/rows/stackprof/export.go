@@ -24,13 +24,15 @@ func (s *Site) Frames() []string {
 	var frames []string
 	for _, part := range []struct{ stack, suffix string }{{s.User, ""}, {s.Kernel, KernelSuffix}} {
 		for name := range strings.SplitSeq(escape(part.stack), ";") {
-			if name != "" {
+			if name == FrameKernel {
+				frames = append(frames, name)
+			} else if name != "" {
 				frames = append(frames, name+part.suffix)
 			}
 		}
 	}
 	if frames == nil {
-		return []string{"[unknown]"}
+		return []string{FrameUnknown}
 	}
 	return frames
 }

@@ -56,6 +56,11 @@ type Profile struct {
 	first, last int64
 }
 
+// New returns an empty profile of samples that each stand for one period of CPU time.
+func New(period time.Duration, start time.Time, duration time.Duration) *Profile {
+	return &Profile{period: period, first: start.UnixNano(), last: start.Add(duration - period).UnixNano()}
+}
+
 // Supports reports whether rows with these columns have stacks.
 func Supports(columns rowset.Columns) bool {
 	return slices.ContainsFunc(columns, func(c rowset.Column) bool { return c.Type == rowset.Stack })

@@ -65,7 +65,7 @@ func enter(needsCapability func(held capabilities) (bool, error)) error {
 	if os.Getppid() != parent {
 		return errors.New("parent has exited")
 	}
-	return installFilter()
+	return installFilter(buildFilter)
 }
 
 // capabilities holds the capability sets of a thread. See capget(2).

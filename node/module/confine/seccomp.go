@@ -86,13 +86,31 @@ func buildFilter(arch uint32) []bpf.Instruction {
 	return append(filter, deny)
 }
 
-// installFilter applies the filter and the caller's no_new_privs bit to all threads.
-func installFilter() error {
+// IgnoreMemoryLock makes every later call about RLIMIT_MEMLOCK succeed without effect. It is
+// for libraries that insist on raising the limit, which needs CAP_SYS_RESOURCE and is
+// unnecessary since Linux 5.11. The caller needs CAP_SYS_ADMIN.
+func IgnoreMemoryLock() error {
+	return installFilter(func(arch uint32) []bpf.Instruction {
+		return []bpf.Instruction{
+			bpf.LoadAbsolute{Off: archOffset, Size: 4},
+			bpf.JumpIf{Cond: bpf.JumpEqual, Val: arch, SkipFalse: 5},
+			bpf.LoadAbsolute{Off: callOffset, Size: 4},
+			bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.SYS_PRLIMIT64, SkipFalse: 3},
+			bpf.LoadAbsolute{Off: argumentsOffset + 8, Size: 4},
+			bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.RLIMIT_MEMLOCK, SkipFalse: 1},
+			bpf.RetConstant{Val: unix.SECCOMP_RET_ERRNO}, // error number 0
+			bpf.RetConstant{Val: unix.SECCOMP_RET_ALLOW},
+		}
+	})
+}
+
+// installFilter applies a filter and the caller's no_new_privs bit to all threads.
+func installFilter(build func(arch uint32) []bpf.Instruction) error {
 	arch, ok := auditArch[runtime.GOARCH]
 	if !ok {
 		return fmt.Errorf("no seccomp filter for %s", runtime.GOARCH)
 	}
-	raw, err := bpf.Assemble(buildFilter(arch))
+	raw, err := bpf.Assemble(build(arch))
 	if err != nil {
 		return fmt.Errorf("assemble seccomp filter: %w", err)
 	}

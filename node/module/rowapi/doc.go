@@ -1,5 +1,6 @@
 // Package rowapi implements the trivet.row.v1.Rows service, through which users
-// watch and scan a node's module rows and read its counters.
+// watch and scan a node's module rows and read its counters. The same connections serve
+// trivet.profile.v1.Profiler, under the same rules of access.
 //
 // The operator and debug roles read everything. Watches, scans and purges are logged
 // with the caller's identity.

@@ -23,6 +23,8 @@ const (
 	watchBytes = 8 << 20
 	// scanBytes covers a page of the store and the copies of a block.
 	scanBytes = 2 << 20
+	// profileBytes covers the stacks of a profile that is being recorded.
+	profileBytes = 12 << 20
 	// valueBytes covers a condition's value in the filters of a call, and rankBytes a row of its top.
 	valueBytes, rankBytes = 128, 96
 )

@@ -61,12 +61,16 @@ func (f *fixture) dial(t *testing.T, role pki.Role) rowsvc.RowsClient {
 }
 
 func (f *fixture) dialAs(t *testing.T, role pki.Role, name string) rowsvc.RowsClient {
+	return rowsvc.NewRowsClient(f.connect(t, role, name))
+}
+
+func (f *fixture) connect(t *testing.T, role pki.Role, name string) *grpc.ClientConn {
 	conn, err := streamrpc.NewClient("a", f.configureCarrier(t, role, name))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	return rowsvc.NewRowsClient(conn)
+	return conn
 }
 
 func (f *fixture) configureCarrier(t *testing.T, role pki.Role, name string) carrier.ClientConfig {

@@ -28,6 +28,7 @@ import (
 	"trivet/internal/rpc/admission"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
+	"trivet/proto/trivet/profile/v1/profilesvc"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/proto/trivet/row/v1/rowsvc"
@@ -64,6 +65,7 @@ type Config struct {
 	Store    *sqlite.Store
 	Runs     *Runs
 	HoldView HoldViewFunc
+	Record   RecordFunc
 	Logger   *slog.Logger
 }
 
@@ -72,6 +74,7 @@ type Service struct {
 	rowsvc.UnimplementedRowsServer
 	cfg            Config
 	watches, scans slots
+	profiles       slots
 	observerCalls  *admission.Quota[string] // by tenant
 	cpu            cpuShares
 	memory         memory
@@ -85,6 +88,7 @@ func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
 		observerCalls: admission.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
+		profiles: slots{admission.NewQuota[string](maxTenantProfiles, maxProfiles), admission.NewQuota[string](maxTenantProfiles, maxProfiles)},
 	}
 }
 
@@ -102,6 +106,7 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	server := grpc.NewServer(append(slices.Concat(streamrpc.Limits(maxCalls, maxRequestBytes), chargeResponses()),
 		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.InTapHandle(s.limitCalls))...)
 	rowsvc.RegisterRowsServer(server, s)
+	profilesvc.RegisterProfilerServer(server, profileService{Service: s})
 	reflection.Register(server)
 	defer s.activeScans.Wait()
 	defer server.Stop() // waits for handlers

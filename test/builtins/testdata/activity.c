@@ -336,14 +336,6 @@ static void do_signal(char *unused)
 	*(volatile int *)8 = 0;
 }
 
-__attribute__((noinline)) static void do_spin(char *unused)
-{
-	while (clock() < CLOCKS_PER_SEC / 5)
-		for (volatile int i = 0; i < 1000000; i++)
-			;
-	raise(SIGSTOP);
-}
-
 static void do_sleep(char *unused)
 {
 	for (int i = 0; i < 50; i++) {
@@ -400,7 +392,6 @@ int main(int argc, char **argv)
 	SCENARIO(victim);
 	SCENARIO(allocate);
 	SCENARIO(signal);
-	SCENARIO(spin);
 	SCENARIO(sleep);
 	SCENARIO(nap);
 	SCENARIO(bad_disk);

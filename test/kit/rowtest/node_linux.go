@@ -22,6 +22,7 @@ import (
 	"trivet/node/module/sink/sqlite"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/fakemanager"
 	"trivet/tunnel/carrier"
@@ -37,6 +38,8 @@ type Node struct {
 	Stop func()
 	// View is what all clients observe.
 	View atomic.Pointer[carrierv1.View]
+	// Record answers the requests for profiles. Set it before the first.
+	Record rowapi.RecordFunc
 
 	t      testing.TB
 	router *sink.Router
@@ -72,8 +75,11 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	n.Addr = ln.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
+	record := func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
+		return n.Record(ctx, req)
+	}
 	go func() {
-		ended <- rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Logger: logger}).Serve(ctx, ln, certs)
+		ended <- rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: logger}).Serve(ctx, ln, certs)
 	}()
 	n.Stop = sync.OnceFunc(func() {
 		cancel()

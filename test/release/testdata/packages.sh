@@ -75,9 +75,8 @@ has_rows() { prints sleep trivet module query 'SELECT * FROM "exec-snoop"'; }
 
 observe() {
   trivet module deploy exec-snoop --timeout 2m
-  trivet module deploy cpu-profile --timeout 2m
   await has_rows
-  trivet module undeploy cpu-profile
+  trivet profile --node node-1 --for 1s --timeout 5m
   grep -q trivet-limited "/proc/$(</var/lib/trivet-node/state/modules.pid)/cgroup"
   trivet debug logs --node node-1 --tail 1
   trivet debug trace --node node-1 --event sched:sched_switch --max-lines 1

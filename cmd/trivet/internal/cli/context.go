@@ -42,6 +42,7 @@ var (
 		"requests catch":   developerRoles,
 		"run":              developerRoles,
 		"port-forward":     developerRoles,
+		"profile":          rowRoles,
 		"top":              rowRoles,
 	}
 )

@@ -16,7 +16,7 @@ func (s section) contains(name string) bool { return slices.Contains(strings.Fie
 // commandSections groups the top-level commands. The others are "Additional Commands".
 var commandSections = []section{
 	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
-	{"Observability and Debugging Commands:", "debug doctor module status top"},
+	{"Observability and Debugging Commands:", "debug doctor module profile status top"},
 	{"Setup Commands:", "context demo dev login"},
 	{"Access Control Commands:", "audit ca identity policy token"},
 	{"Cluster Management Commands:", "config node operator server"},
@@ -36,7 +36,7 @@ var flagSections = []section{
 	{"Rollout Flags:", "on waves bake max-failed max-unavailable skip-preflight wait"},
 	{"Build Flags:", "define include source-only"},
 	{"Manifest Flags:", "manifest program target map struct interval param map-size privileged"},
-	{"Output Flags:", "columns raw by every top pprof folded"},
+	{"Output Flags:", "columns raw by every top html pprof folded"},
 }
 
 // usageTemplate is cobra's, with sections of flags and one usage line for a group.

@@ -29,6 +29,7 @@ func NewRoot(a *App, commands []Factory) *cobra.Command {
 modules on nodes, and streams node logs and kernel traces:
 
   trivet top -n shop
+  trivet profile -w checkout
   trivet workload list
   trivet intercept create checkout --port 8080 -- go run .
   trivet run -w checkout -- psql -h postgres

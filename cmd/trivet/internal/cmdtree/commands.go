@@ -19,6 +19,7 @@ import (
 	"trivet/cmd/trivet/internal/cli/operator"
 	"trivet/cmd/trivet/internal/cli/policy"
 	"trivet/cmd/trivet/internal/cli/portforward"
+	"trivet/cmd/trivet/internal/cli/profile"
 	"trivet/cmd/trivet/internal/cli/requests"
 	"trivet/cmd/trivet/internal/cli/run"
 	"trivet/cmd/trivet/internal/cli/status"
@@ -48,6 +49,7 @@ var Commands = append([]cli.Factory{
 	operator.NewCommand,
 	policy.NewCommand,
 	portforward.NewCommand,
+	profile.NewCommand,
 	requests.NewCommand,
 	run.NewCommand,
 	run.NewConnectCommand,

@@ -70,7 +70,7 @@ layout, or a built-in module:
 ` + strings.Join(modules.Names(), ", ") + ".",
 		Example: `  trivet module run exec-snoop --filter 'command~^curl' --columns pid,arguments
   trivet module run ./my-module --for 10s -o jsonl
-  trivet module run cpu-profile --for 10s --pprof cpu.pprof`,
+  trivet module run off-cpu --for 10s --pprof waits.pb.gz`,
 		Args: cli.OneArg("a MODULE"),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			if r.duration < 0 {

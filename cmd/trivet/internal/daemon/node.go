@@ -14,6 +14,7 @@ import (
 	"trivet/internal/build"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node"
+	"trivet/node/module/profiler/sampler"
 	"trivet/node/module/worker"
 )
 
@@ -58,7 +59,8 @@ such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
 		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
 		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
-		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run))
+		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run),
+		newNodeProcessCmd("profiler", "Run the worker of the profiler (internal)", sampler.Run))
 	return cmd
 }
 

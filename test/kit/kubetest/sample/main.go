@@ -32,7 +32,11 @@ func main() {
 	secure := flag.String("tls", "", "TLS address, if any")
 	url := flag.String("get", "", "print the response to this URL instead of serving")
 	verbose := flag.Bool("log", false, "print a line for each request")
+	busy := flag.Bool("spin", false, "also keep a CPU busy")
 	flag.Parse()
+	if *busy {
+		go spin()
+	}
 	if *url != "" {
 		if err := printResponse(*url); err != nil {
 			log.Fatal(err)
@@ -67,6 +71,13 @@ func main() {
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	log.Fatal(server.Serve(listen(*plain)))
+}
+
+//go:noinline
+func spin() {
+	for n := uint64(1); n != 0; {
+		n++
+	}
 }
 
 func echo(_ any, stream grpc.ServerStream) error {

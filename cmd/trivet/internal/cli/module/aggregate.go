@@ -15,14 +15,14 @@ func newProfileCmd(a *cli.App) *cobra.Command {
 		Short: "Export the stored stacks of all nodes as a profile",
 		Long: `Export the stored stacks of all nodes as a profile.
 
-The module must have a stack column, as cpu-profile does. Without --pprof or
---folded, folded stacks are printed. pprof samples have the labels node,
-namespace, pod, container, workload and command.
+The module must have a stack column. Without --pprof or --folded, folded stacks
+are printed. pprof samples have the labels node, namespace, pod, container,
+workload and command. A CPU profile needs no module: see "trivet profile".
 
 The verb observe covers the rows of your own workloads, and the operator and
 debug roles all rows.`,
-		Example: `  trivet module profile cpu-profile --since 10m -n shop -w checkout --pprof cpu.pb.gz
-  trivet module profile cpu-profile --node node-1 --filter command=nginx`,
+		Example: `  trivet module profile off-cpu --since 10m -n shop -w checkout --pprof waits.pb.gz
+  trivet module profile off-cpu --node node-1 --filter command=nginx`,
 		Args: cli.OneArg("a module NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !output.WantsProfile() {

@@ -1,8 +1,11 @@
-package modulepages
+// Package flamegraph shows profiles with the web interface of pprof.
+package flamegraph
 
 import (
+	"bytes"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -12,6 +15,8 @@ import (
 
 	"github.com/google/pprof/driver"
 	"github.com/google/pprof/profile"
+
+	"trivet/internal/rows/stackprof"
 )
 
 // pprofViews omits the views that run programs or use local files.
@@ -35,9 +40,40 @@ html, body, .header, #stack-holder, #current-details { background: none }
 // pprofMu serializes uses of the driver, which has global state.
 var pprofMu sync.Mutex
 
-// servePprof serves one page of pprof's web interface for an encoded profile. pprof sets
+// fileStyle hides the menus, which need a server.
+const fileStyle = `<style>#view, #sample, #refine, #action-menu { display: none !important }</style>`
+
+// Render returns the flame graph of p as a page that needs no server and no other file.
+func Render(p *stackprof.Profile) ([]byte, error) {
+	var data bytes.Buffer
+	if err := p.WritePprof(&data); err != nil {
+		return nil, err
+	}
+	r, err := http.NewRequest(http.MethodGet, "/flamegraph", nil)
+	if err != nil {
+		return nil, err
+	}
+	page := &pageBuffer{header: make(http.Header), status: http.StatusOK}
+	Serve(page, r, "flamegraph", data.Bytes())
+	if page.status != http.StatusOK {
+		return nil, fmt.Errorf("pprof: %s", bytes.TrimSpace(page.Bytes()))
+	}
+	return append(page.Bytes(), fileStyle...), nil
+}
+
+// A pageBuffer is an [http.ResponseWriter] in memory.
+type pageBuffer struct {
+	bytes.Buffer
+	header http.Header
+	status int
+}
+
+func (b *pageBuffer) Header() http.Header    { return b.header }
+func (b *pageBuffer) WriteHeader(status int) { b.status = status }
+
+// Serve serves one page of pprof's web interface for an encoded profile. pprof sets
 // a content security policy that admits only its own scripts.
-func servePprof(w http.ResponseWriter, r *http.Request, view string, data []byte) {
+func Serve(w http.ResponseWriter, r *http.Request, view string, data []byte) {
 	if !slices.Contains(pprofViews, view) {
 		http.Error(w, "For this view, download the profile and run go tool pprof.", http.StatusNotFound)
 		return

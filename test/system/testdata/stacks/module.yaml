@@ -1,6 +1,6 @@
-name: cpu-profile
+name: stacks
 version: 1.0.0
-description: CPU stack samples at 99 Hz
+description: Rows with stacks, for tests
 observable: true
 programs:
   - {name: on_sample, hertz: 99}

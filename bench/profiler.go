@@ -1,0 +1,147 @@
+package bench
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/retry"
+)
+
+// ProfilerOptions configures [Profiler].
+type ProfilerOptions struct {
+	// Exe is the trivet binary to measure.
+	Exe string
+	// Rounds is the number of measurements per rate.
+	Rounds   int
+	Progress io.Writer
+}
+
+const (
+	metricOverhead = "share of the profiled CPU"
+	metricInKernel = "of which in eBPF"
+	// A round measures for profilerWindow, in the middle of a recording.
+	profilerWarmup, profilerWindow = 8 * time.Second, 10 * time.Second
+	// profilerProgram is the eBPF program that takes the samples. Its run time includes unwinding.
+	profilerProgram = "trivet_profile"
+	// devNode is the node of "trivet dev".
+	devNode = "node-1"
+)
+
+// profilerLoads keep the CPUs busy with deep stacks of two runtimes and of native code.
+var profilerLoads = [][]string{
+	{"/usr/bin/python3", "-c", "def f(n): return f(n - 1) + f(n - 1) if n else 1\nwhile True: f(20)"},
+	{"node", "-e", "const f = n => n ? f(n - 1) + f(n - 1) : 1; while (f(20));"},
+	{"sqlite3", ":memory:", "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT max(hex(i)) FROM n"},
+}
+
+// Profiler measures the cost of profiling a whole busy node. It requires root, Python, Node.js
+// and sqlite3.
+func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
+	res, r := NewResult("profiler"), &floodRun{program: o.Exe}
+	res.Note("the cost is the CPU time of the modules process, the profiler's worker and its eBPF programs, without the timer interrupts")
+	r.dir, err = os.MkdirTemp("", "trivet-bench-")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, r.stop(), os.RemoveAll(r.dir)) }()
+	modules, err := startBusyNode(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	stats, err := ebpf.EnableStats(unix.BPF_STATS_RUN_TIME)
+	if err != nil {
+		return nil, fmt.Errorf("time eBPF programs: %w", err)
+	}
+	defer stats.Close()
+	for _, hertz := range []int{19, 99} {
+		name, results := fmt.Sprint(hertz, " Hz"), make(map[string][]measurement)
+		for range o.Rounds {
+			m, err := measureProfiler(ctx, r, modules, hertz)
+			if err != nil {
+				return nil, err
+			}
+			fmt.Fprintf(o.Progress, "%s: %s\n", name, m)
+			results[subjectTrivet] = append(results[subjectTrivet], m)
+		}
+		addSubjectRows(res, name, []string{subjectTrivet}, []column{{metricOverhead, "%"}, {metricInKernel, "%"}}, results)
+		if hertz == 19 {
+			checkTargets(res, name, []targetSpec{atMost(metricOverhead, 1)}, results)
+		}
+	}
+	return res, nil
+}
+
+// startBusyNode starts a development cluster and the loads, and returns the modules process.
+func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) {
+	dev := r.addProcess("dev", "dev", "--dir", r.dir)
+	if _, err := startAndMatch(ctx, dev, devReady); err != nil {
+		return nil, err
+	}
+	r.env = []string{formatDevConfig(r.dir)}
+	for i := range max(runtime.NumCPU(), len(profilerLoads)) {
+		load := profilerLoads[i%len(profilerLoads)]
+		p := r.addProcess(fmt.Sprint("load-", i), load[1:]...)
+		if p.Path, err = lookPath(load[0]); err != nil {
+			return nil, err
+		}
+		if err := p.Start(); err != nil {
+			return nil, err
+		}
+	}
+	pid, err := os.ReadFile(filepath.Join(r.dir, devNode, "modules.pid"))
+	modules = make([]int, 1)
+	if err == nil {
+		_, err = fmt.Sscan(string(pid), &modules[0])
+	}
+	return modules, err
+}
+
+func measureProfiler(ctx context.Context, r *floodRun, modules []int, hertz int) (measurement, error) {
+	var profile struct{ Cores float64 }
+	recorded := make(chan error, 1)
+	go func() {
+		out, err := r.run(ctx, "profile", "--node", devNode, "--rate", fmt.Sprint(hertz), "--for", (profilerWarmup + profilerWindow).String(), "-o", "json")
+		if err == nil {
+			err = json.Unmarshal(out, &profile)
+		}
+		recorded <- err
+	}()
+	warmErr := retry.Sleep(ctx, profilerWarmup)
+	before, beforeErr := readProgramTime(profilerProgram)
+	cpu, cpuErr := measureCPU(func() error { return retry.Sleep(ctx, profilerWindow) }, modules)
+	after, afterErr := readProgramTime(profilerProgram)
+	if err := errors.Join(<-recorded, warmErr, beforeErr, cpuErr, afterErr); err != nil {
+		return nil, err
+	}
+	share := func(d time.Duration) float64 { return 100 * d.Seconds() / (profile.Cores * profilerWindow.Seconds()) }
+	return measurement{metricOverhead: share(cpu[0] + after - before), metricInKernel: share(after - before)}, nil
+}
+
+// readProgramTime returns the total run time of the eBPF programs with a name.
+func readProgramTime(name string) (total time.Duration, _ error) {
+	for id, err := ebpf.ProgramGetNextID(0); err == nil; id, err = ebpf.ProgramGetNextID(id) {
+		p, err := ebpf.NewProgramFromID(id)
+		if err != nil {
+			continue // it was unloaded
+		}
+		info, infoErr := p.Info()
+		stats, statsErr := p.Stats()
+		if errors.Join(infoErr, statsErr, p.Close()) == nil && info.Name == name {
+			total += stats.Runtime
+		}
+	}
+	if total == 0 {
+		return 0, fmt.Errorf("the eBPF program %s has not run", name)
+	}
+	return total, nil
+}

@@ -1,0 +1,36 @@
+package main
+
+import (
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"trivet/bench"
+)
+
+func newProfilerCommand(output, exe *string) *cobra.Command {
+	o := bench.ProfilerOptions{Progress: os.Stderr}
+	cmd := &cobra.Command{
+		Use:   "profiler",
+		Short: "Measure the cost of trivet profile",
+		Long: `Measure the CPU time that profiling a busy node takes after warm-up, as a share of
+the CPU time that it profiles, at 19 and 99 samples per second.
+
+Requires root, Python, Node.js and sqlite3.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var err error
+			o.Exe, err = findTrivet(*exe)
+			if err != nil {
+				return err
+			}
+			res, err := bench.Profiler(cmd.Context(), o)
+			if err != nil {
+				return err
+			}
+			return printResult(res, *output, os.Stdout)
+		},
+	}
+	cmd.Flags().IntVar(&o.Rounds, "rounds", 3, "Number of measurements per rate")
+	return cmd
+}

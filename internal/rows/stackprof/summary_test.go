@@ -1,0 +1,35 @@
+package stackprof
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestSummary(t *testing.T) {
+	var p Profile
+	for _, s := range []Sample{
+		{Count: 5, Site: Site{User: "main;app+0x10;price (app.py);price (app.py);PyNumber_Add;libc.so.6+0x20"}},
+		{Count: 4, Site: Site{User: "main;app+0x10;price (app.py);price (app.py)"}},
+		{Count: 3, Site: Site{User: "[truncated];write", Kernel: FrameKernel}},
+		{Count: 2, Site: Site{User: FrameNoStack}},
+		{Count: 1, Site: Site{User: "main;[anonymous]", Kernel: "entry;fault"}},
+	} {
+		if err := p.Add(s); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, want := p.Quality(), (Quality{Samples: 15, Unnamed: 10, UnnamedLeaf: 6, Truncated: 3, NoStack: 2}); got != want {
+		t.Errorf("Quality = %#v, want %#v", got, want)
+	}
+	want := []Function{
+		{"libc.so.6+0x20", 5, 5, "price (app.py)"},
+		{"price (app.py)", 4, 9, "main"},
+		{"[kernel]", 3, 3, "write"},
+		{"[no stack]", 2, 2, ""},
+		{"fault_[k]", 1, 1, "main"},
+	}
+	if diff := cmp.Diff(want, p.Functions()); diff != "" {
+		t.Errorf("Functions (-want +got):\n%s", diff)
+	}
+}

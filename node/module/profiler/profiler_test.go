@@ -1,0 +1,268 @@
+package profiler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/prometheus/procfs"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"trivet/internal/actor"
+	"trivet/internal/errs"
+	"trivet/internal/rows/stackprof"
+	"trivet/node/module/pods"
+	"trivet/node/module/profiler/sampler"
+	profilev1 "trivet/proto/trivet/profile/v1"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
+)
+
+const (
+	workerArg = "sampler"
+	timeout   = 3 * time.Minute
+	// chartCapabilities are those of a node pod, which lack CAP_SYS_RESOURCE and CAP_PERFMON.
+	chartCapabilities = "-all,+sys_admin,+net_admin,+sys_ptrace,+dac_override,+dac_read_search,+setuid,+setgid,+kill,+bpf,+net_raw,+lease,+syslog"
+)
+
+func TestMain(m *testing.M) {
+	if len(os.Args) == 2 && os.Args[1] == workerArg {
+		fmt.Fprintln(os.Stderr, sampler.Run(context.Background(), os.NewFile(3, "node")))
+		os.Exit(0)
+	}
+	os.Exit(m.Run())
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+type fixture struct {
+	*Profiler
+	// latest is the command of the latest worker, and started their number.
+	latest  atomic.Pointer[exec.Cmd]
+	started atomic.Int32
+	pids    map[string]int
+}
+
+// start runs each shell command as a workload. A command has its own PID and mount
+// namespaces, and /mnt, which it starts in, holds a copy of the directory files.
+func start(t *testing.T, files string, commands map[string]string) *fixture {
+	t.Helper()
+	needs.Root(t)
+	needs.Programs(t, "setpriv", "unshare", "prlimit")
+	f, workloads := &fixture{pids: make(map[string]int)}, "workloads:"
+	for name, command := range commands {
+		cmd := exec.Command("sh", "-ec", `mount -t tmpfs none /mnt; mount -t proc proc /proc; cp -r "$0"/. /mnt; cd /mnt; `+command, files)
+		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}
+		cmd.Stderr = t.Output()
+		check(t, cmd.Start())
+		t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+		f.pids[name] = cmd.Process.Pid
+		workloads += fmt.Sprintf("\n- {namespace: shop, name: %s, pods: [{name: %[1]s-0, netns: /proc/self/ns/net, ip: 10.0.0.%d, containers: [{name: app, pid: %d}]}]}",
+			name, len(f.pids), cmd.Process.Pid)
+	}
+	file := filepath.Join(t.TempDir(), "workloads.yaml")
+	check(t, os.WriteFile(file, []byte(workloads), 0o600))
+	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
+	actors := actor.NewSystem(actor.Options{Logger: logger})
+	t.Cleanup(func() { check(t, actors.Shutdown(context.Background())) })
+	var err error
+	f.Profiler, err = New(Config{Pods: pods.New(pods.Config{Node: "node", WorkloadsFile: file}), Actors: actors, Logger: logger, Command: func() *exec.Cmd {
+		cmd := exec.Command("prlimit", "--memlock=65536", "unshare", "--cgroup", "setpriv", "--bounding-set="+chartCapabilities, os.Args[0], workerArg)
+		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
+		f.latest.Store(cmd)
+		f.started.Add(1)
+		return cmd
+	}})
+	check(t, err)
+	t.Cleanup(f.Close)
+	return f
+}
+
+func request(workload string, duration time.Duration) *profilev1.RecordRequest {
+	return &profilev1.RecordRequest{Namespace: "shop", Workload: workload, Duration: durationpb.New(duration), Hertz: sampler.MaxHertz}
+}
+
+// fold returns one line of the form "command;outer;inner" for each sample.
+func fold(resp *profilev1.RecordResponse) (stacks []string) {
+	for _, s := range resp.GetSamples() {
+		stack := s.GetCommand()
+		for _, id := range s.GetUserStack() {
+			stack += ";" + resp.GetFrames()[id]
+		}
+		stacks = append(stacks, slices.Repeat([]string{stack}, int(s.GetCount()))...)
+	}
+	return stacks
+}
+
+func (f *fixture) awaitCPU(t *testing.T, name string, cpu time.Duration) {
+	t.Helper()
+	wait.For(t, timeout, name+" has warmed up", func() error {
+		p, err := procfs.NewProc(f.pids[name])
+		if err != nil {
+			return err
+		}
+		stat, err := p.Stat()
+		if err == nil && stat.CPUTime() < cpu.Seconds() {
+			err = fmt.Errorf("%s has run for %.2f s", stat.Comm, stat.CPUTime())
+		}
+		return err
+	})
+}
+
+func TestPrograms(t *testing.T) {
+	needs.Root(t)
+	needs.Programs(t, "gcc", "objcopy", "go", "javac", "java", "node", "/usr/bin/python3", "sqlite3", "xz")
+	files := t.TempDir()
+	if out, err := exec.Command("sh", "testdata/build.sh", files).CombinedOutput(); err != nil {
+		t.Fatalf("build: %v: %s", err, out)
+	}
+	const entry = `^[^;]*;[^;[]*;__libc_start_main;`
+	type want struct {
+		pattern string
+		percent int
+	}
+	programs := map[string]struct {
+		command string
+		wants   []want
+	}{
+		"fp":     {"./cart-fp", []want{{";main;serve;add_prices", 90}}},
+		"nofp":   {"./cart-nofp", []want{{";main;serve;add_prices", 90}}},
+		"split":  {"./cart-split", []want{{";main;serve;add_prices", 90}}},
+		"go":     {"./cart-go", []want{{";runtime.main;main.main;main.add_prices", 90}}},
+		"node":   {"node cart.js", []want{{`;add_prices \(cart.js\)`, 90}}},
+		"java":   {"java -XX:+UseSerialGC -XX:-UsePerfData Cart", []want{{`;Cart.main \(Cart.java\);Cart.add_prices \(Cart.java\)`, 90}}},
+		"python": {"/usr/bin/python3 cart.py", []want{{`;<module> \(cart.py\);add_prices \(cart.py\)`, 90}, {entry, 95}}},
+		"xz":     {"xz -T1 </dev/urandom >/dev/null", []want{{entry + ".*lzma_code", 95}}},
+		"sqlite": {
+			`sqlite3 :memory: 'WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT max(hex(i)) FROM n'`,
+			[]want{{entry + ".*sqlite3_step", 95}},
+		},
+	}
+	commands := make(map[string]string)
+	for name, p := range programs {
+		commands[name] = "exec " + p.command
+	}
+	f := start(t, files, commands)
+	for name := range programs {
+		f.awaitCPU(t, name, 500*time.Millisecond)
+	}
+	var wg sync.WaitGroup
+	for name, p := range programs {
+		wg.Go(func() {
+			// On a busy machine, enough samples take several recordings.
+			var stacks []string
+			for len(stacks) < 80 {
+				resp, err := f.Record(t.Context(), request(name, 2*time.Second))
+				if err != nil || !slices.Equal(resp.GetPods(), []string{name + "-0"}) {
+					t.Errorf("%s: Record = %v, %v; want its pod", name, resp, err)
+					return
+				}
+				stacks = append(stacks, fold(resp)...)
+			}
+			_ = syscall.Kill(f.pids[name], syscall.SIGSTOP) // leaves the CPU to the others
+			for _, w := range p.wants {
+				others := slices.DeleteFunc(slices.Clone(stacks), regexp.MustCompile(w.pattern).MatchString)
+				t.Logf("%s: %d of %d samples match %s", name, len(stacks)-len(others), len(stacks), w.pattern)
+				if 100*len(others) > (100-w.percent)*len(stacks) {
+					t.Errorf("%s: want %d%%; some of the others:\n%s", name, w.percent, strings.Join(others[:min(len(others), 10)], "\n"))
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if n := f.started.Load(); n != 1 {
+		t.Errorf("the recordings used %d workers, want 1", n)
+	}
+}
+
+func TestShortProcessesAreCounted(t *testing.T) {
+	f := start(t, t.TempDir(), map[string]string{"forks": "while :; do /bin/true; done", "idle": "exec sleep 600"})
+	wait.For(t, timeout, "a sample of a short process", func() error {
+		resp, err := f.Record(t.Context(), request("forks", time.Second))
+		check(t, err)
+		if stacks := fold(resp); !slices.Contains(stacks, "true;"+stackprof.FrameNoStack) {
+			return fmt.Errorf("got %q", stacks)
+		}
+		return nil
+	})
+	resp, err := f.Record(t.Context(), request("idle", time.Second))
+	if err != nil || len(resp.GetSamples()) > 0 || len(resp.GetPods()) != 1 {
+		t.Errorf("Record of an idle workload = %v, %v; want its pod and no samples", resp, err)
+	}
+}
+
+func TestLeasedProgramIsNotRead(t *testing.T) {
+	needs.Programs(t, "/usr/bin/python3")
+	const script = `
+import fcntl, mmap, os, signal
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+fd = os.open("true", os.O_RDONLY)
+code = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_EXEC)
+fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+while True: pass`
+	f := start(t, t.TempDir(), map[string]string{"hostile": "cp /bin/true .; exec /usr/bin/python3 -c '" + script + "'"})
+	f.awaitCPU(t, "hostile", 300*time.Millisecond)
+	wait.For(t, timeout, "a warning", func() error {
+		resp, err := f.Record(t.Context(), request("hostile", time.Second))
+		check(t, err)
+		if !strings.Contains(fmt.Sprint(resp.GetWarnings()), "leased") {
+			return fmt.Errorf("got %v", resp)
+		}
+		return nil
+	})
+}
+
+func TestWorkerLifecycle(t *testing.T) {
+	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
+	f.keepWarm = time.Hour
+	record := func(wantWorkers int32) {
+		t.Helper()
+		_, err := f.Record(t.Context(), request("idle", time.Second))
+		if n := f.started.Load(); err != nil || n != wantWorkers {
+			t.Fatalf("Record: %v after %d workers, want %d", err, n, wantWorkers)
+		}
+	}
+	record(1)
+	record(1)
+
+	failed := make(chan error)
+	go func() {
+		_, err := f.Record(t.Context(), request("idle", maxDuration))
+		failed <- err
+	}()
+	wait.Until(t, "the recording has begun", func() bool {
+		_, next := f.plan()
+		return len(f.list()) > 0 && next == pollInterval
+	})
+	check(t, f.latest.Load().Process.Kill())
+	if err := <-failed; errs.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "killed") {
+		t.Errorf("Record while the worker is killed: %v", err)
+	}
+	record(2)
+}
+
+func TestUnusedWorkerStops(t *testing.T) {
+	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
+	f.keepWarm = time.Millisecond
+	_, err := f.Record(t.Context(), request("idle", time.Second))
+	check(t, err)
+	wait.Until(t, "the worker has exited", func() bool { return errors.Is(f.latest.Load().Process.Signal(syscall.Signal(0)), os.ErrProcessDone) })
+}
