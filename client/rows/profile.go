@@ -21,7 +21,7 @@ import (
 )
 
 // profileSlack is the time that a node may need besides the duration of a profile.
-const profileSlack = 2 * time.Minute
+const profileSlack = 150 * time.Second
 
 var (
 	errNoProfiler = errs.Errorf(codes.FailedPrecondition, "modules are disabled on the node, and with them the profiler")

@@ -103,7 +103,9 @@ func explainNothing(req *profilev1.RecordRequest, missed []rows.Miss) error {
 	if len(missed) > 1 {
 		subject = fmt.Sprintf("nothing was sampled; the first of %d failures: %s", len(missed), subject)
 	}
-	return errs.Errorf(errs.Code(missed[0].Err), "%s: %w", subject, missed[0].Err)
+	err := *errs.From(missed[0].Err)
+	err.Message = subject + ": " + err.Message
+	return &err
 }
 
 // Summary describes the size of the recording in one line.

@@ -28,6 +28,8 @@ const (
 	maxBytes, entryBytes = 4 << 20, 32
 	// discoveryTime is how long a recording looks for busy processes before it begins.
 	discoveryTime = 400 * time.Millisecond
+	// prepareTimeout limits the wait for the worker to read those processes.
+	prepareTimeout = 15 * time.Second
 	// preparePoll replaces pollInterval until a recording has begun.
 	preparePoll = 100 * time.Millisecond
 	// sampleLag is the longest expected time that a sample spends in the kernel's buffer.
@@ -171,6 +173,9 @@ func (r *recording) add(report *sampler.Report) {
 	case r.phase == discovering && r.elapsed >= discoveryTime:
 		r.phase, r.awaited = preparing, slices.Collect(maps.Keys(r.processes))
 	case r.phase == preparing && len(r.awaited) == 0:
+		r.phase, r.elapsed = sampling, 0
+	case r.phase == preparing && r.elapsed >= prepareTimeout:
+		r.warn("sampling began before all programs had been read; a second profile may have more stacks")
 		r.phase, r.elapsed = sampling, 0
 	case r.phase == sampling && r.elapsed >= r.req.GetDuration().AsDuration():
 		r.phase = complete

@@ -22,7 +22,7 @@ import (
 
 const (
 	// callTimeout limits one request to the worker. The first includes loading its programs.
-	callTimeout = 45 * time.Second
+	callTimeout = 90 * time.Second
 	// exitTimeout limits the wait for a killed worker, which a file system can delay for good.
 	exitTimeout = 5 * time.Second
 	// Programs can make the worker log errors. It gets logRate lines per second.

@@ -29,8 +29,6 @@ import (
 const MaxHertz = 99
 
 const (
-	// readTimeout limits the time to read one batch of processes.
-	readTimeout = 40 * time.Second
 	// settleTime lets the library store the unwind tables, which it does in the background.
 	settleTime = 200 * time.Millisecond
 	// Garbage is collected more often above softMemory, and the process aborts if it
@@ -154,6 +152,9 @@ func limitResources() error {
 	}
 	// Kernels before 5.11 need this. If it fails there, so does loading.
 	_ = unix.Setrlimit(unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY})
+	// The modules yield to applications, but the busiest node is the one that somebody waits to
+	// profile. This needs CAP_SYS_NICE, and matters only to a node that has no cgroup of its own.
+	_ = unix.Setpriority(unix.PRIO_PGRP, 0, 0)
 	limit := usage.VmData + maxMemory
 	return errors.Join(
 		unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit}),
@@ -218,8 +219,6 @@ func (s *sampler) collect() (*Report, error) {
 
 // admitNew reads the wanted processes that are not ready, and opens the gate for them.
 func (s *sampler) admitNew(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, readTimeout, fmt.Errorf("reading the programs took more than %s", readTimeout))
-	defer cancel()
 	s.mu.Lock()
 	batch := maps.Clone(s.wanted)
 	maps.DeleteFunc(batch, func(pid, _ uint32) bool {

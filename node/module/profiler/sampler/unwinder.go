@@ -30,6 +30,8 @@ const (
 	mapInterval = 200 * time.Millisecond
 	// maxBuffered limits the frames that await the next report, at 8 bytes each.
 	maxBuffered = 4 << 20
+	// readTimeout limits the time to read one process.
+	readTimeout = time.Minute
 	// firstMarker is above PID_MAX_LIMIT, so no process has it or a later number.
 	firstMarker = 1<<22 + 1
 )
@@ -60,6 +62,8 @@ type unwinder struct {
 	// marker that the library has looked for.
 	markers  uint32
 	lastSeen atomic.Uint32
+	// begun counts the processes that the library has begun to read.
+	begun    atomic.Uint64
 	overruns uint64
 
 	mu       sync.Mutex // guards the following fields
@@ -189,6 +193,7 @@ func (u *unwinder) takeTraces() (traces []trace, lost bool, err error) {
 
 // EnrichMeta implements [process.MetaEnricher]. The library calls it for each new PID.
 func (u *unwinder) EnrichMeta(dir string, _ *process.Meta) {
+	u.begun.Add(1)
 	var pid uint32
 	if _, err := fmt.Sscanf(dir, "/proc/%d/", &pid); err == nil && pid >= firstMarker {
 		u.lastSeen.Store(pid)
@@ -203,7 +208,13 @@ func (u *unwinder) EnrichMeta(dir string, _ *process.Meta) {
 func (u *unwinder) read(ctx context.Context, localPIDs []uint32) error {
 	key := func(pid uint32) uint64 { return uint64(pid)<<32 | uint64(pid) } // process and thread
 	await := func(done func() bool) error {
-		for !done() {
+		for begun, since := u.begun.Load(), time.Now(); !done(); {
+			if n := u.begun.Load(); n != begun {
+				begun, since = n, time.Now()
+			}
+			if time.Since(since) > readTimeout {
+				return fmt.Errorf("reading a program took more than %s", readTimeout)
+			}
 			if retry.Sleep(ctx, mapInterval/8) != nil {
 				return context.Cause(ctx)
 			}

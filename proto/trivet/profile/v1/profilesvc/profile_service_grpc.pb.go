@@ -35,8 +35,9 @@ const (
 // A caller with the client role must select a workload on which it has the verb observe.
 // It gets the single frame "[kernel]" for each kernel stack.
 type ProfilerClient interface {
-	// Record returns when the duration has passed. It first needs up to 45 seconds to
-	// read the programs. It fails with NOT_FOUND for an unknown PID, with
+	// Record returns when the duration has passed. Before that, it may start the profiler,
+	// and waits up to 15 seconds for it to read the programs.
+	// It fails with NOT_FOUND for an unknown PID, with
 	// RESOURCE_EXHAUSTED if the caller's tenant already records 4 profiles, and with
 	// UNAVAILABLE if the profiler fails.
 	Record(ctx context.Context, in *v1.RecordRequest, opts ...grpc.CallOption) (*v1.RecordResponse, error)
@@ -70,8 +71,9 @@ func (c *profilerClient) Record(ctx context.Context, in *v1.RecordRequest, opts 
 // A caller with the client role must select a workload on which it has the verb observe.
 // It gets the single frame "[kernel]" for each kernel stack.
 type ProfilerServer interface {
-	// Record returns when the duration has passed. It first needs up to 45 seconds to
-	// read the programs. It fails with NOT_FOUND for an unknown PID, with
+	// Record returns when the duration has passed. Before that, it may start the profiler,
+	// and waits up to 15 seconds for it to read the programs.
+	// It fails with NOT_FOUND for an unknown PID, with
 	// RESOURCE_EXHAUSTED if the caller's tenant already records 4 profiles, and with
 	// UNAVAILABLE if the profiler fails.
 	Record(context.Context, *v1.RecordRequest) (*v1.RecordResponse, error)
