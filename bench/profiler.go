@@ -58,6 +58,9 @@ func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if _, err := r.run(ctx, "profile", "--node", devNode, "--for", "1s", "-o", "json"); err != nil { // starts the worker
+		return nil, err
+	}
 	stats, err := ebpf.EnableStats(unix.BPF_STATS_RUN_TIME)
 	if err != nil {
 		return nil, fmt.Errorf("time eBPF programs: %w", err)
