@@ -23,9 +23,9 @@ const (
 	maxDuration = 5 * time.Minute
 	// maxProcesses limits the processes of one recording that are unwound at a time.
 	maxProcesses = 1024
-	// maxBytes limits the estimated size of a response, of which each entry takes entryBytes
+	// maxBytes limits the estimated memory of a response, of which each entry takes entryBytes
 	// besides its text and its stack.
-	maxBytes, entryBytes = 4 << 20, 32
+	maxBytes, entryBytes = 12 << 20, 256
 	// discoveryTime is how long a recording looks for busy processes before it begins.
 	discoveryTime = 400 * time.Millisecond
 	// prepareTimeout limits the wait for the worker to read those processes.
@@ -223,7 +223,7 @@ func (r *recording) findSample(names containerd.Names, s sampler.Sample, frames 
 			UserStack: user, KernelStack: kernel,
 		}
 		r.resp.Samples = append(r.resp.Samples, r.samples[key])
-		r.bytes += entryBytes + len(stacks) + len(key.command) + len(names.Namespace) + len(names.Workload) + len(names.Pod) + len(names.Container)
+		r.bytes += entryBytes + 4*(len(user)+len(kernel)) + len(stacks) + len(names.Namespace+names.Workload+names.Pod+names.Container)
 	}
 	return r.samples[key]
 }
