@@ -31,7 +31,7 @@ type Limits struct {
 	// ScanRows limits the rows that all nodes together send for one use of a table.
 	ScanRows int64
 	// MemoryBytes limits SQLite's heap. The default is 256 MiB, and the maximum 4 GiB.
-	// The same amount is available to percentiles.
+	// The same amount is available to percentiles and string_agg.
 	MemoryBytes int64
 	// TempBytes limits the temporary files of sorts and joins. The default is 4 GiB.
 	TempBytes int64

@@ -323,6 +323,7 @@ func TestBadQueries(t *testing.T) {
 	}{
 		{"SELECT length(repeat('x', 200000000))", "one value", Limits{}},
 		{`SELECT repeat('x', 4000000 + ok::int) FROM exec_snoop`, "memory", Limits{MemoryBytes: 2 << 20}},
+		{endless + "SELECT string_agg(x::text, ',') FROM c", "memory", Limits{MemoryBytes: 1 << 20}},
 		{endless + "SELECT median(x) FROM c", "memory", Limits{MemoryBytes: 1 << 20}},
 		{endless + "SELECT repeat('x', 100000) FROM c", "result", Limits{ResultBytes: 1 << 20}},
 		{endless + "SELECT repeat('x', 100000) FROM c ORDER BY -x", "temporary", Limits{TempBytes: 1 << 20}},

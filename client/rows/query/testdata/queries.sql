@@ -55,6 +55,11 @@ SELECT pid FROM events EXCEPT ALL SELECT pid FROM peer_stats EXCEPT ALL SELECT 3
 SELECT * FROM (VALUES (1, interval '1s'), (2.5, '2ms'), (NULL, NULL)) v(n, d) ORDER BY d FETCH FIRST 2 ROWS ONLY
 SELECT ((SELECT 1) + 2), ((SELECT 3) UNION (SELECT 3)), (SELECT id FROM events WHERE false), (SELECT pid FROM events WHERE id = 1)
 SELECT 5, count(*) FROM events GROUP BY 1 ORDER BY 1, count
+SELECT false AND count(*) > 0 FROM events
+SELECT CASE WHEN false THEN max(id) END, true OR bool_or(ok) FROM events
+SELECT CASE WHEN id > 0 THEN 1 ELSE id / 0 END, coalesce(id, (SELECT id FROM events)) FROM events
+SELECT rank() OVER (ORDER BY count(*)) FROM events HAVING max(id) > 1
+SELECT NULL, count(*) FROM events UNION ALL SELECT max(latency), 1 FROM events
 SELECT 'x' FROM events HAVING count(*) > 1
 SELECT -id AS id FROM events ORDER BY id OFFSET 38
 

@@ -133,7 +133,7 @@ func (c *compiler) chooseAggregate(n *sqlsyntax.Call, args []expr) (function str
 	case (name == "string_agg" && len(args) == 2) || (name == "group_concat" && len(args) <= 2):
 		separator := c.requireConstant(append(args, c.text(","))[1], sqlvalue.Text, "the separator of "+name).Bytes
 		arg = c.print(arg)
-		name, a, ok = fmt.Sprintf("string_agg %x", sha256.Sum256(separator)), sqlvalue.StringAgg(string(separator)), true
+		name, a, ok = fmt.Sprintf("string_agg %x", sha256.Sum256(separator)), c.library.StringAgg(string(separator)), true
 	case len(args) > 1:
 	case name == "count":
 		return name, arg, expr{typ: sqlvalue.Bigint}

@@ -267,7 +267,7 @@ func (c *compiler) castAll(args []expr, types []sqlvalue.Type) (_ []expr, err er
 // adaptOperands applies the conversions that only some operators make.
 func (c *compiler) adaptOperands(name string, args []expr) []expr {
 	types := typesOf(args)
-	joinsText := name == "||" && !slices.Contains(types, sqlvalue.Bytes) && !slices.Contains(types, sqlvalue.JSON) &&
+	joinsText := name == "||" && len(args) == 2 && !slices.Contains(types, sqlvalue.Bytes) && !slices.Contains(types, sqlvalue.JSON) &&
 		(types[0].Widens(sqlvalue.Text) || types[1].Widens(sqlvalue.Text))
 	return mapAll(args, func(e expr) expr {
 		switch {

@@ -113,7 +113,6 @@ func (c *compiler) selectQuery(outer *scope, n *sqlsyntax.Select, q *sqlsyntax.Q
 	s.enter("the select list", true, true)
 	r.columns = mapAll(items, func(item sqlsyntax.Item) column { return c.output(s, item) })
 	s.items = items
-	listHasAggregate := s.aggregates > 0
 	s.enter("HAVING", true, false)
 	r.tail += prefixed("HAVING", c.condition(s, n.Having, "HAVING"))
 	s.enter("ORDER BY", true, true)
@@ -126,9 +125,11 @@ func (c *compiler) selectQuery(outer *scope, n *sqlsyntax.Select, q *sqlsyntax.Q
 			WithHint("add it to GROUP BY, or use an aggregate such as min(%s); to pick a whole row, use ORDER BY with LIMIT or DISTINCT ON", s.ungrouped[0]))
 	}
 	r.single = grouped && n.GroupBy == nil
-	if r.single && !listHasAggregate {
-		// SQLite looks for aggregates only in the select list.
-		r.columns[0].expr = r.columns[0].variable("iif(count(*) >= 0, " + r.columns[0].sql + ", NULL)")
+	if r.single {
+		// SQLite makes one group only for an aggregate that it finds in the select list. A literal
+		// would lose its freedom to take any type.
+		first := &r.columns[max(0, slices.IndexFunc(r.columns, func(c column) bool { return c.typ != sqlvalue.Unknown }))]
+		first.expr, order = first.variable("iif(count(*) >= 0, "+first.sql+", NULL)"), nil
 	}
 
 	limits, atMostOne := c.limits(outer, q)

@@ -28,6 +28,30 @@ type Accumulator interface {
 	Close()
 }
 
+// A share is the memory that an accumulator holds.
+type share struct {
+	library *Library
+	held    int64
+}
+
+func (s *share) hold(size int64) {
+	s.held += size
+	s.library.held += size
+	if s.library.held > s.library.MemoryBytes {
+		panic(TooLarge("%d MiB of memory", s.library.MemoryBytes>>20))
+	}
+}
+
+func (s *share) Close() { s.library.held -= s.held }
+
+// sizeOf returns the memory of a value in a slice, allowing for the slice's growth.
+func sizeOf(v Value) int64 {
+	if v.Class >= ClassText {
+		return 32 + int64(len(v.Bytes))
+	}
+	return 16
+}
+
 // Statistic returns sum, avg, or a variance or standard deviation for an argument of type t.
 func (l *Library) Statistic(name string, t Type) (_ Aggregate, ok bool) {
 	result := t
@@ -177,7 +201,7 @@ func (l *Library) OrderedSet(name string, t Type, fraction float64, descending b
 		t = Float
 	}
 	a := Aggregate{Param: t, Result: t}
-	o := orderedSet{library: l, name: name, param: t, fraction: fraction, descending: descending}
+	o := orderedSet{share: share{library: l}, name: name, param: t, fraction: fraction, descending: descending}
 	switch t {
 	case Numeric, Text, Bytes, Inet:
 		class := ClassBlob
@@ -204,7 +228,7 @@ func (l *Library) OrderedSet(name string, t Type, fraction float64, descending b
 }
 
 type orderedSet struct {
-	library    *Library
+	share
 	name       string
 	param      Type
 	fraction   float64
@@ -218,26 +242,12 @@ type samples[K cmp.Ordered] struct {
 	fromKey func(K) Value
 
 	keys []K
-	held int64 // bytes
 	// sorted is set by the first result. A window keeps the order from then on.
 	sorted bool
 }
 
-// charge counts the memory of a value, and allows for the growth of the slice.
-func (s *samples[K]) charge(v Value, step int64) {
-	size := int64(16)
-	if v.Class >= ClassText {
-		size = 32 + int64(len(v.Bytes))
-	}
-	s.held += step * size
-	s.library.held += step * size
-	if s.library.held > s.library.MemoryBytes {
-		panic(TooLarge("%d MiB of memory", s.library.MemoryBytes>>20))
-	}
-}
-
 func (s *samples[K]) Add(v Value) {
-	s.charge(v, 1)
+	s.hold(sizeOf(v))
 	i, key := len(s.keys), s.toKey(v)
 	if s.sorted {
 		i, _ = slices.BinarySearch(s.keys, key)
@@ -249,11 +259,9 @@ func (s *samples[K]) Remove(v Value) {
 	s.sort()
 	if i, ok := slices.BinarySearch(s.keys, s.toKey(v)); ok {
 		s.keys = slices.Delete(s.keys, i, i+1)
-		s.charge(v, -1)
+		s.hold(-sizeOf(v))
 	}
 }
-
-func (s *samples[K]) Close() { s.library.held -= s.held }
 
 func (s *samples[K]) sort() {
 	if !s.sorted {
@@ -332,11 +340,12 @@ func (s *single) Result() Value { return s.value }
 func (s *single) Close()        {}
 
 // StringAgg returns string_agg.
-func StringAgg(separator string) Aggregate {
-	return Aggregate{Param: Text, Result: Text, New: func() Accumulator { return &joiner{separator: separator} }}
+func (l *Library) StringAgg(separator string) Aggregate {
+	return Aggregate{Param: Text, Result: Text, New: func() Accumulator { return &joiner{share: share{library: l}, separator: separator} }}
 }
 
 type joiner struct {
+	share
 	separator string
 	text      []byte // has a separator before each value
 	count     int
@@ -345,6 +354,7 @@ type joiner struct {
 func (j *joiner) Add(v Value) {
 	j.text, j.count = append(append(j.text, j.separator...), v.Bytes...), j.count+1
 	checkSize(int64(len(j.text)))
+	j.hold(int64(cap(j.text)) - j.held)
 }
 
 // Remove relies on windows losing their oldest row first.
@@ -358,5 +368,3 @@ func (j *joiner) Result() Value {
 	}
 	return Value{Class: ClassText, Bytes: j.text[len(j.separator):]}
 }
-
-func (j *joiner) Close() {}

@@ -65,7 +65,7 @@ type Options struct {
 	Now time.Time
 	// Resolution is the multiple to which a fraction of an interval is rounded.
 	Resolution time.Duration
-	// MemoryBytes limits the values that all percentiles hold together.
+	// MemoryBytes limits the values that all aggregates hold together.
 	MemoryBytes int64
 }
 
@@ -75,7 +75,7 @@ type Library struct {
 	funcs   map[string][]Func
 	casts   map[[2]Type]Func
 	regexps map[string]*regexp.Regexp
-	held    int64 // bytes in percentiles
+	held    int64 // bytes in aggregates
 }
 
 // NewLibrary returns a library with all functions.
