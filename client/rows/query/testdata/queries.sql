@@ -60,6 +60,9 @@ SELECT CASE WHEN false THEN max(id) END, true OR bool_or(ok) FROM events
 SELECT CASE WHEN id > 0 THEN 1 ELSE id / 0 END, coalesce(id, (SELECT id FROM events)) FROM events
 SELECT rank() OVER (ORDER BY count(*)) FROM events HAVING max(id) > 1
 SELECT NULL, count(*) FROM events UNION ALL SELECT max(latency), 1 FROM events
+SELECT max(id) FROM events GROUP BY 'a' IS NOT NULL, false AND ok
+SELECT id FROM events ORDER BY 'a' IS NOT NULL, id DESC
+SELECT least(1.00, 1)::text, (sum(n) OVER (ORDER BY n ROWS 1 PRECEDING))::text FROM (VALUES (0.500), (1), (2.5), (3), (4)) v(n)
 SELECT 'x' FROM events HAVING count(*) > 1
 SELECT -id AS id FROM events ORDER BY id OFFSET 38
 

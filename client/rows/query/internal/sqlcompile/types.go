@@ -51,8 +51,11 @@ func choice(sql string, of []expr) expr {
 
 // term returns e for GROUP BY or ORDER BY, where SQLite takes an integer for a position.
 func (e expr) term() string {
-	if e.value != nil {
+	switch {
+	case e.value != nil:
 		return "NULL"
+	case e.typ == sqlvalue.Bool:
+		return "coalesce(" + e.sql + ", NULL)" // its parser turns 'a' IS NOT NULL into 1
 	}
 	return e.sql
 }

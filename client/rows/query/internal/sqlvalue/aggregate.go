@@ -3,6 +3,7 @@ package sqlvalue
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"math"
 	"math/big"
 	"slices"
@@ -81,6 +82,8 @@ type moments struct {
 
 	count        int64
 	sum, squares Decimal
+	// scales counts the values by their scale, if it is positive.
+	scales map[int]int64
 	// For floats, sum and squares count in units of 2^exponent and its square.
 	exponent int
 	// above and below count the infinite floats. NaN counts as both.
@@ -113,6 +116,22 @@ func (m *moments) update(v Value, step int64) {
 		op(m.sum.coefficient, m.sum.coefficient, x.coefficient) // saves an allocation
 	} else {
 		m.sum = m.sum.combine(x, op)
+	}
+	if x.scale > 0 {
+		m.countScale(x.scale, step)
+	}
+}
+
+// countScale keeps the scale of the sums at that of the values that are still in the window.
+func (m *moments) countScale(scale int, step int64) {
+	if m.scales == nil {
+		m.scales = map[int]int64{0: 0}
+	}
+	m.scales[scale] += step
+	if m.scales[scale] == 0 {
+		delete(m.scales, scale)
+		largest := int32(slices.Max(slices.Collect(maps.Keys(m.scales))))
+		m.sum, m.squares = m.sum.round(largest), m.squares.round(2*largest)
 	}
 }
 

@@ -99,9 +99,13 @@ func (l *Library) Lookup(name string) []Func { return l.funcs[name] }
 
 // Extreme returns greatest for the sign 1, and least for -1. Both ignore NULL.
 func Extreme(params []Type, sign int) Func {
+	key := func(v Value) Value { return v }
+	if params[0] == Numeric {
+		key = TrimScale
+	}
 	return Func{Params: params, Result: params[0], AcceptsNull: true, Call: func(args []Value) (best Value) {
 		for _, v := range args {
-			if best.IsNull() || (!v.IsNull() && Compare(v, best) == sign) {
+			if best.IsNull() || (!v.IsNull() && Compare(key(v), key(best)) == sign) {
 				best = v
 			}
 		}
