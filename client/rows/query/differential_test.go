@@ -89,7 +89,8 @@ func newComparison(t *testing.T) *comparison {
 	wait.For(t, time.Minute, "the rows are exported", func() error {
 		var complete bool
 		const count = "SELECT (SELECT count(*) FROM events) + (SELECT count(*) FROM peer_stats) + (SELECT count(*) FROM documents) = $1"
-		if err := db.QueryRow(t.Context(), count, id).Scan(&complete); !complete {
+		err := db.QueryRow(t.Context(), count, id).Scan(&complete)
+		if !complete {
 			return errors.Join(errors.New("rows are missing"), err)
 		}
 		return nil

@@ -319,7 +319,8 @@ func (g *generator) selection(types []string, withKeys bool, with *[]string) (st
 				v.fields = append(v.fields, field{key, t})
 			}
 		}
-		if v.keys = v.fields; v.keys != nil {
+		v.keys = v.fields
+		if v.keys != nil {
 			clauses += " GROUP BY " + fmt.Sprintf(pick(g, append(slices.Repeat([]string{"%s"}, 40), "ROLLUP (%s)")), listFields(v.keys))
 		}
 		clauses += g.fill("<| HAVING {bool}>", "", v, 3)

@@ -38,8 +38,8 @@ func (c Column) Rankable() bool {
 	return slices.Contains([]rowset.Type{rowset.Uint, rowset.Int, rowset.Time, rowset.Duration}, c.Stored)
 }
 
-// TypeOf returns the type of a stored column, which it also has in the PostgreSQL sink.
-func TypeOf(t rowset.Type) sqlvalue.Type { return cmp.Or(storedTypes[t], sqlvalue.Text) }
+// typeOf returns the type of a stored column, which it also has in the PostgreSQL sink.
+func typeOf(t rowset.Type) sqlvalue.Type { return cmp.Or(storedTypes[t], sqlvalue.Text) }
 
 var storedTypes = map[rowset.Type]sqlvalue.Type{
 	rowset.Uint: sqlvalue.Numeric, rowset.Int: sqlvalue.Bigint, rowset.Float: sqlvalue.Float, rowset.Bool: sqlvalue.Bool,
@@ -80,12 +80,12 @@ func (c *compiler) listColumns(module string) ([]Column, error) {
 	for _, s := range stored.Merge(rowset.Columns{{Name: rowset.ColumnRow, Type: rowset.Uint}}) {
 		i := slices.IndexFunc(columns, func(c Column) bool { return strings.EqualFold(c.Name, s.Name) })
 		if i < 0 {
-			columns = append(columns, Column{Name: s.Name, Stored: s.Type, Type: TypeOf(s.Type)})
+			columns = append(columns, Column{Name: s.Name, Stored: s.Type, Type: typeOf(s.Type)})
 			continue
 		}
 		// Only these types hold the values of both versions exactly.
 		both := sqlvalue.Text
-		if isWhole(columns[i].Type) && isWhole(TypeOf(s.Type)) {
+		if isWhole(columns[i].Type) && isWhole(typeOf(s.Type)) {
 			both = sqlvalue.Numeric
 		}
 		columns[i].Stored, columns[i].Type = "", both

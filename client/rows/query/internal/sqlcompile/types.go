@@ -229,7 +229,8 @@ func (c *compiler) adaptConstant(operator string, e, other expr) expr {
 	if e.value == nil || e.isNull() {
 		return e
 	}
-	switch text := string(e.value.Bytes); {
+	text := string(e.value.Bytes)
+	switch {
 	case e.typ == sqlvalue.Numeric && other.typ.IsInteger():
 		// If the column needs no cast, the nodes can apply a condition such as size > 1e6.
 		if n, ok := sqlvalue.Decode[sqlvalue.Decimal](*e.value).Int64(); ok {
