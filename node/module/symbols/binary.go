@@ -2,6 +2,7 @@ package symbols
 
 import (
 	"bytes"
+	"cmp"
 	"debug/elf"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ type Binary struct {
 	// HasGo reports that the file contains Go code.
 	HasGo bool
 
-	f *elfFile
+	f, debug *elfFile // debug may be nil
 }
 
 // A Function is a range of a file's executable code.
@@ -78,8 +79,8 @@ type definition struct {
 }
 
 // Find returns the distinct definitions of those names that the file has. It takes each
-// name from the first table that defines it: the exported symbols, the other symbols, or
-// the function table of Go 1.18 or later, which survives stripping. A name may be that of a
+// name from the first table that defines it: the exported symbols, the other symbols, which
+// may be in a debug file, or the function table of Go 1.18 or later, which survives stripping. A name may be that of a
 // symbol, or demangled as in a stack.
 func (b *Binary) Find(names ...string) (map[string][]Function, error) {
 	f, found := b.f, make(map[string][]Function)
@@ -88,7 +89,9 @@ func (b *Binary) Find(names ...string) (map[string][]Function, error) {
 			f.findSymbols(f.sections[".dynsym"], f.sections[".dynstr"], f.sections[".gnu.version"], names, visit)
 		},
 		func(names []string, visit func(definition)) {
-			f.findSymbols(f.sections[".symtab"], f.sections[".strtab"], extent{}, names, visit)
+			full := cmp.Or(b.debug, f)
+			full.findSymbols(full.sections[".symtab"], full.sections[".strtab"], extent{}, names, visit)
+			f.err = cmp.Or(f.err, full.err)
 		},
 		f.findGoFunctions,
 	} {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"trivet/internal/sys/fsutil"
 )
@@ -20,8 +21,8 @@ import (
 
 const (
 	debugDir = "/usr/lib/debug"
-	// origin stands for the directory of the mapped file in [Request.Path].
-	origin = "$ORIGIN"
+	// Origin stands for the directory of the mapped file in [Request.Path].
+	Origin = "$ORIGIN"
 	// maxSteps limits the components of a path, including those of its symbolic links.
 	maxSteps = 128
 	// maxChecksummed limits the size of a debug file that only its checksum identifies.
@@ -56,7 +57,7 @@ func (f *elfFile) listDebugPaths() (paths []string) {
 		paths = append(paths, fmt.Sprintf("%s/.build-id/%x/%x.debug", debugDir, id[:1], id[1:]))
 	}
 	if name, _ := f.readDebugLink(); name != "" {
-		paths = append(paths, origin+"/"+name, origin+"/.debug/"+name, debugDir+origin+"/"+name)
+		paths = append(paths, Origin+"/"+name, Origin+"/.debug/"+name, debugDir+Origin+"/"+name)
 	}
 	return paths
 }
@@ -81,7 +82,7 @@ func (t *Table) openDebugFile(pid uint32, m *mapping, program *os.File, key cach
 		t.mu.Lock()
 		matched := t.files.get(pair) != nil
 		t.mu.Unlock()
-		if err == nil && (matched || t.describes(debug, pair.debug.size, f)) {
+		if err == nil && (matched || describes(debug, pair.debug.size, f, t.largeScans)) {
 			return debug, pair, nil
 		}
 		debug.Close()
@@ -91,7 +92,7 @@ func (t *Table) openDebugFile(pid uint32, m *mapping, program *os.File, key cach
 
 // describes reports whether debug has the symbols of program. Those of another build would
 // give wrong names.
-func (t *Table) describes(debug io.ReaderAt, size int64, program *elfFile) bool {
+func describes(debug io.ReaderAt, size int64, program *elfFile, largeScans *rate.Limiter) bool {
 	d, err := openELF(debug)
 	if err != nil || d.sections[".symtab"].size == 0 {
 		return false
@@ -99,13 +100,26 @@ func (t *Table) describes(debug io.ReaderAt, size int64, program *elfFile) bool 
 	if id := program.readBuildID(); id != nil {
 		return bytes.Equal(id, d.readBuildID())
 	}
-	if size > maxChecksummed || !t.largeScans.AllowN(time.Now(), int(size)) {
+	if size > maxChecksummed || !largeScans.AllowN(time.Now(), int(size)) {
 		return false
 	}
 	_, want := program.readDebugLink()
 	sum := crc32.NewIEEE()
 	_, err = io.Copy(sum, io.NewSectionReader(debug, 0, size))
 	return err == nil && sum.Sum32() == want
+}
+
+// DebugPaths returns the places of the file's debug file, which may contain [Origin].
+func (b *Binary) DebugPaths() []string { return b.f.listDebugPaths() }
+
+// UseDebugFile makes Find search a debug file too, and reports whether it belongs to b. The
+// caller must limit the reads.
+func (b *Binary) UseDebugFile(r io.ReaderAt, size int64) bool {
+	if !describes(r, size, b.f, rate.NewLimiter(rate.Inf, 0)) {
+		return false
+	}
+	b.debug, _ = openELF(r) // a later error is in its field err
+	return b.debug != nil
 }
 
 // openDebug answers a request of [KindDebug] about the process in dir.
@@ -119,7 +133,7 @@ func openDebug(dir string, r Request) (*os.File, error) {
 	parent := strings.TrimPrefix(mapped[:max(strings.LastIndexByte(mapped, '/'), 0)], strings.TrimSuffix(root, "/"))
 	w := walk{dir: dir}
 	defer w.leave(0)
-	if err := w.follow(strings.Replace(r.Path, origin, parent, 1)); err != nil {
+	if err := w.follow(strings.Replace(r.Path, Origin, parent, 1)); err != nil {
 		return nil, err
 	}
 	handle := w.handles[len(w.handles)-1]

@@ -2,6 +2,7 @@ package uprobe
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
@@ -74,9 +76,19 @@ type file struct {
 	once    sync.Once
 }
 
-// locate finds the functions of the probes, which must be those of f.binary. r reads f.source.
-func (f *file) locate(r io.ReaderAt, probes []*Probe) {
-	f.sites, f.results = locate(r, probes)
+// locate finds the functions of the probes, which must be those of f.binary.
+func (f *file) locate(ctx context.Context, reads *rate.Limiter, openDebug func(path string) (*os.File, error), probes []*Probe) {
+	meter := func(source *os.File) io.ReaderAt { return &meteredReader{ctx: ctx, file: source, shared: reads} }
+	f.sites, f.results = locate(meter(f.source), func(path string, use func(io.ReaderAt, int64)) {
+		debug, err := openDebug(path)
+		if err != nil {
+			return // most files have none
+		}
+		defer debug.Close()
+		if st, err := readStamp(debug); err == nil {
+			use(meter(debug), int64(st.size))
+		}
+	}, probes)
 	if matchesRunning(f.binary) {
 		// Most files are not meant.
 		maps.DeleteFunc(f.results, func(_ *Probe, err error) bool {

@@ -201,7 +201,7 @@ func TestProbesOfOneFileAreLimited(t *testing.T) {
 	for range maxFileSites + 1 {
 		probes = append(probes, &Probe{Symbol: "traced"})
 	}
-	_, results := locate(bytes.NewReader(data), probes)
+	_, results := locate(bytes.NewReader(data), nil, probes)
 	if last, extra := results[probes[maxFileSites-1]], results[probes[maxFileSites]]; last != nil || extra == nil {
 		t.Errorf("the last probe within the limit got %v, and the next one %v", last, extra)
 	}

@@ -75,8 +75,12 @@ func (r *meteredReader) ReadAt(p []byte, offset int64) (int, error) {
 	return r.file.ReadAt(p, offset)
 }
 
-// locate returns the sites of each probe in a file, or the reason why it has none.
-func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
+// A debugOpener passes the content of a possible debug file to use, if there is such a file.
+type debugOpener func(path string, use func(r io.ReaderAt, size int64))
+
+// locate returns the sites of each probe in a file, or the reason why it has none. debug
+// may be nil.
+func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
 	var names []string
 	for _, p := range probes {
 		if !p.USDT && !slices.Contains(names, p.Symbol) {
@@ -87,6 +91,20 @@ func locate(r io.ReaderAt, probes []*Probe) (map[*Probe]sites, map[*Probe]error)
 	b, err := symbols.OpenBinary(r)
 	if err == nil {
 		functions, err = b.Find(names...)
+	}
+	if err == nil && len(functions) < len(names) && debug != nil {
+		for _, path := range b.DebugPaths() {
+			used := false
+			debug(path, func(r io.ReaderAt, size int64) {
+				used = b.UseDebugFile(r, size)
+				if used {
+					functions, err = b.Find(names...)
+				}
+			})
+			if used {
+				break
+			}
+		}
 	}
 	found, results := make(map[*Probe]sites), make(map[*Probe]error)
 	total := 0

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -203,7 +204,9 @@ func (n *namespace) hold(ctx context.Context, owner string, root *os.File, name,
 		source.Close()
 		f = n.held[k]
 	default:
-		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: owner})
+		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: owner}, func(debug string) (*os.File, error) {
+			return openRegular(root, strings.Replace(debug, symbols.Origin, path.Dir(name), 1))
+		})
 	}
 	if f != nil {
 		found[k] = f

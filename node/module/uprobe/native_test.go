@@ -75,7 +75,7 @@ func TestTailCallNeedsPrivilege(t *testing.T) {
 	check(t, err)
 	defer f.Close()
 	plain, privileged := &Probe{Symbol: "apply", Return: true}, &Probe{Symbol: "apply", Return: true, Privileged: true}
-	found, results := locate(f, []*Probe{plain, privileged})
+	found, results := locate(f, nil, []*Probe{plain, privileged})
 	if want := checkReturnProbes() == nil; errors.Is(results[plain], errRisky) != want || found[privileged].hijack != want || found[plain].hijack {
 		t.Errorf("got %v without privileges, and %+v with them", results[plain], found[privileged])
 	}
@@ -104,5 +104,25 @@ func TestParseMarkerArguments(t *testing.T) {
 		if (err != nil) != (c.want == nil) || (err == nil && got != want) {
 			t.Errorf("parseArguments(%q) = %v, %v, want %v", c.text, got, err, c.want)
 		}
+	}
+}
+
+func TestDebugLink(t *testing.T) {
+	needs.Programs(t, "objcopy")
+	path := t.TempDir() + "/app"
+	compileEcho(t, path)
+	check(t, exec.Command("objcopy", "--only-keep-debug", path, path+".debug").Run(),
+		exec.Command("objcopy", "--strip-all", "--add-gnu-debuglink", path+".debug", path).Run())
+	call := startEcho(t, exec.Command(path))
+	for _, binary := range []string{path, Running} {
+		prog, takeCount := newCounter(t)
+		s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: binary, Symbol: uniqueName(t), Program: prog}})
+		check(t, err)
+		waitForFiles(t, s, 1)
+		call()
+		if got := takeCount(); got != 1 {
+			t.Errorf("with binary %s, one call was counted %d times", binary, got)
+		}
+		s.Close()
 	}
 }

@@ -248,7 +248,10 @@ func (n *namespace) holdMapped(ctx context.Context, owner string, k key, r symbo
 		source.Close()
 		return nil, fs.ErrNotExist // the process has replaced the mapping, and is announced again
 	}
-	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, owner: owner})
+	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, owner: owner}, func(path string) (*os.File, error) {
+		r.Kind, r.Path = symbols.KindDebug, path
+		return n.set.opener.Open(r)
+	})
 }
 
 // remember keeps u if it holds a file, or a problem that there is room for.

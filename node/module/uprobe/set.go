@@ -254,7 +254,7 @@ func (s *Set) listFiles() []*file {
 // acquire returns a reference to the file that has the inode of candidate. If there
 // is none, it attaches and returns candidate, or nil if that is not meant. It takes
 // ownership of candidate.source.
-func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error) {
+func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path string) (*os.File, error)) (f *file, err error) {
 	defer func() {
 		if f != candidate {
 			candidate.close()
@@ -269,7 +269,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 
 	// A large file must not hold up other containers.
 	probes := s.binaries[candidate.binary]
-	candidate.locate(&meteredReader{ctx: ctx, file: candidate.source, shared: s.reads}, probes)
+	candidate.locate(ctx, s.reads, openDebug, probes)
 	if len(candidate.results) == 0 {
 		s.ignored.add(key{candidate.binary, candidate.stamp})
 		return nil, nil

@@ -185,7 +185,7 @@ func TestDamagedSectionTable(t *testing.T) {
 	for word := data[h.Shoff:]; len(word) >= 8; word = word[8:] {
 		original := binary.LittleEndian.Uint64(word)
 		binary.LittleEndian.PutUint64(word, ^uint64(0))
-		_, results := locate(bytes.NewReader(data), []*Probe{{Symbol: "traced"}})
+		_, results := locate(bytes.NewReader(data), nil, []*Probe{{Symbol: "traced"}})
 		oversized = oversized || strings.Contains(fmt.Sprint(results), "exceeds")
 		binary.LittleEndian.PutUint64(word, original)
 	}
