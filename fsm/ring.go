@@ -46,6 +46,9 @@ type Event struct {
 // up to five times as much memory.
 const maxRingBytes = 16 << 20
 
+// minRingSpans keeps one large entry from making every reader start over.
+const minRingSpans = 4
+
 // A ring retains the newest events, grouped by log entry. It never waits for
 // readers: when full it drops the oldest events, and a reader that missed them
 // falls back to Diff.
@@ -89,7 +92,7 @@ func (r *ring) publish(root *Root, events []Event, replaced int, store func(*Roo
 	r.replaced = append(r.replaced, replaced)
 	r.count += len(events)
 	r.bytes += replaced
-	for r.count > r.size || r.bytes > maxRingBytes {
+	for r.count > r.size || (r.bytes > maxRingBytes && len(r.spans) > minRingSpans) {
 		r.bytes -= r.replaced[0]
 		r.replaced = r.replaced[1:]
 		oldest := r.spans[0]

@@ -54,7 +54,8 @@ func (p *Pods) findOwners(to netip.AddrPort) (found []pod) {
 	}
 	for _, owner := range p.authority.OwnersOf(to) {
 		x := pod{namespace: owner.Namespace, workload: owner.Name}
-		if a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid()); ok && !a.GetCompat() {
+		// A pod can claim the UID of a static pod.
+		if a, ok := p.state.Root().AgentOfPod(owner.Pod.GetUid()); ok && !a.GetCompat() && a.GetAgent().GetNamespace() == owner.Namespace {
 			x.session = a.GetId()
 		}
 		found = append(found, x)

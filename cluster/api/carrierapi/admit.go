@@ -149,7 +149,7 @@ func (s *Service) admitLookup(ctx context.Context, sub grants.Subject, g ticket.
 // admitContainer audits access to the environment or the files of a container.
 func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g ticket.PodGrant, stream *carrierv1.PodStream) (*carrierv1.AdmitPodStreamResponse, error) {
 	placements := s.cfg.Catalog.PodsOn(g.Node)
-	i := slices.IndexFunc(placements, func(p catalog.Placement) bool { return p.Pod.GetUid() == g.PodUID })
+	i := slices.IndexFunc(placements, func(p catalog.Placement) bool { return p.Pod.GetUid() == g.PodUID && p.Namespace == g.Namespace })
 	if i < 0 {
 		return nil, cmp.Or[error](s.cfg.Catalog.Ready(ctx), errs.Errorf(codes.NotFound, "the pod is no longer on node %s", g.Node))
 	}

@@ -215,7 +215,7 @@ func (s *Service) scope(ctx context.Context, sub grants.Subject, sess *commandv1
 			if !visible(namespace) {
 				return nil
 			}
-			// This fails only if the caller has left.
+			// This fails only if the caller has left, as any resolver does within a minute.
 			_ = limits.Work(ctx, func() error {
 				ips = catalog.Addresses(s.cfg.Catalog, namespace, name)
 				return nil

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 )
 
 const (
@@ -23,6 +24,11 @@ const (
 	requestTimeout = 10 * time.Second
 	// A call stalls when it has queued bytes, and moves less than minProgress in stallTimeout.
 	stallTimeout, minProgress = time.Minute, 64 << 10
+
+	// maxWait is how long a handler may wait for turns and for its caller before it gets a message
+	// out. It holds a state meanwhile, with every row that has since been replaced, so the write
+	// budget bounds that memory only for a bounded time.
+	maxWait = time.Minute
 
 	// reasonTooLarge is also the state machine's reason for this.
 	reasonTooLarge = "TOO_LARGE"
@@ -68,6 +74,9 @@ type call struct {
 
 	moved   int // bytes since the call last made progress
 	stalled time.Duration
+	// sending is set while the handler is in SendMsg. waited counts toward maxWait.
+	sending bool
+	waited  time.Duration
 }
 
 func newCall(c *conn) *call { return &call{conn: c, open: true, arrived: make(chan struct{})} }
@@ -127,6 +136,12 @@ func (c *call) markArrived() {
 
 // hasStalled must be called once in each sweepInterval.
 func (c *call) hasStalled() bool {
+	if c.sending && !c.isTunnel {
+		c.waited += sweepInterval
+		if c.waited > maxWait {
+			return true
+		}
+	}
 	if c.isTunnel || c.unread+c.unsent == 0 || c.moved >= minProgress {
 		c.stalled, c.moved = 0, 0
 		return false
@@ -242,12 +257,39 @@ func (c *call) take(n, decoded int) error {
 	return nil
 }
 
+// send runs f, which sends a message of a stream, once the caller's earlier ones are paid for.
+func (c *call) send(ctx context.Context, f func() error) error {
+	l := c.conn.limiter
+	l.mu.Lock()
+	c.sending = true
+	var debt time.Duration
+	if a := c.conn.account; a != nil && !c.isTunnel {
+		debt = time.Until(a.workPaidAt)
+	}
+	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		c.sending, c.waited = false, 0
+	}()
+	if debt >= minDelay {
+		if err := retry.Sleep(ctx, debt); err != nil {
+			return errs.Status(err)
+		}
+	}
+	return f()
+}
+
 // queue charges a message of n bytes that the handler sends.
 func (c *call) queue(n int) {
 	c.conn.limiter.mu.Lock()
 	defer c.conn.limiter.mu.Unlock()
 	c.isTunnel = path.Base(c.method) == "Tunnel"
-	c.conn.spend(c.price(n))
+	if a := c.conn.account; a != nil && c.sending && !c.isTunnel {
+		a.spendWork(time.Now(), c.price(n)) // a watch's caller need send nothing that could be delayed
+	} else {
+		c.conn.spend(c.price(n))
+	}
 	c.unsent += prefixBytes + n
 	c.working = max(c.working, n)
 	c.recharge()

@@ -126,7 +126,7 @@ type meteredStream struct {
 func (s meteredStream) RecvMsg(m any) error { return s.call.receive(s.ServerStream.RecvMsg, m) }
 
 func (s meteredStream) SendMsg(m any) error {
-	return s.ServerStream.SendMsg(&envelope{call: s.call, message: m})
+	return s.call.send(s.Context(), func() error { return s.ServerStream.SendMsg(&envelope{call: s.call, message: m}) })
 }
 
 // An envelope tells the codec, which gets no context, whose message it handles.

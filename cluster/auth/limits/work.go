@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/grpc/codes"
 
+	"trivet/internal/errs"
 	"trivet/internal/retry"
 )
 
@@ -24,7 +26,8 @@ const (
 )
 
 // Work runs f for the caller of an RPC, and charges the CPU time that it takes. It first waits
-// for a turn, and until the caller's earlier work is paid for. It returns the error of f or ctx.
+// for a turn, and until the caller's earlier work is paid for. It returns the error of f or ctx,
+// or Unavailable if the call has waited for too long.
 // Outside an RPC, and within [Delegate], it only runs f.
 //
 // Work is for whatever grows with the cluster's state. If f waits, so does the tenant's other
@@ -40,8 +43,26 @@ func Work(ctx context.Context, f func() error) error {
 	if a == nil {
 		a = l.accountOf(c.party) // closing the connection must not make work free
 	}
+	left := maxWait - c.waited
 	l.mu.Unlock()
-	return l.work(ctx, a, a.turns, f)
+	start := time.Now()
+	waiting, cancel := context.WithTimeout(ctx, left)
+	defer cancel()
+	hasRun := false
+	err := l.work(waiting, a, a.turns, func() error {
+		hasRun = true
+		if waited := time.Since(start); waited >= minDelay {
+			l.mu.Lock()
+			c.waited += waited
+			l.mu.Unlock()
+		}
+		return f()
+	})
+	if !hasRun && ctx.Err() == nil {
+		return errs.Errorf(codes.Unavailable, "%s has more work in progress than this server can do for it in %s", a.party, maxWait).
+			WithHint("make fewer calls, or raise limits.callsPerSecond on the servers")
+	}
+	return err
 }
 
 // work runs f in one of turns, once a is out of debt, and charges its CPU time.

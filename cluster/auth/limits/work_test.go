@@ -80,6 +80,39 @@ func TestWorkIsPaidFor(t *testing.T) {
 	})
 }
 
+func TestCallsCannotHoldAStateForLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, release := New(Config{}, Callers{}), make(chan struct{})
+		defer close(release)
+		block := func() error {
+			<-release
+			return nil
+		}
+		for range maxWorkers {
+			ctx := newCallOf(t, l, "a")
+			go func() { _ = Work(ctx, block) }()
+		}
+		watch := callOf(newCallOf(t, l, "a"))
+		go func() { _ = watch.send(t.Context(), block) }()
+		synctest.Wait()
+		if err := Work(newCallOf(t, l, "a"), block); errs.Code(err) != codes.Unavailable {
+			t.Errorf("a call without a turn: %v", err)
+		}
+
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for range maxWait / sweepInterval {
+			watch.moved += minProgress // the caller keeps sending
+			if watch.hasStalled() {
+				t.Fatal("the watch ended early")
+			}
+		}
+		if !watch.hasStalled() {
+			t.Error("a watch that its caller does not read goes on")
+		}
+	})
+}
+
 func TestKeptMemoryIsCharged(t *testing.T) {
 	l := New(Config{MemoryMiB: 96}, Callers{})
 	const size = 5 << 20

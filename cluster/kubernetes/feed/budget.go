@@ -11,6 +11,10 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 )
 
+// maxRefused is the number of a namespace's refused objects that are remembered, which is what
+// nobody pays for. Further ones are left out until a list finds room for them.
+const maxRefused = 10_000
+
 // A budget divides memory between namespaces. Sizes are in bytes.
 type budget struct {
 	mu   sync.Mutex
@@ -18,10 +22,12 @@ type budget struct {
 	// By namespace, used is the size of the objects that are kept, and missing that of the
 	// refused ones. Neither has zero entries. Guarded by mu.
 	used, missing map[string]int64
+	// refused is the number of refused objects by namespace, without zeros. Guarded by mu.
+	refused map[string]int64
 }
 
 func newBudget(total int64) *budget {
-	return &budget{free: total, used: make(map[string]int64), missing: make(map[string]int64)}
+	return &budget{free: total, used: make(map[string]int64), missing: make(map[string]int64), refused: make(map[string]int64)}
 }
 
 // fitsLocked reports whether a namespace may grow by n bytes.
@@ -31,12 +37,18 @@ func (b *budget) fitsLocked(namespace string, n int64) bool {
 
 // addLocked records a charge, or with sign -1 takes it back.
 func (b *budget) addLocked(namespace string, c charge, sign int64) {
-	sums := b.missing
-	if c.kept {
-		sums = b.used
+	switch {
+	case c.kept:
 		b.free -= sign * c.size
+		add(b.used, namespace, sign*c.size)
+	case c.size > 0:
+		add(b.missing, namespace, sign*c.size)
+		add(b.refused, namespace, sign)
 	}
-	sums[namespace] += sign * c.size
+}
+
+func add(sums map[string]int64, namespace string, n int64) {
+	sums[namespace] += n
 	if sums[namespace] == 0 {
 		delete(sums, namespace)
 	}
@@ -52,6 +64,8 @@ func (b *budget) listOverflowing() []string {
 type account struct {
 	budget  *budget
 	charges map[types.NamespacedName]charge
+	// incomplete holds the namespaces with objects that were left out since the last list began.
+	incomplete sets.Set[string]
 }
 
 type charge struct {
@@ -60,7 +74,7 @@ type charge struct {
 }
 
 func (b *budget) open() *account {
-	return &account{budget: b, charges: make(map[types.NamespacedName]charge)}
+	return &account{budget: b, charges: make(map[types.NamespacedName]charge), incomplete: sets.New[string]()}
 }
 
 // charge replaces an object's charge and reports whether the object may be kept.
@@ -73,9 +87,28 @@ func (a *account) charge(name types.NamespacedName, size int64) bool {
 	hasGrown := !old.kept || size > old.size
 	b.addLocked(name.Namespace, old, -1)
 	c := charge{size: size, kept: !hasGrown || b.fitsLocked(name.Namespace, size)}
+	if !c.kept && b.refused[name.Namespace] >= maxRefused {
+		delete(a.charges, name)
+		a.incomplete.Insert(name.Namespace)
+		return false
+	}
 	b.addLocked(name.Namespace, c, 1)
 	a.charges[name] = c
 	return c.kept
+}
+
+// has reports whether an object is kept, or remembered as refused.
+func (a *account) has(name types.NamespacedName) bool {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	_, ok := a.charges[name]
+	return ok
+}
+
+func (a *account) startList() {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	clear(a.incomplete)
 }
 
 func (a *account) release(name types.NamespacedName) {
@@ -100,11 +133,17 @@ func (a *account) keepOnly(names sets.Set[types.NamespacedName]) {
 	}
 }
 
-// canRestore reports whether a refused object's namespace now has room for all that it misses.
+// canRestore reports whether a refused object's namespace now has room for all that it misses,
+// or for remembering an object that was left out.
 func (a *account) canRestore() bool {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	for namespace := range a.incomplete {
+		if b.refused[namespace] < maxRefused {
+			return true
+		}
+	}
 	for name, c := range a.charges {
 		if !c.kept && b.fitsLocked(name.Namespace, b.missing[name.Namespace]) {
 			return true

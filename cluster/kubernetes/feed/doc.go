@@ -7,5 +7,6 @@
 //
 // A namespace may use as much memory as remains free, so it never gets more than half. An
 // object beyond that is reduced to a stub, until it changes or its namespace has room again.
+// The number of a namespace's stubs is limited too.
 // Objects without a namespace come from administrators and are always kept.
 package feed

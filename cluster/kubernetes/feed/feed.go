@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"reflect"
 	"time"
+	"unicode/utf8"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/apis/meta/internalversion"
@@ -102,6 +103,9 @@ type listed[T any] struct {
 }
 
 func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+	if opts.Continue == "" {
+		s.account.startList()
+	}
 	page, err := s.fetchPage(ctx, opts.Continue)
 	if err != nil {
 		s.report("list", err)
@@ -115,8 +119,8 @@ func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runti
 	}
 	out := &internalversion.List{ListMeta: metav1.ListMeta{ResourceVersion: m.GetResourceVersion(), Continue: m.GetContinue()}}
 	return out, meta.EachListItem(page, func(item runtime.Object) error {
-		if name := nameOf(item); len(name.Name) <= MaxNameBytes {
-			out.Items = append(out.Items, &listed[T]{name: name, trimmed: s.admit(item)})
+		if name, trimmed := nameOf(item), s.admit(item); s.account.has(name) {
+			out.Items = append(out.Items, &listed[T]{name: name, trimmed: trimmed})
 		}
 		return nil
 	})
@@ -157,7 +161,8 @@ func (s *store[T]) report(verb string, err error) {
 
 // admit trims an object and charges it. It returns a stub, or nil, if there is no room.
 func (s *store[T]) admit(item runtime.Object) *T {
-	if len(nameOf(item).Name) > MaxNameBytes {
+	// Roles and bindings can have any name. A repaired one would no longer identify its object.
+	if name := nameOf(item).Name; len(name) > MaxNameBytes || !utf8.ValidString(name) {
 		return nil
 	}
 	repairText(reflect.ValueOf(item))
@@ -168,7 +173,7 @@ func (s *store[T]) admit(item runtime.Object) *T {
 		return nil
 	case s.account.charge(nameOf(item), sizeOf(o)+int64(keys)*indexBytes):
 		return o
-	case s.feed.Stub == nil:
+	case s.feed.Stub == nil, !s.account.has(nameOf(item)):
 		return nil
 	}
 	if stub := s.feed.Stub(o); sizeOf(stub) <= maxStubBytes {

@@ -196,3 +196,29 @@ func TestInvalidTextIsRepaired(t *testing.T) {
 	s := &store[string]{feed: Feed[string]{Trim: trim}, account: newBudget(4 << 20).open()}
 	s.admit(pod)
 }
+
+func TestNoObjectEscapesTheBudget(t *testing.T) {
+	s := &store[kept]{account: newBudget(1).open(), feed: Feed[kept]{
+		Trim: func(o runtime.Object) (*kept, int) { return &kept{name: nameOf(o)}, 0 },
+		Stub: func(o *kept) *kept { return o },
+	}}
+	admit := func(namespace, name string) bool {
+		return s.admit(&corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}}) != nil
+	}
+	if admit("flood", "a\xff") {
+		t.Error("an object was kept under another name than its own")
+	}
+	stubs := 0
+	for i := range 2 * maxRefused {
+		if admit("flood", strconv.Itoa(i)) {
+			stubs++
+		}
+	}
+	if !admit("shop", "a") || stubs != maxRefused || s.account.canRestore() {
+		t.Errorf("%d stubs and %d charges, want %d and one of another namespace", stubs, len(s.account.charges), maxRefused)
+	}
+	s.account.release(types.NamespacedName{Namespace: "flood", Name: "0"})
+	if !s.account.canRestore() {
+		t.Error("no list will find the objects that were left out")
+	}
+}
