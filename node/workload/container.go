@@ -2,6 +2,7 @@ package workload
 
 import (
 	"maps"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -41,6 +42,21 @@ func (c Container) PID() int { return c.process.PID() }
 
 // ID returns the current runtime ID; see [Process.ID].
 func (c Container) ID() string { return c.process.ID() }
+
+// IsInContainer reports whether a PID belongs to the container with a runtime ID. The kernel reuses
+// the PID of a container that has ended, so call it after opening a file below /proc/PID.
+//
+// It relies on runtimes that generate IDs and name cgroups after them, as the CRI and Docker do. It
+// is true for any other ID, which an administrator has chosen.
+func IsInContainer(pid int, id string) bool {
+	const generatedLength = 64
+	_, id, _ = strings.Cut(id, "://")
+	if len(id) != generatedLength {
+		return true
+	}
+	cgroups, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup") // empty if the process has ended
+	return strings.Contains(string(cgroups), id)
+}
 
 // IsBare reports whether c is a process that no container runtime manages.
 func (c Container) IsBare() bool { return strings.HasPrefix(c.ID(), bareScheme) }

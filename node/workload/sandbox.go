@@ -12,6 +12,8 @@ import (
 type Sandbox struct {
 	// PID is the process that holds the pod's namespaces.
 	PID int
+	// ID is its runtime ID; see [IsInContainer].
+	ID string
 	// Dir is the kubelet's directory for the pod, below [Sandbox.HostRoot].
 	Dir string
 }

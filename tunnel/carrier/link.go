@@ -13,6 +13,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/tunnel/flow"
 )
 
@@ -45,6 +46,8 @@ type link struct {
 	peer         pki.ID
 	path         string
 	handshakeRTT time.Duration
+	// account pays for the socket. It is nil at the client.
+	account *fairshare.Account
 
 	// The session's mutex guards the remaining fields.
 	err          error
@@ -62,6 +65,7 @@ type link struct {
 func (l *link) fail(cause error) {
 	if l.err == nil {
 		l.err = cause
+		l.account.FlushSocket(l.conn.Conn)
 		_ = l.conn.Close() // closing TLS could block on a write
 	}
 }

@@ -69,6 +69,7 @@ func (n *Node) Serve(conn net.Conn, handshakeDone func()) error {
 	if err != nil {
 		return err
 	}
+	s.account.WatchSocket(l.conn.Conn)
 	if n.retired.Load() {
 		s.goAway()
 	}
@@ -97,6 +98,7 @@ func (n *Node) handshake(conn net.Conn) (*session, *link, error) {
 	if err := errors.Join(l.writeMessage(welcome), conn.SetDeadline(time.Time{})); err != nil {
 		return nil, nil, err
 	}
+	l.account = s.account
 	_, err = s.attach(l, hello.GetGeneration(), hello.GetReceived())
 	return s, l, err
 }

@@ -284,10 +284,9 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	c.mu.Lock()
 	c.current, c.upstreams[d.To] = u, u
 	c.workers.Go(func() {
-		memory := &bufferGrant{account: c.opts.Account}
-		defer memory.Shrink()
-		u.in.Memory = memory
-		c.forwardResponses(u)
+		meter := meterReader(u.in, c.opts.Account)
+		defer meter.Shrink()
+		c.forwardResponses(u, meter)
 	})
 }
 

@@ -61,10 +61,11 @@ func (u *upstream) checkResponse(ex exchange) error {
 }
 
 // forwardResponses copies the responses of u until it is dropped or the connection ends.
-func (c *http1Conn) forwardResponses(u *upstream) {
+func (c *http1Conn) forwardResponses(u *upstream, meter *readerMeter) {
 	for more := true; more; {
 		err := u.in.ReadResponse(&u.resp)
 		u.resp.DropFields()
+		meter.spend(responseWork)
 		c.mu.Lock()
 		expected := u == c.current && len(c.pending) > 0
 		if err == nil && expected {

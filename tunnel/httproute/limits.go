@@ -23,6 +23,13 @@ const (
 	requestWork = 20 * time.Microsecond
 	streamWork  = 60 * time.Microsecond
 	frameWork   = 2 * time.Microsecond
+	// For HTTP/1, readWork is for a read, lineWork for a line of a head or of chunk framing, and
+	// responseWork for passing on a response's head, of which a request can have any number.
+	readWork, lineWork, responseWork = 2 * time.Microsecond, 50 * time.Nanosecond, 3 * time.Microsecond
+	// rescanByteWork is for a byte of an incomplete head, which is examined again after each read.
+	rescanByteWork = 3 * time.Nanosecond
+	// minCharge is the least work that is worth the lock of an account.
+	minCharge = 200 * time.Microsecond
 	// tapWork is for offering a request to one tap.
 	tapWork = 2 * time.Microsecond
 	// copyWork is for starting a copy, chunkWork for passing some bytes on to it, and
@@ -40,22 +47,41 @@ const freeTaps = 16
 // totalWork returns the CPU time for making d and for starting its copies.
 func (d Decision) totalWork() time.Duration { return d.Work + time.Duration(len(d.Taps))*tapWork }
 
-// A bufferGrant implements [http1.Memory] for one Reader.
-type bufferGrant struct {
+// A readerMeter charges an account for the memory and the CPU time of one [http1.Reader].
+type readerMeter struct {
 	account *fairshare.Account
 	held    bool
+	unpaid  time.Duration
 }
 
-func (g *bufferGrant) Grow() bool {
-	g.held = g.account.Take(fairshare.Bytes(http1.MaxHead), fairshare.Normal)
-	return g.held
+// meterReader makes account pay for r. The caller must call Shrink when it is done with r.
+func meterReader(r *http1.Reader, account *fairshare.Account) *readerMeter {
+	m := &readerMeter{account: account}
+	r.Memory = m
+	r.BeforeRead = func(lines, buffered int) {
+		m.spend(readWork + time.Duration(lines)*lineWork + time.Duration(buffered)*rescanByteWork)
+	}
+	return m
+}
+
+func (m *readerMeter) spend(work time.Duration) {
+	m.unpaid += work
+	if m.unpaid >= minCharge {
+		m.account.Spend(m.unpaid)
+		m.unpaid = 0
+	}
+}
+
+func (m *readerMeter) Grow() bool {
+	m.held = m.account.Take(fairshare.Bytes(http1.MaxHead), fairshare.Normal)
+	return m.held
 }
 
 // Shrink is idempotent.
-func (g *bufferGrant) Shrink() {
-	if g.held {
-		g.held = false
-		g.account.Give(fairshare.Bytes(http1.MaxHead))
+func (m *readerMeter) Shrink() {
+	if m.held {
+		m.held = false
+		m.account.Give(fairshare.Bytes(http1.MaxHead))
 	}
 }
 

@@ -116,9 +116,7 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	rw := newSocketIO(caller)
 	s := &session{caller: caller, input: callerInput{Reader: rw}, out: rw, router: router, opts: opts}
 	s.in = http1.NewReader(&s.input)
-	memory := &bufferGrant{account: opts.Account}
-	s.in.Memory = memory
-	defer memory.Shrink()
+	defer meterReader(s.in, opts.Account).Shrink()
 	tunnel.ResetOnClose(caller, true)
 	switch protocol, early := s.detect(ctx); protocol {
 	case protocolHTTP1:

@@ -1,7 +1,6 @@
 package httproute
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -203,6 +202,9 @@ func (c copies) finish(err error) {
 	}
 }
 
+// Bounds of a block of a queue, in bytes.
+const minBlock, maxBlock = 512, 32 << 10
+
 // A queue holds the unsent bytes of a copy.
 type queue struct {
 	tap    *Tap
@@ -210,9 +212,12 @@ type queue struct {
 
 	mu      sync.Mutex
 	changed sync.Cond
-	data    bytes.Buffer // guarded by mu
-	err     error        // guarded by mu; follows the data
-	linger  *time.Timer  // guarded by mu
+	// blocks holds size bytes, and none is empty. A single buffer would keep its peak size while
+	// a few bytes remain. mu guards both.
+	blocks [][]byte
+	size   int
+	err    error       // guarded by mu; follows the data
+	linger *time.Timer // guarded by mu
 }
 
 func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error {
@@ -241,11 +246,20 @@ func (q *queue) push(p []byte) {
 		q.cancel()
 		return
 	}
-	q.data.Write(p)
+	q.size += len(p)
+	for len(p) > 0 {
+		last := len(q.blocks) - 1
+		if last < 0 || len(q.blocks[last]) == cap(q.blocks[last]) {
+			q.blocks = append(q.blocks, make([]byte, 0, min(max(len(p), minBlock), maxBlock)))
+			last++
+		}
+		n := min(len(p), cap(q.blocks[last])-len(q.blocks[last]))
+		q.blocks[last], p = append(q.blocks[last], p[:n]...), p[n:]
+	}
 	q.changed.Broadcast()
 }
 
-// reserve accounts for n more queued bytes. A buffer that grows takes up to twice as many.
+// reserve accounts for n more queued bytes. With its garbage, a queue takes up to twice as many.
 func (t *Tap) reserve(n int) bool {
 	if t.bytes.Add(int64(n)) <= MaxTapBytes && t.Account.Take(fairshare.Bytes(2*n), fairshare.Optional) {
 		return true
@@ -277,17 +291,24 @@ func (q *queue) finish(err error) {
 func (q *queue) Read(p []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for q.data.Len() == 0 && q.err == nil {
+	for q.size == 0 && q.err == nil {
 		q.changed.Wait()
 	}
-	if q.data.Len() == 0 {
+	if q.size == 0 {
 		return 0, q.err
 	}
-	n, _ := q.data.Read(p)
-	q.tap.release(n)
-	if q.data.Len() == 0 && q.data.Cap() > maxBatch {
-		q.data = bytes.Buffer{}
+	n := 0
+	for n < len(p) && len(q.blocks) > 0 {
+		copied := copy(p[n:], q.blocks[0])
+		n += copied
+		q.blocks[0] = q.blocks[0][copied:]
+		if len(q.blocks[0]) == 0 {
+			q.blocks[0] = nil
+			q.blocks = q.blocks[1:]
+		}
 	}
+	q.size -= n
+	q.tap.release(n)
 	return n, nil
 }
 
@@ -312,7 +333,7 @@ func (q *queue) release() {
 }
 
 func (q *queue) discardLocked(err error) {
-	q.tap.release(q.data.Len())
-	q.data, q.err = bytes.Buffer{}, err
+	q.tap.release(q.size)
+	q.blocks, q.size, q.err = nil, 0, err
 	q.changed.Broadcast()
 }

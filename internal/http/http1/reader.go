@@ -29,8 +29,13 @@ type Memory interface {
 type Reader struct {
 	// Memory, if set, limits the Reader's buffer.
 	Memory Memory
+	// BeforeRead, if set, is called before each read of the source, with the number of lines that
+	// were parsed since the last one and of the bytes that are still buffered. A peer can make
+	// either far more costly than the bytes that it sends.
+	BeforeRead func(lines, buffered int)
 
-	src io.Reader
+	lines int // since the last read
+	src   io.Reader
 	// buf[start:parsed] is parsed but not copied, and buf[parsed:end] is not parsed.
 	buf                []byte
 	start, parsed, end int
@@ -51,6 +56,10 @@ func (r *Reader) Buffered() []byte { return r.buf[r.start:r.end] }
 // be called again after a timeout.
 func (r *Reader) Fill() error {
 	data := r.Buffered()
+	if r.BeforeRead != nil {
+		r.BeforeRead(r.lines, len(data))
+	}
+	r.lines = 0
 	grow := r.end == len(r.buf) && len(r.buf) < MaxHead && (r.Memory == nil || r.Memory.Grow())
 	if grow {
 		r.buf = largeBuffers.Get().(*[MaxHead]byte)[:]
@@ -136,6 +145,7 @@ func (r *Reader) readLine(w io.Writer, needCR bool) ([]byte, error) {
 		rest := r.buf[r.parsed:r.end]
 		if i := bytes.IndexByte(rest[searched:], '\n'); i >= 0 {
 			r.parsed += searched + i + 1
+			r.lines++
 			line, hasCR := bytes.CutSuffix(rest[:searched+i], []byte("\r"))
 			if needCR && !hasCR {
 				return nil, errLineEnd

@@ -13,6 +13,8 @@ import (
 // maxSites limits the probes of one program in one file.
 const maxSites = 32
 
+var errTooManyReturns = errors.New("it has too many")
+
 // An opcode is the role of an instruction in a function's control flow.
 type opcode uint8
 
@@ -155,6 +157,9 @@ func findReturns(code []byte, decode decoder) (returns []int, err error) {
 		starts[at] = true
 		switch ins.op {
 		case opReturn:
+			if len(returns) == maxSites {
+				return nil, errTooManyReturns
+			}
 			returns = append(returns, at)
 		case opJump, opJumpBelow, opBranch:
 			targets = append(targets, at+ins.distance)

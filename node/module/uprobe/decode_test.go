@@ -1,7 +1,10 @@
 package uprobe
 
 import (
+	"bytes"
+	"debug/elf"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -85,4 +88,12 @@ func FuzzFindReturns(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestReturnsAreNotListedWithoutBound(t *testing.T) {
+	const ret = 0xC3
+	returns, err := findReturns(bytes.Repeat([]byte{ret}, maxFunctionSize), decoders[elf.EM_X86_64])
+	if !errors.Is(err, errTooManyReturns) {
+		t.Errorf("got %d returns, %v", len(returns), err)
+	}
 }

@@ -141,10 +141,15 @@ func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols
 	}
 	var starts []uint64
 	var noReturns error // why the RET instructions of some function cannot be probed
+	decoded := 0
 	for _, fn := range functions {
 		code, err := readCode(r, p, fn)
 		if err != nil {
 			return sites{}, err
+		}
+		decoded += len(code)
+		if decoded > 2*maxFunctionSize {
+			return sites{}, fmt.Errorf("the functions named %s are too large", p.Symbol)
 		}
 		offsets := []int{int(p.Offset)}
 		switch {
@@ -162,7 +167,7 @@ func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols
 		starts = append(starts, fn.Offset)
 	}
 	if p.Return && len(found.offsets) > maxSites {
-		noReturns = errors.New("it has too many")
+		noReturns = errTooManyReturns
 	}
 	if noReturns == nil {
 		return found, nil

@@ -29,27 +29,32 @@ const (
 )
 
 // A location is a path below a root that symbolic links cannot escape.
-type location struct{ root, path string }
+type location struct {
+	root, path string
+	// pid is the process through which root is reached, and container its runtime ID. They may be zero.
+	pid       int
+	container string
+}
 
 // etcLocations returns the candidates for a pod's /etc/name in order of preference:
 // its containers, its sandbox, the ip-netns(8) directory, the host.
 func etcLocations(pod *workload.Pod, name string) (out []location) {
 	for _, c := range pod.Containers {
 		if pid := c.PID(); pid > 0 {
-			out = append(out, location{filepath.Join("/proc", strconv.Itoa(pid), "root"), "etc/" + name})
+			out = append(out, location{filepath.Join("/proc", strconv.Itoa(pid), "root"), "etc/" + name, pid, c.ID()})
 		}
 	}
 	if sandbox := pod.Sandbox; sandbox.PID > 0 {
 		// The kubelet gives its hosts file only to containers.
 		if host, err := sandbox.HostRoot(); err == nil && name == "hosts" {
-			out = append(out, location{host, filepath.Join(sandbox.Dir, "etc-hosts")})
+			out = append(out, location{host, filepath.Join(sandbox.Dir, "etc-hosts"), sandbox.PID, sandbox.ID})
 		}
-		out = append(out, location{sandbox.Proc() + "/root", "etc/" + name})
+		out = append(out, location{sandbox.Proc() + "/root", "etc/" + name, sandbox.PID, sandbox.ID})
 	}
 	if pod.Net.Path != "" {
-		out = append(out, location{"/", filepath.Join("etc/netns", filepath.Base(pod.Net.Path), name)})
+		out = append(out, location{root: "/", path: filepath.Join("etc/netns", filepath.Base(pod.Net.Path), name)})
 	}
-	return append(out, location{"/", "etc/" + name})
+	return append(out, location{root: "/", path: "etc/" + name})
 }
 
 // open opens the file if it is regular. The pod could have put a FIFO, a device or a link
@@ -63,6 +68,9 @@ func (p location) open() (*os.File, error) {
 		return nil, err
 	}
 	defer root.Close()
+	if !workload.IsInContainer(p.pid, p.container) {
+		return fail(os.ErrNotExist)
+	}
 	fd, err := unix.Openat2(int(root.Fd()), p.path, &unix.OpenHow{
 		Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
 	})

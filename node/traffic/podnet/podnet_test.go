@@ -31,7 +31,7 @@ func writeFile(t *testing.T, dir, name, text string) location {
 	if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return location{dir, name}
+	return location{root: dir, path: name}
 }
 
 // newPod returns a pod with its own namespace, a peer namespace, and the pod's end
@@ -125,8 +125,8 @@ func TestLookup(t *testing.T) {
 	const conf = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:2\n"
 	n := Network{
 		pod:       &workload.Pod{Net: workload.Net{Path: ns.Path}},
-		hosts:     []location{{dir, "missing"}, writeFile(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n")},
-		resolvers: []location{{dir, "missing"}, writeFile(t, dir, "empty", "search shop\n"), writeFile(t, dir, "resolv.conf", conf)},
+		hosts:     []location{{root: dir, path: "missing"}, writeFile(t, dir, "hosts", "10.1.1.1 app App.shop # db.shop\nfe80::1%eth0 app\n::ffff:10.1.1.2\tapp\n")},
+		resolvers: []location{{root: dir, path: "missing"}, writeFile(t, dir, "empty", "search shop\n"), writeFile(t, dir, "resolv.conf", conf)},
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -167,7 +167,7 @@ func TestOpenStaysInRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
-		if f, err := (location{root, name}).open(); err == nil {
+		if f, err := (location{root: root, path: name}).open(); err == nil {
 			text, _ := io.ReadAll(f)
 			f.Close()
 			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
@@ -202,7 +202,7 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 	if err := unix.Mknod(dir+"/hosts", unix.S_IFSOCK|0o600, 0); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range []location{{dir, "hosts"}, {"/", "proc/version"}} {
+	for _, p := range []location{{root: dir, path: "hosts"}, {root: "/", path: "proc/version"}} {
 		if _, err := p.open(); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 			t.Errorf("open(%s) = %v, want a refusal", p.path, err)
 		}

@@ -72,7 +72,8 @@ type root struct {
 }
 
 func openRoot(c workload.Container) (*root, error) {
-	proc := "/proc/" + strconv.Itoa(c.PID())
+	pid, id := c.PID(), c.ID()
+	proc := "/proc/" + strconv.Itoa(pid)
 	top, err := openRef(unix.AT_FDCWD, proc+"/root", 0)
 	switch {
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESRCH):
@@ -84,7 +85,7 @@ func openRoot(c workload.Container) (*root, error) {
 	}
 	r := &root{ref: top, volumes: map[fileID]bool{}}
 	r.user, err = readUser(proc)
-	if err != nil {
+	if err != nil || id == "" || !workload.IsInContainer(pid, id) {
 		r.close()
 		return nil, errNotRunning
 	}

@@ -68,6 +68,10 @@ func openStopped(c workload.Container) (tree, error) {
 	if err != nil {
 		return nil, errNotRunning
 	}
+	if !workload.IsInContainer(c.Sandbox.PID, c.Sandbox.ID) {
+		s.host.close()
+		return nil, errNotRunning
+	}
 	return s, nil
 }
 

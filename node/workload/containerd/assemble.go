@@ -204,7 +204,7 @@ func (a *assembler) addPod(group []*record) state {
 		return reject(err)
 	}
 	if owner.Labels[criKind] == criSandbox && pod.Kubernetes {
-		pod.Sandbox = workload.Sandbox{PID: owner.PID, Dir: findPodDir(pod.UID, group)}
+		pod.Sandbox = workload.Sandbox{PID: owner.PID, ID: owner.runtimeID(), Dir: findPodDir(pod.UID, group)}
 	} else if len(pod.Containers) == 0 {
 		return stateNoAddress // only the sandbox has started
 	}
