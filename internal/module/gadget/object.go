@@ -47,7 +47,7 @@ func Read(spec *ebpf.CollectionSpec) (o *Object) {
 			continue
 		}
 		kind, rest, _ := strings.Cut(declaration, "_")
-		if o == nil && slices.Contains([]string{"tracer", "mapiter", "iter", "snapshotter", "topper", "param", "filter"}, kind) {
+		if o == nil && slices.Contains([]string{"tracer", "mapiter", "iter", "snapshotter", "topper", "mapelem", "param", "filter"}, kind) {
 			o = new(Object)
 		}
 		// Snapshotters and toppers are the older forms of iterators and map iterators.
@@ -58,7 +58,7 @@ func Read(spec *ebpf.CollectionSpec) (o *Object) {
 			o.Sources = append(o.Sources, Source{Name: args[0], From: args[1]})
 		case (kind == "iter" || kind == "snapshotter") && len(args) >= 3:
 			o.Sources = append(o.Sources, Source{Name: args[0], From: strings.Join(args[2:], ","), Struct: args[1]})
-		case kind == "mapelem" && len(args) == 2 && o != nil:
+		case kind == "mapelem" && len(args) == 2:
 			o.IteratedMaps = append(o.IteratedMaps, args[1])
 		}
 	}

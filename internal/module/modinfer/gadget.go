@@ -20,10 +20,12 @@ import (
 // readGadget applies gadget.yaml if the object is a gadget. The manifest and the flags take
 // precedence.
 func (r *resolver) readGadget() (err error) {
-	if r.gadget = gadget.Read(r.spec); r.gadget == nil {
+	r.gadget = gadget.Read(r.spec)
+	if r.gadget == nil {
 		return nil
 	}
-	if r.metadata, err = gadget.ParseMetadata(r.Gadget.Metadata); err != nil {
+	r.metadata, err = gadget.ParseMetadata(r.Gadget.Metadata)
+	if err != nil {
 		return errs.Errorf(codes.InvalidArgument, "%w", err)
 	}
 	if r.metadata.Name != "" && r.m.Name == deriveName(r.Name) {

@@ -93,7 +93,8 @@ func (l *leaf) applyGadgetType(polled bool) {
 	}
 	c, ok := gadgetTypes[l.gadgetType()]
 	raw := describeScalar(l.declared).Type
-	if c.Type = cmp.Or(c.Type, raw); !ok || !raw.IsInteger() || c.Size() != l.Size() {
+	c.Type = cmp.Or(c.Type, raw)
+	if !ok || !raw.IsInteger() || c.Size() != l.Size() {
 		return
 	}
 	if c.Type == "bootTime" && l.cell.Origin == bpfflow.Time {

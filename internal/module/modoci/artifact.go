@@ -77,7 +77,8 @@ func pull(ctx context.Context, name string) (*Artifact, error) {
 		return nil, fmt.Errorf("decode manifest: %w", err)
 	}
 	a := new(Artifact)
-	if a.Bundle, err = fetchLayer(ctx, source, root.Layers, bundleType, modbundle.MaxSize); err != nil {
+	a.Bundle, err = fetchLayer(ctx, source, root.Layers, bundleType, modbundle.MaxSize)
+	if err != nil {
 		return nil, err
 	}
 	if a.Bundle != nil {
@@ -123,7 +124,8 @@ func (g *Gadget) readManifest(ctx context.Context, source content.Fetcher, arch 
 		return fmt.Errorf("decode manifest: %w", err)
 	}
 	if m.Config.MediaType == gadgetConfigType {
-		if g.Metadata, err = fetch(ctx, source, m.Config, maxMetadata); err != nil {
+		g.Metadata, err = fetch(ctx, source, m.Config, maxMetadata)
+		if err != nil {
 			return err
 		}
 	}

@@ -111,7 +111,8 @@ func (l *NetworkLink) followNamespaces() (err error) {
 		return err
 	}
 	// One namespace that fails is a warning, but all of them are an error.
-	if l.err = l.updateNamespaces(); len(l.links) == 0 {
+	l.err = l.updateNamespaces()
+	if len(l.links) == 0 {
 		return l.err
 	}
 	l.watcher.Go(func() {

@@ -107,7 +107,8 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 	case opIterate:
 		b.closeIterators()
 		var partial error
-		if b.iterators, partial = ebpf.OpenIterators(fd); partial != nil {
+		b.iterators, partial = ebpf.OpenIterators(fd)
+		if partial != nil {
 			b.warn(fmt.Sprintf("program %s has missed some network namespaces: %v", b.manifest.Programs[req.Program].Name, partial))
 		}
 	case opNext:

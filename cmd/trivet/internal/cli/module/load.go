@@ -147,7 +147,8 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, err error) {
 	ctx, cancel := context.WithTimeout(ctx, uploadTimeout)
 	defer cancel()
-	if l.pulled, err = modoci.Pull(ctx, name); err != nil {
+	l.pulled, err = modoci.Pull(ctx, name)
+	if err != nil {
 		return nil, err
 	}
 	g := l.pulled.Gadget
