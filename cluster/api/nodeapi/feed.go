@@ -2,7 +2,7 @@ package nodeapi
 
 import (
 	"cmp"
-	"maps"
+	"hash/maphash"
 	"slices"
 	"strings"
 
@@ -23,7 +23,7 @@ type feed struct {
 	deltas bool
 	// last and intercepts, by ID, are what the node has. last is nil before the first message.
 	last       *nodev1.DesiredState
-	intercepts map[string]*nodev1.Intercept
+	intercepts map[string]*sentIntercept
 
 	// stale is set if anything may have changed since then. Otherwise only the intercepts whose
 	// IDs are in changed may have.
@@ -33,8 +33,17 @@ type feed struct {
 	unacknowledged bool
 }
 
+// A sentIntercept is small, because a server has one for each intercept and node.
+type sentIntercept struct {
+	hash uint64
+	// message is nil if the node accepts deltas.
+	message *nodev1.Intercept
+}
+
+var hashSeed = maphash.MakeSeed()
+
 func newFeed(node string, apiPort uint16, deltas bool) *feed {
-	return &feed{node: node, apiPort: uint32(apiPort), deltas: deltas, intercepts: map[string]*nodev1.Intercept{}, stale: true, changed: map[string]bool{}}
+	return &feed{node: node, apiPort: uint32(apiPort), deltas: deltas, intercepts: map[string]*sentIntercept{}, stale: true, changed: map[string]bool{}}
 }
 
 // note records the changes that follow the state before.
@@ -98,8 +107,12 @@ func (f *feed) next(root *fsm.Root) *nodev1.DesiredState {
 		if prev == state || slices.EqualFunc(prev.GetAgents(), state.GetAgents(), func(a, b *nodev1.AgentAssignment) bool { return proto.Equal(a, b) }) {
 			out.Agents, out.Delta.SameAgents = nil, true
 		}
-	} else {
-		out.Intercepts = slices.Collect(maps.Values(f.intercepts))
+	}
+	if !f.deltas {
+		out.Intercepts = nil
+		for _, sent := range f.intercepts {
+			out.Intercepts = append(out.Intercepts, sent.message)
+		}
 	}
 	slices.SortFunc(out.Intercepts, func(a, b *nodev1.Intercept) int { return strings.Compare(a.GetId(), b.GetId()) })
 	return out
@@ -139,10 +152,16 @@ func (f *feed) updateIntercepts(root *fsm.Root) (updated []*nodev1.Intercept, en
 	}
 	for _, in := range current {
 		delete(f.changed, in.GetId())
-		if !proto.Equal(f.intercepts[in.GetId()], in) {
-			f.intercepts[in.GetId()] = in
-			updated = append(updated, in)
+		encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(in) // its text has been encoded before
+		sent := &sentIntercept{hash: maphash.Bytes(hashSeed, encoded)}
+		if old := f.intercepts[in.GetId()]; old != nil && old.hash == sent.hash {
+			continue
 		}
+		if !f.deltas {
+			sent.message = in
+		}
+		f.intercepts[in.GetId()] = sent
+		updated = append(updated, in)
 	}
 	for id := range f.changed {
 		if f.intercepts[id] != nil {
