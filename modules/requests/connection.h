@@ -7,6 +7,7 @@
 
 #include "call.h"
 #include "event.h"
+#include "relay.h"
 
 #define IPPROTO_MPTCP 262
 #define CAP_SYS_ADMIN 21
@@ -229,6 +230,26 @@ static __always_inline void init_connection(struct connection *c, u64 sk, u8 fla
 	c->peer_port = remote_port((void *)sk);
 }
 
+/* find_caller corrects the peer of an accepted connection that has come through the node's proxy.
+ * If its handshake was missed, a pod that seems to call itself may have any caller. */
+__noinline int find_caller(struct connection *c, u64 sk, bool missed)
+{
+	struct relay r = {};
+	struct caller *caller;
+
+	if (!c || !(c->flags & SERVER) || !read_relay(&r, sk, true))
+		return 0;
+	caller = bpf_map_lookup_elem(&callers, &r);
+	if (caller) {
+		__builtin_memcpy(c->peer_address, caller->address, sizeof(c->peer_address));
+		c->peer_port = caller->port;
+		bpf_map_delete_elem(&callers, &r);
+	} else if (missed && !is_loopback(&r)) {
+		c->peer_port = 0;
+	}
+	return 0;
+}
+
 /* adopt_connection adds a connection whose handshake was not seen, after a call that moved the
  * given numbers of bytes. */
 __noinline int adopt_connection(u64 sk, u32 sent, u32 received)
@@ -251,6 +272,7 @@ static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 
 	if (c)
 		return c;
 	adopt_connection(sk, sent, received);
+	find_caller(bpf_map_lookup_elem(&connections, &sk), sk, true); /* here, to save stack */
 	return bpf_map_lookup_elem(&connections, &sk);
 }
 
@@ -272,19 +294,25 @@ static __always_inline bool is_admin(struct task_struct *task)
 	return capabilities & 1 << CAP_SYS_ADMIN && !cred->user_ns->level;
 }
 
+/* is_proxy reports whether p, the current process, is the node's proxy. Any process can take its
+ * name, which is node/traffic.ProcessName, but not its privilege. */
+static __always_inline bool is_proxy(struct process *p)
+{
+	const struct process proxy = {.command = "trivet-traffic"};
+
+	return p->command_words[0] == proxy.command_words[0] && p->command_words[1] == proxy.command_words[1] &&
+	       is_admin(bpf_get_current_task_btf());
+}
+
 static __always_inline struct process find_process(void)
 {
-	/* The node's proxy has this name; see node/traffic.ProcessName. The requests that it
-	 * passes on are reported at their two ends. Any process can take the name, but not the privilege. */
-	const struct process proxy = {.command = "trivet-traffic"};
 	struct task_struct *task = bpf_get_current_task_btf();
 	struct process p = {.pid = task->tgid, .cgroup = bpf_get_current_cgroup_id()};
 	u8 *shift = bpf_map_lookup_elem(&shifts, &p.cgroup);
-	bool is_proxy;
 
 	bpf_core_read_str(p.command, sizeof(p.command), &task->group_leader->comm);
-	is_proxy = p.command_words[0] == proxy.command_words[0] && p.command_words[1] == proxy.command_words[1];
-	p.traced = !(is_proxy && is_admin(task)) && (!pid || pid == p.pid);
+	/* The requests that the proxy passes on are reported at their two ends. */
+	p.traced = !is_proxy(&p) && (!pid || pid == p.pid);
 	p.shift = shift ? *shift : 0;
 	return p;
 }

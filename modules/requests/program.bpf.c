@@ -19,10 +19,6 @@
 #define SHORT_VECTOR 512
 #define SHORT_VECTOR_BUFFERS 4
 
-struct inet_sock {
-	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */
-} KERNEL;
-
 /* emit_part emits the part of t that is in buffer i, and reports whether to continue. */
 __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 {
@@ -321,11 +317,40 @@ __noinline int open_connection(u64 sk, bool accepted)
 	struct connection c = {};
 
 	init_connection(&c, sk, accepted ? SERVER : 0);
-	if (accepted)
+	if (accepted) {
 		set_origin(&c, sk, 0, 0);
-	else if (admit(&e, &c, 0))
+		find_caller(&c, sk, false);
+	} else if (admit(&e, &c, 0)) {
 		emit(&e, 0, 0);
+	}
 	bpf_map_update_elem(&connections, &sk, &c, BPF_ANY);
+	return 0;
+}
+
+/* note_caller keeps the caller for which the node's proxy is connecting, for find_caller. */
+__noinline int note_caller(u64 sk)
+{
+	struct process process;
+	struct relay r = {};
+	struct caller caller;
+
+	if (!read_relay(&r, sk, false))
+		return 0;
+	process = find_process();
+	if (!is_proxy(&process))
+		return 0;
+	caller = read_announcement();
+	bpf_map_update_elem(&callers, &r, &caller, BPF_ANY);
+	return 0;
+}
+
+/* forget_caller undoes note_caller for a connect that has failed. */
+__noinline int forget_caller(u64 sk)
+{
+	struct relay r = {};
+
+	if (read_relay(&r, sk, false))
+		bpf_map_delete_elem(&callers, &r);
 	return 0;
 }
 
@@ -345,6 +370,8 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 
 	if (!is_stream(sk->sk_protocol))
 		return 0;
+	if (after == SYN_SENT)
+		note_caller(key);
 	if (after == SYN_SENT || (before == SYN_RECV && after == ESTABLISHED)) {
 		open_connection(key, after == ESTABLISHED);
 		return 0;
@@ -363,6 +390,7 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 	} else if (before == SYN_SENT) {
 		if (!c->error) /* The process closed the socket, or no local port was free. */
 			c->error = BPF_CORE_READ((struct inet_sock *)sk, inet_sport) ? ECANCELED : EADDRNOTAVAIL;
+		forget_caller(key);
 		end_connection(key, CONNECT_FAILED);
 	}
 	return 0;

@@ -1,6 +1,7 @@
 package builtins
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -20,6 +21,7 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/instance"
+	"trivet/node/traffic/sourceip"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -211,7 +213,20 @@ func TestRequests(t *testing.T) {
 	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
 		client, server := newSandbox(t).connect("::1", 70, 1)
 		exchange(client, server, "/before")
+		pod := newSandbox(t)
+		pod.net.AddAddress(t, "lo", netip.MustParsePrefix("192.0.2.1/32"))
+		pod.net.AddAddress(t, "lo", netip.MustParsePrefix("2001:db8::1/128"))
+		oldProxy, oldApp := pod.connect("192.0.2.1", 70, 1)
 		module := traceSelf(t, b)
+		t.Run("proxy", func(t *testing.T) {
+			rows := since(t, module)
+			pod.t = t
+			exchange(oldProxy, oldApp, "/old")
+			pod.relay("trivet-traffic", "192.0.2.1:80", "198.51.100.7:1234", "/four")
+			pod.relay("trivet-traffic", "[2001:db8::1]:81", "[2001:db8::7]:1234", "/six")
+			pod.relay("impostor", "192.0.2.1:82", "198.51.100.7:1234", "/impostor")
+			wantRows(t, where(rows(), "side", "server"), "route peer_address", "/old -", "/four 198.51.100.7", "/six 2001:db8::7", "/impostor 192.0.2.1")
+		})
 		t.Run("old connection", func(t *testing.T) {
 			rows := since(t, module)
 			client.t, server.t = t, t
@@ -225,6 +240,35 @@ func TestRequests(t *testing.T) {
 		t.Run("life cycle", func(t *testing.T) { testLifeCycle(t, module) })
 		t.Run("unconnected DNS", func(t *testing.T) { testUnconnectedDNS(t, module) })
 	})
+}
+
+// relay sends a request to app as the node's proxy does, from a process with the given name.
+func (s *sandbox) relay(command, app, caller, path string) {
+	s.t.Helper()
+	to := netip.MustParseAddrPort(app)
+	listener, address := s.newSocket(to.Addr().String(), int(to.Port()))
+	must(s.t, unix.Bind(listener.fd, address))
+	must(s.t, unix.Listen(listener.fd, 1))
+	client, local := s.newSocket(to.Addr().String(), int(to.Port())+1000)
+	must(s.t, unix.Bind(client.fd, local))
+	fd, err := unix.Dup(client.fd)
+	must(s.t, err)
+	file := os.NewFile(uintptr(fd), "proxy")
+	defer file.Close()
+	raw, err := file.SyscallConn()
+	must(s.t, err)
+
+	const nameFile = "/proc/self/comm"
+	name := strings.TrimSpace(readFile(s.t, nameFile))
+	must(s.t, os.WriteFile(nameFile, []byte(command), 0))
+	err = sourceip.Announce(raw, to, netip.MustParseAddrPort(caller))
+	must(s.t, errors.Join(err, os.WriteFile(nameFile, []byte(name), 0)))
+
+	fd, _, err = unix.Accept4(listener.fd, unix.SOCK_CLOEXEC)
+	must(s.t, err)
+	server := &socket{s.t, fd}
+	defer server.close()
+	exchange(client, server, path)
 }
 
 // since returns a function that returns the rows of all events between the two calls.

@@ -99,16 +99,15 @@ func (p *Pod) dialFromPort(ctx context.Context, port uint16, dst, from netip.Add
 			return err
 		}
 		undo = append(undo, unexempt)
-		if srcErr != nil {
-			return nil
+		if srcErr == nil {
+			unmap, err := p.rewriter.Map(src, dst, from)
+			if err == nil {
+				undo = append(undo, unmap)
+			} else if !errors.As(err, &srcErr) {
+				return err
+			}
 		}
-		unmap, err := p.rewriter.Map(src, dst, from)
-		if err == nil {
-			undo = append(undo, unmap)
-		} else if !errors.As(err, &srcErr) {
-			return err
-		}
-		return nil
+		return sourceip.Announce(c, dst, from)
 	})
 	if err != nil {
 		release()
