@@ -240,7 +240,7 @@ func TestGeneratedQueries(t *testing.T) {
 }
 
 func TestManyGeneratedQueries(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	t.Parallel()
 	newComparison(t).checkGenerated(2, 10_000)
 }

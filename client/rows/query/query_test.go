@@ -271,6 +271,7 @@ func TestBadQueries(t *testing.T) {
 		{`SELECT 1 FROM exec_snoop WHERE node = 3`, "single quotes"},
 		{`SELECT 1 FROM exec_snoop WHERE time > DATETIME('now', '-5m')`, "now() - interval '5 minutes'"},
 		{`SELECT 1 FROM exec_snoop WHERE count(*) > 1`, "HAVING"},
+		{`SELECT count(*) FILTER (WHERE bool_or(ok)) OVER () FROM exec_snoop`, "not allowed in FILTER"},
 		{`SELECT time + time FROM exec_snoop`, "operator + does not take"},
 		{`SELECT avg(time) FROM exec_snoop`, "extract(epoch FROM time)"},
 		{`SELECT coalesce(node, ip) FROM exec_snoop`, "host(x)"},

@@ -80,7 +80,9 @@ func (c *compiler) groupAggregate(s *scope, n *sqlsyntax.Call) expr {
 func (c *compiler) aggregate(s *scope, n *sqlsyntax.Call) expr {
 	filter := ""
 	if n.Filter != nil {
+		leave := s.enter("FILTER", false, false)
 		filter = " FILTER (WHERE " + c.condition(s, n.Filter, "FILTER") + ")"
+		leave()
 	}
 	if n.Name == "count" && n.Args == nil && n.WithinGroup == nil {
 		return expr{sql: "count(*)" + filter, typ: sqlvalue.Bigint}
