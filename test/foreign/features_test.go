@@ -315,7 +315,6 @@ func TestInferenceErrors(t *testing.T) {
 		{"", layout + "columns: [{name: big, offset: 8}]", "the field is at 1"},
 		{"", layout + "columns: [{name: nope, type: u8}]", "it has ok, big"},
 		{"", layout + "columns: [{name: Pod, field: big}]", "reserved"},
-		{"exitsnoop", "", "only in DWARF"},
 		{"exitsnoop", exit + "]", "describe 24 bytes, but the events have 56"},
 		{"exitsnoop", exit + ", {name: rest, type: 'bytes[28]'}]", "opposite order"},
 		{"cilium-xdp", "", "INTERFACE"},
@@ -340,7 +339,9 @@ func TestInferredManifests(t *testing.T) {
 	for name, want := range map[string]string{
 		"cilium-fentry": "{name: sport, type: be16",
 		"biolatency":    "unit: us, histogram: log2",
-		"runqlen":       "histogram: linear",
+		"runqlen":       "unit: guessed, histogram: linear",
+		"biosnoop":      "{name: comm, type: 'text[8]', offset: 0}",
+		"tcplife":       "{name: tx_b, type: u64, offset: 56}",
 		"tcptop":        "{name: saddr, type: ip, offset: 0, key: true, family: family}",
 		"solisten":      "attach: kprobe, target: inet_listen, optional: true, fallbackFor: inet_listen_fexit",
 	} {

@@ -1,9 +1,6 @@
 package foreign
 
 import (
-	"bytes"
-	"debug/elf"
-	"encoding/binary"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
 	"trivet/proto/trivet/row/v1/rowset"
@@ -45,15 +43,11 @@ func Object(t testing.TB, name string) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for at := 0; at >= 0; at = bytes.Index(data, []byte(elf.ELFMAG)) {
-		var h elf.Header64
-		if _, err := binary.Decode(data[at:], binary.LittleEndian, &h); err == nil && elf.Machine(h.Machine) == elf.EM_BPF {
-			return data[at:][:int(h.Shoff)+int(h.Shnum)*int(h.Shentsize)] // the section headers come last
-		}
-		data = data[at+1:]
+	objects := bpfobject.Embedded(data)
+	if len(objects) == 0 {
+		return data
 	}
-	t.Fatalf("%s contains no eBPF object", path)
-	return nil
+	return objects[0]
 }
 
 // Resolve infers the bundle for an object.

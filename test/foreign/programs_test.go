@@ -107,8 +107,6 @@ var self = literal(os.Getpid())
 var programs = []struct {
 	name  string
 	flags modinfer.Overrides
-	// draft runs a stripped object with the manifest that inspect proposes.
-	draft bool
 	act   activity
 	// The sum of column, or the number of expected rows, is between low and high.
 	column    string
@@ -122,28 +120,29 @@ var programs = []struct {
 		pid := runCommand(t, "", "sh", "-c", "kill -USR1 $$")
 		return Row{"pid": pid, "tpid": pid, "sig": int(unix.SIGUSR1), "comm": "sh"}
 	}},
-	{name: "exitsnoop", draft: true, low: 1, high: 1, act: func(t *testing.T) Row {
+	{name: "exitsnoop", low: 1, high: 1, act: func(t *testing.T) Row {
 		return Row{"pid": runCommand(t, "", "sh", "-c", "exit 7"), "ppid": self, "exit_code": 7, "comm": "sh"}
 	}},
 	{
-		name: "opensnoop", draft: true, flags: modinfer.Overrides{Params: params{"targ_tgid": self, "targ_uid": "0"}}, low: 1, high: 1,
+		name: "opensnoop", flags: modinfer.Overrides{Params: params{"targ_tgid": self, "targ_uid": "0"}}, low: 1, high: 1,
 		act: accessMissing("fname", func(path string) { _, _ = os.ReadFile(path) }),
 	},
 	{
-		name: "statsnoop", draft: true, flags: modinfer.Overrides{Params: params{"target_pid": self}}, low: 1, high: 1,
+		name: "statsnoop", flags: modinfer.Overrides{Params: params{"target_pid": self}}, low: 1, high: 1,
 		act: accessMissing("pathname", func(path string) { _ = unix.Statfs(path, new(unix.Statfs_t)) }),
 	},
 	{name: "tcplife", flags: modinfer.Overrides{Manifest: []byte(tcpLifeManifest)}, act: connect, low: 1, high: 1},
-	{name: "tcpstates", draft: true, low: 1, high: 1, act: func(t *testing.T) Row {
+	{name: "tcplife", act: connect, low: 1, high: 1},
+	{name: "tcpstates", low: 1, high: 1, act: func(t *testing.T) Row {
 		from, to := exchange(t)
-		return Row{"sport": from, "dport": to, "oldstate": unix.BPF_TCP_SYN_SENT, "newstate": unix.BPF_TCP_ESTABLISHED}
+		return Row{"daddr": "127.0.0.7", "sport": from, "dport": to, "oldstate": unix.BPF_TCP_SYN_SENT, "newstate": unix.BPF_TCP_ESTABLISHED}
 	}},
-	{name: "bashreadline", draft: true, flags: modinfer.Overrides{Targets: []string{"/bin/bash"}}, act: typeLine("str"), low: 1, high: 1},
+	{name: "bashreadline", flags: modinfer.Overrides{Targets: []string{"/bin/bash"}}, act: typeLine("str"), low: 1, high: 1},
 	{name: "cilium-uretprobe", flags: modinfer.Overrides{Targets: []string{"/bin/bash:readline"}}, act: typeLine("line"), low: 1, high: 1},
 
 	// Ring buffers.
 	{
-		name: "mountsnoop", draft: true, low: 1, high: 1,
+		name: "mountsnoop", low: 1, high: 1,
 		act: accessMissing("dest", func(path string) { _ = unix.Mount("none", path, "tmpfs", 0, "") }),
 	},
 	{name: "cilium-tcprtt_sockops", flags: modinfer.Overrides{Privileged: true}, act: connect, low: 1, high: unbounded},
@@ -190,12 +189,6 @@ func TestPrograms(t *testing.T) {
 			t.Parallel()
 			object := Object(t, c.name)
 			b, err := Resolve(object, c.flags)
-			if draft, ok := errors.AsType[*modinfer.DraftError](err); ok && c.draft {
-				c.flags.Manifest, err = draft.Draft.Manifest.Encode()
-				must(t, err)
-				c.flags.Targets = nil // the draft has them
-				b, err = Resolve(object, c.flags)
-			}
 			must(t, err)
 			again, err := modinfer.Resolve(b, modinfer.Options{})
 			must(t, err)

@@ -8,6 +8,9 @@ import (
 	"syscall"
 	"testing"
 
+	"trivet/internal/config"
+	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/modbundle"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
@@ -70,8 +73,43 @@ func TestModulesRunOnNodes(t *testing.T) {
 		}
 		return nil
 	})
+	t.Run("tables", func(t *testing.T) { testTables(t, c) })
 	t.Run("aggregates", func(t *testing.T) { testAggregates(t, c) })
 	c.WantSameState(t)
+}
+
+// testTables deploys a module that has a table of events, a polled one, and none of its own name.
+func testTables(t *testing.T, c *harness.Cluster) {
+	m := newTestModule(t, "two-tables", "1.0.0")
+	manifest, err := config.Parse[modbundle.Manifest](modbundle.ManifestFile, m.bundle.Source)
+	if err != nil {
+		t.Fatal(err)
+	}
+	counts := modbundle.Output{
+		Poll:    &modbundle.Poll{Map: bpfobject.CountsMap},
+		Columns: []modbundle.Column{{Name: "produced", Type: "u64", Aggregate: modbundle.Counter}},
+	}
+	manifest.Tables = []modbundle.Table{{Name: "calls", Output: manifest.Output}, {Name: "counts", Output: counts}}
+	manifest.Output, manifest.Sample = modbundle.Output{}, false
+	if m.bundle.Source, err = manifest.Encode(); err != nil {
+		t.Fatal(err)
+	}
+	m.deploy(t, c)
+	calls := &testModule{name: "two-tables_calls", program: m.program}
+	calls.wantRunning(t, c)
+	const both = "SELECT (SELECT count(*) FROM two_tables_calls) > 0 AS calls, (SELECT count(*) FROM two_tables_counts) > 0 AS counts"
+	stored := func() string {
+		return strings.Join(strings.Fields(c.MustRun(t, "module", "query", both, "-o", "jsonl").Out), "")
+	}
+	wait.Until(t, "both tables have rows", func() bool { return stored() == `{"calls":true,"counts":true}` })
+	if r := c.Trivet(t, harness.OperatorContext, "module", "watch", m.name, "--for", "1s"); r.Code == 0 || !strings.Contains(r.Err, "two-tables_calls, two-tables_counts") {
+		t.Errorf("watch of the module: exit %d, stderr %q; want a list of its tables", r.Code, r.Err)
+	}
+	m.undeploy(t, c)
+	wait.Until(t, "a purge of the module empties both tables", func() bool {
+		c.MustRun(t, "module", "purge", m.name)
+		return stored() == `{"calls":false,"counts":false}`
+	})
 }
 
 // TestModulesSurviveHungServer suspends each server in turn. Its connections stay

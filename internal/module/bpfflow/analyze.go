@@ -32,6 +32,7 @@ type analyzer struct {
 	spec      *ebpf.CollectionSpec
 	useParams bool
 	empty     []string
+	elapsed   uint64 // as in Replay, or 0
 	steps     int
 	fields    map[*btf.CORERelocation]Origin
 
@@ -54,11 +55,19 @@ type emitSite struct {
 // that the values of read-only variables make unreachable. It also skips the code that
 // needs an entry of one of the empty maps.
 func Analyze(spec *ebpf.CollectionSpec, programs []string, useParams bool, empty ...string) (*Facts, error) {
-	a := &analyzer{
-		Facts: Facts{Updated: make(map[string]bool), Deleted: make(map[string]bool), regions: make(map[regionID]*Region)},
-		spec:  spec, useParams: useParams, empty: empty, fields: make(map[*btf.CORERelocation]Origin),
-	}
-	a.reached = make(map[string][]bool)
+	return (&analyzer{spec: spec, useParams: useParams, empty: empty}).run(programs)
+}
+
+// Replay is like [Analyze] with parameters, but takes every difference of two times to be
+// elapsed nanoseconds, and follows the branches that depend on it. The cells of a histogram
+// then show the bucket of that duration.
+func Replay(spec *ebpf.CollectionSpec, programs []string, elapsed uint64) (*Facts, error) {
+	return (&analyzer{spec: spec, useParams: true, elapsed: elapsed}).run(programs)
+}
+
+func (a *analyzer) run(programs []string) (*Facts, error) {
+	a.Facts = Facts{Updated: make(map[string]bool), Deleted: make(map[string]bool), regions: make(map[regionID]*Region)}
+	a.fields, a.reached = make(map[*btf.CORERelocation]Origin), make(map[string][]bool)
 	for range passes {
 		a.Emits = nil
 		for _, name := range programs {
@@ -180,6 +189,12 @@ func (a *analyzer) step(f *frame, pc int, s *state) bool {
 	switch class := code.Class(); {
 	case class.IsALU():
 		*dst = compute(code, *dst, a.operand(ins, s))
+		if code.ALUOp() == asm.Add && dst.pointers() != nil {
+			dst.pointedAt = a.lines[pc]
+		}
+		if a.elapsed != 0 && code.ALUOp() == asm.Sub && dst.Origin&Elapsed != 0 {
+			*dst = constant(int64(a.elapsed / max(dst.Divisor, 1)))
+		}
 	case ins.IsLoadOfFunctionPointer() && hasTarget: // a callback
 		a.runFunction(target, f.depth+1, newState())
 		*dst = pointer(a.region(codeRegion, "", 0), int64(target))
@@ -194,6 +209,9 @@ func (a *analyzer) step(f *frame, pc int, s *state) bool {
 		a.call(f, pc, s)
 	default:
 		taken, untaken := predict(code, *dst, a.operand(ins, s))
+		if a.elapsed != 0 && taken && untaken {
+			taken, untaken = predictOrder(code, *dst, a.operand(ins, s))
+		}
 		if taken && hasTarget {
 			a.enqueue(f, target, s)
 		}

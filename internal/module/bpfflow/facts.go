@@ -27,7 +27,7 @@ const (
 	UserStackID          // the same with BPF_F_USER_STACK
 	Shifted              // computed with a shift by a variable amount
 	Counted              // computed from constants that depend on control flow
-	Scaled               // an elapsed time that was divided by a power of two
+	Scaled               // an elapsed time that was multiplied, or divided by a power of two
 	negated
 )
 
@@ -57,6 +57,10 @@ type Cell struct {
 	Line string
 	// Incremented and Decremented report updates relative to the previous value.
 	Incremented, Decremented bool
+	// ByOne and ByOther report increments by the constant 1 and by anything else.
+	ByOne, ByOther bool
+	// Numbers lists some of the constants that are written.
+	Numbers []int
 	// Index describes the last variable that was added to the offset, if any.
 	Index Provenance
 }
@@ -89,6 +93,7 @@ func (r *Region) Summarize(offset, size int) (sum Cell, written bool) {
 		if at >= offset && at-offset < size {
 			sum.Provenance, sum.Index = sum.join(c.Provenance), sum.Index.join(c.Index)
 			sum.Incremented, sum.Decremented = sum.Incremented || c.Incremented, sum.Decremented || c.Decremented
+			sum.ByOne, sum.ByOther = sum.ByOne || c.ByOne, sum.ByOther || c.ByOther
 			written = true
 			if at == offset {
 				sum.Size, sum.Line = c.Size, c.Line
@@ -135,6 +140,9 @@ type regionID struct {
 	name string
 	size int // of an event
 }
+
+// Find returns the key or value that r describes in another analysis. It may be nil.
+func (f *Facts) Find(r *Region) *Region { return f.regions[regionID{kind: r.kind, name: r.name}] }
 
 // Key describes the keys of a map. It may be nil.
 func (f *Facts) Key(name string) *Region { return f.regions[regionID{kind: keyRegion, name: name}] }

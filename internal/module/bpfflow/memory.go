@@ -49,7 +49,7 @@ func (a *analyzer) read(s *state, l location, size int) (v value) {
 			return unknown(Other)
 		}
 		// A helper or a callback may have changed a number through a pointer.
-		slot.exact = slot.exact && slot.pointers() != nil
+		slot.exact = slot.exact && (slot.pointers() != nil || a.elapsed != 0)
 		return slot.value
 	case bpfobject.IsReadOnly(l.region.name):
 		data := bpfobject.SectionData(a.spec.Maps[l.region.name])
@@ -62,9 +62,21 @@ func (a *analyzer) read(s *state, l location, size int) (v value) {
 	}
 	if c := l.region.Cells[offset]; c != nil {
 		v.Provenance = c.Provenance
+	} else if a.isInsideString(l) {
+		v.Origin = String
 	}
 	v.loaded = []location{l}
 	return v
+}
+
+func (a *analyzer) isInsideString(l location) bool {
+	a.steps += len(l.region.Cells) / 8
+	for at, c := range l.region.Cells {
+		if c.Origin&String != 0 && int(l.n) > at && int(l.n) < at+c.Size {
+			return true
+		}
+	}
+	return false
 }
 
 func (a *analyzer) store(ins *asm.Instruction, s *state, line string) {
@@ -74,6 +86,7 @@ func (a *analyzer) store(ins *asm.Instruction, s *state, line string) {
 		v = constant(ins.Constant)
 	case op == asm.AddAtomic || op == asm.FetchAdd:
 		v.loaded, v.added, v.subtracted = address.choices, !v.isNegative(), v.isNegative()
+		v.byOne, v.byOther = v.classifyIncrement()
 		v.Origin |= Other
 		if op == asm.FetchAdd {
 			s.registers[ins.Src] = unknown(Other)
@@ -109,8 +122,14 @@ func record(l location, v slot, index Provenance) {
 		c.Size, c.Line = v.size, v.line
 	}
 	c.Provenance, c.Index = c.join(v.Provenance), c.Index.join(index)
+	for _, n := range v.constants() {
+		if len(c.Numbers) < maxChoices && !slices.Contains(c.Numbers, n) {
+			c.Numbers = append(c.Numbers, n)
+		}
+	}
 	if slices.Contains(v.loaded, l) {
 		c.Incremented = c.Incremented || v.added
+		c.ByOne, c.ByOther = c.ByOne || v.byOne, c.ByOther || v.byOther
 		c.Decremented = c.Decremented || (v.subtracted && !v.added)
 	}
 }
@@ -145,7 +164,7 @@ var results = map[asm.BuiltinFunc]Origin{
 func (a *analyzer) callHelper(fn asm.BuiltinFunc, s *state, line string) value {
 	arg := &s.registers
 	fill := func(buffer asm.Register, o Origin) { // the next argument is the size
-		a.write(s, arg[buffer], slot{unknown(o), arg[buffer+1].number(), line})
+		a.write(s, arg[buffer], slot{unknown(o), arg[buffer+1].largest(), line + "\n" + arg[buffer].pointedAt})
 	}
 	result := unknown(cmp.Or(results[fn], Other))
 	switch fn {

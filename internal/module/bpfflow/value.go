@@ -30,8 +30,11 @@ type attributes struct {
 	// exact means that choices lists all possibilities.
 	exact             bool
 	added, subtracted bool
+	byOne, byOther    bool // as in Cell
 	// field is the origin of the kernel field that the value points to.
 	field Origin
+	// pointedAt is the source line that computed a pointer into the stack.
+	pointedAt string
 }
 
 func constant(n int64) value { return pointer(nil, n) }
@@ -65,6 +68,9 @@ func (v value) constants() (out []int) {
 	return out
 }
 
+// largest returns the largest possible number, or 0.
+func (v value) largest() int { return slices.Max(append(v.constants(), 0)) }
+
 // number returns the only possible number, or 0.
 func (v value) number() int {
 	if all := v.constants(); len(all) == 1 {
@@ -94,6 +100,7 @@ func (v *value) merge(w value) bool {
 	v.exact = v.exact && old.exact && w.exact
 	v.Provenance, v.field = v.join(w.Provenance), v.field|w.field
 	v.added, v.subtracted = v.added || w.added, v.subtracted || w.subtracted
+	v.byOne, v.byOther = v.byOne || w.byOne, v.byOther || w.byOther
 	return v.attributes != old.attributes || len(v.choices) != len(old.choices) || len(v.loaded) != len(old.loaded)
 }
 
@@ -120,6 +127,10 @@ func (s *state) merge(t *state) (changed bool) {
 		ours, ok := s.stack[offset]
 		if !ok || (ours.Origin == 0 && theirs.Origin != 0) {
 			ours.size, ours.line = theirs.size, theirs.line
+		}
+		if theirs.Origin != 0 && theirs.size > ours.size { // such as an address of either family
+			ours.size, ours.line, changed = theirs.size, theirs.line, true
+			s.stack[offset] = ours
 		}
 		if ours.merge(theirs.value) || !ok {
 			s.stack[offset], changed = ours, true
@@ -155,10 +166,22 @@ func compute(code asm.OpCode, dst, src value) value {
 		out.loaded, _ = union(dst.loaded, src.loaded)
 		out.field = dst.field | src.field
 		out.added, out.subtracted = dst.added || !src.isNegative(), dst.subtracted || src.isNegative()
+		if dst.loaded == nil {
+			dst, src = src, dst
+		}
+		out.byOne, out.byOther = src.classifyIncrement()
+		out.byOther = out.byOther || dst.byOther
 	case asm.Sub:
 		out.loaded, out.added, out.subtracted = dst.loaded, dst.added || out.Origin&Elapsed != 0, true
+		out.byOther = true
 	}
 	return out
+}
+
+// classifyIncrement reports whether v can be 1, and whether it can be anything else.
+func (v value) classifyIncrement() (one, other bool) {
+	one = slices.Contains(v.choices, location{n: 1})
+	return one, !one || len(v.choices) > 1 || v.Origin != 0
 }
 
 // isNegative reports whether v is a negative constant or a negated value.
@@ -207,6 +230,8 @@ func derive(code asm.OpCode, dst, src value) Provenance {
 		return Provenance{Origin: Process}
 	case shift && n == 32, op == asm.And && (n == 0xffff || uint32(n) == 0xffffffff):
 		return p // a change of width
+	case op == asm.Or && p.Origin == String:
+		return p // a copy in two halves
 	case p.Origin&^Counted == 0:
 		if len(dst.choices) > 1 || len(src.choices) > 1 {
 			p.Origin = Counted
@@ -220,6 +245,8 @@ func derive(code asm.OpCode, dst, src value) Provenance {
 		p.Origin |= Shifted
 	case (op == asm.RSh || op == asm.ArSh) && p.Origin&(Elapsed|Shifted) == Elapsed:
 		// Compilers merge such a division with other shifts, so its divisor is unknown.
+		p.Origin |= Scaled
+	case op == asm.Mul && p.Origin&(Elapsed|Shifted) == Elapsed:
 		p.Origin |= Scaled
 	case (op == asm.Div || op == asm.SDiv) && src.Origin&Elapsed != 0:
 		p.Origin &^= Elapsed // a rate
@@ -262,6 +289,8 @@ func evaluate(code asm.OpCode, a, b uint64) (uint64, bool) {
 		return a - b, true
 	case asm.Mul:
 		return a * b, true
+	case asm.Div:
+		return a / max(b, 1), b != 0 && (wide || (a|b)>>32 == 0)
 	case asm.And:
 		return a & b, true
 	case asm.Or:
@@ -292,4 +321,25 @@ func predict(code asm.OpCode, dst, src value) (taken, untaken bool) {
 		equal = uint32(a[0]) == uint32(b[0])
 	}
 	return equal == (op == asm.JEq), equal != (op == asm.JEq)
+}
+
+// predictOrder is like predict for the comparisons of two numbers that are not negative.
+func predictOrder(code asm.OpCode, dst, src value) (taken, untaken bool) {
+	a, b := dst.constants(), src.constants()
+	if len(a) != 1 || len(b) != 1 || min(a[0], b[0]) < 0 {
+		return true, true
+	}
+	switch code.JumpOp() {
+	case asm.JGT, asm.JSGT:
+		taken = a[0] > b[0]
+	case asm.JGE, asm.JSGE:
+		taken = a[0] >= b[0]
+	case asm.JLT, asm.JSLT:
+		taken = a[0] < b[0]
+	case asm.JLE, asm.JSLE:
+		taken = a[0] <= b[0]
+	default:
+		return true, true
+	}
+	return taken, !taken
 }

@@ -3,6 +3,7 @@ package bpfobject
 import (
 	"bytes"
 	"debug/elf"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -26,6 +27,26 @@ const maxExpanded = 128 << 20
 
 // IsELF reports whether data starts like an ELF file.
 func IsELF(data []byte) bool { return bytes.HasPrefix(data, []byte(elf.ELFMAG)) }
+
+// Embedded returns the eBPF objects inside an executable, such as the skeleton of a libbpf tool.
+func Embedded(data []byte) (objects [][]byte) {
+	if !IsELF(data) {
+		return nil
+	}
+	for {
+		_, rest, found := bytes.Cut(data[1:], []byte(elf.ELFMAG))
+		if !found {
+			return objects
+		}
+		data = data[len(data)-len(rest)-len(elf.ELFMAG):]
+		var h elf.Header64
+		_, err := binary.Decode(data, binary.LittleEndian, &h)
+		size := h.Shoff + uint64(h.Shnum)*uint64(h.Shentsize) // the section headers come last
+		if err == nil && elf.Machine(h.Machine) == elf.EM_BPF && size <= uint64(len(data)) {
+			objects = append(objects, data[:size])
+		}
+	}
+}
 
 // Parse decodes a little-endian eBPF object. In the result, bpf_printk writes to [PrintMap].
 func Parse(object []byte) (_ *ebpf.CollectionSpec, err error) {

@@ -122,6 +122,12 @@ func (b *Bundle) write() ([]byte, error) {
 	return out.Bytes(), err
 }
 
+// IsArchive reports whether raw starts like a packed bundle, which is a tar archive.
+func IsArchive(raw []byte) bool {
+	const magicOffset = 257
+	return len(raw) > magicOffset && bytes.HasPrefix(raw[magicOffset:], []byte("ustar"))
+}
+
 // Open decodes and validates a bundle. It is safe for untrusted input: memory use
 // is proportional to len(raw). Errors are of type [errs.Error].
 func Open(raw []byte) (*Bundle, error) {

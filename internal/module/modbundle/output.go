@@ -65,6 +65,9 @@ type Poll struct {
 	Elements int `json:"elements,omitempty"`
 	// Every is the interval. The default is one second.
 	Every config.Duration `json:"every,omitempty"`
+	// PerCPU makes the value of each CPU an entry of its own. The number of the CPU follows
+	// the key, as a u32.
+	PerCPU bool `json:"perCPU,omitempty"`
 	// Keep prevents the removal of idle counters from a hash map that is half full.
 	Keep bool `json:"keep,omitempty"`
 	// Drain removes each entry of a hash map when it is read, so that a row tells of one interval.

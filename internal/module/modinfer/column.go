@@ -2,12 +2,10 @@ package modinfer
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/cilium/ebpf/btf"
 
-	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/proto/trivet/row/v1/rowset"
@@ -17,6 +15,8 @@ func (r *resolver) resolveColumns() error {
 	switch {
 	case r.m.WasmFunction != "":
 		return nil // the guest writes text, not a struct
+	case len(r.m.Columns) > 0 && !slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool { return c.Field != modbundle.NoField }):
+		return nil // no column depends on a C type
 	case r.m.Poll == nil:
 		return r.resolveEventColumns()
 	case r.m.Poll.Map == "":
@@ -34,7 +34,8 @@ func (r *resolver) resolveColumns() error {
 	}
 	w.region, w.key = r.facts.Value(name), false
 	w.walk("", cmp.Or[btf.Type](m.Value, &btf.Int{Size: m.ValueSize}), 0, 0)
-	return r.mergeColumns(w.leaves)
+	// A value has no room for a flexible array member.
+	return r.mergeColumns(filter(w.leaves, func(l leaf) bool { return l.Key || *l.Offset+l.Size() <= int(m.ValueSize) }))
 }
 
 // walkVariables returns the fields of the polled variables. Arrays of equal length
@@ -93,6 +94,7 @@ func (r *resolver) mergeColumns(leaves []leaf) error {
 			leaves[i].refinePolled(r.m.Poll.Map)
 		}
 	}
+	r.checkHistograms(leaves)
 	leaves = splitThreadID(r.applyGadgetTypes(leaves))
 	assignNames(leaves, r.m.Poll != nil)
 	for i := range leaves {
@@ -114,6 +116,7 @@ func (r *resolver) mergeColumns(leaves []leaf) error {
 	}
 	r.addReferenced(leaves)
 	r.settleRoles(declared)
+	r.reportHistograms(leaves)
 	for i, c := range r.m.Columns {
 		if c.Field == c.Name {
 			r.m.Columns[i].Field = ""
@@ -139,17 +142,7 @@ func (r *resolver) selectAll(leaves []leaf) {
 		// A row has room for one histogram, and a bucket number needs a count.
 		isSecond := slices.ContainsFunc(r.m.Columns, modbundle.Column.IsHistogram)
 		if l.IsHistogram() && (isSecond || (l.Key && !hasCount)) {
-			l.Histogram, l.Step, l.Unit = modbundle.NoScale, 0, ""
-			if !l.Key {
-				l.Aggregate = modbundle.Counter
-			}
-		}
-		if l.IsHistogram() && l.gadgetType() == "" && (l.cell.Origin|l.cell.Index.Origin)&bpfflow.Shifted == 0 {
-			scale := string(l.Histogram)
-			if l.Histogram == modbundle.Linear {
-				scale += fmt.Sprint(" with step ", max(l.Step, 1))
-			}
-			r.warnf("assuming that the buckets of %s are %s; set its histogram and step in a manifest if they are not", l.Field, scale)
+			l.dropScale()
 		}
 		if !l.omitted {
 			r.m.Columns = append(r.m.Columns, l.Column)
@@ -190,6 +183,9 @@ func matchColumn(c modbundle.Column, leaves []leaf) (modbundle.Column, error) {
 
 // inherit fills the unset parts of c from the inferred column.
 func inherit(c, inferred modbundle.Column) modbundle.Column {
+	if c.Histogram != "" && (inferred.Unit == modbundle.GuessedUnit || c.Histogram != inferred.Histogram) {
+		inferred.Histogram, inferred.Step, inferred.Unit = "", 0, "" // the manifest has decided
+	}
 	if c.Type == "" && !c.HasNames() { // an explicit type asks for the number
 		c.Enum, c.Names, c.Flags = inferred.Enum, inferred.Names, inferred.Flags
 	}
@@ -211,7 +207,7 @@ func inherit(c, inferred modbundle.Column) modbundle.Column {
 	if c.Type.IsInteger() && !c.HasNames() {
 		c.Role = cmp.Or(c.Role, inferred.Role)
 	}
-	if c.Histogram == modbundle.Linear {
+	if c.IsHistogram() {
 		c.Step = cmp.Or(c.Step, inferred.Step)
 	}
 	if c.IsHistogram() && inferred.IsHistogram() { // a parameter can change the unit

@@ -56,6 +56,9 @@ func (r *resolver) resolveEventColumns() error {
 	if err != nil {
 		return err
 	}
+	if t == nil && !r.hasLayout() && !r.hasGuest {
+		return r.reconstructColumns(s)
+	}
 	if t == nil {
 		return r.checkHandWritten(s)
 	}
@@ -326,19 +329,8 @@ func (r *resolver) hasLayout() bool {
 
 // checkHandWritten compares the manifest's layout with the sizes of the events.
 func (r *resolver) checkHandWritten(s stream) error {
-	switch {
-	case r.hasLayout():
-		// The manifest is complete, and is checked below.
-	case r.hasGuest:
+	if !r.hasLayout() {
 		return incomplete("the type of the guest's rows is unknown").WithHint("list the columns with their types in module.yaml")
-	default:
-		r.m.Columns = draftColumns(s.region(0))
-		if bpfobject.HasDWARF(r.object) {
-			return incomplete("no struct fits the events in map %s", r.m.Events).
-				WithHint("name one with --struct, or pass a --manifest such as columns: [{name: value, type: u64}]")
-		}
-		return incomplete("the object has no struct type for the events in map %s; it is usually only in DWARF, which llvm-strip and bpftool remove", r.m.Events).
-			WithHint("use the object as clang -g wrote it, or review the draft that `trivet module inspect` prints and pass it with --manifest")
 	}
 	positioned := slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool { return c.Offset != nil })
 	if positioned && len(s.sizes) == 1 {
@@ -375,36 +367,4 @@ func (r *resolver) checkFieldOrder(region *bpfflow.Region) error {
 		}
 	}
 	return nil
-}
-
-var signedName = regexp.MustCompile(`^(ret|err|res$|rc$)|(fd|code|prio|status)$`)
-
-// draftColumns reconstructs an event from the writes to it. The result needs a review,
-// because instructions do not show signs or unwritten fields.
-func draftColumns(region *bpfflow.Region) (columns []modbundle.Column) {
-	if region == nil {
-		return nil
-	}
-	names, end := make(nameSet), 0
-	for _, offset := range slices.Sorted(maps.Keys(region.Cells)) {
-		cell := region.Cells[offset]
-		field, size := parseFieldName(cell.Line), cell.Size
-		unknown := cell.Origin == 0 && field == ""
-		if offset < end || size <= 0 || unknown {
-			continue
-		}
-		// A line that copies an array compiles to several writes.
-		for next := region.Cells[offset+size]; field != "" && next != nil && next.Line == cell.Line && next.Size > 0; next = region.Cells[offset+size] {
-			size += next.Size
-		}
-		l := leaf{cell: *cell, Column: modbundle.Column{Field: field, Type: rawType(size, signedName.MatchString(field)), Offset: &offset}}
-		if cell.Origin&bpfflow.String != 0 {
-			l.Type = modbundle.ArrayOf("text", size)
-		}
-		l.refine()
-		l.Name, l.Field = names.claim(cmp.Or(l.Field, fmt.Sprint("field_", offset))), ""
-		end = offset + size
-		columns = append(columns, l.Column)
-	}
-	return columns
 }

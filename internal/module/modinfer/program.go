@@ -85,6 +85,10 @@ func (r *resolver) resolvePrograms() error {
 			p.Every = max(cmp.Or(int(r.Interval.Seconds()), p.Every), 1)
 		}
 	}
+	if r.fromExporter {
+		r.applyExporterSections()
+	}
+	r.convertKprobes()
 	if err := r.applyTargets(); err != nil {
 		return err
 	}
@@ -149,6 +153,29 @@ func lacksTarget(p modbundle.Program) bool {
 		return true
 	}
 	return p.Target == "" && p.Attach != modbundle.Perf
+}
+
+// convertKprobes makes uprobes of the kprobes that get a target of the form BINARY:FUNCTION.
+// The kernel does not tell their programs apart, so loaders attach them to either.
+func (r *resolver) convertKprobes() {
+	hasUprobes := slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
+	isFor := func(p modbundle.Program) bool {
+		return slices.ContainsFunc(r.Targets, func(pair string) bool {
+			name, _, named := strings.Cut(pair, "=")
+			return strings.Contains(pair, ":") && (name == p.Name || (!named && !hasUprobes))
+		})
+	}
+	kinds := map[modbundle.Kind]modbundle.Kind{modbundle.Kprobe: modbundle.Uprobe, modbundle.Kretprobe: modbundle.Uretprobe}
+	converted := false
+	for i, p := range r.m.Programs {
+		if kinds[p.Attach] != "" && isFor(p) {
+			r.m.Programs[i].Attach, r.m.Programs[i].Target, converted = kinds[p.Attach], "", true
+		}
+	}
+	// Their alternatives for kernel functions are left without a target.
+	r.m.Programs = slices.DeleteFunc(r.m.Programs, func(p modbundle.Program) bool {
+		return converted && p.Target == "" && (p.Attach == modbundle.Fentry || p.Attach == modbundle.Fexit)
+	})
 }
 
 // applyTargets attaches each program to the targets that name it or, if it has none,

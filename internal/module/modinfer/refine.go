@@ -33,7 +33,7 @@ func (l *leaf) refine() {
 	origin, name, size := l.cell.Origin, l.base(), l.Size()
 	elem, _, array := l.Type.Array()
 	if match := unitSuffix.FindStringSubmatch(name); match != nil && l.Type.IsInteger() && !namespaceName.MatchString(name) {
-		l.Unit = match[1]
+		l.Unit = cmp.Or(timeUnit(l.cell.Provenance), match[1]) // the instructions know better than the name
 	}
 	// A field that receives a value is no padding, whatever its name.
 	l.omitted = paddingName.MatchString(name) && origin == 0
@@ -158,7 +158,9 @@ func (l *leaf) refinePolled(mapName string) {
 	case extreme != nil:
 		l.Aggregate = modbundle.Aggregate(extreme[1])
 	}
-	if l.Type.IsInteger() && l.Unit == "" {
+	// A sum of both durations and ones has no unit, and neither has the number of a bucket.
+	mixed := l.cell.ByOne || l.cell.IsLogarithm()
+	if l.Type.IsInteger() && l.Unit == "" && !mixed {
 		l.Unit = timeUnit(l.cell.Provenance)
 	}
 }
@@ -167,22 +169,21 @@ func isLatencyBucket(p bpfflow.Provenance) bool {
 	return p.IsLogarithm() && p.Origin&bpfflow.Elapsed != 0
 }
 
+// timeUnits holds the units of time by their length in nanoseconds.
+var timeUnits = map[uint64]string{1: "ns", 1e3: "us", 1e6: "ms", 1e9: "s"}
+
 func timeUnit(p bpfflow.Provenance) string {
 	if p.Origin&(bpfflow.Elapsed|bpfflow.Scaled) != bpfflow.Elapsed {
 		return ""
 	}
-	return map[uint64]string{0: "ns", 1e3: "us", 1e6: "ms"}[p.Divisor]
+	return timeUnits[max(p.Divisor, 1)]
 }
 
-// setScale makes l a histogram whose bucket numbers have the given provenance.
+// setScale guesses the scale of a histogram whose bucket numbers have the given provenance.
 func (l *leaf) setScale(index bpfflow.Provenance) {
-	l.Histogram, l.Unit = modbundle.Log2, timeUnit(index)
+	l.Histogram, l.Step = modbundle.Linear, index.Divisor
 	if index.IsLogarithm() {
-		return
-	}
-	l.Histogram = modbundle.Linear
-	if l.Unit == "" {
-		l.Step = index.Divisor
+		l.Histogram, l.Step = modbundle.Log2, 0
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
+	"trivet/internal/module/exporter"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
@@ -31,7 +32,7 @@ const (
 
 // Overrides holds the command-line settings that replace those of the manifest.
 type Overrides struct {
-	// Manifest replaces the module's own module.yaml.
+	// Manifest replaces the module's own module.yaml. It may be a configuration of ebpf_exporter.
 	Manifest []byte
 	Params   map[string]modbundle.Literal
 	MapSizes map[string]uint32
@@ -116,13 +117,16 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	if o.Manifest == nil {
 		o.Manifest = b.Source
 	}
-	m, err := config.Parse[modbundle.Manifest](modbundle.ManifestFile, o.Manifest)
-	if err != nil {
-		return nil, err
+	m, fromExporter := new(modbundle.Manifest), exporter.IsConfig(o.Manifest)
+	var err error
+	if !fromExporter {
+		if m, err = config.Parse[modbundle.Manifest](modbundle.ManifestFile, o.Manifest); err != nil {
+			return nil, err
+		}
 	}
 	// The eBPF target has the same struct layout on all architectures.
 	object := b.Objects[slices.Min(slices.Collect(maps.Keys(b.Objects)))]
-	r := &resolver{Options: o, m: m, caveats: &m.Caveats, object: object, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
+	r := &resolver{Options: o, m: m, caveats: &m.Caveats, object: object, fromExporter: fromExporter, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
 	r.spec, err = bpfobject.Parse(object)
 	if err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "read eBPF object: %w", err).
@@ -131,7 +135,7 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	r.variables = bpfobject.Variables(r.spec)
 	m.Name, m.Version = cmp.Or(m.Name, deriveName(o.Name)), cmp.Or(m.Version, "0.0.0")
 	m.Privileged = m.Privileged || o.Privileged
-	for _, step := range []func() error{r.readGadget, r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
+	for _, step := range []func() error{r.readExporter, r.readGadget, r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
 		if err := step(); errs.Reason(err) == ReasonIncomplete {
 			return nil, &DraftError{&modbundle.Bundle{Manifest: m, Objects: b.Objects}, err}
 		} else if err != nil {
@@ -152,9 +156,11 @@ type resolver struct {
 	variables []bpfobject.Variable
 	facts     *bpfflow.Facts
 	hasGuest  bool
-	gadget    *gadget.Object // nil for other objects
-	metadata  gadget.Metadata
-	caveats   *[]string // of the module's manifest, which each table copies
+	// fromExporter means that Overrides.Manifest is a configuration of ebpf_exporter.
+	fromExporter bool
+	gadget       *gadget.Object // nil for other objects
+	metadata     gadget.Metadata
+	caveats      *[]string // of the module's manifest, which each table copies
 }
 
 // addCaveat records a lasting limit of the module's rows.

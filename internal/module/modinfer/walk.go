@@ -24,6 +24,9 @@ type leaf struct {
 	owner    string
 	cell     bpfflow.Cell
 	written  bool
+	// The cell is at position in region.
+	region   *bpfflow.Region
+	position int
 	// omitted leaves the field out unless the manifest names it.
 	omitted bool
 	// fixed means that the field's declaration determines its type.
@@ -84,7 +87,7 @@ func (w *walker) add(path string, offset int, c modbundle.Column) *leaf {
 	if path == "" {
 		c.Field = map[bool]string{true: "key", false: "value"}[w.key]
 	}
-	l := leaf{Column: c, declared: w.declared, owner: w.owner}
+	l := leaf{Column: c, declared: w.declared, owner: w.owner, region: w.region, position: w.bias + offset}
 	for i := range min(max(w.copies, 1), maxUnrolled) {
 		if cell, ok := w.summarize(w.bias+offset+i*w.stride, c.Size()); ok && !l.cell.Incremented {
 			l.cell, l.written = cell, true

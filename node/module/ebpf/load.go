@@ -16,6 +16,7 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
+	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
@@ -66,7 +67,9 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err == nil {
 		err = configure(spec, b.Manifest)
 	}
-	if err != nil {
+	if errs.Reason(err) == ReasonSupport {
+		return nil, err
+	} else if err != nil {
 		return nil, badBundle(err)
 	}
 	if err := l.checkPolicy(spec, b.Manifest); err != nil {
@@ -92,7 +95,11 @@ func configure(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		return errors.New("object does not support sampling; compile it with trivet.h")
 	}
 	for name, value := range m.Params {
-		if err := bpfobject.SetParam(spec, name, string(value)); err != nil {
+		text, err := resolveAddress(spec, name, string(value))
+		if err != nil {
+			return err
+		}
+		if err := bpfobject.SetParam(spec, name, text); err != nil {
 			return err
 		}
 	}

@@ -183,6 +183,9 @@ func (d *Decoder) appendBytes(data []byte, f *field, record []byte) []byte {
 		} else if end := bytes.IndexByte(b, 0); end >= 0 {
 			b = b[:end]
 		}
+		if f.patterns != nil {
+			return f.appendMatch(data, b)
+		}
 		if f.kind == kindJSON && !json.Valid(b) {
 			return rowset.AppendNull(data)
 		}
@@ -233,6 +236,15 @@ func formatIPs(text, list []byte) []byte {
 	return bytes.TrimSuffix(text, []byte(" "))
 }
 
+func (f *field) appendMatch(data, text []byte) []byte {
+	for _, pattern := range f.patterns {
+		if match := pattern.FindSubmatch(text); match != nil {
+			return rowset.AppendBytes(data, match[min(len(match)-1, 1)])
+		}
+	}
+	return rowset.AppendNull(data)
+}
+
 // appendIP accepts an address family or an IP version as family.
 func appendIP(data []byte, f *field, b []byte, family uint64) []byte {
 	switch {
@@ -269,6 +281,9 @@ func (d *Decoder) appendStack(data []byte, f *field, frames, record []byte) []by
 		d.addresses = append(d.addresses, binary.LittleEndian.Uint64(b))
 	}
 	truncated := 8*len(d.addresses) == f.size || (f.kind == kindStackID && 8*len(d.addresses) == len(frames))
+	if f.kind == kindStack && f.size == 8 {
+		truncated = false // the field names one function
+	}
 	if f.column.Type.StackRole() == rowset.RoleKernelStack {
 		return d.appendScratch(data, d.Symbols.AppendKernel(d.scratch, d.addresses, truncated))
 	}

@@ -3,6 +3,7 @@ package row
 import (
 	"encoding/binary"
 	"math/bits"
+	"regexp"
 	"strings"
 
 	"trivet/internal/module/modbundle"
@@ -56,7 +57,8 @@ type field struct {
 	scale uint64
 	names map[uint64]string
 	// masks lists the numbers that have names, for flags. Those with more bits come first.
-	masks []uint64
+	masks    []uint64
+	patterns []*regexp.Regexp // from Column.Match
 	// related holds the length of an array or the family of an address.
 	related *field
 	column  *modbundle.Column
@@ -86,6 +88,9 @@ func newField(c *modbundle.Column, offset int) field {
 	}
 	if c.NullIf != "" {
 		f.nullable, f.null = true, f.parse(string(c.NullIf))
+	}
+	for _, pattern := range c.Match {
+		f.patterns = append(f.patterns, regexp.MustCompile(pattern))
 	}
 	if c.HasNames() {
 		f.kind = kindEnum

@@ -25,6 +25,8 @@ type Table struct {
 	decoder *Decoder
 	shape   Shape
 	buckets *field // the array of a histogram, or nil
+	// With a sum key, sumKey is the bucket number and count the value.
+	sumKey, count *field
 	// counts reports that the map has counters, so unchanged entries yield no rows.
 	counts bool
 	// The entry being converted.
@@ -37,6 +39,12 @@ func NewTable(d *Decoder, shape Shape) *Table {
 	for _, f := range d.visible {
 		if f.column.IsHistogram() && !f.column.Key {
 			t.buckets = f
+		}
+		if f.column.SumKey != 0 {
+			t.sumKey = f
+		}
+		if f.column.Role == rowset.RoleCount {
+			t.count = f
 		}
 		t.counts = t.counts || t.isCounter(f)
 	}
@@ -64,6 +72,12 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 	}
 	t.current, t.previous = current, previous
 	t.record = append(append(t.record[:0], key...), t.selectValue()...)
+	if n, ok := t.sumKey.read(t.record); ok {
+		if n != t.sumKey.column.SumKey {
+			return rowset.AppendNumber(t.appendRow(data, 0, true), 0), 1
+		}
+		return rowset.AppendNumber(t.appendRow(data, 0, false), t.aggregate(t.count, 0)*max(t.sumKey.column.Step, 1)), 1
+	}
 	if t.buckets == nil {
 		return t.appendRow(data, 0, true), 1
 	}
@@ -132,15 +146,12 @@ func (t *Table) appendRow(data []byte, bucket int, first bool) []byte {
 // appendBounds appends the inclusive bounds of a bucket. Programs put all larger
 // values in the last one, so it has no upper bound.
 func appendBounds(data []byte, c *modbundle.Column, bucket uint64, buckets int) []byte {
-	step := max(c.Step, 1)
-	low, high := bucket*step, (bucket+1)*step-1
-	if c.Histogram == modbundle.Log2 {
-		power := uint64(1) << min(bucket, 63)
-		low, high = power&^1, 2*power-1
+	if c.SumKey != 0 && bucket == c.SumKey {
+		return rowset.AppendNull(rowset.AppendNull(data))
 	}
-	if c.Histogram == modbundle.BitLength {
-		high = 1<<min(bucket, 64) - 1
-		low = high - high/2
+	low, high := c.Bucket(bucket)
+	if c.SumKey != 0 && c.Histogram != modbundle.Fixed {
+		buckets = int(c.SumKey)
 	}
 	data = rowset.AppendNumber(data, low)
 	if bucket+1 == uint64(buckets) {

@@ -10,6 +10,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
+	"trivet/internal/errs"
 	"trivet/internal/module/modbuild"
 )
 
@@ -65,6 +66,25 @@ func TestArtifactKeepsItsSignature(t *testing.T) {
 	} {
 		if out, stderr, code := fx.Run(append([]string{"module"}, step.args...)...); (code == 0) != step.ok {
 			t.Fatalf("module %s: exit %d: %s%s", step.args, code, out, stderr)
+		}
+	}
+}
+
+func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for name, c := range map[string]struct{ content, want string }{
+		"x.bt":          {"BEGIN { exit() }", "is a bpftrace script"},
+		"notes.txt":     {"text", "is not a module; a module is an eBPF object"},
+		"module.yaml":   {"metrics: []", "pass a manifest with --manifest"},
+		"syscalls.yaml": {"metrics: {counters: []}", "syscalls.bpf.o is missing"},
+	} {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, _, err := Load(t.Context(), path); err == nil || !strings.Contains(err.Error()+"; "+errs.From(err).Hint, c.want) {
+			t.Errorf("Load(%s) = %v, want %q", name, err, c.want)
 		}
 	}
 }
