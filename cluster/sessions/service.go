@@ -66,7 +66,7 @@ func (s *Service) Get(ctx context.Context, id string, kind commandv1.SessionKind
 		return nil, err
 	}
 	limits.Recognize(ctx, "session "+id)
-	if err := s.cfg.Access.Adopt(ctx, Subject(ctx, row), id); err != nil {
+	if err := limits.Meter(ctx, func() error { return s.cfg.Access.Adopt(ctx, Subject(ctx, row), id) }); err != nil {
 		return nil, err
 	}
 	return row, nil

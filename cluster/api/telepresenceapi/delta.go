@@ -99,14 +99,14 @@ func (it watchSource[V]) collect(root *fsm.Root) map[string]V {
 
 // charge runs f, which reads items, at the expense of the watch's caller.
 func (it watchSource[V]) charge(ctx context.Context, f func()) error {
-	switch {
-	case it.listing != nil:
+	if it.listing != nil {
 		return it.listing.Update(f)
-	case it.mayWait:
-		f()
-		return nil
 	}
-	return limits.Work(ctx, func() error {
+	run := limits.Work
+	if it.mayWait {
+		run = limits.Meter
+	}
+	return run(ctx, func() error {
 		f()
 		return nil
 	})

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -63,8 +64,14 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 			out.Events = append(out.Events, e)
 		}
 		if since == nil && req.GetSince() != nil {
-			if events, ok := s.history.eventsSince(req.GetSince().AsTime(), sent, in); ok {
-				out.Since, out.Events = req.GetSince(), events
+			err := limits.Work(stream.Context(), func() error {
+				if events, ok := s.history.eventsSince(req.GetSince().AsTime(), sent, in); ok {
+					out.Since, out.Events = req.GetSince(), events
+				}
+				return nil
+			})
+			if err != nil {
+				return err
 			}
 		}
 		since = timestamppb.Now()

@@ -35,8 +35,12 @@ func InterceptRequests(spec *commandv1.InterceptSpec) []Request {
 
 // CheckIntercept returns nil if sub may keep row, on every workload that it covers.
 func (a *Authorizer) CheckIntercept(ctx context.Context, sub Subject, row *commandv1.InterceptRow) error {
+	return a.checkFamily(ctx, sub, row, a.cfg.Core.Root().Family(row))
+}
+
+func (a *Authorizer) checkFamily(ctx context.Context, sub Subject, row *commandv1.InterceptRow, children []*commandv1.InterceptRow) error {
 	err := a.checkSpec(ctx, sub, row, row.GetSpec())
-	for _, child := range a.cfg.Core.Root().Family(row) {
+	for _, child := range children {
 		if child.GetSpec().GetWorkload() == row.GetSpec().GetWorkload() || IsDenied(err) {
 			continue
 		}
@@ -136,11 +140,15 @@ func (a *Authorizer) Adopt(ctx context.Context, sub Subject, session string) err
 	if sub.User == "" {
 		return nil
 	}
+	byParent := make(map[string][]*commandv1.InterceptRow)
 	for row := range a.cfg.Core.Root().InterceptsOf(session) {
-		if row.GetRevoked() || row.GetParent() != "" || Owner(row).User == sub.User {
+		byParent[row.GetParent()] = append(byParent[row.GetParent()], row)
+	}
+	for _, row := range byParent[""] {
+		if row.GetRevoked() || Owner(row).User == sub.User {
 			continue
 		}
-		if err := a.adoptIntercept(ctx, sub, row); err != nil {
+		if err := a.adoptIntercept(ctx, sub, row, byParent[row.GetId()]); err != nil {
 			return err
 		}
 	}
@@ -150,10 +158,10 @@ func (a *Authorizer) Adopt(ctx context.Context, sub Subject, session string) err
 // adoptTimeout keeps a slow API server from stalling an established session.
 const adoptTimeout = time.Second
 
-func (a *Authorizer) adoptIntercept(ctx context.Context, sub Subject, row *commandv1.InterceptRow) error {
+func (a *Authorizer) adoptIntercept(ctx context.Context, sub Subject, row *commandv1.InterceptRow, children []*commandv1.InterceptRow) error {
 	checkCtx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
-	switch err := a.CheckIntercept(checkCtx, sub, row); {
+	switch err := a.checkFamily(checkCtx, sub, row, children); {
 	case IsDenied(err):
 		return a.revoke(ctx, row, err)
 	case kube.SameGroups(sub.User, Owner(row).User):

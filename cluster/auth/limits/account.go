@@ -46,8 +46,8 @@ type account struct {
 	// turns has an element for each running [Work], and workPaidAt is when the next may start.
 	turns      chan struct{}
 	workPaidAt time.Time
-	// delegated is like turns for [Delegate].
-	delegated chan struct{}
+	// delegated and handlers are like turns for [Delegate] and [Meter].
+	delegated, handlers chan struct{}
 }
 
 func (l *Limiter) accountOf(who party) *account {
@@ -55,7 +55,7 @@ func (l *Limiter) accountOf(who party) *account {
 	if p.accounts[who.name] == nil {
 		p.accounts[who.name] = &account{
 			party: who, pool: p, holdings: make(map[*Holding]struct{}), updated: time.Now(), turns: make(chan struct{}, maxWorkers),
-			delegated: make(chan struct{}, maxDelegated),
+			delegated: make(chan struct{}, maxDelegated), handlers: make(chan struct{}, maxHandlers),
 		}
 	}
 	return p.accounts[who.name]

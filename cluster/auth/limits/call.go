@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"path"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -77,6 +78,11 @@ type call struct {
 	// sending is set while the handler is in SendMsg. waited counts toward maxWait.
 	sending bool
 	waited  time.Duration
+	// lastTurn is when the handler's latest turn ended, and workTime what [Work] has charged.
+	lastTurn time.Time
+	workTime time.Duration
+	// metered is set while the handler is in [Meter].
+	metered atomic.Bool
 }
 
 func newCall(c *conn) *call { return &call{conn: c, open: true, arrived: make(chan struct{})} }

@@ -45,11 +45,15 @@ func Delegate(ctx context.Context, subject, session string, f func(context.Conte
 	if err != nil {
 		return err
 	}
-	return l.work(ctx, a, a.delegated, func() error {
+	used, err := c.runInTurn(ctx, a, a.delegated, func() error {
 		// Only calls that get a turn are charged, so that a node cannot run up a debt without bound.
 		l.mu.Lock()
 		a.spendWork(time.Now(), delegatedCost+c.price(requestBytes))
 		l.mu.Unlock()
 		return f(context.WithValue(ctx, callKey{}, c))
 	})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a.spendWork(time.Now(), float64(used)/float64(callTime))
+	return err
 }

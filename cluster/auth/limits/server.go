@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"trivet/cluster/auth/roles"
+	"trivet/internal/errs"
 	"trivet/internal/rpc/admission"
 	"trivet/internal/rpc/decoded"
 )
@@ -89,12 +90,14 @@ func meterUnary(next grpc.MethodHandler) grpc.MethodHandler {
 			return next(srv, ctx, recv, interceptor)
 		}
 		reply := &envelope{call: c}
-		err := c.run(false, func() (err error) {
+		err := c.run(false, func() error {
 			if err := c.awaitRequest(ctx); err != nil {
 				return err
 			}
-			reply.message, err = next(srv, ctx, func(m any) error { return c.receive(recv, m) }, interceptor)
-			return err
+			return errs.Status(Meter(ctx, func() (err error) {
+				reply.message, err = next(srv, ctx, func(m any) error { return c.receive(recv, m) }, interceptor)
+				return err
+			}))
 		})
 		return reply, err
 	}

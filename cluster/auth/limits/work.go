@@ -19,6 +19,8 @@ const (
 	// maxWorkers is the number of computations that an account runs at once. It bounds the
 	// memory that they take before it is charged.
 	maxWorkers = 2
+	// maxHandlers is the number of an account's calls that are in [Meter] at once. Each has a thread.
+	maxHandlers = 64
 	// callTime is the CPU time that counts as one call. The default rate buys an eighth of a core.
 	callTime = 250 * time.Microsecond
 	// socketBytes is the buffer of each direction of a kept socket. It allows 40 Mbit/s at 50 ms.
@@ -37,54 +39,100 @@ func Work(ctx context.Context, f func() error) error {
 	if c == nil || c.delegated {
 		return f()
 	}
-	l := c.conn.limiter
-	l.mu.Lock()
-	a := c.conn.account
-	if a == nil {
-		a = l.accountOf(c.party) // closing the connection must not make work free
-	}
-	left := maxWait - c.waited
-	l.mu.Unlock()
-	start := time.Now()
-	waiting, cancel := context.WithTimeout(ctx, left)
-	defer cancel()
-	hasRun := false
-	err := l.work(waiting, a, a.turns, func() error {
-		hasRun = true
-		if waited := time.Since(start); waited >= minDelay {
-			l.mu.Lock()
-			c.waited += waited
-			l.mu.Unlock()
-		}
+	a := c.payer()
+	used, err := c.runInTurn(ctx, a, a.turns, f)
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	c.workTime += used
+	a.spendWork(time.Now(), float64(used)/float64(callTime))
+	return err
+}
+
+// Meter is like [Work] for an f that may wait, propose commands and call Work. An account has many
+// more turns for it. The handler of every unary call runs in it, so that no work is free because
+// nobody foresaw its cost. Within Meter or [Delegate], and for servers, nodes, operators and
+// callers without a certificate or a token, it only runs f.
+func Meter(ctx context.Context, f func() error) error {
+	c := callOf(ctx)
+	if c == nil || c.delegated {
 		return f()
-	})
-	if !hasRun && ctx.Err() == nil {
-		return errs.Errorf(codes.Unavailable, "%s has more work in progress than this server can do for it in %s", a.party, maxWait).
-			WithHint("make fewer calls, or raise limits.callsPerSecond on the servers")
+	}
+	a, l := c.payer(), c.conn.limiter
+	isTenant := a.class == Granted || a.class == Ungranted
+	if !isTenant || !c.metered.CompareAndSwap(false, true) {
+		return f()
+	}
+	defer c.metered.Store(false)
+	l.mu.Lock()
+	paid := c.workTime
+	l.mu.Unlock()
+	used, err := c.runInTurn(ctx, a, a.handlers, f)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// The call's own price covers callTime.
+	if unpaid := used - (c.workTime - paid) - callTime; unpaid > 0 {
+		a.spendWork(time.Now(), float64(unpaid)/float64(callTime))
 	}
 	return err
 }
 
-// work runs f in one of turns, once a is out of debt, and charges its CPU time.
-func (l *Limiter) work(ctx context.Context, a *account, turns chan struct{}, f func() error) error {
+// payer returns the account for the work of c.
+func (c *call) payer() *account {
+	c.conn.limiter.mu.Lock()
+	defer c.conn.limiter.mu.Unlock()
+	if c.conn.account == nil {
+		return c.conn.limiter.accountOf(c.party) // closing the connection must not make work free
+	}
+	return c.conn.account
+}
+
+// runInTurn runs f in one of turns, once a is out of debt, and returns its CPU time.
+func (c *call) runInTurn(ctx context.Context, a *account, turns chan struct{}, f func() error) (time.Duration, error) {
+	l, start := c.conn.limiter, time.Now()
+	l.mu.Lock()
+	if start.Sub(c.lastTurn) > sweepInterval {
+		c.waited = 0 // the handler was idle, and has a new state
+	}
+	left := maxWait - c.waited
+	l.mu.Unlock()
+	waiting, cancel := context.WithTimeout(ctx, left)
+	defer cancel()
+	switch err := l.takeTurn(waiting, a, turns); {
+	case err == nil:
+	case ctx.Err() != nil:
+		return 0, ctx.Err()
+	default:
+		return 0, errs.Errorf(codes.Unavailable, "%s has more work in progress than this server can do for it in %s", a.party, maxWait).
+			WithHint("make fewer calls, or raise limits.callsPerSecond on the servers")
+	}
+	waited := time.Since(start)
+	defer func() {
+		<-turns
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		c.waited += waited
+		c.lastTurn = time.Now()
+	}()
+	return timeCPU(f)
+}
+
+// takeTurn adds an element to turns, and waits until a is out of debt.
+func (l *Limiter) takeTurn(ctx context.Context, a *account, turns chan struct{}) error {
 	select {
 	case turns <- struct{}{}:
-		defer func() { <-turns }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	l.mu.Lock()
 	debt := time.Until(a.workPaidAt)
 	l.mu.Unlock()
-	if debt >= minDelay {
-		if err := retry.Sleep(ctx, debt); err != nil {
-			return err
-		}
+	if debt < minDelay {
+		return nil
 	}
-	used, err := timeCPU(f)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	a.spendWork(time.Now(), float64(used)/float64(callTime))
+	err := retry.Sleep(ctx, debt)
+	if err != nil {
+		<-turns
+	}
 	return err
 }
 

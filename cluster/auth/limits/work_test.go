@@ -2,6 +2,7 @@ package limits
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -76,6 +77,29 @@ func TestWorkIsPaidFor(t *testing.T) {
 		}
 		if waited, want := waitFor(newCallOf(t, l, "a")), 20*time.Second-burst; waited < want {
 			t.Errorf("further work waited %s, want at least %s", waited, want)
+		}
+	})
+}
+
+func TestUnforeseenWorkIsPaidFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(Config{CallsPerSecond: 1}, Callers{})
+		spin := func() error {
+			for end := threadTime() + 20*callTime; threadTime() < end; {
+				continue
+			}
+			return nil
+		}
+		ctx := newCallOf(t, l, "a")
+		_ = Meter(ctx, func() error { return errors.Join(Work(ctx, spin), Meter(ctx, spin)) })
+		start := time.Now()
+		_ = Meter(newCallOf(t, l, "b"), spin)
+		if waited := time.Since(start); waited != 0 {
+			t.Errorf("another tenant waited %s", waited)
+		}
+		_ = Meter(newCallOf(t, l, "a"), spin)
+		if waited, want := time.Since(start), 39*time.Second-burst; waited < want {
+			t.Errorf("the next call waited %s, want at least %s", waited, want)
 		}
 	})
 }

@@ -3,7 +3,6 @@ package feed
 import (
 	"maps"
 	"reflect"
-	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/runtime/protoimpl"
@@ -24,6 +23,8 @@ type budget struct {
 	used, missing map[string]int64
 	// refused is the number of refused objects by namespace, without zeros. Guarded by mu.
 	refused map[string]int64
+	// accounts is guarded by mu.
+	accounts []*account
 }
 
 func newBudget(total int64) *budget {
@@ -57,7 +58,12 @@ func add(sums map[string]int64, namespace string, n int64) {
 func (b *budget) listOverflowing() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Sorted(maps.Keys(b.missing))
+	namespaces := sets.KeySet(b.missing)
+	for _, a := range b.accounts {
+		maps.Copy(namespaces, a.incomplete)
+		maps.Copy(namespaces, a.wasIncomplete)
+	}
+	return sets.List(namespaces)
 }
 
 // An account has the charges of one feed's objects. The budget's lock guards it.
@@ -65,7 +71,8 @@ type account struct {
 	budget  *budget
 	charges map[types.NamespacedName]charge
 	// incomplete holds the namespaces with objects that were left out since the last list began.
-	incomplete sets.Set[string]
+	// wasIncomplete holds those from before, until that list has replaced the objects.
+	incomplete, wasIncomplete sets.Set[string]
 }
 
 type charge struct {
@@ -74,7 +81,11 @@ type charge struct {
 }
 
 func (b *budget) open() *account {
-	return &account{budget: b, charges: make(map[types.NamespacedName]charge), incomplete: sets.New[string]()}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	a := &account{budget: b, charges: make(map[types.NamespacedName]charge), incomplete: sets.New[string]()}
+	b.accounts = append(b.accounts, a)
+	return a
 }
 
 // charge replaces an object's charge and reports whether the object may be kept.
@@ -108,7 +119,13 @@ func (a *account) has(name types.NamespacedName) bool {
 func (a *account) startList() {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	clear(a.incomplete)
+	a.incomplete, a.wasIncomplete = sets.New[string](), a.wasIncomplete.Union(a.incomplete)
+}
+
+func (a *account) finishList() {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.wasIncomplete = nil
 }
 
 func (a *account) release(name types.NamespacedName) {

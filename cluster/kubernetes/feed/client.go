@@ -52,7 +52,7 @@ func (c *Client) ListWatch(r kube.Resource, namespace string) *cache.ListWatch {
 	}
 }
 
-// Overflowing returns the sorted namespaces of which some objects are stubs.
+// Overflowing returns the sorted namespaces of which some objects are stubs or left out.
 func (c *Client) Overflowing() []string { return c.budget.listOverflowing() }
 
 // pageLimiter bounds every response except that of a watch, which is decoded object by object.

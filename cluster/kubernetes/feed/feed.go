@@ -212,6 +212,7 @@ func (s *store[T]) Replace(items []any, _ string) error {
 	s.account.keepOnly(names)
 	s.hasWatched = false
 	s.feed.Replace(objects)
+	s.account.finishList()
 	return nil
 }
 

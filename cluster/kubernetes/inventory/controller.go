@@ -2,11 +2,15 @@ package inventory
 
 import (
 	"encoding/json"
+	"errors"
+	"regexp"
 	"slices"
+	"strings"
 
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"trivet/cluster/catalog"
@@ -78,11 +82,41 @@ func (o *object) setController(from runtime.Object) {
 
 // decodeRollout returns as much of a Rollout as is valid.
 func decodeRollout(from runtime.Object) (r rollout, err error) {
+	if u, ok := from.(*unstructured.Unstructured); ok && hasHugeQuantity(u.Object, false) {
+		return r, errors.New("a quantity is out of range")
+	}
 	raw, err := json.Marshal(from)
 	if err == nil {
 		err = json.Unmarshal(raw, &r)
 	}
 	return r, err
+}
+
+// quantityFields are the fields of a pod's template that hold quantities.
+var quantityFields = []string{"resources", "overhead", "sizeLimit", "divisor"}
+
+var longExponent = regexp.MustCompile(`[eE][-+]?\d{3}`)
+
+// hasHugeQuantity reports whether JSON has a quantity that could take hours to parse, such as
+// 1e-2000000000. The API server does not parse those of a custom resource.
+func hasHugeQuantity(value any, isQuantity bool) bool {
+	const maxLength = 64
+	switch value := value.(type) {
+	case string:
+		return isQuantity && (len(value) > maxLength || longExponent.MatchString(value))
+	case []any:
+		// Quantities are never in a list of their field, but the names of claims are.
+		return slices.ContainsFunc(value, func(element any) bool { return hasHugeQuantity(element, false) })
+	case map[string]any:
+		for key, field := range value {
+			// Package json ignores case.
+			named := slices.ContainsFunc(quantityFields, func(name string) bool { return strings.EqualFold(name, key) })
+			if hasHugeQuantity(field, isQuantity || named) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func replicas(n *int32) int32 {

@@ -258,7 +258,7 @@ func (v *Inventory) Find(namespace, text string) (catalog.Target, error) {
 	if slices.ContainsFunc(sources, func(s source) bool { return !s.optional && !v.loaded.Has(s.kind) }) {
 		return catalog.Target{}, cmp.Or[error](v.errLocked(), errLoading)
 	}
-	if slices.Contains(v.cfg.Feeds.Overflowing(), namespace) {
+	if v.isOverflowing(namespace) {
 		return catalog.Target{}, errOverflow(namespace) // a Service or an Ingress may be missing
 	}
 	target, err := v.findLocked(namespace, ref)

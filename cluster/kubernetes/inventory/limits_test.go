@@ -456,3 +456,12 @@ func TestUpdatesOfANamespaceArePaced(t *testing.T) {
 	fx.mirror.sweep(t.Context(), now.Add(sweepInterval))
 	fx.expect("caught up", proto.Equal(storedPod("shop"), fx.find("web").GetPods()[0]), "true")
 }
+
+func TestHugeQuantityIsNotParsed(t *testing.T) {
+	fx := newFixture(t)
+	for name, cpu := range map[string]string{"sound": "100m", "huge": "1e-2000000000"} {
+		fx.put("Rollout", name, "", `status: {phase: Healthy}, spec: {template: {spec: {containers: [{name: app, Resources: {limits: {cpu: "`+cpu+`"}}}]}}}`)
+	}
+	fx.expect("sound", fx.find("sound").GetKubernetes().GetState(), "WORKLOAD_STATE_AVAILABLE")
+	fx.expect("huge", fx.find("huge").GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
+}

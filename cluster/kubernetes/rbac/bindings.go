@@ -47,6 +47,8 @@ type entry struct {
 	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []string // as "KIND/NAME"
+	// trimmed caches listNames. Only trivet chooses the verbs.
+	trimmed sync.Map
 }
 
 func newBindings() *bindings {
@@ -184,14 +186,11 @@ func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]ku
 	if err != nil {
 		return nil, err
 	}
-	byRole := make(map[*entry][]string) // many bindings may refer to one large role
 	byNamespace := make(map[string][]string)
 	for _, binding := range bound {
-		role := r.bindings.findRole(binding)
-		if _, known := byRole[role]; !known && role != nil {
-			byRole[role] = role.listNames(verb)
+		if role := r.bindings.findRole(binding); role != nil {
+			byNamespace[binding.Namespace] = mergeNames(byNamespace[binding.Namespace], role.listNames(verb))
 		}
-		byNamespace[binding.Namespace] = trimNames(slices.Concat(byNamespace[binding.Namespace], byRole[role]))
 	}
 	var rules []kube.Rule
 	for _, namespace := range slices.Sorted(maps.Keys(byNamespace)) {
@@ -202,8 +201,26 @@ func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]ku
 	return rules, nil
 }
 
-// listNames returns the workloads on which a role grants verb, as trimNames does.
-func (e *entry) listNames(verb string) (names []string) {
+// mergeNames returns trimNames of two of its results. Nodes ask for the rules of each of their
+// users every second, so it avoids the work where b can add nothing.
+func mergeNames(a, b []string) []string {
+	isFull := len(a) == maxNames && len(b) > 0 && b[0] >= a[maxNames-1]
+	if len(b) == 0 || isFull {
+		return a
+	}
+	return trimNames(slices.Concat(a, b))
+}
+
+// listNames returns the workloads on which a role grants verb, as trimNames does. The result is shared.
+func (e *entry) listNames(verb string) []string {
+	names, known := e.trimmed.Load(verb)
+	if !known {
+		names, _ = e.trimmed.LoadOrStore(verb, slices.Clone(e.collectNames(verb)))
+	}
+	return names.([]string)
+}
+
+func (e *entry) collectNames(verb string) (names []string) {
 	for _, r := range e.rules {
 		if !covers(r.Verbs, verb) {
 			continue
