@@ -86,5 +86,6 @@ func describeGaps(gaps []*rowv1.Gap) string {
 	if start.Unix() <= 0 {
 		return fmt.Sprintf("%s before %s", text, end.Format(time.RFC3339))
 	}
+	end = end.Add(time.Second - 1) // rounds up, so that a short period is not printed as an empty one
 	return fmt.Sprintf("%s between %s and %s", text, start.Format(time.RFC3339), end.Format(time.RFC3339))
 }
