@@ -116,6 +116,9 @@ func (it *Intercept) create(ctx context.Context, session string) error {
 		req.Lease = durationpb.New(lease)
 	}
 	info, err := s.api.CreateIntercept(ctx, req)
+	if err != nil && it.spec.Catch != nil {
+		return err // its user has neither asked for an intercept nor named it
+	}
 	if err != nil {
 		return fmt.Errorf("create intercept %q: %w", it.spec.Name, err)
 	}

@@ -58,6 +58,7 @@ func TestCatchAndReplay(t *testing.T) {
 	port := fmt.Sprint("-p ", pooledHTTPPort)
 	want("requests catch -w "+harness.Workload+" --status 5x", false, `invalid status "5x"`)
 	want("requests catch -w "+harness.Workload+" --for 1s", false, "no request was caught in 1s")
+	want("requests catch -w "+harness.Workload+"x", false, "did you mean -w "+harness.Workload+"?")
 
 	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotImplemented) }))
 	t.Cleanup(broken.Close)

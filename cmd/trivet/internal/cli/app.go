@@ -81,7 +81,7 @@ func (a *App) Run(ctx context.Context, args []string, commands ...Factory) int {
 	if err != nil && errors.Is(context.Cause(ctx), ErrInterrupted) {
 		err = ErrInterrupted
 	}
-	a.Printer().Error(err)
+	a.Printer().Error(a.scopeHint(err))
 	return render.ExitCode(err)
 }
 

@@ -27,6 +27,14 @@ import (
 
 var errExpired = errors.New("the time to wait has passed")
 
+const onlyHTTP = "a catch sees only HTTP and gRPC without TLS"
+
+// otherProtocols names the customary users of ports.
+var otherProtocols = map[int]string{
+	443: "TLS", 1433: "SQL Server", 3306: "MySQL", 4222: "NATS", 5432: "PostgreSQL", 5672: "AMQP",
+	6379: "Redis", 8443: "TLS", 9042: "Cassandra", 9092: "Kafka", 11211: "Memcached", 27017: "MongoDB",
+}
+
 type catchOptions struct {
 	spec     catch.Spec
 	filter   intercept.FilterOptions
@@ -131,12 +139,21 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, errExpired)
 		defer cancel()
 	}
-	ready, count := false, 0
+	ready, count, workload := false, 0, o.spec.Workload
 	cfg := catch.Config{Pool: pool, Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID(), Route: o.route}
 	err = catch.Run(ctx, cfg, o.spec, catch.Handler{
 		Ready: func(ports []client.InterceptStatus) {
 			ready = true
 			a.Printer().Notef("%s", describeCatch(o.spec, ports))
+			for _, status := range ports {
+				workload = status.Workload
+				for _, port := range status.Ports {
+					if other := otherProtocols[port.Number]; other != "" {
+						intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument, "port %d is usually %s, but %s", port.Number, other, onlyHTTP).
+							WithHint("catch the request that causes the call, at the workload that makes it"))
+					}
+				}
+			}
 		},
 		Warn: func(err error) { intercept.PrintWarning(a, err) },
 		Match: func(d inspector.Detail) error {
@@ -145,13 +162,15 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		},
 	})
 	switch {
+	case errs.Reason(err) == client.ReasonWorkloadNotFound:
+		return cli.SuggestWorkload(ctx, pool, cmp.Or(c.Namespace, "default"), o.spec.Workload, err)
 	case !errors.Is(err, errExpired):
 		return err
 	case !ready && count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v, because the pods had not begun to watch", limit)
 	case count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
-			WithHint("'trivet top -w %s' shows which requests fail", o.spec.Workload)
+			WithHint("%s; 'trivet top -w %s' shows which requests fail, in all protocols", onlyHTTP, errs.ShellQuote(workload))
 	case o.spec.Limit > 0:
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}

@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/internal/config"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/rpc/listing"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+)
+
+// shortKinds follows the output of kubectl api-resources.
+var shortKinds = map[string]string{
+	"cj": "cronjob", "deploy": "deployment", "ds": "daemonset", "po": "pod",
+	"ro": "rollout", "rs": "replicaset", "sts": "statefulset", "svc": "service",
+}
+
+// ListWorkloads returns the workloads of a namespace, or of all if it is empty.
+func ListWorkloads(ctx context.Context, pool *client.Pool, namespace string) ([]*operatorv1.Workload, error) {
+	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
+		resp, err := operatorsvc.NewOperatorClient(pool).ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p})
+		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
+	})
+	return workloads, err
+}
+
+// FindWorkload returns the name of the one workload that KIND/NAME selects. The kind may be Service.
+func FindWorkload(ctx context.Context, pool *client.Pool, namespace, ref string) (string, error) {
+	workloads, err := ListWorkloads(ctx, pool, namespace)
+	if err != nil {
+		return "", err
+	}
+	kind, name, _ := strings.Cut(ref, "/")
+	kind, _, _ = strings.Cut(strings.ToLower(kind), ".")
+	isKind := func(k string) bool { return k == kind || k+"s" == kind || k == shortKinds[kind] }
+	var found []string
+	for _, w := range workloads {
+		isBackend := isKind("service") && slices.ContainsFunc(w.GetServicePorts(), func(p *operatorv1.ServicePort) bool { return p.GetService() == name })
+		if isBackend || (w.GetName() == name && w.GetKind() != "" && isKind(strings.ToLower(w.GetKind()))) {
+			found = append(found, w.GetName())
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", WorkloadNotFound(namespace, ref, workloads)
+	case 1:
+		return found[0], nil
+	}
+	return "", render.Usagef("%s selects %d workloads", ref, len(found)).WithHint("name one of them: %s", strings.Join(found, ", "))
+}
+
+// WorkloadNotFound returns the error for a value of --workload that selects none of workloads.
+func WorkloadNotFound(namespace, ref string, workloads []*operatorv1.Workload) error {
+	err := errs.Errorf(codes.NotFound, "workload %q not found in namespace %q", ref, namespace)
+	return suggestName(err.WithHint("run 'trivet workload list' to see the workloads"), ref[strings.IndexByte(ref, '/')+1:], workloads)
+}
+
+// SuggestWorkload replaces the hint of a server's error if ref looks like a misspelled name.
+func SuggestWorkload(ctx context.Context, pool *client.Pool, namespace, ref string, notFound error) error {
+	workloads, _ := ListWorkloads(ctx, pool, namespace) // without them, the server's hint stays
+	return suggestName(errs.From(notFound), ref[strings.IndexByte(ref, '/')+1:], workloads)
+}
+
+func suggestName(err *errs.Error, name string, workloads []*operatorv1.Workload) error {
+	if closest := config.Closest(name, render.Map(workloads, (*operatorv1.Workload).GetName)); closest != "" {
+		return err.WithHint("did you mean -w %s?", errs.ShellQuote(closest))
+	}
+	return err
+}
+
+// namespacedCommand matches the suggested commands whose result depends on the namespace.
+var namespacedCommand = regexp.MustCompile(`\btrivet (top|profile|run|workload list|intercept list|requests catch)\b`)
+
+// scopeHint adds the flags that select the cluster and the namespace to the commands in the hint of
+// err, which may come from a server that knows neither.
+func (a *App) scopeHint(err error) error {
+	args := a.ClusterArgs()
+	e := errs.From(err)
+	if e == nil || strings.Contains(e.Hint, "--context ") {
+		return err
+	}
+	// A hint that speaks of the flag either has it or asks for another namespace.
+	if a.Flags.Namespace != "" && !strings.Contains(e.Hint, " -n") && !strings.Contains(e.Hint, "--namespace") {
+		args = append(args, "-n", a.Flags.Namespace)
+	}
+	if len(args) == 0 || !namespacedCommand.MatchString(e.Hint) {
+		return err
+	}
+	flags := strings.Join(render.Map(args, errs.ShellQuote), " ")
+	scoped := *e
+	scoped.Message = err.Error()
+	scoped.Hint = namespacedCommand.ReplaceAllStringFunc(e.Hint, func(command string) string { return command + " " + flags })
+	return &scoped
+}
