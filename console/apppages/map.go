@@ -3,8 +3,13 @@ package apppages
 import (
 	"slices"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/client/rows/requeststats"
 	"trivet/console"
+	"trivet/internal/errs"
+	operatorv1 "trivet/proto/trivet/operator/v1"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
 // maxProblems limits the problems that a page lists.
@@ -36,12 +41,19 @@ func selectItems[T any](items []T, keep func(T) bool) []T {
 }
 
 func (s *section) loadMap(r *console.Request) (any, error) {
+	namespace := r.Param("namespace")
 	read, err := s.read(r, requeststats.Query{Namespace: s.namespace})
+	isSelectedNamespace := func(w requeststats.Workload) bool { return w.Namespace == namespace }
+	if read.Report != nil && namespace != "" && !slices.ContainsFunc(read.Workloads, isSelectedNamespace) {
+		// The nodes leave out silently what the user may not observe.
+		if refusal := checkObservable(r, namespace); refusal != nil {
+			return nil, refusal
+		}
+	}
 	v := &mapView{reading: read}
 	if v.Report == nil {
 		return v, err
 	}
-	namespace := r.Param("namespace")
 	var workloads []requeststats.Workload
 	for _, w := range v.Workloads {
 		if w.Workload == "" {
@@ -68,9 +80,24 @@ func (s *section) loadMap(r *console.Request) (any, error) {
 	for _, w := range selected {
 		isSelected[w.Endpoint] = true
 	}
-	problems := selectItems(v.Problems, func(p requeststats.Problem) bool { return isSelected[p.Route.Workload] })
+	problems := selectItems(v.Problems, func(p requeststats.Problem) bool {
+		return isSelected[p.Route.Workload] || (p.Kind == requeststats.KindUnanswered && isSelected[p.Route.Dependency])
+	})
 	v.Urgent = takeFirst(omitEchoes(problems), maxProblems)
 	return v, nil
+}
+
+// checkObservable returns the servers' refusal if the user may not observe a namespace.
+func checkObservable(r *console.Request, namespace string) error {
+	pool, err := r.RowPool()
+	if err == nil {
+		_, err = operatorsvc.NewOperatorClient(pool).ListNodes(r.Context(), &operatorv1.ListNodesRequest{Rows: &operatorv1.RowSelection{Namespace: namespace}})
+	}
+	if errs.Code(err) != codes.PermissionDenied {
+		return nil
+	}
+	r.Refresh = console.NoRefresh // each attempt is audited
+	return err
 }
 
 // omitEchoes removes a caller's problem if the workload that it calls has the same one.

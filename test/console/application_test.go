@@ -131,6 +131,9 @@ func (f *fixture) checkOtherTeam(t *testing.T) {
 		b := f.open(t, harness.OtherClientContext, "")
 		b.awaitText("main .empty", "No requests")
 		b.screenshot("map-other-team-" + namespace)
+		if _, body := b.fetch("GET", "map?namespace=secret", ""); !strings.Contains(body, "Access denied") {
+			t.Errorf("the map of another namespace is not refused:\n%s", body)
+		}
 		for _, page := range []string{"map?namespace=default", "workloads/default/web", "sql?sql=SELECT+route+FROM+requests", "modules/requests/chart?by=route"} {
 			if _, body := b.fetch("GET", page, ""); strings.Contains(body, "/upload/orders") || strings.Contains(body, "map-node") {
 				t.Errorf("%s shows the requests of another team:\n%s", page, body)

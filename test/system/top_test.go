@@ -207,7 +207,7 @@ func TestTopFindsFaults(t *testing.T) {
 	c := harness.StartServers(t)
 	call := startFaultyShop(t, c)
 	want := []string{
-		`checkout +GET /order/\{id\} +4% errors: HTTP 500 +4 of 100`,
+		`checkout +GET /order/\{id\} +4% errors: HTTP 500 (\(.*\))? +4 of 100`,
 		`checkout +GET /price/\{id\} +[\d.]+% over `,
 		`checkout -> \S+ +INSERT INTO orders VALUES \S+ +4% errors: SQLSTATE 23505 +4 of 100`,
 		`checkout -> \S+ +A carrier.example +1% errors: DNS timeout +1 of 100`,

@@ -28,9 +28,23 @@ type cell struct {
 	statuses, reasons                       counts
 	latencies                               *store.BufferedPaginatedStore // nil without answers
 	max                                     time.Duration
+	// first and last bound the times at which the requests began.
+	first, last time.Time
+	history     *history // only for routes, and nil if all is well
+}
+
+// extend makes first and last include t.
+func (c *cell) extend(t time.Time) {
+	if t.After(c.last) {
+		c.last = t
+	}
+	if !t.IsZero() && (c.first.IsZero() || t.Before(c.first)) {
+		c.first = t
+	}
 }
 
 func (c *cell) add(r *request) {
+	c.extend(r.time)
 	switch r.outcome {
 	case "undecoded":
 		c.undecoded += r.weight
@@ -64,6 +78,12 @@ func (c *cell) merge(other *cell) {
 	c.statuses.merge(other.statuses)
 	c.reasons.merge(other.reasons)
 	c.max = max(c.max, other.max)
+	c.extend(other.first)
+	c.extend(other.last)
+	if other.history != nil {
+		c.history = cmp.Or(c.history, new(history))
+		c.history.merge(other.history)
+	}
 	if other.latencies != nil {
 		c.sketch().MergeWith(other.latencies)
 	}

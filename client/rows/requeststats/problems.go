@@ -35,12 +35,24 @@ type Problem struct {
 	Route Route `json:"route"`
 	// Count is the number of the route's requests that have the problem.
 	Count uint64 `json:"count"`
+	// Total is the number of the route's requests. For a connect, it includes all requests to the same peer.
+	Total uint64 `json:"total"`
+	// LastSeen is when the latest request with the problem ended, or zero if that is unknown.
+	LastSeen time.Time `json:"lastSeen,omitzero"`
+	// Ended is set if requests have since done well for much longer than they used to.
+	Ended bool `json:"ended,omitempty"`
+	// Via is the dependency whose problem these requests pass on, if their times show that.
+	Via Endpoint `json:"via,omitzero"`
 	// SlowerThan is the latency that slow requests have reached, and otherwise zero.
 	SlowerThan time.Duration `json:"slowerThan,omitempty"`
 
 	// cost orders problems. A failure costs as much as a wait of one second.
-	cost float64
+	cost    float64
+	samples samples
 }
+
+// IsEffect reports whether Via is set.
+func (p Problem) IsEffect() bool { return p.Via != Endpoint{} }
 
 // findProblems judges a route, whose workload has the given median latency on that side.
 func findProblems(route Route, c *cell, median time.Duration) []Problem {
@@ -62,15 +74,39 @@ func findProblems(route Route, c *cell, median time.Duration) []Problem {
 	limit := min(max(slowFactor*median, minSlow), maxSlow).Truncate(minSlow)
 	slow, seconds := c.slowerThan(limit)
 	// A lookup that was retried is slow for that reason.
-	explained := route.Protocol == "dns" && slow <= c.errors
+	explained := route.Protocol == "dns" && agreement*float64(slow) <= float64(c.errors)
 	if slow > 0 && !explained && float64(slow) >= minSlowShare*float64(c.requests) {
 		problems = append(problems, Problem{Kind: KindSlow, Route: route, Count: slow, SlowerThan: limit, cost: seconds})
 	}
 	return problems
 }
 
+// maxCauses limits the problems of a workload's calls that markEffects considers.
+const maxCauses = 32
+
+// markEffects sets Via for the routes that pass on the problem of a call.
+func markEffects(problems []Problem) {
+	sortProblems(problems)
+	calls := make(map[Endpoint][]*Problem)
+	for i, p := range problems {
+		if w := p.Route.Workload; !p.Route.Served() && len(calls[w]) < maxCauses {
+			calls[w] = append(calls[w], &problems[i])
+		}
+	}
+	for i := range problems {
+		p := &problems[i]
+		if !p.Route.Served() {
+			continue
+		}
+		if j := slices.IndexFunc(calls[p.Route.Workload], p.follows); j >= 0 {
+			p.Via = calls[p.Route.Workload][j].Route.Dependency
+		}
+	}
+}
+
 // dropRepeats keeps one side of each problem that both ends have recorded. A route is its
-// server's responsibility, but a query or lookup is its client's.
+// server's responsibility, but a query or lookup is its client's. So is a request without an
+// answer, because only the client's side names both ends.
 func dropRepeats(problems []Problem) []Problem {
 	type subject struct {
 		server     Endpoint
@@ -81,21 +117,33 @@ func dropRepeats(problems []Problem) []Problem {
 	subjectOf := func(p Problem) subject {
 		return subject{cmp.Or(p.Route.Dependency, p.Route.Workload), p.Kind, p.Route.Title(), p.Route.Served()}
 	}
-	counts := make(map[subject]uint64)
+	counts, passedOn := make(map[subject]uint64), make(map[subject]bool)
 	for _, p := range problems {
 		counts[subjectOf(p)] += p.Count
+		passedOn[subjectOf(p)] = p.Via != Endpoint{}
 	}
-	return slices.DeleteFunc(problems, func(p Problem) bool {
-		responsible := p.Route.Served() == p.Route.HTTP()
+	kept := problems[:0]
+	for _, p := range problems {
+		ownedByServer := p.Route.HTTP() && p.Kind != KindUnanswered
 		other := subjectOf(p)
 		other.fromServer = !other.fromServer
-		return !responsible && float64(counts[other]) >= agreement*float64(p.Count)
-	})
+		if p.Route.Served() != ownedByServer && float64(counts[other]) >= agreement*float64(p.Count) {
+			continue
+		}
+		// A client sees more slow requests than its server, since its times include the network.
+		mostlyServers := 2*counts[other] >= p.Count && (ownedByServer || passedOn[other])
+		if !p.Route.Served() && mostlyServers {
+			p.Via = p.Route.Dependency
+		}
+		kept = append(kept, p)
+	}
+	return kept
 }
 
-// sortProblems puts failures before slow answers, and then the costliest first.
+// sortProblems sorts as [Report.Problems] describes. Failures are more serious than slow answers.
 func sortProblems(problems []Problem) {
 	slices.SortStableFunc(problems, func(a, b Problem) int {
-		return cmp.Or(compareBools(a.Kind == KindSlow, b.Kind == KindSlow), cmp.Compare(b.cost, a.cost))
+		return cmp.Or(compareBools(a.Ended, b.Ended), compareBools(a.IsEffect(), b.IsEffect()),
+			compareBools(a.Kind == KindSlow, b.Kind == KindSlow), cmp.Compare(b.cost, a.cost))
 	})
 }

@@ -30,7 +30,8 @@ type Report struct {
 	// Buckets divide the query's period, oldest first. They are aligned to the clock, so the
 	// last is incomplete and the period's first moments are in none.
 	Buckets []Bucket `json:"buckets,omitempty"`
-	// Problems lists the routes that fail or are slow, the most serious first.
+	// Problems lists the routes that fail or are slow: causes, then those with a Via, then those
+	// that have ended, and in each group the most serious first.
 	Problems []Problem `json:"problems"`
 	// Warnings name each way in which the numbers are incomplete or estimated. Callers
 	// must show them.
@@ -62,6 +63,14 @@ type Stats struct {
 type Count struct {
 	Status string `json:"status"`
 	Count  uint64 `json:"count"`
+}
+
+// Label returns the status, in plain words if it is trivet's own.
+func (c Count) Label() string {
+	if c.Status == "retried" {
+		return "DNS timeout"
+	}
+	return c.Status
 }
 
 // An Endpoint is one end of a request. Exactly one of Workload, Service, Address and
@@ -98,6 +107,8 @@ type Traffic struct {
 type Workload struct {
 	Endpoint
 	Traffic
+	// FirstSeen is when the first of these requests began.
+	FirstSeen time.Time `json:"firstSeen"`
 }
 
 // A Pod is one pod of a workload.

@@ -122,7 +122,9 @@ func (s *summary) add(r *request) {
 	if !r.served {
 		route.peer = r.peer
 	}
-	s.routes.cell(route).add(r)
+	c := s.routes.cell(route)
+	c.add(r)
+	c.remember(r)
 }
 
 // addFlow records a request only for the edges.

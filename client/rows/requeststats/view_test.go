@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"google.golang.org/grpc/codes"
 
 	"trivet/client/rows"
@@ -89,17 +90,17 @@ func TestStats(t *testing.T) {
 	r := f.read(Query{Namespace: "shop", Period: 100 * time.Second, Buckets: 10})
 	milliseconds := func(n time.Duration) time.Duration { return n * time.Millisecond }
 	want := []Workload{
-		{Endpoint{Namespace: "shop", Workload: "api"}, Traffic{Served: Stats{
+		{Endpoint: Endpoint{Namespace: "shop", Workload: "api"}, Traffic: Traffic{Served: Stats{
 			Requests: 210, Unanswered: 10, Undecoded: 3, Rate: 2.1, Reasons: []Count{{"TLS", 3}},
 			P50: milliseconds(50), P90: milliseconds(90), P99: milliseconds(99), Max: milliseconds(100),
 		}}},
-		{Endpoint{Namespace: "shop", Workload: "worker"}, Traffic{Calls: Stats{
+		{Endpoint: Endpoint{Namespace: "shop", Workload: "worker"}, Traffic: Traffic{Calls: Stats{
 			Requests: 3, Errors: 3, Rate: 0.03, Statuses: []Count{{"503", 2}, {"500", 1}},
 			P50: milliseconds(1), P90: milliseconds(1), P99: milliseconds(1), Max: milliseconds(1),
 		}}},
 	}
 	near := cmp.Comparer(func(a, b time.Duration) bool { return math.Abs(float64(a-b)) <= accuracy*float64(max(a, b)) })
-	if diff := cmp.Diff(want, r.Workloads, near); diff != "" {
+	if diff := cmp.Diff(want, r.Workloads, near, cmpopts.IgnoreFields(Workload{}, "FirstSeen")); diff != "" {
 		t.Errorf("workloads (-want +got):\n%s", diff)
 	}
 	wantLines(t, r.Pods, func(p Pod) string { return fmt.Sprint(p.Name, " ", p.Served.Requests) }, "api-1 200", "api-2 10")
@@ -174,6 +175,47 @@ func TestProblemsAreNotHiddenByOtherTraffic(t *testing.T) {
 	add(1, 10, row{Client: true, Protocol: "redis", Operation: "BLPOP"}, "", "ok", 5*time.Second)
 	wantLines(t, f.read(Query{}).Problems, func(p Problem) string { return fmt.Sprint(p.Kind, " ", p.Count, " ", p.Route.Title()) },
 		"errors 20 INSERT ?", "unanswered 10 GET /stock", "errors 5 A ship.example", "errors 1 UPDATE (text not seen)", "slow 10 SELECT ?", "slow 10 GET /price")
+}
+
+func TestCausesComeFirst(t *testing.T) {
+	const ms = time.Millisecond
+	f := newFleet(t)
+	m := f.addNode("a")
+	start := time.Now().Add(-4 * time.Minute)
+	// every adds n requests, which begin 10 s apart.
+	every := func(n int, offset time.Duration, from, to string, r row) {
+		for i := range n {
+			r.Time = start.Add(offset + time.Duration(i)*10*time.Second)
+			r.Workload, r.Pod, r.Client, r.PeerWorkload = "shop/"+from, from, true, "shop/"+to
+			m.AddRequests(1, r)
+			if r.Protocol != "tcp" {
+				r.Workload, r.Pod, r.Client, r.PeerWorkload = "shop/"+to, to, false, "shop/"+from
+				m.AddRequests(1, r)
+			}
+		}
+	}
+	every(23, 0, "user", "web", row{Route: "/pay", Outcome: "error", Latency: 9 * ms})
+	every(22, ms, "web", "billing", row{Route: "/charges", Outcome: "error", Latency: 6 * ms})
+	every(21, 2*ms, "billing", "db", row{Protocol: "postgres", Statement: "INSERT", Outcome: "error"})
+	// The request that fails does not wait for this call.
+	every(9, 3*ms, "billing", "risk", row{Route: "/score", Outcome: "unanswered", Latency: 10 * time.Second})
+	every(20, time.Second, "user", "web", row{Route: "/restock", Latency: 910 * ms})
+	every(20, time.Second+ms, "web", "db", row{Protocol: "postgres", Statement: "SELECT", Latency: 900 * ms})
+	// This route is as often as slow, but at other times.
+	every(20, 5*time.Second, "user", "web", row{Route: "/facets", Latency: time.Second})
+	m.AddRequests(50, row{Time: start, Workload: "shop/billing", Client: true, PeerWorkload: "shop/db", Protocol: "tcp", Operation: "connect", Outcome: "error"})
+
+	wantLines(t, f.read(Query{}).Problems, func(p Problem) string {
+		return fmt.Sprintf("%s>%s %s %d/%d via=%s ended=%t", p.Route.Workload.Name(), p.Route.Dependency.Name(), p.Route.Title(), p.Count, p.Total, p.Via.Name(), p.Ended)
+	},
+		"billing>db INSERT 21/21 via= ended=false",
+		"billing>risk /score 9/9 via= ended=false",
+		"web> /facets 20/20 via= ended=false",
+		"web>db SELECT 20/20 via= ended=false",
+		"web> /pay 23/23 via=billing ended=false",
+		"billing> /charges 22/22 via=db ended=false",
+		"web> /restock 20/20 via=db ended=false",
+		"billing>db connect 50/71 via= ended=true")
 }
 
 func TestViewReadsEachRowOnce(t *testing.T) {

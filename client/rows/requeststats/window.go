@@ -83,12 +83,28 @@ func (w *window) report(moduleStart time.Time) *Report {
 	r := &Report{Start: w.clamp(moduleStart), End: w.end, Workloads: []Workload{}, Pods: []Pod{}, Routes: []Route{}, Problems: []Problem{}}
 	period := r.End.Sub(r.Start)
 	workloads := r.addPods(&all.pods, period)
+	peers := make(map[key]*cell)
+	for k, c := range all.routes.cells {
+		total := ensure(peers, key{self: k.self, peer: k.peer})
+		total.requests += c.requests + c.undecoded
+		total.extend(c.last)
+	}
 	for _, k := range all.routes.sortedKeys() {
 		c := all.routes.cells[k]
 		route := Route{Workload: k.self, Dependency: k.peer, Protocol: k.protocol, Operation: k.operation, Name: k.name, Stats: c.stats(period)}
 		r.Routes = append(r.Routes, route)
-		r.Problems = append(r.Problems, findProblems(route, c, ensure(workloads, k.self).side(k.served).percentile(0.5))...)
+		// A connect has a row only if it fails, so the peer's other requests stand for those that succeed.
+		among := c
+		if k.operation == "connect" && k.name == "" {
+			among = peers[key{self: k.self, peer: k.peer}]
+		}
+		for _, p := range findProblems(route, c, ensure(workloads, k.self).side(k.served).percentile(0.5)) {
+			p.Total, p.samples = among.requests, c.history.latest(&p)
+			p.date(among.last)
+			r.Problems = append(r.Problems, p)
+		}
 	}
+	markEffects(r.Problems)
 	r.Problems = dropRepeats(r.Problems)
 	sortProblems(r.Problems)
 	r.Edges = buildEdges(&all.flows, period)
@@ -114,7 +130,10 @@ func (r *Report) addPods(t *table, period time.Duration) map[Endpoint]*sides {
 		}
 	}
 	for _, e := range slices.SortedFunc(maps.Keys(workloads), Endpoint.compare) {
-		r.Workloads = append(r.Workloads, Workload{e, workloads[e].traffic(period)})
+		var both cell
+		both.extend(workloads[e].served.first)
+		both.extend(workloads[e].calls.first)
+		r.Workloads = append(r.Workloads, Workload{e, workloads[e].traffic(period), both.first})
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(pods), key.compare) {
 		r.Pods = append(r.Pods, Pod{k.self, k.pod, pods[k].traffic(period)})

@@ -17,6 +17,8 @@ const (
 	statsWidth = 46
 	// minName and maxName bound the width to which a route is shortened.
 	minName, maxName = 16, 100
+	// newAge is how long a workload's hanging requests are likely to be missing from the report.
+	newAge = 30 * time.Second
 )
 
 // A page is the text form of a report. All text from rows passes through render, which
@@ -62,6 +64,14 @@ func (p *page) writeNotes(out *render.Printer) {
 	}
 }
 
+// noteNew tells the reader of a page that is not updated if it has come too early.
+func (p *page) noteNew(out *render.Printer) {
+	isNew := func(w requeststats.Workload) bool { return w.Workload != "" && p.End.Sub(w.FirstSeen) < newAge }
+	if i := slices.IndexFunc(p.Workloads, isNew); i >= 0 && p.query.Period > 2*newAge {
+		out.Notef("Note: the requests of %s have only just begun. One that hangs appears after 10s, so look again.", p.name(p.Workloads[i].Endpoint))
+	}
+}
+
 func (p *page) period() string { return formatPeriod(max(p.End.Sub(p.Start), time.Second)) }
 
 func (p *page) scope() string {
@@ -90,6 +100,9 @@ func (p *page) writeWorkloads(w *writer) {
 	troubled := make(map[requeststats.Endpoint]bool)
 	for _, problem := range p.Problems {
 		troubled[problem.Route.Workload] = true
+		if problem.Kind == requeststats.KindUnanswered {
+			troubled[problem.Route.Dependency] = true
+		}
 	}
 	var lines []line
 	for _, workload := range p.Workloads {

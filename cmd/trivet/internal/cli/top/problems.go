@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"trivet/client/rows/requeststats"
 	"trivet/internal/errs"
@@ -32,7 +33,11 @@ func (p *page) writeProblems(w *writer) {
 		limit = min(limit, maxProblems)
 	}
 	focus := p.findFocus()
-	shown := selectProblems(slices.Concat(p.Problems[focus:focus+1], p.Problems[:focus], p.Problems[focus+1:]), limit)
+	ordered := p.Problems
+	if !ordered[focus].IsEffect() {
+		ordered = slices.Concat(ordered[focus:focus+1], ordered[:focus], ordered[focus+1:])
+	}
+	shown := selectProblems(ordered, limit)
 	writeTable(w, shown, len(p.Problems)-len(shown), p.problemColumns(shown, w.out.Width))
 	for i, command := range p.suggest(p.Problems[focus]) {
 		if i == 0 {
@@ -53,7 +58,7 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 		return p.name(r.Workload) + " -> " + p.name(r.Dependency)
 	}
 	count := func(problem requeststats.Problem) string {
-		return fmt.Sprintf("%d of %d", problem.Count, problem.Route.Requests)
+		return fmt.Sprintf("%d of %d", problem.Count, problem.Total)
 	}
 	need := func(cell func(requeststats.Problem) string) int {
 		const gap = 2
@@ -61,7 +66,7 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 	}
 	room, narrow := maxName, width > 0 && width < countWidth
 	if width > 0 {
-		room = width - need(where) - need(describeProblem)
+		room = width - need(where) - need(p.describe)
 		if !narrow {
 			room -= need(count)
 		}
@@ -69,7 +74,7 @@ func (p *page) problemColumns(problems []requeststats.Problem, width int) []rend
 	return []render.Column[requeststats.Problem]{
 		{Name: "WHERE", Value: where},
 		{Name: "REQUEST", MaxWidth: max(room, minName), Value: func(problem requeststats.Problem) string { return problem.Route.Title() }},
-		{Name: "PROBLEM", Value: describeProblem},
+		{Name: "PROBLEM", Value: p.describe},
 		{Name: "COUNT", Wide: narrow, Value: count},
 	}
 }
@@ -99,16 +104,30 @@ func selectProblems(all []requeststats.Problem, limit int) []requeststats.Proble
 	return render.Map(selected, func(i int) requeststats.Problem { return all[i] })
 }
 
+// describe says what is wrong, and where it comes from or since when it has not happened.
+func (p *page) describe(problem requeststats.Problem) string {
+	text, age := describeProblem(problem), p.End.Sub(problem.LastSeen)
+	switch {
+	case problem.Ended:
+		return text + " (ended " + formatPeriod(age) + " ago)"
+	case problem.IsEffect():
+		return text + " (via " + p.name(problem.Via) + ")"
+	case age >= time.Minute && !problem.LastSeen.IsZero():
+		return text + " (last " + formatPeriod(age) + " ago)"
+	}
+	return text
+}
+
 func describeProblem(p requeststats.Problem) string {
 	r := p.Route
-	part := formatShare(p.Count, r.Requests)
+	part := formatShare(p.Count, p.Total)
 	switch p.Kind {
 	case requeststats.KindUnanswered:
 		return part + " unanswered"
 	case requeststats.KindSlow:
 		return fmt.Sprintf("%s over %s, up to %s", part, formatLatency(p.SlowerThan), formatLatency(r.Max))
 	}
-	statuses := render.Map(r.Statuses[:min(len(r.Statuses), 2)], func(c requeststats.Count) string { return describeStatus(r.Protocol, c.Status) })
+	statuses := render.Map(r.Statuses[:min(len(r.Statuses), 2)], func(c requeststats.Count) string { return describeStatus(r.Protocol, c.Label()) })
 	return part + " errors: " + strings.Join(statuses, ", ")
 }
 
@@ -123,8 +142,6 @@ func describeStatus(protocol, status string) string {
 		return "MySQL " + status
 	case protocol == "http", protocol == "http2":
 		return "HTTP " + status
-	case protocol == "dns" && status == "retried":
-		return "DNS timeout"
 	}
 	return status
 }
@@ -143,21 +160,30 @@ func (p *page) suggest(problem requeststats.Problem) (commands []string) {
 		commands = append(commands, command)
 	}
 	if catchable(problem) {
-		commands = append(commands, "trivet requests catch "+p.flags(workload)+" "+catchCondition(problem))
+		commands = append(commands, "trivet requests catch "+p.flags(cmp.Or(problem.Route.Dependency, workload))+" "+catchCondition(problem))
 	}
 	return commands
 }
 
+// catchable reports whether a problem is that of an HTTP server, or stands for it.
 func catchable(p requeststats.Problem) bool {
-	return p.Route.Served() && p.Route.HTTP() && p.Route.Workload.Workload != ""
+	server := cmp.Or(p.Route.Dependency, p.Route.Workload)
+	return p.Route.HTTP() && server.Workload != "" && (p.Route.Served() || p.Kind == requeststats.KindUnanswered)
 }
 
-// findFocus returns the index of the problem to begin with: the most serious one, unless
-// one as serious can be caught. A gateway yields to the workload whose problem it passes on.
+// findFocus returns the index of the problem to begin with: the first, unless one as serious can
+// be caught, preferably of the same kind. A gateway yields to the workload whose problem it passes on.
 func (p *page) findFocus() int {
 	isSlow := func(problem requeststats.Problem) bool { return problem.Kind == requeststats.KindSlow }
-	focus := slices.IndexFunc(p.Problems, catchable)
-	if focus < 0 || isSlow(p.Problems[focus]) != isSlow(p.Problems[0]) {
+	first := p.Problems[0]
+	eligible := func(c requeststats.Problem) bool {
+		return catchable(c) && isSlow(c) == isSlow(first) && c.Ended == first.Ended
+	}
+	focus := slices.IndexFunc(p.Problems, func(c requeststats.Problem) bool { return eligible(c) && c.Kind == first.Kind })
+	if focus < 0 {
+		focus = slices.IndexFunc(p.Problems, eligible)
+	}
+	if focus < 0 {
 		return 0
 	}
 	visited := make(map[requeststats.Endpoint]bool)
@@ -169,7 +195,7 @@ func (p *page) findFocus() int {
 			behind[e.To] = !visited[e.To]
 		}
 		next := slices.IndexFunc(p.Problems, func(c requeststats.Problem) bool {
-			return catchable(c) && behind[c.Route.Workload] && c.Kind == front.Kind && 2*c.Count >= front.Count
+			return catchable(c) && behind[c.Route.Workload] && c.Kind == front.Kind && c.Ended == front.Ended && 2*c.Count >= front.Count
 		})
 		if next < 0 {
 			return focus

@@ -19,10 +19,8 @@ import (
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/console/modview"
-	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -48,7 +46,7 @@ Requires the built-in module requests, and the verb observe or the operator role
 		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
 	}
 	f := cmd.Flags()
-	f.StringVarP(&c.query.Workload, "workload", "w", "", "Show the routes and dependencies of the workload with this `name`")
+	f.StringVarP(&c.query.Workload, "workload", "w", "", "Show the routes and dependencies of the workload with this `name`, or KIND/NAME")
 	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may observe")
 	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests from this time on: an age such as 1h, or RFC 3339")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
@@ -93,6 +91,7 @@ func (c *command) run(ctx context.Context) error {
 	if err := c.print(page, math.MaxInt); err != nil {
 		return err
 	}
+	page.noteNew(c.app.Printer())
 	if slices.ContainsFunc(page.Warnings, func(w rows.Warning) bool { return w.Kind == rows.WarningNode }) {
 		return render.PartialFailuref("the result is incomplete, because a node did not answer")
 	}
@@ -102,10 +101,9 @@ func (c *command) run(ctx context.Context) error {
 // connect completes the query and dials the servers.
 func (c *command) connect(ctx context.Context) error {
 	q := &c.query
-	if kind, name, ok := strings.Cut(q.Workload, "/"); ok {
-		return render.Usagef("requests do not record the workload kind %q", kind).WithHint("use -w %s", errs.ShellQuote(name))
-	}
 	switch {
+	case c.all && c.app.Flags.Namespace != "" && slices.ContainsFunc(c.app.Args, isNamespaceFlag):
+		return render.Usagef("--namespace cannot be used with --all-namespaces").WithHint("leave out one of them")
 	case c.all && q.Workload != "":
 		return render.Usagef("--workload cannot be used with --all-namespaces").WithHint("name the workload's namespace with -n")
 	case q.Period < time.Second:
@@ -121,7 +119,20 @@ func (c *command) connect(ctx context.Context) error {
 	ctx, cancel := c.app.Timeout(ctx)
 	defer cancel()
 	c.pool, err = c.app.Dial(ctx)
+	if err != nil || !strings.Contains(q.Workload, "/") {
+		return err
+	}
+	// Rows have only the name of a workload.
+	q.Workload, err = cli.FindWorkload(ctx, c.pool, q.Namespace, q.Workload)
+	if err != nil {
+		c.pool.Close()
+	}
 	return err
+}
+
+// isNamespaceFlag tells the flag from its environment variable, which -A overrides.
+func isNamespaceFlag(arg string) bool {
+	return strings.HasPrefix(arg, "-n") || strings.HasPrefix(arg, "-An") || strings.HasPrefix(arg, "--namespace")
 }
 
 func (c *command) update(ctx context.Context) (*page, error) {
@@ -155,10 +166,7 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	workloads, _, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-		resp, err := api.ListWorkloads(ctx, &operatorv1.ListWorkloadsRequest{Namespace: q.Namespace, Page: p})
-		return resp.GetWorkloads(), resp.GetNextPageToken(), resp.GetRevision(), err
-	})
+	workloads, err := cli.ListWorkloads(ctx, c.pool, q.Namespace)
 	names := render.Map(workloads, (*operatorv1.Workload).GetName)
 	switch {
 	case err != nil:
@@ -168,11 +176,7 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 		return "", errs.Errorf(codes.NotFound, "namespace %q has no workloads and no recent requests", q.Namespace).
 			WithHint("select a namespace with -n, or all with -A")
 	case q.Workload != "" && !slices.Contains(names, q.Workload):
-		notFound := errs.Errorf(codes.NotFound, "workload %q not found in namespace %q", q.Workload, q.Namespace)
-		if closest := config.Closest(q.Workload, names); closest != "" {
-			return "", notFound.WithHint("did you mean -w %s?", errs.ShellQuote(closest))
-		}
-		return "", notFound.WithHint("run 'trivet workload list' to see the workloads")
+		return "", cli.WorkloadNotFound(q.Namespace, q.Workload, workloads)
 	}
 	return fmt.Sprintf("Send a request, or look further back with --since %s.", formatPeriod(max(time.Hour, 4*q.Period))), nil
 }
@@ -180,7 +184,7 @@ func (c *command) explainEmpty(ctx context.Context) (string, error) {
 // flagsFor returns the flags with which another command selects a workload of this cluster.
 func (c *command) flagsFor(w requeststats.Endpoint) string {
 	args := c.app.ClusterArgs()
-	if c.all || c.app.Flags.Namespace != "" {
+	if c.app.Flags.Namespace != "" || w.Namespace != c.query.Namespace {
 		args = append(args, "-n", w.Namespace)
 	}
 	return strings.Join(render.Map(append(args, "-w", w.Workload), errs.ShellQuote), " ")

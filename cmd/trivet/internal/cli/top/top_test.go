@@ -103,6 +103,7 @@ Next:
   trivet top -w checkout
   trivet requests catch -w checkout --status 5xx
 Warning: some traffic could not be decoded and is not counted: billing (4, mostly "encrypted")
+Note: the requests of billing have only just begun. One that hangs appears after 10s, so look again.
 `)
 	wantOutput(t, fx, "top -n shop -w checkout", `
 Requests of shop/checkout in the 5m before 12:00:00
@@ -129,6 +130,7 @@ checkout                   GET /price                     2% over 50ms, up to 90
 
 Next:
   trivet requests catch -n shop -w checkout --status 5xx
+Note: the requests of checkout have only just begun. One that hangs appears after 10s, so look again.
 `)
 	wantOutput(t, fx, "top -w stock", `
 Requests of shop/stock in the 5m before 12:00:00
@@ -160,14 +162,30 @@ Error: namespace "shpo" has no workloads and no recent requests
 Hint:  select a namespace with -n, or all with -A
 exit 3
 `)
-	fx.Manager.Change(func() { fx.Manager.Workloads = []*operatorv1.Workload{{Namespace: "shop", Name: "checkout"}} })
+	fx.Manager.Change(func() {
+		fx.Manager.Workloads = []*operatorv1.Workload{{
+			Namespace: "shop", Name: "checkout", Kind: "Deployment", ServicePorts: []*operatorv1.ServicePort{{Service: "till"}},
+		}}
+	})
 	wantOutput(t, fx, "top -w chekout", `
 Error: workload "chekout" not found in namespace "shop"
 Hint:  did you mean -w checkout?
 exit 3
 `)
-	wantOutput(t, fx, "top -w checkout", `
+	for _, ref := range []string{"checkout", "deploy/checkout", "deployments.apps/checkout", "svc/till"} {
+		wantOutput(t, fx, "top -w "+ref, `
 No requests of shop/checkout in the last 5m. Send a request, or look further back with --since 1h.
+`)
+	}
+	wantOutput(t, fx, "top -n shop -w svc/unknown", `
+Error: workload "svc/unknown" not found in namespace "shop"
+Hint:  run 'trivet workload list -n shop' to see the workloads
+exit 3
+`)
+	wantOutput(t, fx, "top -n shop -A", `
+Error: --namespace cannot be used with --all-namespaces
+Hint:  leave out one of them
+exit 2
 `)
 }
 
