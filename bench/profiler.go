@@ -94,7 +94,8 @@ func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) 
 	for i := range max(runtime.NumCPU(), len(profilerLoads)) {
 		load := profilerLoads[i%len(profilerLoads)]
 		p := r.addProcess(fmt.Sprint("load-", i), load[1:]...)
-		if p.Path, err = lookPath(load[0]); err != nil {
+		p.Path, err = lookPath(load[0])
+		if err != nil {
 			return nil, err
 		}
 		if err := p.Start(); err != nil {
@@ -113,25 +114,33 @@ func measureProfiler(ctx context.Context, r *floodRun, modules []int, hertz int)
 	var profile struct{ Cores float64 }
 	recorded := make(chan error, 1)
 	go func() {
-		out, err := r.run(ctx, "profile", "--node", devNode, "--rate", fmt.Sprint(hertz), "--for", (profilerWarmup + profilerWindow).String(), "-o", "json")
+		out, err := r.run(ctx, "profile", "--node", devNode, "--rate", fmt.Sprint(hertz), "--for", (profilerWarmup + profilerWindow + 2*floodSettleTime).String(), "-o", "json")
 		if err == nil {
 			err = json.Unmarshal(out, &profile)
 		}
 		recorded <- err
 	}()
-	warmErr := retry.Sleep(ctx, profilerWarmup)
-	before, beforeErr := readProgramTime(profilerProgram)
+	// A busy node may take seconds to begin.
+	var warmErr error
+	for idle := readProgramTime(profilerProgram); readProgramTime(profilerProgram) == idle && warmErr == nil && len(recorded) == 0; {
+		warmErr = retry.Sleep(ctx, floodSettleTime)
+	}
+	warmErr = errors.Join(warmErr, retry.Sleep(ctx, profilerWarmup))
+	before := readProgramTime(profilerProgram)
 	cpu, cpuErr := measureCPU(func() error { return retry.Sleep(ctx, profilerWindow) }, modules)
-	after, afterErr := readProgramTime(profilerProgram)
-	if err := errors.Join(<-recorded, warmErr, beforeErr, cpuErr, afterErr); err != nil {
+	after := readProgramTime(profilerProgram)
+	if err := errors.Join(<-recorded, warmErr, cpuErr); err != nil {
 		return nil, err
+	}
+	if after <= before {
+		return nil, fmt.Errorf("the eBPF program %s did not run", profilerProgram)
 	}
 	share := func(d time.Duration) float64 { return 100 * d.Seconds() / (profile.Cores * profilerWindow.Seconds()) }
 	return measurement{metricOverhead: share(cpu[0] + after - before), metricInKernel: share(after - before)}, nil
 }
 
 // readProgramTime returns the total run time of the eBPF programs with a name.
-func readProgramTime(name string) (total time.Duration, _ error) {
+func readProgramTime(name string) (total time.Duration) {
 	for id, err := ebpf.ProgramGetNextID(0); err == nil; id, err = ebpf.ProgramGetNextID(id) {
 		p, err := ebpf.NewProgramFromID(id)
 		if err != nil {
@@ -143,8 +152,5 @@ func readProgramTime(name string) (total time.Duration, _ error) {
 			total += stats.Runtime
 		}
 	}
-	if total == 0 {
-		return 0, fmt.Errorf("the eBPF program %s has not run", name)
-	}
-	return total, nil
+	return total
 }

@@ -29,6 +29,7 @@ var sharedFlags = map[string]string{
 	"name":        "the name of an identity",
 	"namespaces":  "the namespaces that a rule covers",
 	"node":        "the node to act on",
+	"pid":         "the process to act on",
 	"port":        "a port of this machine, or the workload's port that leads to it",
 	"quiet":       "print less about work that succeeds",
 	"reason":      "an explanation for other users",

@@ -251,7 +251,8 @@ func (o *owner) sample(ctx context.Context) {
 
 func (o *owner) poll(ctx context.Context) (err error) {
 	if o.worker == nil {
-		if o.worker, err = startWorker(o.spawner, o.cfg.Command(), o.cfg.Logger); err != nil {
+		o.worker, err = startWorker(o.spawner, o.cfg.Command(), o.cfg.Logger)
+		if err != nil {
 			return err
 		}
 	}

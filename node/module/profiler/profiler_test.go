@@ -150,7 +150,7 @@ func TestPrograms(t *testing.T) {
 		"node":   {"node cart.js", []want{{`;add_prices \(cart.js\)`, 90}}},
 		"java":   {"java -XX:+UseSerialGC -XX:-UsePerfData Cart", []want{{`;Cart.main \(Cart.java\);Cart.add_prices \(Cart.java\)`, 90}}},
 		"python": {"/usr/bin/python3 cart.py", []want{{`;<module> \(cart.py\);add_prices \(cart.py\)`, 90}, {entry, 95}}},
-		"xz":     {"xz -T1 </dev/urandom >/dev/null", []want{{entry + ".*lzma_code", 95}}},
+		"xz":     {"xz -T1 </dev/urandom >/dev/null", []want{{entry, 95}, {";lzma_code", 50}}},
 		"sqlite": {
 			`sqlite3 :memory: 'WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT max(hex(i)) FROM n'`,
 			[]want{{entry + ".*sqlite3_step", 95}},

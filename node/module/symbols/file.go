@@ -128,7 +128,8 @@ func (t *Table) readSymbols(pid uint32, m *mapping, offsets []uint64) (key cache
 		return key, nil, err
 	}
 	defer f.Close()
-	if key.program, err = identify(f); err != nil {
+	key.program, err = identify(f)
+	if err != nil {
 		return key, nil, err
 	}
 	var names io.ReaderAt = f

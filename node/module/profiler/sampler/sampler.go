@@ -113,16 +113,23 @@ func Run(ctx context.Context, socket *os.File) error {
 func start(ctx context.Context) (*sampler, error) {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	otellog.SetLogger(*logger)
+	// Kernels before 5.11 need the first call. If it fails there, so does loading.
+	memlock := unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY}
+	if unix.Setrlimit(unix.RLIMIT_MEMLOCK, &memlock) != nil && unix.Getrlimit(unix.RLIMIT_MEMLOCK, &memlock) == nil {
+		defer spareLockedMemory(memlock.Cur)()
+	}
 	if err := limitResources(); err != nil {
 		return nil, fmt.Errorf("limit resources: %w", err)
 	}
 	s := &sampler{changed: make(chan struct{}, 1), ready: make(map[uint32]string), last: time.Now()}
 	s.symbols = symbols.NewTable(s.opener.Open, func(message string) { logger.Warn(message) })
 	var err error
-	if s.unwinder, err = startUnwinder(ctx); err != nil {
+	s.unwinder, err = startUnwinder(ctx)
+	if err != nil {
 		return nil, fmt.Errorf("load the unwinder: %w", err)
 	}
-	if s.gate, err = newGate(s.unwinder.entry); err != nil {
+	s.gate, err = newGate(s.unwinder.entry)
+	if err != nil {
 		return nil, err
 	}
 	debug.FreeOSMemory() // loading takes more than running
@@ -150,8 +157,6 @@ func limitResources() error {
 	if err != nil {
 		return err
 	}
-	// Kernels before 5.11 need this. If it fails there, so does loading.
-	_ = unix.Setrlimit(unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY})
 	// The modules yield to applications, but the busiest node is the one that somebody waits to
 	// profile. This needs CAP_SYS_NICE, and matters only to a node that has no cgroup of its own.
 	_ = unix.Setpriority(unix.PRIO_PGRP, 0, 0)

@@ -89,7 +89,8 @@ func startUnwinder(ctx context.Context) (*unwinder, error) {
 		cfg.PIDNamespaceTranslationMode = tracer.PIDNamespaceTranslationModeRecursive
 	}
 	var err error
-	if u.tracer, err = tracer.NewTracer(ctx, cfg); err != nil {
+	u.tracer, err = tracer.NewTracer(ctx, cfg)
+	if err != nil {
 		return nil, err
 	}
 	u.tracer.StartPIDEventProcessor(ctx)

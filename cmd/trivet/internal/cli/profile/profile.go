@@ -69,7 +69,7 @@ operator or debug role.`,
 	f := cmd.Flags()
 	f.StringVarP(&c.req.Workload, "workload", "w", "", "Sample the pods of the workload with this `name`")
 	f.StringVar(&c.req.Pod, "pod", "", "Sample only the workload's pod with this `name`")
-	f.StringSliceVar(&c.nodes, "node", nil, "Sample only on the nodes with these `names`; without --workload, all their processes")
+	f.StringArrayVar(&c.nodes, "node", nil, "Sample only on this `node` (repeatable); without --workload, all its processes")
 	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the node's process with this `ID`")
 	f.DurationVar(&c.duration, "for", modview.ProfileDuration, "Sample for this `duration`, up to 5m")
 	f.Uint32Var(&c.req.Hertz, "rate", modview.ProfileHertz, "Take this `number` of samples for each second of CPU time, up to 99")
