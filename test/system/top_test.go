@@ -243,8 +243,8 @@ func TestTopFindsFaults(t *testing.T) {
 		t.Errorf("the operator's view of all namespaces: %s%s", r.Out, r.Err)
 	}
 	c.Trivet(t, harness.ClientContext, "top", "-n", "bank").WantFailure(t, render.ExitDenied, "bank", "observe")
-	counted := regexp.MustCompile(`HTTP 500 +(\d+ of \d+)`).FindStringSubmatch(c.MustRun(t, "top", "-n", "shop").Out)
-	wantLiveTop(t, c, regexp.MustCompile(`HTTP 500 +`+counted[1]+`\b`))
+	counted := regexp.MustCompile(`HTTP 500 (?:\(.*\))? +(\d+ of \d+)`).FindStringSubmatch(c.MustRun(t, "top", "-n", "shop").Out)
+	wantLiveTop(t, c, regexp.MustCompile(`HTTP 500 (?:\(.*\))? +`+counted[1]+`\b`))
 }
 
 // wantLiveTop checks that a terminal keeps showing a line, without counting its requests
