@@ -91,7 +91,8 @@ func testTables(t *testing.T, c *harness.Cluster) {
 	}
 	manifest.Tables = []modbundle.Table{{Name: "calls", Output: manifest.Output}, {Name: "counts", Output: counts}}
 	manifest.Output, manifest.Sample = modbundle.Output{}, false
-	if m.bundle.Source, err = manifest.Encode(); err != nil {
+	m.bundle.Source, err = manifest.Encode()
+	if err != nil {
 		t.Fatal(err)
 	}
 	m.deploy(t, c)

@@ -49,7 +49,8 @@ func (i *Instance) countUndelivered() {
 	lost, filtered := i.misses, i.otherTypes
 	for _, o := range i.outputs {
 		stats := o.Events.Stats()
-		if name := o.Table.Events; stats.Overflowed && i.probe.LossUnknown {
+		if stats.Overflowed && i.probe.LossUnknown {
+			name := o.Table.Events
 			i.warn("ring buffer " + name + " has been full, so events were probably lost; raise it with --map-size " + name + "=BYTES")
 		}
 		lost, filtered = lost+stats.Lost, filtered+stats.Discarded

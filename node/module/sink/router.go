@@ -33,7 +33,8 @@ func (r *Router) Status(name string) []Status {
 	for _, sink := range r.sinks {
 		sum, statuses := Status{}, sink.Status()
 		for _, table := range slices.Sorted(maps.Keys(statuses)) {
-			if s := statuses[table]; rowset.Selects(name, table) {
+			if rowset.Selects(name, table) {
+				s := statuses[table]
 				sum = Status{
 					Sink: sink.Name(), Written: sum.Written + s.Written, Dropped: sum.Dropped + s.Dropped,
 					Pending: sum.Pending + s.Pending, Lag: max(sum.Lag, s.Lag), Err: cmp.Or(sum.Err, s.Err),
