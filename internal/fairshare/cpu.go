@@ -7,8 +7,10 @@ const (
 	contentionTime = time.Minute
 	// throttleTime is how long an account stays throttled after it was last over its rate.
 	throttleTime = 10 * time.Second
-	// burst is by how much work may run ahead of a rate, and also the longest single delay.
+	// burst is by how much work may run ahead of a rate.
 	burst = time.Second
+	// maxDelay limits one delay, which nothing can interrupt. It is below throttleTime.
+	maxDelay = 8 * time.Second
 	// The CPUs that a throttled tenant, and each of its children, may use.
 	throttledTenantCPUs, throttledChildCPUs = 0.2, 0.05
 )
@@ -32,25 +34,43 @@ func (b *bucket) add(now, work time.Duration, cpus float64) (delay time.Duration
 type cpuState struct {
 	normal, throttled bucket
 	throttledUntil    time.Duration
+	// waiting counts the calls of Spend that are being delayed.
+	waiting int
+}
+
+// throttle records work at a rate of cpus, and returns its delay. The callers that wait divide
+// the rate equally, so that more connections get no more done, and cheap work passes costly work.
+func (s *cpuState) throttle(now, work time.Duration, cpus float64) time.Duration {
+	delay := s.throttled.add(now, work, cpus)
+	if delay == 0 {
+		return 0
+	}
+	return min(max(delay, time.Duration(float64(work)*float64(s.waiting)/cpus)), maxDelay)
 }
 
 // Spend records an estimate of CPU time. A tenant that is the only active one may use any
 // amount. Otherwise, one that exceeds the pool's rate is throttled: Spend then delays its
-// busy children, by a second at most, and returns true for them.
+// busy children, by maxDelay at most, and returns true for them.
 func (a *Account) Spend(work time.Duration) (throttled bool) {
 	if a == nil {
 		return false
 	}
-	delay, throttled := a.spend(work)
-	time.Sleep(delay)
+	for a.depth > 1 {
+		a = a.parent
+	}
+	delay, throttled := a.pool.spend(a, work)
+	if delay > 0 {
+		time.Sleep(delay)
+		a.pool.mu.Lock()
+		defer a.pool.mu.Unlock()
+		a.cpu.waiting--
+		a.parent.cpu.waiting--
+	}
 	return throttled
 }
 
-func (a *Account) spend(work time.Duration) (delay time.Duration, throttled bool) {
-	p, child := a.pool, a
-	for child.depth > 1 {
-		child = child.parent
-	}
+// spend counts its caller as waiting if it returns a delay.
+func (p *Pool) spend(child *Account, work time.Duration) (delay time.Duration, throttled bool) {
 	tenant, now := child.parent, time.Since(p.started)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -63,10 +83,12 @@ func (a *Account) spend(work time.Duration) (delay time.Duration, throttled bool
 		tenant.cpu.throttledUntil = now + throttleTime
 	}
 	if contended && now < tenant.cpu.throttledUntil {
-		delay = max(tenant.cpu.throttled.add(now, work, throttledTenantCPUs), child.cpu.throttled.add(now, work, throttledChildCPUs))
+		delay = max(tenant.cpu.throttle(now, work, throttledTenantCPUs), child.cpu.throttle(now, work, throttledChildCPUs))
 	}
 	if delay > 0 {
 		tenant.cpu.throttledUntil, child.cpu.throttledUntil = now+throttleTime, now+throttleTime
+		tenant.cpu.waiting++
+		child.cpu.waiting++
 	}
 	return delay, now < child.cpu.throttledUntil
 }

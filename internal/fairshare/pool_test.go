@@ -2,6 +2,8 @@ package fairshare
 
 import (
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -81,6 +83,33 @@ func TestOnlyContendedCPUIsLimited(t *testing.T) {
 		time.Sleep(throttleTime)
 		if busy.IsThrottled() {
 			t.Error("the pod is still throttled after its flood")
+		}
+	})
+}
+
+func TestMoreConnectionsGetNoMoreCPU(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const conns, work, period = 1000, 300 * time.Microsecond, 50 * time.Second
+		pool := NewPool(Cost{}, 0.01)
+		pool.Open("shop").Spend(time.Nanosecond)
+		pod, start := pool.Open("mallory"), time.Now()
+		var spent atomic.Int64
+		var wg sync.WaitGroup
+		for range conns {
+			wg.Go(func() {
+				for conn := pod.Child(); time.Since(start) < period; conn.Spend(work) {
+					spent.Add(int64(work))
+				}
+			})
+		}
+		time.Sleep(period / 2)
+		pod.Child().Spend(20 * time.Microsecond)
+		if delay := time.Since(start) - period/2; delay > burst {
+			t.Errorf("a cheap request waited %v behind the flood", delay)
+		}
+		wg.Wait()
+		if cpus := float64(spent.Load()) / float64(period); cpus > 1.5*throttledChildCPUs {
+			t.Errorf("%d connections got %.2f CPUs, want about %v", conns, cpus, throttledChildCPUs)
 		}
 	})
 }

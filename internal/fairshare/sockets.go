@@ -3,7 +3,6 @@ package fairshare
 import (
 	"maps"
 	"net"
-	"os"
 	"slices"
 	"syscall"
 	"time"
@@ -26,7 +25,6 @@ type tcpConn interface {
 	syscall.Conn
 	CloseWrite() error
 	SetLinger(sec int) error
-	File() (*os.File, error)
 }
 
 // A socket is one whose kernel buffers an account pays for. Once added to a pool, it belongs to
@@ -88,17 +86,6 @@ func unwrapTCP(conn net.Conn) tcpConn {
 		}
 		conn = wrapper.NetConn()
 	}
-}
-
-// duplicate returns another descriptor of conn, or nil if the process has none left.
-func duplicate(conn tcpConn) tcpConn {
-	file, err := conn.File()
-	if err != nil {
-		return nil
-	}
-	defer file.Close()
-	dup, _ := net.FileConn(file)
-	return unwrapTCP(dup)
 }
 
 func (p *Pool) addSocket(s *socket) {

@@ -1,6 +1,8 @@
 package fairshare
 
 import (
+	"net"
+	"os"
 	"syscall"
 	"unsafe"
 
@@ -28,6 +30,22 @@ func limitUnsent(conn syscall.Conn) {
 	control(conn, func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)
 	})
+}
+
+// duplicate returns another descriptor of conn, or nil if the process has none left. It avoids
+// [net.TCPConn.File], whose result would put the shared socket into blocking mode for a moment.
+func duplicate(conn syscall.Conn) (dup tcpConn) {
+	control(conn, func(fd uintptr) {
+		copied, err := unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return
+		}
+		file := os.NewFile(uintptr(copied), "socket")
+		defer file.Close()
+		adopted, _ := net.FileConn(file)
+		dup = unwrapTCP(adopted)
+	})
+	return dup
 }
 
 // control calls f with the descriptor of conn, and reports whether that was open.

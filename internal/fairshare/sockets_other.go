@@ -8,3 +8,5 @@ import "syscall"
 func measureSocket(syscall.Conn) (usage socketUsage, open bool) { return socketUsage{}, false }
 
 func limitUnsent(syscall.Conn) {}
+
+func duplicate(syscall.Conn) tcpConn { return nil }
