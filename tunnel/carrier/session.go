@@ -36,7 +36,7 @@ const (
 
 // What a peer pays for a session, which has a log and buffers for its carrier, and for a stream
 // that it opens, which has the smallest window and usually leads to a socket.
-var sessionCost, streamCost = fairshare.Cost{Bytes: 512 << 10, Files: 1}, fairshare.Cost{Bytes: 48 << 10, Files: 1}
+var sessionCost, streamCost = fairshare.Cost{Bytes: 1152 << 10, Files: 1}, fairshare.Cost{Bytes: 48 << 10, Files: 1}
 
 // sessionID is chosen at random by the client.
 type sessionID [16]byte

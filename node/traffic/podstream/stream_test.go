@@ -80,7 +80,7 @@ func (m *slowManager) AdmitPodStream(context.Context, *carrierv1.AdmitPodStreamR
 func TestAdmissionsAreLimitedAndCharged(t *testing.T) {
 	const streams = 4 * fairshare.MaxCalls
 	// The user's share has room for the streams, but not for one of the specifications as well.
-	manager, pool := &slowManager{release: make(chan struct{})}, fairshare.NewPool(fairshare.Cost{Bytes: 15 << 20, Files: 1 << 20}, 1)
+	manager, pool := &slowManager{release: make(chan struct{})}, fairshare.NewPool(fairshare.Cost{Bytes: 35 << 19, Files: 1 << 20}, 1)
 	client, grant := startNode(t, manager, pool)
 	open := func(req *carrierv1.PodStream) *carrier.Stream {
 		st, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Pod{Pod: req}})
