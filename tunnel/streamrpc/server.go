@@ -140,9 +140,13 @@ func (l *listener) Close() error {
 	return err
 }
 
-// Limits returns the options that bound what a connection can make a gRPC server buffer.
+// Limits returns the options that bound what a connection can make a gRPC server buffer. The
+// window of a call is a quarter of maxRequestBytes, and at least 64 KiB. It is static, because a
+// client could make a dynamic one grow to 16 MiB.
 func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
+	window := int32(max(maxRequestBytes/4, 64<<10))
 	return []grpc.ServerOption{
+		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4 * window),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout),
 	}

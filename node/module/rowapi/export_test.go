@@ -10,3 +10,6 @@ func (s *Service) SetScanTimeout(d time.Duration) { s.scanTimeout = d }
 
 // WaitForScans returns once all scans have released their slots.
 func (s *Service) WaitForScans() { s.activeScans.Wait() }
+
+// OpenReflection lets observers use reflection, which echoes what they send.
+func (s *Service) OpenReflection() { s.openReflection = true }

@@ -5,20 +5,23 @@ import (
 	"context"
 	"net"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/retry"
 	"trivet/tunnel/carrier"
 )
 
 const (
 	// Observers may hold maxObserverBytes together, and each tenant maxTenantBytes of that.
 	maxTenantBytes, maxObserverBytes = 96 << 20, 288 << 20
-	// callBytes is charged for each call, for its request and the state of gRPC.
-	callBytes = 512 << 10
+	// callBytes is charged for each call, for its request, its window of 64 KiB and the state of
+	// gRPC, which may keep a frame in a buffer of four times its size.
+	callBytes = 1536 << 10
 	// watchBytes covers a full subscription and the rows that were last taken from it.
 	watchBytes = 8 << 20
 	// scanBytes covers a page of the store and the copies of a block.
@@ -56,6 +59,12 @@ type conn struct {
 	stream
 	memory *memory
 	tenant string
+	cpu    *cpuShares
+	// unpaid is the work of reading frames that is not yet charged. It belongs to the reader.
+	unpaid time.Duration
+	// ctx is done once the connection is closed.
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
 // A connAddr leads from the context of a call to its conn.
@@ -68,6 +77,7 @@ type connAddr struct {
 type listener struct {
 	net.Listener
 	memory *memory
+	cpu    *cpuShares
 }
 
 func (l listener) Accept() (net.Conn, error) {
@@ -77,7 +87,8 @@ func (l listener) Accept() (net.Conn, error) {
 		return accepted, err
 	}
 	m := l.memory
-	c := &conn{stream: st, memory: m, tenant: st.Peer().ID.Tenant()}
+	c := &conn{stream: st, memory: m, tenant: st.Peer().ID.Tenant(), cpu: l.cpu}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.conns == nil {
@@ -89,7 +100,23 @@ func (l listener) Accept() (net.Conn, error) {
 
 func (c *conn) LocalAddr() net.Addr { return connAddr{c.stream.LocalAddr(), c} }
 
+// Read pays for the frames that it returns, since pings and refused calls reach no handler.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.stream.Read(p)
+	c.unpaid += time.Duration(n) * inputByteCost
+	if c.unpaid >= callCost {
+		m := c.cpu.open(c.tenant)
+		defer m.close()
+		if wait := m.charge(c.unpaid); wait > 0 {
+			_ = retry.Sleep(c.ctx, wait) // the next read fails if the connection is closed
+		}
+		c.unpaid = 0
+	}
+	return n, err
+}
+
 func (c *conn) Close() error {
+	c.cancel()
 	c.memory.mu.Lock()
 	c.memory.removeLocked(c)
 	c.memory.mu.Unlock()

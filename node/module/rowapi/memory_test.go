@@ -3,11 +3,13 @@ package rowapi_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 
@@ -39,6 +41,7 @@ func (f *fixture) connectWithSmallWindows(t *testing.T, name string) *grpc.Clien
 
 func TestUnreadResponsesAreCharged(t *testing.T) {
 	f, _ := newObserved(t)
+	f.Service.OpenReflection()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	// Reflection echoes the host twice, which is far more than a stream's window.
@@ -74,6 +77,46 @@ func TestUnreadResponsesAreCharged(t *testing.T) {
 		_, err := first(rowsvc.NewRowsClient(conn).Watch(t.Context(), &rowv1.WatchRequest{Module: "m"}))
 		return err
 	})
+}
+
+func TestObserversCannotUseReflection(t *testing.T) {
+	f, _ := newObserved(t)
+	for role, allowed := range map[pki.Role]bool{pki.RoleClient: false, pki.RoleOperator: true} {
+		stream, err := reflectionv1.NewServerReflectionClient(f.connect(t, role, "user")).ServerReflectionInfo(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = stream.CloseSend() // Recv reports the outcome
+		if _, err := stream.Recv(); (err == io.EOF) != allowed {
+			t.Errorf("reflection as %v: %v", role, err)
+		}
+	}
+}
+
+// A dynamic window is measured with a ping after data, whose answer the client can delay.
+func TestWindowsAreStatic(t *testing.T) {
+	f, _ := newObserved(t)
+	client := carrier.NewClient(f.configureCarrier(t, pki.RoleClient, "hostile"))
+	defer client.Close()
+	conn, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Grpc{Grpc: new(carrierv1.Grpc)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = io.WriteString(conn, http2.ClientPreface) // ReadFrame reports failures
+	frames := http2.NewFramer(conn, conn)
+	_, _, _ = frames.WriteSettings(), frames.WriteData(1, false, make([]byte, 1025)), frames.WritePing(false, [8]byte{})
+	for {
+		frame, err := frames.ReadFrame()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if ping, ok := frame.(*http2.PingFrame); ok {
+			if !ping.IsAck() {
+				t.Error("the node measures the connection in order to grow its windows")
+			}
+			return
+		}
+	}
 }
 
 func TestNewcomerDisplacesLargestTenant(t *testing.T) {

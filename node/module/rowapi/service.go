@@ -10,6 +10,7 @@ import (
 	"math"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -80,6 +81,7 @@ type Service struct {
 	memory         memory
 	secret         string // of the ciphers for row IDs
 	scanTimeout    time.Duration
+	openReflection bool // to observers, in tests
 	activeScans    sync.WaitGroup
 }
 
@@ -102,7 +104,7 @@ func newSlots() slots {
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	ln = listener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), &s.memory}
+	ln = listener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), &s.memory, &s.cpu}
 	server := grpc.NewServer(append(slices.Concat(streamrpc.Limits(maxCalls, maxRequestBytes), chargeResponses()),
 		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.InTapHandle(s.limitCalls))...)
 	rowsvc.RegisterRowsServer(server, s)
@@ -119,10 +121,15 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 }
 
 // limitCalls refuses an observer's call before gRPC buffers its request.
-func (s *Service) limitCalls(ctx context.Context, _ *tap.Info) (context.Context, error) {
+func (s *Service) limitCalls(ctx context.Context, info *tap.Info) (context.Context, error) {
 	user := findPeer(ctx).ID
 	if user.Role != pki.RoleClient {
 		return ctx, nil
+	}
+	// Reflection is a stream without an end, whose work no meter sees.
+	if strings.HasPrefix(strings.TrimPrefix(info.FullMethodName, "/"), "grpc.reflection.") && !s.openReflection {
+		return nil, errs.Status(errs.Errorf(codes.PermissionDenied, "reflection on a node needs the role operator or debug").
+			WithHint("give your client the proto files instead"))
 	}
 	if !s.observerCalls.TryAcquire(user.Tenant()) {
 		return nil, errs.Status(errTooMany(maxTenantCalls))

@@ -30,8 +30,9 @@ import (
 
 // A Node is the Rows service of one node.
 type Node struct {
-	Store *sqlite.Store
-	Runs  rowapi.Runs
+	Store   *sqlite.Store
+	Runs    rowapi.Runs
+	Service *rowapi.Service
 	// Addr accepts carriers directly, without a relay.
 	Addr string
 	// Stop ends the service. It also runs when the test ends.
@@ -78,8 +79,9 @@ func AddNode(t testing.TB, m *fakemanager.Manager, name string, sinks ...sink.Si
 	record := func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 		return n.Record(ctx, req)
 	}
+	n.Service = rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: logger})
 	go func() {
-		ended <- rowapi.New(rowapi.Config{Router: n.router, Store: store, Runs: &n.Runs, HoldView: n.holdView, Record: record, Logger: logger}).Serve(ctx, ln, certs)
+		ended <- n.Service.Serve(ctx, ln, certs)
 	}()
 	n.Stop = sync.OnceFunc(func() {
 		cancel()

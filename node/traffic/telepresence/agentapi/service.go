@@ -34,6 +34,8 @@ const (
 	// maxMessage is the receive limit in bytes. Stock clients send payloads of up to
 	// 1 MiB.
 	maxMessage = 4 << 20
+	// The flow control windows are static, because a client could make dynamic ones grow to 16 MiB.
+	streamWindow, connWindow = 2 << 20, 8 << 20
 	// gRPC keepalive parameters.
 	pingIdle, pingTimeout = 30 * time.Second, 10 * time.Second
 	// minPing is lenient because stock clients choose their own ping interval.
@@ -82,6 +84,7 @@ func New(cfg Config) *Service {
 	s.grpc = grpc.NewServer(
 		grpc.ForceServerCodecV2(compat.Codec{}),
 		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
 		grpc.ConnectionTimeout(admission.PrefaceTimeout),
 		grpc.MaxConcurrentStreams(maxCalls),
