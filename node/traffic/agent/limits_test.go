@@ -1,11 +1,14 @@
 package agent
 
 import (
+	"bufio"
+	"context"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -163,5 +166,41 @@ func TestUnknownOptionIsRefused(t *testing.T) {
 		r := newFixture(t, fixtureOptions{})
 		r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo", newer))
 		r.expectRejection("does not support an option")
+	}
+}
+
+func TestThrottledRequestsSkipFilters(t *testing.T) {
+	t.Parallel()
+	resources := fairshare.NewPool(fairshare.Cost{Bytes: 1 << 30, Files: 1000}, 0.1)
+	p := newFilteredPod(t, "shop", forward.Config{Resources: resources})
+	open := p.dial()
+	responses := bufio.NewReader(open)
+	ask := func() string {
+		_, _ = io.WriteString(open, "GET / HTTP/1.1\r\nHost: a\r\nX-Dev: me\r\n\r\n")
+		resp, err := http.ReadResponse(responses, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return string(body)
+	}
+	if got := ask(); got != "laptop" {
+		t.Fatalf("before the flood, a matching request reached %q", got)
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var flood sync.WaitGroup
+	defer flood.Wait()
+	defer cancel()
+	flood.Go(func() {
+		for rival, sibling := resources.Open("bank"), resources.Open((&workload.Pod{Namespace: "shop"}).Tenant()); ctx.Err() == nil; {
+			rival.Spend(time.Nanosecond)
+			sibling.Spend(300 * time.Millisecond)
+		}
+	})
+	wait.Until(t, "the pod is overloaded", func() bool { return p.get("A: b") == "app" && len(p.meter.CheckOverloads()) > 0 })
+	if got := ask(); got != "app" {
+		t.Errorf("while throttled, a matching request reached %q", got)
 	}
 }

@@ -3,6 +3,7 @@ package forward
 import (
 	"bytes"
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
@@ -46,6 +47,12 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn
 	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
 	defer cancel()
 	app, err := p.Backend.DialApp(ctx, dst, source)
+	if errors.Is(err, steal.ErrNoPort) {
+		p.markOverloaded() // callers need no port of the pod to reach the application directly
+	}
+	if app.Wasted > 0 {
+		p.account.Spend(app.Wasted)
+	}
 	if err != nil {
 		p.Logger.Debug("failed to dial application", "address", dst, "err", err)
 		return nil, err

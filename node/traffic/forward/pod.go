@@ -57,6 +57,8 @@ type Pod struct {
 	// tapWork pays for the CPU time of wiretaps that is not on the path of a request. It is a
 	// tenant of its own, so that a debt delays and drops only the namespace's copies.
 	tapWork *fairshare.Account
+	// responder answers the probes of a replaced container.
+	responder probes.Responder
 	// reserve is a semaphore for the reservedSlots.
 	reserve         chan struct{}
 	overloadedUntil atomic.Pointer[time.Time]

@@ -98,12 +98,19 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		return httproute.Decision{To: nowhere{}}
 	}
 	var taker *ruleRoute
-	taker, d.Work = r.matchFilters(rules.filters, req)
-	if taker != nil {
-		d.To, d.Diverted = taker.route, true
+	if r.pod.account.IsThrottled() {
+		// Open connections cannot go around the node, so their requests go around the filters.
+		for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
+			r.pod.missed.add(rr.Target, reasonOpenLimit, false, 1)
+		}
+	} else {
+		taker, d.Work = r.matchFilters(rules.filters, req)
+		if taker != nil {
+			d.To, d.Diverted = taker.route, true
+		}
+		r.matchTaps(rules.requestTaps, req, &d)
 	}
 	d.Work += rules.workOf(ruleRequestWork)
-	r.matchTaps(rules.requestTaps, req, &d)
 	if taker != nil {
 		r.forwarder.cfg.Meter.countRequest(taker.Intercept)
 		metrics.matchedRequests.Inc()
@@ -145,7 +152,7 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 	case nowhere:
 		return nil, errOpenLimit
 	case responder:
-		return probes.DialResponder()
+		return r.pod.responder.Dial(r.pod.account)
 	case *Route:
 		l := &leg{route: to, counted: to != r.pod.Routes.rulesOf(r.port()).plain}
 		if !r.admitLeg(l) {

@@ -36,7 +36,7 @@ type Warning struct{ Message, Hint string }
 
 // A Route is the destination of a probe.
 type Route struct {
-	// Answered selects [DialResponder] instead of the application.
+	// Answered selects the [Responder] instead of the application.
 	Answered bool
 	// Warning is set if the traffic is not certain to be a probe.
 	Warning Warning

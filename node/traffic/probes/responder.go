@@ -15,9 +15,12 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -38,24 +41,96 @@ const (
 	responderStreams     = 8
 )
 
-// DialResponder returns a connection to a server that passes HTTP, HTTPS, TCP and gRPC
-// probes. The server ends when the connection is closed.
-func DialResponder() (net.Conn, error) {
+const (
+	// promptConns is the number of a pod's connections that are served before they are paid for,
+	// so that its probes pass while it is throttled or at its share.
+	promptConns = 32
+	// Estimates of CPU time: for a connection with its TLS handshake, a read, and a byte of tiny
+	// requests or frames.
+	connWork, readWork, byteWork = time.Millisecond, 10 * time.Microsecond, 500 * time.Nanosecond
+	// maxUnpaid is the work that a connection may owe. It exceeds that of a probe.
+	maxUnpaid = 4 * time.Millisecond
+)
+
+// connCost is for the buffers and the socket pair of a connection.
+var connCost = fairshare.Cost{Bytes: 256 << 10, Files: 2}
+
+var errNoShare = errors.New("pod has too many connections that look like probes")
+
+// A Responder passes the HTTP, HTTPS, TCP and gRPC probes of one pod. The zero value is ready to
+// use, and it is safe for concurrent use.
+type Responder struct {
+	// conns counts the connections that are open or not yet paid for.
+	conns atomic.Int32
+}
+
+// Dial returns a connection to a server that ends when the connection is closed. The pod's
+// account pays for it.
+func (r *Responder) Dial(account *fairshare.Account) (net.Conn, error) {
+	near, far, err := socketPair()
+	if err != nil {
+		return nil, err
+	}
+	c := &meteredConn{Conn: far, responder: r, account: account}
+	isPrompt := r.conns.Add(1) <= promptConns
+	switch {
+	case isPrompt:
+		c.unpaid.Store(int64(connWork))
+	case account.Take(connCost, fairshare.Urgent):
+		c.held = connCost
+		account.Spend(connWork)
+	default:
+		r.conns.Add(-1)
+		return nil, errors.Join(errNoShare, near.Close(), far.Close())
+	}
+	go serveProbes(c)
+	return near, nil
+}
+
+// A meteredConn is the server's end of a connection, which pays for what it reads.
+type meteredConn struct {
+	net.Conn
+	responder *Responder
+	account   *fairshare.Account
+	held      fairshare.Cost
+	unpaid    atomic.Int64 // a time.Duration
+	settle    sync.Once
+}
+
+func (c *meteredConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.unpaid.Add(int64(readWork+time.Duration(n)*byteWork)) > int64(maxUnpaid) {
+		c.account.Spend(time.Duration(c.unpaid.Swap(0)))
+	}
+	return n, err
+}
+
+func (c *meteredConn) Close() error {
+	defer c.settle.Do(func() {
+		c.account.Spend(time.Duration(c.unpaid.Swap(0)))
+		c.account.Give(c.held)
+		c.responder.conns.Add(-1)
+	})
+	return c.Conn.Close()
+}
+
+func socketPair() (near, far net.Conn, err error) {
 	// Unlike net.Pipe, sockets can be half-closed.
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, os.NewSyscallError("socketpair", err)
+		return nil, nil, os.NewSyscallError("socketpair", err)
 	}
 	near, nearErr := adoptSocket(fds[0])
-	far, err := adoptSocket(fds[1])
+	far, farErr := adoptSocket(fds[1])
 	switch {
-	case err == nil:
-		go serveProbes(far)
-		return near, nearErr
+	case nearErr == nil && farErr == nil:
+		return near, far, nil
 	case nearErr == nil:
-		err = errors.Join(err, near.Close())
+		nearErr = near.Close()
+	case farErr == nil:
+		farErr = far.Close()
 	}
-	return nil, err
+	return nil, nil, errors.Join(nearErr, farErr)
 }
 
 func adoptSocket(fd int) (net.Conn, error) {
@@ -75,8 +150,8 @@ func serveProbes(conn net.Conn) {
 	}
 	server := http.Server{Handler: http.HandlerFunc(answerProbe), Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0)}
 	// Callers that only look like probes arrive here too.
-	server.ReadTimeout, server.MaxHeaderBytes = responderTimeout, responderHeaderBytes
-	server.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: responderStreams, MaxReadFrameSize: responderHeaderBytes}
+	server.ReadTimeout, server.WriteTimeout, server.MaxHeaderBytes = responderTimeout, responderTimeout, responderHeaderBytes
+	server.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: responderStreams, MaxReadFrameSize: responderHeaderBytes, WriteByteTimeout: responderTimeout}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)

@@ -1,9 +1,11 @@
 package steal
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -11,12 +13,17 @@ import (
 	"trivet/tunnel"
 )
 
+// ErrNoPort reports that a pod has no source port left for a connection to its application.
+var ErrNoPort = errors.New("no free source port")
+
 // App is a connection to the application.
 type App struct {
 	Conn net.Conn
 	// SourceErr is nil if the application sees the original source address, and
 	// otherwise gives the reason.
 	SourceErr *sourceip.Error
+	// Wasted is the CPU time of attempts that failed. It may be set along with an error.
+	Wasted time.Duration
 }
 
 // An ExistingConn is an inbound connection of the application that was not stolen.

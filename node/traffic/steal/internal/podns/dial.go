@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,9 +17,15 @@ import (
 	"trivet/node/traffic/steal"
 )
 
-// maxPortAttempts limits the preferred source ports tried per connection. Ports are
-// used round-robin, so more attempts would rarely help.
-const maxPortAttempts = 16
+const (
+	// The source ports tried per connection in each half of the range. Ports are used
+	// round-robin, so more attempts would rarely help.
+	upperAttempts, lowerAttempts = 16, 48
+	// attemptWork is the CPU time of finding that a port is in use.
+	attemptWork = 35 * time.Microsecond
+	// exhaustedTime is how long no port is tried after all attempts have failed.
+	exhaustedTime = 100 * time.Millisecond
+)
 
 // appReadBuffer is enough for loopback. The kernel would let a response to a slow caller take 6 MiB.
 const appReadBuffer = 256 << 10
@@ -43,7 +50,7 @@ func (p *Pod) DialApp(ctx context.Context, dst, from netip.AddrPort) (steal.App,
 		app, err = p.dialAs(ctx, netip.AddrPortFrom(other, dst.Port()), netip.AddrPortFrom(other, from.Port()))
 	}
 	if err != nil {
-		return steal.App{}, fmt.Errorf("dial application at %v: %w", dst, err)
+		return app, fmt.Errorf("dial application at %v: %w", dst, err)
 	}
 	return app, nil
 }
@@ -56,24 +63,39 @@ var (
 // dialAs connects to dst with from as the apparent source or, failing that, with the
 // pod's address. It chooses the source port itself, because the exemption and the
 // address mapping must exist before the handshake.
+func (p *Pod) dialAs(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
+	srcErr := p.prepareRewrite(dst)
+	return p.tryPorts(func(port uint16, isLastResort bool) (steal.App, error) {
+		if isLastResort {
+			srcErr = &sourceip.Error{Reason: sourceip.ReasonLimit, Err: steal.ErrNoPort}
+		}
+		return p.dialFromPort(ctx, port, dst, from, srcErr)
+	})
+}
+
+// tryPorts calls dial with a few source ports, until one is not in use.
 //
 // The lower half of the ephemeral ports is the last resort. The application needs it,
 // because connect skips explicitly bound ports, even in TIME_WAIT.
-func (p *Pod) dialAs(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
-	srcErr := p.prepareRewrite(dst)
-	for range maxPortAttempts {
-		if app, err := p.dialFromPort(ctx, p.upperPorts.next(), dst, from, srcErr); !isPortInUse(err) {
+func (p *Pod) tryPorts(dial func(port uint16, isLastResort bool) (steal.App, error)) (steal.App, error) {
+	if at := p.lowerPorts.exhaustedAt.Load(); at != nil && time.Since(*at) < exhaustedTime {
+		return steal.App{}, steal.ErrNoPort
+	}
+	var wasted time.Duration
+	for attempt := range upperAttempts + min(lowerAttempts, p.lowerPorts.count) {
+		ports := p.upperPorts
+		if attempt >= upperAttempts {
+			ports = p.lowerPorts
+		}
+		if app, err := dial(ports.next(), ports == p.lowerPorts); !isPortInUse(err) {
+			app.Wasted = wasted
 			return app, err
 		}
+		wasted += attemptWork
 	}
-	errNoPort := errors.New("no free source port")
-	srcErr = &sourceip.Error{Reason: sourceip.ReasonLimit, Err: errNoPort}
-	for range p.lowerPorts.count {
-		if app, err := p.dialFromPort(ctx, p.lowerPorts.next(), dst, from, srcErr); !isPortInUse(err) {
-			return app, err
-		}
-	}
-	return steal.App{}, errNoPort
+	now := time.Now()
+	p.lowerPorts.exhaustedAt.Store(&now)
+	return steal.App{Wasted: wasted}, steal.ErrNoPort
 }
 
 func isPortInUse(err error) bool { return errors.Is(err, unix.EADDRINUSE) }

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"sync/atomic"
+	"time"
 
 	"trivet/internal/sys/netns"
 )
@@ -13,6 +14,8 @@ import (
 type portRange struct {
 	first, count uint32
 	last         atomic.Uint32
+	// exhaustedAt is when a search last found no free port.
+	exhaustedAt atomic.Pointer[time.Time]
 }
 
 func newPortRange(first, count uint32) *portRange {
