@@ -3,26 +3,30 @@ package probes
 import (
 	"errors"
 	"io"
-	"strings"
 	"testing"
 	"time"
 
 	"trivet/internal/fairshare"
+	"trivet/test/kit/wait"
 )
 
 func TestResponderIsCharged(t *testing.T) {
 	pool := fairshare.NewPool(fairshare.Cost{Bytes: 4 << 20, Files: 1000}, 0.001)
 	pool.Open("shop").Spend(time.Nanosecond)
 	account, r := pool.Open("mallory"), new(Responder)
+	defer wait.Until(t, "all connections are paid for", func() bool { return r.conns.Load() == 0 })
 	conn, err := r.Dial(account)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	go func() { _, _ = io.Copy(io.Discard, conn) }()
+	// The responder reads this body to its end, which the loop does not reach.
+	_, _ = io.WriteString(conn, "POST "+grpcHealthCheck+" HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n")
 	for n := 0; !account.IsThrottled(); n++ {
-		if _, err := io.WriteString(conn, strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 100)); err != nil || n == 1000 {
-			t.Fatalf("not throttled after %d requests: %v", 100*n, err)
+		// A throttled responder stops reading, so a write may time out.
+		_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
+		if _, err := conn.Write(make([]byte, 64<<10)); n == 1000 {
+			t.Fatalf("not throttled after 64 MiB: %v", err)
 		}
 	}
 	account = pool.Open("eve")
@@ -34,6 +38,6 @@ func TestResponderIsCharged(t *testing.T) {
 		if err != nil || n == 100 {
 			t.Fatalf("connection %d: %v", n, err)
 		}
-		t.Cleanup(func() { _ = conn.Close() })
+		defer conn.Close()
 	}
 }
