@@ -122,7 +122,7 @@ __noinline int append_argument(u64 element, bool narrow)
 	if (!size && !address)
 		return false;
 	if (!size && e->arguments_size < limit)
-		size = bpf_probe_read_user_str(e->arguments + e->arguments_size % MAX_ARGUMENTS, MAX_ARGUMENTS + 1, (void *)address);
+		size = read_user_string(e->arguments + e->arguments_size % MAX_ARGUMENTS, MAX_ARGUMENTS + 1, address);
 	if (size > 0)
 		e->arguments_size += size;
 	if (size > 0 && e->arguments_size <= limit)
@@ -154,7 +154,7 @@ static __always_inline int report_failure(void *regs, long result)
 	read_syscall_args(&a, regs);
 	path = at ? a.arg[1] : a.arg[0];
 	argv = at ? a.arg[2] : a.arg[1];
-	complete_path(e, bpf_probe_read_user_str(e->path, sizeof(e->path), (void *)path), at ? a.arg[0] : AT_FDCWD);
+	complete_path(e, read_user_string(e->path, sizeof(e->path), path), at ? a.arg[0] : AT_FDCWD);
 	for (; argv && count < MAX_FAILED_ARGUMENTS && append_argument(argv, narrow); count++)
 		argv += narrow ? sizeof(u32) : sizeof(u64);
 	e->truncated |= count == MAX_FAILED_ARGUMENTS;

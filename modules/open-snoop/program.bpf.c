@@ -87,7 +87,7 @@ static __always_inline u64 read_arguments(struct event *e, enum call call, void 
 /* read_path returns the number of bytes that it has set, including the NUL. */
 static __always_inline u64 read_path(struct event *e, u64 address)
 {
-	long size = bpf_probe_read_user_str(e->path, sizeof(e->path), (void *)address);
+	long size = read_user_string(e->path, sizeof(e->path), address);
 
 	if (size < 0 || size > PATH_MAX)
 		e->truncated = true;

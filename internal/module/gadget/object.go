@@ -18,7 +18,8 @@ const (
 	// element counts the events that did not fit.
 	LossSuffix = "_lost_samples"
 	// KernelStacks and UserStacks are stack trace maps.
-	KernelStacks, UserStacks = "ig_kstack", "ig_ustack"
+	KernelStacks = "ig_kstack"
+	UserStacks   = "ig_ustack"
 	// BuildIDs holds the files of user stacks, on request.
 	BuildIDs = "ig_build_id"
 )

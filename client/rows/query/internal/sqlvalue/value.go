@@ -29,7 +29,7 @@ func TooLarge(format string, args ...any) *errs.Error {
 // PostgresHint ends the hint of every error about a limit.
 const PostgresHint = "for larger queries, use the PostgreSQL sink (docs/guides/modules/sinks.md)"
 
-// Recover, when deferred, turns a panic with an [errs.Error] into an error.
+// Recover turns a panic with an [errs.Error] into an error. It must be deferred.
 func Recover(err *error) {
 	switch v := recover().(type) {
 	case nil:

@@ -185,4 +185,16 @@ static __always_inline bool read_directory(char to[MAX_DIRECTORY], int dirfd)
 	return step == STEP_DONE;
 }
 
+/* read_user_string returns the size of the copy with its NUL, or a negative error number.
+ * For an empty string, the helper of older kernels returns 0. */
+static __always_inline long read_user_string(char *to, u32 capacity, u64 address)
+{
+	long size = bpf_probe_read_user_str(to, capacity, (void *)address);
+
+	if (size)
+		return size;
+	to[0] = 0;
+	return 1;
+}
+
 #endif
