@@ -36,6 +36,10 @@ const (
 // String returns "client", "server" or "".
 func (s Side) String() string { return [...]string{"", "client", "server"}[s] }
 
+// midstream is the first offset of a connection whose start was not seen. It is MIDSTREAM in
+// modules/requests.
+const midstream = 1 << 32
+
 // An Event is something that a process did with a socket. The events of one direction of
 // a connection must be in order. A Close needs only Kind, Conn and Time.
 type Event struct {

@@ -186,6 +186,35 @@ func TestResponseWithoutRequest(t *testing.T) {
 	})
 }
 
+func TestLateResponseHasNoRow(t *testing.T) {
+	bothSides(t, func(_ *testing.T, tr *trace) {
+		tr.request(get("/a"))
+		tr.wait(30 * Deadline)
+		tr.response(reply("200"))
+		tr.end()
+		tr.want("http GET /a -> unanswered")
+
+		// The programs meet the socket at the response.
+		tr.offsets = [2]uint64{midstream, midstream}
+		tr.response(reply("500"))
+		tr.request(get("/b"))
+		tr.response(reply("200"))
+		tr.end()
+		tr.want("http GET /b -> ok 200")
+
+		// They have seen this request, but its event is missing.
+		tr.offsets = [2]uint64{midstream + 20, midstream}
+		tr.response(reply("500"))
+		tr.end()
+		tr.want("http -> undecoded lost")
+
+		tr.offsets, tr.event.TLS = [2]uint64{midstream, midstream}, true
+		tr.response(reply("500"))
+		tr.end()
+		tr.want("http -> undecoded lost")
+	})
+}
+
 func TestUpgrade(t *testing.T) {
 	bothSides(t, func(_ *testing.T, tr *trace) {
 		tr.request("CONNECT secret.example:80 HTTP/1.1\r\n\r\n")

@@ -57,10 +57,15 @@ func (c *conn) detect(e *Event, in *input) bool {
 		side = Client
 	}
 	if c.side != side && c.advice != CaptureNothing && startsHTTP1Response(in.data) {
-		// The request came before the first event, or in a read that began before the probes.
 		c.side, *o = Client+Server-side, opaque{}
-		c.decoder = newHTTP1(c)
-		c.decoder.lose(toServer)
+		p := newHTTP1(c).(*pipeline)
+		c.decoder = p
+		// Nothing is lost if the request moved before the programs knew the socket: it is older
+		// than the recording, or has its row. Inside TLS, they also miss a read that began earlier.
+		if older := !e.TLS && e.Reverse == midstream; !older {
+			p.countLost()
+		}
+		p.loseRequests()
 		return true
 	}
 	var open func(*conn) decoder
