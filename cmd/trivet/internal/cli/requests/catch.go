@@ -27,7 +27,8 @@ import (
 
 var errExpired = errors.New("the time to wait has passed")
 
-const onlyHTTP = "a catch sees only HTTP and gRPC without TLS"
+// unfinishedDelay is how long a node waits for the end of a slow request. See [client.Catch].
+const unfinishedDelay = 10 * time.Second
 
 // otherProtocols names the customary users of ports.
 var otherProtocols = map[int]string{
@@ -149,7 +150,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 				workload = status.Workload
 				for _, port := range status.Ports {
 					if other := otherProtocols[port.Number]; other != "" {
-						intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument, "port %d is usually %s, but %s", port.Number, other, onlyHTTP).
+						intercept.PrintWarning(a, errs.Errorf(codes.InvalidArgument, "port %d is usually %s, but a catch sees only HTTP and gRPC without TLS", port.Number, other).
 							WithHint("catch the request that causes the call, at the workload that makes it"))
 					}
 				}
@@ -169,12 +170,22 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 	case !ready && count == 0:
 		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v, because the pods had not begun to watch", limit)
 	case count == 0:
-		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).
-			WithHint("%s; 'trivet top -w %s' shows which requests fail, in all protocols", onlyHTTP, errs.ShellQuote(workload))
+		return errs.Errorf(codes.DeadlineExceeded, "no request was caught in %v", limit).WithHint("%s", explainNoMatch(o.spec.Catch, limit, workload))
 	case o.spec.Limit > 0:
 		return render.PartialFailuref("caught %d of %d requests in %v", count, o.spec.Limit, limit)
 	}
 	return nil
+}
+
+// explainNoMatch returns the hint for a catch that has waited in vain. The nodes report only
+// matches, so it is unknown whether there were other requests, and in which protocol.
+func explainNoMatch(c client.Catch, waited time.Duration, workload string) string {
+	advice := "to catch a request that hangs, use --slower-than 1s without --status"
+	if c.SlowerThan > 0 && len(c.Statuses) == 0 {
+		delay := c.SlowerThan + unfinishedDelay
+		advice = fmt.Sprintf("a request that hangs is caught only %v after it began, so try --for %v", delay, 2*max(waited, delay))
+	}
+	return fmt.Sprintf("%s; 'trivet top -w %s' shows which requests fail or are slow, also those that a catch cannot see (TLS, databases)", advice, errs.ShellQuote(workload))
 }
 
 // describeCatch returns the line that says what the command waits for.
