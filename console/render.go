@@ -10,6 +10,7 @@ import (
 	"html/template"
 	"mime"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -152,12 +153,13 @@ func (s *Server) buildNavigation(r *Request) []navGroup {
 	return groups
 }
 
-// redirectHome redirects to the first page that the user can see.
+// redirectHome redirects to the first page that the user can see, with the same query.
 func (s *Server) redirectHome(w http.ResponseWriter, r *http.Request) {
 	for _, group := range s.buildNavigation(s.newRequest(r)) {
 		for _, item := range group.Items {
 			if item.Allowed {
-				http.Redirect(w, r, item.URL, http.StatusSeeOther)
+				target := url.URL{Path: item.URL, RawQuery: r.URL.RawQuery}
+				http.Redirect(w, r, target.String(), http.StatusSeeOther)
 				return
 			}
 		}

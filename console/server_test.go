@@ -36,7 +36,7 @@ func newTestServer(t *testing.T) *testServer {
 		PrintLink: func(link string) { s.printed = append(s.printed, link) },
 		Sections: []Section{{
 			Files: fstest.MapFS{"page.html": {Data: []byte("{{.Data}}")}},
-			Pages: []Page{{Path: "/page", Template: "page.html", Load: func(r *Request) (any, error) {
+			Pages: []Page{{Path: "/page", Template: "page.html", Nav: Nav{Group: Application}, Load: func(r *Request) (any, error) {
 				s.calls++
 				if r.Param("fail") != "" {
 					return nil, errors.New(r.Param("fail"))
@@ -101,6 +101,16 @@ func TestAccess(t *testing.T) {
 	for method, path := range map[string]string{"GET": "act", "POST": "operate"} {
 		if w := s.send(method, "http://localhost"+s.link(path), s.cookie()); w.Code < 400 || s.calls > 0 {
 			t.Errorf("%s %s: status %d after %d calls", method, path, w.Code, s.calls)
+		}
+	}
+}
+
+func TestHomeKeepsQuery(t *testing.T) {
+	s := newTestServer(t)
+	for _, query := range []string{"", "?namespace=bank"} {
+		w := s.send("GET", "http://localhost"+s.prefix+"/"+query, s.cookie())
+		if got, want := w.Header().Get("Location"), s.prefix+"/page"+query; got != want {
+			t.Errorf("redirected to %q, want %q", got, want)
 		}
 	}
 }
