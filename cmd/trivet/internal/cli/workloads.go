@@ -100,3 +100,16 @@ func (a *App) scopeHint(err error) error {
 	scoped.Hint = namespacedCommand.ReplaceAllStringFunc(e.Hint, func(command string) string { return command + " " + flags })
 	return &scoped
 }
+
+// CheckAllNamespaces rejects --namespace if all, the value of --all-namespaces, is set.
+func (a *App) CheckAllNamespaces(all bool) error {
+	if all && a.Flags.Namespace != "" && slices.ContainsFunc(a.Args, isNamespaceFlag) {
+		return render.Usagef("--namespace cannot be used with --all-namespaces").WithHint("leave out one of them")
+	}
+	return nil
+}
+
+// isNamespaceFlag tells the flag from its environment variable, which -A overrides.
+func isNamespaceFlag(arg string) bool {
+	return strings.HasPrefix(arg, "-n") || strings.HasPrefix(arg, "-An") || strings.HasPrefix(arg, "--namespace")
+}

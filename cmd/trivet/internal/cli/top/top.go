@@ -47,7 +47,7 @@ Requires the built-in module requests, and the verb observe or the operator role
 	}
 	f := cmd.Flags()
 	f.StringVarP(&c.query.Workload, "workload", "w", "", "Show the routes and dependencies of the workload with this `name`, or KIND/NAME")
-	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may observe")
+	f.BoolVarP(&c.all, "all-namespaces", "A", false, "Show all namespaces that you may see")
 	f.Var((*periodFlag)(&c.query.Period), "since", "Count requests from this time on: an age such as 1h, or RFC 3339")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	return cmd
@@ -101,9 +101,10 @@ func (c *command) run(ctx context.Context) error {
 // connect completes the query and dials the servers.
 func (c *command) connect(ctx context.Context) error {
 	q := &c.query
+	if err := c.app.CheckAllNamespaces(c.all); err != nil {
+		return err
+	}
 	switch {
-	case c.all && c.app.Flags.Namespace != "" && slices.ContainsFunc(c.app.Args, isNamespaceFlag):
-		return render.Usagef("--namespace cannot be used with --all-namespaces").WithHint("leave out one of them")
 	case c.all && q.Workload != "":
 		return render.Usagef("--workload cannot be used with --all-namespaces").WithHint("name the workload's namespace with -n")
 	case q.Period < time.Second:
@@ -128,11 +129,6 @@ func (c *command) connect(ctx context.Context) error {
 		c.pool.Close()
 	}
 	return err
-}
-
-// isNamespaceFlag tells the flag from its environment variable, which -A overrides.
-func isNamespaceFlag(arg string) bool {
-	return strings.HasPrefix(arg, "-n") || strings.HasPrefix(arg, "-An") || strings.HasPrefix(arg, "--namespace")
 }
 
 func (c *command) update(ctx context.Context) (*page, error) {

@@ -76,22 +76,30 @@ func viewWorkload(w *operatorv1.Workload) workloadView {
 // NewCommand returns the "trivet workload" command.
 func NewCommand(a *cli.App) *cobra.Command {
 	workload := cli.Group(&cobra.Command{Use: "workload", Short: "Find workloads to intercept"})
-	workload.AddCommand(&cobra.Command{
+	var all bool
+	list := &cobra.Command{
 		Use:   "list",
 		Short: "List workloads",
 		Long: `List workloads.
 
-Lists all namespaces unless --namespace is set.`,
+Lists all namespaces unless --namespace is set. -A overrides TRIVET_NAMESPACE.`,
 		Args: cli.NoArgs,
 		RunE: a.WithAPI(func(q cli.Request) error {
+			if err := a.CheckAllNamespaces(all); err != nil {
+				return err
+			}
+			namespace := a.Flags.Namespace
+			if all {
+				namespace = ""
+			}
 			rows, revision, err := listing.AllPages(func(p *operatorv1.Page) ([]*operatorv1.Workload, string, uint64, error) {
-				r, err := q.API.ListWorkloads(q.Ctx, &operatorv1.ListWorkloadsRequest{Namespace: a.Flags.Namespace, Page: p})
+				r, err := q.API.ListWorkloads(q.Ctx, &operatorv1.ListWorkloadsRequest{Namespace: namespace, Page: p})
 				return r.GetWorkloads(), r.GetNextPageToken(), r.GetRevision(), err
 			})
 			if err != nil {
 				return err
 			}
-			if len(rows) == 0 && a.Flags.Namespace == "" {
+			if len(rows) == 0 && namespace == "" {
 				a.Printer().Notef("Only namespaces that you may access are listed. Use --namespace to check one.")
 			}
 			return render.List(a.Printer(), render.Map(rows, viewWorkload), revision, "workloads", []render.Column[workloadView]{
@@ -106,7 +114,9 @@ Lists all namespaces unless --namespace is set.`,
 				{Name: "NODES", Wide: true, Value: func(w workloadView) string { return strings.Join(w.Nodes, ",") }},
 			})
 		}),
-	})
+	}
+	list.Flags().BoolVarP(&all, "all-namespaces", "A", false, "Show all namespaces that you may see")
+	workload.AddCommand(list)
 	return workload
 }
 
