@@ -13,6 +13,8 @@ const (
 	minSlow, maxSlowQuery, maxSlowHTTP = 50 * time.Millisecond, 100 * time.Millisecond, 500 * time.Millisecond
 	// minSlowShare is the part of a route's requests below which slow ones are noise.
 	minSlowShare = 0.005
+	// Slow answers are minor if they cost less than this part of the worst current problem.
+	minorShare = 0.05
 )
 
 // blockingCommands are those of Redis that wait for work on purpose.
@@ -127,12 +129,16 @@ func dropRepeats(problems []Problem) []Problem {
 		ownedByServer := p.Route.HTTP() && p.Kind != KindUnanswered
 		other := subjectOf(p)
 		other.fromServer = !other.fromServer
-		if p.Route.Served() != ownedByServer && float64(counts[other]) >= agreement*float64(p.Count) {
+		mostlyShared := 2*counts[other] >= p.Count
+		repeated := float64(counts[other]) >= agreement*float64(p.Count)
+		if p.Kind == KindSlow && ownedByServer {
+			// A client sees more slow requests than its server, since its times include the network.
+			repeated = mostlyShared
+		}
+		if p.Route.Served() != ownedByServer && repeated {
 			continue
 		}
-		// A client sees more slow requests than its server, since its times include the network.
-		mostlyServers := 2*counts[other] >= p.Count && (ownedByServer || passedOn[other])
-		if !p.Route.Served() && mostlyServers {
+		if !p.Route.Served() && mostlyShared && (ownedByServer || passedOn[other]) {
 			p.Via = p.Route.Dependency
 		}
 		kept = append(kept, p)
@@ -142,8 +148,15 @@ func dropRepeats(problems []Problem) []Problem {
 
 // sortProblems sorts as [Report.Problems] describes. Failures are more serious than slow answers.
 func sortProblems(problems []Problem) {
+	var worst float64
+	for _, p := range problems {
+		if !p.Ended {
+			worst = max(worst, p.cost)
+		}
+	}
+	minor := func(p Problem) bool { return p.Kind == KindSlow && p.cost < minorShare*worst }
 	slices.SortStableFunc(problems, func(a, b Problem) int {
-		return cmp.Or(compareBools(a.Ended, b.Ended), compareBools(a.IsEffect(), b.IsEffect()),
+		return cmp.Or(compareBools(a.Ended, b.Ended), compareBools(minor(a), minor(b)), compareBools(a.IsEffect(), b.IsEffect()),
 			compareBools(a.Kind == KindSlow, b.Kind == KindSlow), cmp.Compare(b.cost, a.cost))
 	})
 }

@@ -30,8 +30,8 @@ type Report struct {
 	// Buckets divide the query's period, oldest first. They are aligned to the clock, so the
 	// last is incomplete and the period's first moments are in none.
 	Buckets []Bucket `json:"buckets,omitempty"`
-	// Problems lists the routes that fail or are slow: causes, then those with a Via, then those
-	// that have ended, and in each group the most serious first.
+	// Problems lists the routes that fail or are slow: causes, then those with a Via, then delays
+	// that are minor beside these, then those that have ended, and in each group the most serious first.
 	Problems []Problem `json:"problems"`
 	// Warnings name each way in which the numbers are incomplete or estimated. Callers
 	// must show them.

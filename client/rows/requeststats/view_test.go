@@ -218,6 +218,31 @@ func TestCausesComeFirst(t *testing.T) {
 		"billing>db connect 50/71 via= ended=true")
 }
 
+func TestMinorDelaysComeLastAndOnce(t *testing.T) {
+	const ms = time.Millisecond
+	f := newFleet(t)
+	m := f.addNode("a")
+	for i := range 50 {
+		at := time.Now().Add(-time.Duration(i+1) * time.Second)
+		m.AddRequests(1, row{Time: at, Workload: "shop/web", Pod: "web", Route: "/pay", Outcome: "error", Latency: 9 * ms})
+		m.AddRequests(1, row{Time: at.Add(ms), Workload: "shop/web", Pod: "web", Client: true, PeerWorkload: "shop/db", Protocol: "postgres", Statement: "INSERT", Outcome: "error"})
+	}
+	slow := func(n int, r row) {
+		m.AddRequests(400, r)
+		r.Latency = 70 * ms
+		m.AddRequests(n, r)
+	}
+	slow(4, row{Workload: "shop/web", Route: "/pay"})
+	slow(7, row{Workload: "shop/user", Client: true, PeerWorkload: "shop/web", Route: "/pay"})
+	// Most of these are slow on the way.
+	slow(3, row{Workload: "shop/web", Route: "/far"})
+	slow(9, row{Workload: "shop/user", Client: true, PeerWorkload: "shop/web", Route: "/far"})
+
+	wantLines(t, f.read(Query{}).Problems, func(p Problem) string {
+		return fmt.Sprintf("%s %s %s via=%s", p.Route.Workload.Name(), p.Route.Title(), p.Kind, p.Via.Name())
+	}, "web INSERT errors via=", "web /pay errors via=db", "user /far slow via=", "web /pay slow via=", "web /far slow via=")
+}
+
 func TestViewReadsEachRowOnce(t *testing.T) {
 	f := newFleet(t)
 	a := f.addNode("a")

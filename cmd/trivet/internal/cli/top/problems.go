@@ -34,7 +34,8 @@ func (p *page) writeProblems(w *writer) {
 	}
 	focus := p.findFocus()
 	ordered := p.Problems
-	if !ordered[focus].IsEffect() {
+	// A gateway yields its place to the workload behind it. A query or lookup keeps its own.
+	if catchable(ordered[0]) && !ordered[focus].IsEffect() {
 		ordered = slices.Concat(ordered[focus:focus+1], ordered[:focus], ordered[focus+1:])
 	}
 	shown := selectProblems(ordered, limit)

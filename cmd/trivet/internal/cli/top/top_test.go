@@ -189,6 +189,18 @@ exit 2
 `)
 }
 
+func TestWorstProblemStaysFirst(t *testing.T) {
+	fx, n := newFixture(t)
+	m := n.StartRequests()
+	m.AddRequests(60, row{Workload: "shop/stock", Client: true, PeerWorkload: "shop/db", Protocol: "postgres", Statement: "SELECT ?", Latency: time.Second})
+	m.AddRequests(700, row{Workload: "shop/stock", Route: "/stock"})
+	m.AddRequests(60, row{Workload: "shop/stock", Route: "/stock", Latency: time.Second / 2})
+	out, _, _ := fx.Run("top")
+	if !regexp.MustCompile(`SELECT \? +100% over .*\nstock +/stock `).MatchString(out) {
+		t.Errorf("the statement is not above the route:\n%s", out)
+	}
+}
+
 func TestMissingNodeFails(t *testing.T) {
 	fx, n := newFixture(t)
 	n.StartRequests().AddRequests(1, row{Workload: "shop/web"})
