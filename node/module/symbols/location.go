@@ -30,7 +30,11 @@ func (t *Table) Resolve(pid uint32, locations []Location) []string {
 	p := t.findProcess(pid)
 	mappings, unresolved := t.locate(p, locations)
 	if (len(unresolved) > 0 && time.Since(p.triedAt) > maxAge) || slices.Contains(mappings, nil) {
+		known := p.maps
 		t.updateMaps(p)
+		if p.maps == nil {
+			p.maps = known // the process has ended, but a location still means the same file
+		}
 		mappings, unresolved = t.locate(p, locations)
 	}
 	for m, offsets := range unresolved {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -95,6 +96,9 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 			return nil, errInvisible
 		}
 	}
+	if r.Kind != KindCommand {
+		pid = FindThread(pid)
+	}
 	dir := fmt.Sprintf("/proc/%d", pid)
 	switch r.Kind {
 	case KindCommand:
@@ -112,6 +116,31 @@ func (o *Opener) Open(r Request) (f *os.File, err error) {
 		return nil, ErrGone
 	}
 	return f, err
+}
+
+// FindThread returns the ID under which /proc shows the memory of a process. That is pid,
+// unless its first thread has exited and another lives on.
+func FindThread(pid int) int {
+	const maxThreads = 16 // the oldest come first
+	hasMemory := func(id int) bool {
+		_, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", id))
+		return !errors.Is(err, os.ErrNotExist)
+	}
+	if hasMemory(pid) {
+		return pid
+	}
+	dir, err := os.Open(fmt.Sprintf("/proc/%d/task", pid))
+	if err != nil {
+		return pid
+	}
+	defer dir.Close()
+	names, _ := dir.Readdirnames(maxThreads) // fails if the process has ended
+	for _, name := range names {
+		if id, err := strconv.Atoi(name); err == nil && hasMemory(id) {
+			return id
+		}
+	}
+	return pid
 }
 
 // runBounded calls open, which may block for as long as the process in dir keeps its

@@ -23,6 +23,7 @@ import (
 	"trivet/internal/module/tracefs"
 	"trivet/internal/retry"
 	"trivet/node/module/pods/tasks"
+	"trivet/node/module/symbols"
 )
 
 const (
@@ -74,7 +75,7 @@ type unwinder struct {
 }
 
 func startUnwinder(ctx context.Context) (*unwinder, error) {
-	if err := tracefs.Mount(); err != nil {
+	if err := errors.Join(tracefs.Mount(), unwindGoExactly()); err != nil {
 		return nil, err
 	}
 	u := &unwinder{inodes: make(map[libpf.FileID][]uint64)}
@@ -207,7 +208,6 @@ func (u *unwinder) EnrichMeta(dir string, _ *process.Meta) {
 // The library has no call for either. But it reads the processes that the kernel lists in a
 // map, one at a time, so a marker that is listed after them is looked for when they are done.
 func (u *unwinder) read(ctx context.Context, localPIDs []uint32) error {
-	key := func(pid uint32) uint64 { return uint64(pid)<<32 | uint64(pid) } // process and thread
 	await := func(done func() bool) error {
 		for begun, since := u.begun.Load(), time.Now(); !done(); {
 			if n := u.begun.Load(); n != begun {
@@ -225,13 +225,15 @@ func (u *unwinder) read(ctx context.Context, localPIDs []uint32) error {
 	marker := firstMarker + u.markers
 	u.markers++
 	for _, batch := range [][]uint32{localPIDs, {marker}} {
-		for _, pid := range batch {
-			if err := u.events.Put(key(pid), true); err != nil {
+		keys := make([]uint64, len(batch))
+		for i, pid := range batch {
+			keys[i] = uint64(pid)<<32 | uint64(symbols.FindThread(int(pid)))
+			if err := u.events.Put(keys[i], true); err != nil {
 				return fmt.Errorf("list process %d: %w", pid, err)
 			}
 		}
-		for _, pid := range batch {
-			if err := await(func() bool { return u.events.Lookup(key(pid), new(bool)) != nil }); err != nil {
+		for _, key := range keys {
+			if err := await(func() bool { return u.events.Lookup(key, new(bool)) != nil }); err != nil {
 				return err
 			}
 		}

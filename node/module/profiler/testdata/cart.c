@@ -1,4 +1,5 @@
 /* Spends its time in the C library, which has no frame pointers, on behalf of add_prices. */
+#include <pthread.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -16,9 +17,21 @@ __attribute__((noinline)) static int serve(void)
 	return 2 * add_prices();
 }
 
-int main(void)
+static void *work(void *unused)
 {
+	for (;;)
+		prices[1] += serve();
+	return unused;
+}
+
+/* With an argument, the first thread leaves the work to another. */
+int main(int argc, char **argv)
+{
+	pthread_t thread;
+
 	alarm(600);
+	if (argc > 1 && pthread_create(&thread, NULL, work, argv) == 0)
+		pthread_exit(NULL);
 	for (;;)
 		prices[1] += serve();
 }

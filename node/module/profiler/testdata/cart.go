@@ -1,14 +1,20 @@
 // Cart spends its time in add_prices, which is spelled as in the other languages.
 package main
 
-func add_prices(depth int) int {
-	if depth == 0 {
-		return 1
+// add_prices has no stack frame, so frame pointers do not lead to serve.
+//
+//go:noinline
+func add_prices(total int) int {
+	for range 1 << 20 {
+		total = 3*total + 1
 	}
-	return add_prices(depth-1) + add_prices(depth-1)
+	return total
 }
 
+//go:noinline
+func serve() int { return add_prices(1) | 1 }
+
 func main() {
-	for add_prices(20) > 0 {
+	for serve() != 0 {
 	}
 }
