@@ -54,6 +54,7 @@ type profileView struct {
 	Unsupported bool
 	ID          string // empty without samples
 	Samples     int64
+	HasKernel   bool // some stack names a kernel function
 }
 
 // A recordingView is the data of workload-profile.html.
@@ -81,7 +82,7 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	v.Recording, v.Err = modview.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
 	if rec := v.Recording; rec != nil {
-		v.Samples, v.Warnings = rec.Samples, rec.Profile.Comments
+		v.Samples, v.Warnings, v.HasKernel = rec.Samples, rec.Profile.Comments, namesKernel(rec.Profile)
 		rec.Functions = rec.Functions[:min(len(rec.Functions), maxFunctions)]
 		if rec.Samples > 0 {
 			v.ID, v.Err = c.add(req.Workload, rec.Profile)
@@ -109,10 +110,14 @@ func (c *profileCache) loadProfile(r *console.Request) (any, error) {
 		for _, s := range p.Samples() {
 			v.Samples += s.Count
 		}
-		p.Comments = v.Warnings
+		p.Comments, v.HasKernel = v.Warnings, namesKernel(p)
 		v.ID, v.Err = c.add(module, p)
 	}
 	return v, nil
+}
+
+func namesKernel(p *stackprof.Profile) bool {
+	return slices.ContainsFunc(p.Samples(), func(s stackprof.Sample) bool { return s.Kernel != "" && s.Kernel != stackprof.FrameKernel })
 }
 
 func (c *profileCache) add(name string, p *stackprof.Profile) (id string, err error) {

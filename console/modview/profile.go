@@ -76,7 +76,7 @@ func (r *Recording) add(node string, resp *profilev1.RecordResponse, period time
 	}
 	for _, s := range resp.GetSamples() {
 		cpu := time.Duration(s.GetCount()) * period
-		r.Cores += cpu.Seconds() / max(resp.GetDuration().AsDuration().Seconds(), 1)
+		r.Cores += cpu.Seconds() / max(resp.GetDuration().AsDuration().Seconds(), period.Seconds())
 		err := r.Profile.Add(stackprof.Sample{Count: int64(s.GetCount()), Time: cpu, Site: stackprof.Site{
 			User: join(s.GetUserStack()), Kernel: join(s.GetKernelStack()), Command: s.GetCommand(),
 			Node: node, Namespace: s.GetNamespace(), Pod: s.GetPod(), Container: s.GetContainer(), Workload: s.GetWorkload(),
@@ -117,6 +117,12 @@ func (r *Recording) Summary() string {
 	return fmt.Sprintf("%s in %.1fs from %s, which is %.2f cores", countOf(int(r.Samples), "sample"), r.Seconds, scope, r.Cores)
 }
 
+// Gaps counts the samples that the list of functions cannot explain. Unnamed callers are not
+// among them: nearly every stack has one in the C library or in an interpreter.
+func (r *Recording) Gaps() string {
+	return fmt.Sprintf("%d in a function without a name, %d truncated, %d without a stack", r.UnnamedLeaf, r.Truncated, r.NoStack)
+}
+
 func countOf(n int, noun string) string {
 	if n != 1 {
 		noun += "s"
@@ -130,12 +136,20 @@ func (r *Recording) Advice() (lines []string) {
 	const fewSamples = 100
 	const idle = "A profile does not show time spent waiting. Record under load or for longer, or look for slow dependencies with 'trivet top'."
 	switch {
+	case r.Samples == 0 && len(r.Warnings) > 0:
+		return []string{"No sample found it on a CPU; the warnings may say why."}
 	case r.Samples == 0:
 		return []string{"It was idle: no sample found it on a CPU. " + idle}
 	case r.Samples < fewSamples:
 		lines = append(lines, "These are too few samples for exact shares. "+idle)
 	}
-	if r.UnnamedLeaf > r.Samples/10 {
+	var stripped int64
+	for _, f := range r.Functions {
+		if f.NeedsSymbols() {
+			stripped += f.Self
+		}
+	}
+	if stripped > r.Samples/10 {
 		lines = append(lines, "FILE+0x... is a function of a stripped file. To name it, add its debug symbols to the image.")
 	}
 	if r.NoStack > r.Samples/10 {

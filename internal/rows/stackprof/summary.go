@@ -78,6 +78,12 @@ type Function struct {
 	Caller string `json:"caller,omitempty"`
 }
 
+// NeedsSymbols reports whether f is in a stripped file, and no function of a runtime such as
+// Python explains its cost.
+func (f Function) NeedsSymbols() bool {
+	return strings.Contains(f.Name, "+0x") && !strings.HasSuffix(f.Name, KernelSuffix) && !isInterpreted(f.Caller)
+}
+
 // Functions returns the frames that were seen running, those with the most samples first.
 func (p *Profile) Functions() []Function {
 	self, total, callers := make(map[string]int64), make(map[string]int64), make(map[string]map[string]int64)

@@ -14,6 +14,8 @@ type Process struct {
 	// PID belongs to the initial PID namespace, and LocalPID to that of the caller.
 	PID, LocalPID uint32
 	Running       bool
+	// Ended is the time since a process that is not running has ended, if that is known.
+	Ended time.Duration
 }
 
 // Processes finds the containers of the processes in the caller's PID namespace. It is safe
@@ -88,5 +90,9 @@ func (w *watcher) findLocked(pid uint32, age time.Duration) (Process, *owner) {
 		return Process{PID: pid}, host
 	}
 	o := w.index.findTask(pid, period{now - age, now})
-	return Process{Names: o.names, PID: pid, LocalPID: t.process.localPID, Running: t.end == 0}, o
+	p := Process{Names: o.names, PID: pid, LocalPID: t.process.localPID, Running: t.end == 0}
+	if !p.Running {
+		p.Ended = now - t.end
+	}
+	return p, o
 }

@@ -1,16 +1,20 @@
 package profiler
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
 	"os/exec"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
@@ -89,12 +93,28 @@ func (p *Profiler) Record(ctx context.Context, req *profilev1.RecordRequest) (*p
 	}
 	defer processes.Close()
 	running, incomplete := processes.List()
-	r := newRecording(req, processes.Find, running)
+	thread := req.GetPid()
+	if pid := findProcess(thread); pid != thread {
+		req = proto.CloneOf(req)
+		req.Pid = pid
+	}
+	r := newRecording(req, func(pids []uint32, age time.Duration) map[uint32]pods.Process {
+		found := processes.Find(pids, age)
+		for pid, p := range found {
+			if p.Running && req.GetPid() != 0 && p.LocalPID == req.GetPid() && isZombie(p.LocalPID) {
+				p.Running = false
+				found[pid] = p
+			}
+		}
+		return found
+	}, running)
 	switch {
 	case incomplete != nil && req.GetWorkload() != "" && len(r.processes) == 0:
 		return nil, errs.Errorf(codes.Unavailable, "find the pods of processes: %w", incomplete)
 	case req.GetPid() != 0 && len(r.processes) == 0:
 		return nil, errs.Errorf(codes.NotFound, "process %d not found", req.GetPid())
+	case req.GetPid() != thread:
+		r.warn("%d is a thread, so the profile covers all of its process, %d", thread, req.GetPid())
 	}
 	p.mu.Lock()
 	p.recordings[r] = true
@@ -111,7 +131,30 @@ func (p *Profiler) Record(ctx context.Context, req *profilev1.RecordRequest) (*p
 	if r.err != nil {
 		return nil, errs.Errorf(codes.Unavailable, "the profiler failed: %w", r.err)
 	}
+	if r.elapsed == 0 {
+		return nil, errs.Errorf(codes.NotFound, "process %d ended before sampling began", req.GetPid()).
+			WithHint("the profiler needs a few seconds to start, and then stays ready for %s; try again", p.keepWarm)
+	}
 	return r.result(), nil
+}
+
+// isZombie reports whether all threads of a process have exited, but it has not been reaped.
+func isZombie(pid uint32) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	return bytes.Contains(status, []byte("\nState:\tZ")) && bytes.Contains(status, []byte("\nThreads:\t1\n"))
+}
+
+// findProcess returns the ID of the process that a thread belongs to, or else id.
+func findProcess(id uint32) uint32 {
+	thread, err := procfs.NewProc(int(id))
+	if err != nil {
+		return id
+	}
+	status, err := thread.NewStatus()
+	if err != nil {
+		return id
+	}
+	return uint32(status.TGID)
 }
 
 // finish ends r, unless it has ended.

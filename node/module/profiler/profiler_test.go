@@ -146,7 +146,8 @@ func TestPrograms(t *testing.T) {
 		"fp":     {"./cart-fp", []want{{";main;serve;add_prices", 90}}},
 		"nofp":   {"./cart-nofp", []want{{";main;serve;add_prices", 90}}},
 		"split":  {"./cart-split", []want{{";main;serve;add_prices", 90}}},
-		"go":     {"./cart-go", []want{{";runtime.main;main.main;main.add_prices", 90}}},
+		"thread": {"./cart-nofp thread", []want{{";work;serve;add_prices", 90}}},
+		"go":     {"./cart-go", []want{{";runtime.main;main.main;main.serve;main.add_prices", 90}}},
 		"node":   {"node cart.js", []want{{`;add_prices \(cart.js\)`, 90}}},
 		"java":   {"java -XX:+UseSerialGC -XX:-UsePerfData Cart", []want{{`;Cart.main \(Cart.java\);Cart.add_prices \(Cart.java\)`, 90}}},
 		"python": {"/usr/bin/python3 cart.py", []want{{`;<module> \(cart.py\);add_prices \(cart.py\)`, 90}, {entry, 95}}},
@@ -292,4 +293,40 @@ func TestUnusedWorkerStops(t *testing.T) {
 	_, err := f.Record(t.Context(), request("idle", time.Second))
 	check(t, err)
 	wait.Until(t, "the worker has exited", func() bool { return errors.Is(f.latest.Load().Process.Signal(syscall.Signal(0)), os.ErrProcessDone) })
+}
+
+func TestOneProcess(t *testing.T) {
+	needs.Programs(t, "gcc")
+	files := t.TempDir()
+	check(t, exec.Command("gcc", "-O1", "-o", filepath.Join(files, "cart"), "testdata/cart.c").Run())
+	f := start(t, files, map[string]string{"cart": "exec ./cart thread"})
+	f.awaitCPU(t, "cart", 300*time.Millisecond)
+	process, err := os.FindProcess(f.pids["cart"])
+	check(t, err)
+	threads, err := procfs.AllThreads(process.Pid)
+	check(t, err)
+	thread := threads[slices.IndexFunc(threads, func(p procfs.Proc) bool { return p.PID != process.Pid })]
+
+	var resp *profilev1.RecordResponse
+	done := make(chan error)
+	go func() {
+		var err error
+		resp, err = f.Record(t.Context(), &profilev1.RecordRequest{Pid: uint32(thread.PID), Duration: durationpb.New(maxDuration), Hertz: sampler.MaxHertz})
+		done <- err
+	}()
+	wait.For(t, timeout, "the thread's function is named", func() error {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for r := range f.recordings {
+			if _, named := r.frames["add_prices"]; named && r.elapsed > time.Second {
+				return nil
+			}
+		}
+		return errors.New("not yet")
+	})
+	check(t, process.Kill()) // it stays a zombie
+	check(t, <-done)
+	if warnings := fmt.Sprint(resp.GetWarnings()); !strings.Contains(warnings, "is a thread") || !strings.Contains(warnings, "ended after") {
+		t.Errorf("got the warnings %s", warnings)
+	}
 }

@@ -159,7 +159,11 @@ func (r *recording) add(report *sampler.Report) {
 	if r.phase == sampling {
 		r.addSamples(report, found)
 	}
+	var ended time.Duration // how long ago, for a single process
 	for _, p := range found {
+		if r.selects(p) {
+			ended = p.Ended
+		}
 		r.track(p)
 	}
 	if report.Hertz > 0 {
@@ -170,6 +174,8 @@ func (r *recording) add(report *sampler.Report) {
 		return ready || r.processes[pid] == 0
 	})
 	switch {
+	case r.req.GetPid() != 0 && len(r.processes) == 0:
+		r.stopEarly(ended)
 	case r.phase == discovering && r.elapsed >= discoveryTime:
 		r.phase, r.awaited = preparing, slices.Collect(maps.Keys(r.processes))
 	case r.phase == preparing && len(r.awaited) == 0:
@@ -179,7 +185,23 @@ func (r *recording) add(report *sampler.Report) {
 		r.phase, r.elapsed = sampling, 0
 	case r.phase == sampling && r.elapsed >= r.req.GetDuration().AsDuration():
 		r.phase = complete
+		if len(r.pods) > 0 && len(r.processes) == 0 {
+			r.warn("the processes of the workload ended during the profile")
+		}
 	}
+}
+
+// stopEarly completes the recording of a process that ended some time ago.
+func (r *recording) stopEarly(ago time.Duration) {
+	if r.phase == sampling {
+		r.elapsed = max(r.elapsed-ago, 0)
+	} else {
+		r.elapsed = 0
+	}
+	if r.elapsed > 0 {
+		r.warn("process %d ended after %.1fs, and so did the profile", r.req.GetPid(), r.elapsed.Seconds())
+	}
+	r.phase = complete
 }
 
 func (r *recording) addSamples(report *sampler.Report, found map[uint32]pods.Process) {

@@ -7,9 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"trivet/node/module/pods"
 	"trivet/node/module/profiler/sampler"
 	"trivet/node/workload/containerd"
+	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
 // findFake puts process 1 into shop/web, and the others into bank/web.
@@ -60,5 +63,22 @@ func TestRecordingIsBounded(t *testing.T) {
 	resp := r.result()
 	if size := len(resp.GetFrames()) * 400; size > maxBytes || len(fold(resp)) != samples || len(resp.GetWarnings()) != 1 {
 		t.Errorf("got %d bytes, %d samples and the warnings %q", size, len(fold(resp)), resp.GetWarnings())
+	}
+}
+
+func TestRecordingEndsWithItsProcess(t *testing.T) {
+	for _, tt := range []struct {
+		phase phase
+		want  time.Duration
+	}{{preparing, 0}, {sampling, 1700 * time.Millisecond}} {
+		req := &profilev1.RecordRequest{Pid: 1, Duration: durationpb.New(time.Minute), Hertz: sampler.MaxHertz}
+		r := newRecording(req, func([]uint32, time.Duration) map[uint32]pods.Process {
+			return map[uint32]pods.Process{1: {PID: 1, LocalPID: 1, Ended: 300 * time.Millisecond}}
+		}, []pods.Process{{PID: 1, LocalPID: 1, Running: true}})
+		r.phase = tt.phase
+		r.add(&sampler.Report{Elapsed: 2 * time.Second, Hertz: sampler.MaxHertz})
+		if r.phase != complete || r.elapsed != tt.want {
+			t.Errorf("from phase %d: phase %d after %s, want complete after %s", tt.phase, r.phase, r.elapsed, tt.want)
+		}
 	}
 }

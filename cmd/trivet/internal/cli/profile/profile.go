@@ -64,7 +64,12 @@ operator or debug role.`,
   trivet profile -w checkout --for 1m --html cpu.html --pprof cpu.pb.gz
   trivet profile --node node-1 --pid 4711`,
 		Args: cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context()) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if cmd.Flags().Changed("pid") && c.req.Pid == 0 {
+				return render.Usagef("--pid 0 is not a process").WithHint("omit --pid to sample the whole node")
+			}
+			return c.run(cmd.Context())
+		},
 	}
 	f := cmd.Flags()
 	f.StringVarP(&c.req.Workload, "workload", "w", "", "Sample the pods of the workload with this `name`")
@@ -117,9 +122,12 @@ func (c *command) run(ctx context.Context) error {
 		}
 	}
 	if r.Samples > 0 {
-		out.Notef("%s: %s.", r.Summary(), r.Quality)
+		out.Notef("%s: %s.", r.Summary(), r.Gaps())
 	} else {
 		out.Notef("%s.", r.Summary())
+	}
+	if c.req.Pid != 0 {
+		out.Notef("This covers the threads of the process, but no child processes. To include them, omit --pid or use -w.")
 	}
 	for _, line := range r.Advice() {
 		out.Notef("%s", line)
