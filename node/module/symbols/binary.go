@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -102,6 +104,35 @@ func (b *Binary) Find(names ...string) (map[string][]Function, error) {
 		search(names, func(d definition) { found[d.name] = f.appendFunction(found[d.name], d) })
 	}
 	return found, f.err
+}
+
+// FindAt returns the function that contains a file offset, according to the unwind table,
+// which survives stripping.
+func (b *Binary) FindAt(offset uint64) (fn Function, ok bool) {
+	f := b.f
+	i := slices.IndexFunc(f.segments, func(s extent) bool { return offset-s.offset < s.size })
+	if i < 0 {
+		return fn, false
+	}
+	s := f.segments[i]
+	q := &query{address: offset - s.offset + s.address, bias: s.address - s.offset, span: span{start: s.address, end: s.address + s.size}}
+	f.findEntry(q)
+	return Function{Offset: q.entry, Size: q.end - q.start}, f.err == nil && q.entry != 0 && q.entry == q.start-q.bias
+}
+
+// ParseAddress returns the file offset that a name such as "0x11b0" or "app+0x11b0" stands
+// for. The second form is that of a stack, and must name the file at binary.
+func ParseAddress(binary, name string) (offset uint64, ok bool) {
+	if i := strings.LastIndexByte(name, '+'); i >= 0 {
+		// A stack has the name after symbolic links, such as libz.so.1.3 for libz.
+		version, same := strings.CutPrefix(name[:i], path.Base(binary))
+		if !same || (version != "" && version[0] != '.') {
+			return 0, false
+		}
+		name = name[i+1:]
+	}
+	offset, err := strconv.ParseUint(name, 0, 64)
+	return offset, err == nil && strings.HasPrefix(name, "0x")
 }
 
 func (f *elfFile) fail(format string, args ...any) {

@@ -83,7 +83,7 @@ type debugOpener func(path string, use func(r io.ReaderAt, size int64))
 func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
 	var names []string
 	for _, p := range probes {
-		if !p.USDT && !slices.Contains(names, p.Symbol) {
+		if _, isAddress := symbols.ParseAddress(p.Binary, p.Symbol); !isAddress && !p.USDT && !slices.Contains(names, p.Symbol) {
 			names = append(names, p.Symbol)
 		}
 	}
@@ -110,10 +110,13 @@ func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites
 	total := 0
 	for _, p := range probes {
 		results[p] = err
+		address, isAddress := symbols.ParseAddress(p.Binary, p.Symbol)
 		switch {
 		case err != nil:
 		case p.USDT:
 			found[p], results[p] = locateMarkers(r, b, p)
+		case isAddress:
+			found[p], results[p] = locateAddress(r, b, p, address)
 		default:
 			found[p], results[p] = locateProbe(r, b, p, functions[p.Symbol])
 		}
@@ -126,6 +129,21 @@ func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites
 		}
 	}
 	return found, results
+}
+
+// locateAddress accepts only the start of a function, because a probe inside an instruction
+// would change the program.
+func locateAddress(r io.ReaderAt, b *symbols.Binary, p *Probe, address uint64) (sites, error) {
+	switch fn, ok := b.FindAt(address); {
+	case matchesRunning(p.Binary):
+		return sites{}, fmt.Errorf("%s is an address in one file, so the binary cannot be %s", p.Symbol, Running)
+	case !ok:
+		return sites{}, fmt.Errorf("the file's unwind table has no function at %s", p.Symbol)
+	case fn.Offset != address:
+		return sites{}, fmt.Errorf("%s is inside the function that starts at %#x", p.Symbol, fn.Offset)
+	default:
+		return locateProbe(r, b, p, []symbols.Function{fn})
+	}
 }
 
 func locateProbe(r io.ReaderAt, b *symbols.Binary, p *Probe, functions []symbols.Function) (found sites, err error) {

@@ -1,13 +1,16 @@
 package uprobe
 
 import (
+	"bytes"
 	"debug/elf"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 
+	"trivet/internal/module/modbundle"
 	"trivet/test/kit/needs"
 )
 
@@ -124,5 +127,40 @@ func TestDebugLink(t *testing.T) {
 			t.Errorf("with binary %s, one call was counted %d times", binary, got)
 		}
 		s.Close()
+	}
+}
+
+func TestStrippedFunction(t *testing.T) {
+	needs.Programs(t, "objcopy")
+	path := t.TempDir() + "/app"
+	compileC(t, "int twice(int n) { return 2 * n; } int main(void) { return twice(twice(twice(0))); }", "-O0", "-o", path)
+	content, err := os.ReadFile(path)
+	check(t, err)
+	found, results := locate(bytes.NewReader(content), nil, []*Probe{{Symbol: "twice"}})
+	var start uint64
+	for p, sites := range found {
+		check(t, results[p])
+		start = sites.offsets[0]
+	}
+	check(t, exec.Command("objcopy", "--strip-all", path).Run())
+	attach := func(kind modbundle.Kind, format string, offset uint64) (calls uint64, err error) {
+		p := NewProbe(new(modbundle.Manifest), modbundle.Program{Name: "p", Attach: kind, Binary: path, Target: fmt.Sprintf(format, offset)})
+		var takeCount func() uint64
+		p.Program, takeCount = newCounter(t)
+		s, err := Attach(t.Context(), []*Probe{p})
+		if err != nil {
+			return 0, err
+		}
+		defer s.Close()
+		check(t, exec.Command(path).Run())
+		return takeCount(), nil
+	}
+	for kind, format := range map[modbundle.Kind]string{modbundle.Uprobe: "app+%#x", modbundle.Uretprobe: "%#x"} {
+		if calls, err := attach(kind, format, start); calls != 3 {
+			t.Errorf("%v at %s: %d calls, %v; want 3", kind, format, calls, err)
+		}
+		if _, err := attach(kind, format, start+2); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("starts at %#x", start)) {
+			t.Errorf("%v inside the function: %v", kind, err)
+		}
 	}
 }

@@ -47,7 +47,8 @@ type Probe struct {
 	// Binary is an absolute path, or names separated by commas: those of programs and
 	// libraries, such as libssl, and [Running]. With Running, a file need not have the function.
 	Binary string
-	// Symbol is the name of a function or, with USDT, the PROVIDER:NAME of a marker.
+	// Symbol is the name of a function, an address as in [symbols.ParseAddress] or, with USDT,
+	// the PROVIDER:NAME of a marker.
 	Symbol string
 	USDT   bool
 	// Offset is in bytes from the start of the function.
@@ -70,6 +71,9 @@ func NewProbe(m *modbundle.Manifest, decl modbundle.Program) *Probe {
 		Privileged: m.Privileged, Optional: decl.Optional,
 	}
 	p.Symbol, p.Offset = decl.Function()
+	if _, isAddress := symbols.ParseAddress(decl.Binary, decl.Target); isAddress {
+		p.Symbol, p.Offset = decl.Target, 0
+	}
 	return p
 }
 

@@ -1,11 +1,14 @@
 package module
 
 import (
+	"bytes"
 	"context"
+	"debug/elf"
 	"errors"
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -95,6 +98,9 @@ func (l *Loader) parseFlags() (err error) {
 	if len(l.params)+len(l.mapSizes) > 0 {
 		o.Params, o.MapSizes = make(map[string]modbundle.Literal), make(map[string]uint32)
 	}
+	for i, target := range o.Targets {
+		o.Targets[i] = useAddress(target)
+	}
 	for _, pair := range l.params {
 		name, value, ok := strings.Cut(pair, "=")
 		if !ok {
@@ -114,6 +120,25 @@ func (l *Loader) parseFlags() (err error) {
 		o.Manifest, err = readBundle(l.manifest)
 	}
 	return err
+}
+
+// strippedFunction matches a target whose function is FILE+0xOFFSET, as a profile prints it.
+var strippedFunction = regexp.MustCompile(`^((?:[^:]*[=/])?([^:=/]+):)([^:]+)\+(0x[0-9a-f]+)$`)
+
+// useAddress turns BINARY:FILE+0xOFFSET into BINARY:0xOFFSET if FILE is that binary. Nodes check
+// that a function starts there, so unlike an offset within a function it needs no privilege.
+func useAddress(target string) string {
+	m := strippedFunction.FindStringSubmatch(target)
+	if m == nil || !strings.HasPrefix(m[3]+".", m[2]+".") {
+		return target
+	}
+	return m[1] + m[4]
+}
+
+// isProgram reports whether raw is a linked ELF file. An eBPF object is relocatable.
+func isProgram(raw []byte) bool {
+	f, err := elf.NewFile(bytes.NewReader(raw))
+	return err == nil && (f.Type == elf.ET_EXEC || f.Type == elf.ET_DYN)
 }
 
 func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, error) {
@@ -145,10 +170,14 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 		return nil, err
 	}
 	// A libbpf tool carries its object. With none or several, the error describes the file.
-	if objects := bpfobject.Embedded(raw); len(objects) == 1 {
+	objects := bpfobject.Embedded(raw)
+	if len(objects) == 1 {
 		raw = objects[0]
 	}
 	switch {
+	case isProgram(raw) && len(objects) == 0:
+		return nil, errs.Errorf(codes.InvalidArgument, "%s is a program or library that contains no eBPF object", name).
+			WithHint("to trace its functions, pass it to a module with --target %s:FUNCTION; %s", errs.ShellQuote(name), acceptedInputs)
 	case bpfobject.IsELF(raw) || filepath.Ext(name) == ".o":
 		return modbuild.FromObject(filepath.Base(name), raw, l.options)
 	case filepath.Ext(name) == ".bt":
