@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"trivet/client/rows/query/internal/sqlcompile"
 	"trivet/client/rows/query/internal/sqlvalue"
 	"trivet/internal/errs"
+	"trivet/internal/rows/rowproto"
 )
 
 // DefaultScanRows is the default of [Limits.ScanRows].
@@ -203,5 +205,8 @@ func (e *execution) selectRows(db *sqlite3.Conn, program *sqlcompile.Program) (*
 	}
 	result := buffer.finish()
 	result.Scanned, result.Warnings = e.scanned, e.snapshot.Warnings()
+	if !slices.ContainsFunc(e.plans, (*plan).readsPeerNames) {
+		result.Warnings = slices.DeleteFunc(result.Warnings, func(w rows.Warning) bool { return strings.HasPrefix(w.Message, rowproto.PeerWarning) })
+	}
 	return result, nil
 }

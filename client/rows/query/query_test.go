@@ -252,6 +252,23 @@ func TestAddressesCompareByValue(t *testing.T) {
 
 const endless = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) "
 
+func TestPeerWarningNeedsAPeerColumn(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t)
+	m := f.addNode("a").Start("m", "peer_workload:text")
+	m.Add(epoch, "db")
+	m.Report(m.Counters(), rowproto.PeerWarning+"slow", "another")
+	for sql, want := range map[string]int{
+		"SELECT count(*) FROM m":                            1,
+		"SELECT count(peer_workload) FROM m":                2,
+		"SELECT count(*) FROM m WHERE peer_workload = 'db'": 2,
+	} {
+		if r := f.want(Request{SQL: sql}, "1"); len(r.Warnings) != want {
+			t.Errorf("%s: warnings %v, want %d", sql, r.Warnings, want)
+		}
+	}
+}
+
 func TestBadQueries(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
@@ -272,6 +289,7 @@ func TestBadQueries(t *testing.T) {
 		{`SELECT 1 FROM exec_snoop WHERE time > DATETIME('now', '-5m')`, "now() - interval '5 minutes'"},
 		{`SELECT 1 FROM exec_snoop WHERE count(*) > 1`, "HAVING"},
 		{`SELECT count(*) FILTER (WHERE bool_or(ok)) OVER () FROM exec_snoop`, "not allowed in FILTER"},
+		{`SELECT to_char(took, 'SS') FROM exec_snoop`, "select the duration itself"},
 		{`SELECT time + time FROM exec_snoop`, "operator + does not take"},
 		{`SELECT avg(time) FROM exec_snoop`, "extract(epoch FROM time)"},
 		{`SELECT coalesce(node, ip) FROM exec_snoop`, "host(x)"},

@@ -9,6 +9,7 @@ import (
 
 	"trivet/client/rows/query/internal/sqlcompile"
 	"trivet/client/rows/query/internal/sqlvalue"
+	"trivet/proto/trivet/row/v1/rowset"
 )
 
 const (
@@ -88,6 +89,11 @@ func (t *table) BestIndex(info *sqlite3.IndexInfo) error {
 	}
 	info.IdxNum, t.plans = len(t.plans), append(t.plans, p)
 	return nil
+}
+
+func (p *plan) readsPeerNames() bool {
+	names := []string{rowset.ColumnPeerNamespace, rowset.ColumnPeerWorkload, rowset.ColumnPeerService}
+	return slices.ContainsFunc(p.used, func(i int) bool { return slices.Contains(names, p.Columns[i].Name) })
 }
 
 // planOrder takes over an ORDER BY with a small LIMIT, so that each node needs to send

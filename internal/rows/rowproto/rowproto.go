@@ -17,6 +17,10 @@ import (
 // Limits on messages from a node, far above what a module can produce.
 const maxColumns, maxNameBytes, maxRows = 1024, 256, 1 << 22
 
+// PeerWarning begins each warning of a module that concerns only the columns of
+// [rowset.Columns.WithPeerNames].
+const PeerWarning = "some rows of the last minute lack the names of their peers: "
+
 // EncodeColumns returns the protobuf form of columns.
 func EncodeColumns(columns rowset.Columns) []*rowv1.Column {
 	out := make([]*rowv1.Column, len(columns))

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"trivet/internal/rows/rowproto"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
@@ -142,8 +143,7 @@ func (l *Lookup) Warnings() []string {
 	case time.Since(l.missedAt) > warningTime:
 		return nil
 	case l.resolver.err != nil:
-		return []string{fmt.Sprintf("cannot look up peers on the servers: %v", l.resolver.err)}
+		return []string{fmt.Sprintf(rowproto.PeerWarning+"cannot look them up on the servers: %v", l.resolver.err)}
 	}
-	return []string{fmt.Sprintf("some rows of the last minute lack the names of their peers: the servers were slow, "+
-		"or a namespace used more than %d new addresses a second", unknownRate)}
+	return []string{fmt.Sprintf(rowproto.PeerWarning+"the servers were slow, or a namespace used more than %d new addresses a second", unknownRate)}
 }

@@ -357,6 +357,10 @@ func (c *compiler) noSuchFunction(name string, args []expr) error {
 		return invalid("the operator %s does not take %s", name, strings.ReplaceAll(describeTypes(types), ", ", " and ")).
 			WithHint("%s", suggestConversion(types...))
 	}
+	if name == "to_char" && slices.Contains(types, sqlvalue.Interval) {
+		return invalid("to_char formats only times, not durations").
+			WithHint("select the duration itself, which prints with its unit, or its seconds with extract(epoch FROM x)")
+	}
 	forms := mapAll(signatures, func(f sqlvalue.Func) string { return "(" + describeTypes(f.Params) + ")" })
 	return invalid("no such function: %s(%s)", name, describeTypes(types)).
 		WithHint("it takes %s; %s", strings.Join(forms, " or "), suggestConversion(types...))

@@ -1,6 +1,8 @@
 package module
 
 import (
+	"debug/elf"
+	"encoding/binary"
 	"os"
 	"path/filepath"
 	"strings"
@@ -73,7 +75,12 @@ func TestArtifactKeepsItsSignature(t *testing.T) {
 func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
+	program, err := binary.Append(nil, binary.LittleEndian, elf.Header64{Ident: [16]byte{0x7f, 'E', 'L', 'F', 2, 1, 1}, Type: uint16(elf.ET_EXEC), Version: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
 	for name, c := range map[string]struct{ content, want string }{
+		"ls":            {string(program), "contains no eBPF object"},
 		"x.bt":          {"BEGIN { exit() }", "is a bpftrace script"},
 		"notes.txt":     {"text", "is not a module; a module is an eBPF object"},
 		"module.yaml":   {"metrics: []", "pass a manifest with --manifest"},
