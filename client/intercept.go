@@ -43,7 +43,9 @@ type Intercept struct {
 	done   chan struct{} // closed when the intercept ends
 
 	// The remaining fields are guarded by s.mu.
-	stage    stage
+	stage stage
+	// served is set once the intercept has been active.
+	served   bool
 	changed  chan struct{}        // closed and replaced with every stage
 	info     *sessionv1.Intercept // the manager's view; nil while creating or lost
 	share    *messageShare        // derived from info; nil unless the workload uses the API for applications
@@ -177,9 +179,11 @@ func (it *Intercept) Err() error {
 func (it *Intercept) WaitActive(ctx context.Context) error {
 	for {
 		it.s.mu.Lock()
-		stage, err, changed := it.stage, it.err, it.changed
+		stage, served, err, changed := it.stage, it.served, it.err, it.changed
 		it.s.mu.Unlock()
 		switch {
+		case served && errs.Reason(err) == ReasonLeaseExpired:
+			return nil // it ran its course before this goroutine looked
 		case err != nil:
 			return err
 		case stage.ended():

@@ -134,6 +134,7 @@ func (s *Session) updateReadiness(nodes nodeStatus) (away bool) {
 				it.emit(Event{Kind: EventWaiting, Message: waitingForTunnel})
 			}
 		case it.stage == stageInactive && settled:
+			it.served = true
 			it.setStageLocked(stageActive)
 			it.emit(Event{Kind: EventActive, Message: cmp.Or(it.info.GetMessage(), "receiving traffic")})
 		}
