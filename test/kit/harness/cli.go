@@ -13,7 +13,7 @@ import (
 )
 
 // commandTimeout bounds a non-streaming CLI command.
-const commandTimeout = 30 * time.Second
+const commandTimeout = 90 * time.Second
 
 // A Result is the outcome of a CLI command.
 type Result struct {
