@@ -25,7 +25,8 @@ func TestResponderIsCharged(t *testing.T) {
 	for n := 0; !account.IsThrottled(); n++ {
 		// A throttled responder stops reading, so a write may time out.
 		_ = conn.SetWriteDeadline(time.Now().Add(time.Second))
-		if _, err := conn.Write(make([]byte, 64<<10)); n == 1000 {
+		_, err := conn.Write(make([]byte, 64<<10))
+		if n == 1000 {
 			t.Fatalf("not throttled after 64 MiB: %v", err)
 		}
 	}
