@@ -14,6 +14,7 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
 )
 
 var compileLatency = sync.OnceValues(exec.Command("sh", "-c",
@@ -102,6 +103,20 @@ func TestExporterConfig(t *testing.T) {
 	waits.Check(t, "sum", nil, 6299, 6299)
 	calls.Check(t, "value", Row{"function": regexp.MustCompile(`^[^;]+$`), "address": "10.0.0.1", "interface": "lo", "command": "job", "error": "ENOENT"}, 6, 6)
 	cpus.Check(t, "value", Row{"index": 0, "cpu": last}, 6, 6)
+}
+
+func TestExporterConfigWithTooFewBuckets(t *testing.T) {
+	t.Parallel()
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	b, err := resolveLatency(t, "exported", strings.Replace(exporterConfig, "bucket_max: 10", "bucket_max: 8", 1))
+	must(t, err)
+	var waits, others Rows
+	w := start(t, b, waits.Append, others.Append, others.Append)
+	trigger(100, 200) // the program adds 300 to key 11
+	stop(t, w)
+	waits.Check(t, "count", nil, 2, 2)
+	wait.Until(t, "the mismatch is reported", func() bool { return warns(w, "bucket_max") })
 }
 
 func TestExporterBuckets(t *testing.T) {

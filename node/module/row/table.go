@@ -2,6 +2,7 @@ package row
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"slices"
 
@@ -22,6 +23,9 @@ type Shape struct {
 // A Table converts the entries of a polled map to rows. It is not safe for concurrent
 // use.
 type Table struct {
+	// Warn, if set, is told of each entry that is left out. Its messages repeat.
+	Warn func(message string)
+
 	decoder *Decoder
 	shape   Shape
 	buckets *field // the array of a histogram, or nil
@@ -73,6 +77,10 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 	t.current, t.previous = current, previous
 	t.record = append(append(t.record[:0], key...), t.selectValue()...)
 	if n, ok := t.sumKey.read(t.record); ok {
+		if n > t.sumKey.column.SumKey {
+			t.warnOfStrayKey()
+			return data, 0
+		}
 		if n != t.sumKey.column.SumKey {
 			return rowset.AppendNumber(t.appendRow(data, 0, true), 0), 1
 		}
@@ -92,6 +100,13 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 		return t.appendRow(data, 0, true), 1
 	}
 	return data, rows
+}
+
+func (t *Table) warnOfStrayKey() {
+	if t.Warn != nil {
+		t.Warn(fmt.Sprintf("a histogram does not match its program: entries above the key of its sum, %d, are left out, so counts and sums may be wrong; "+
+			"set bucket_max or bucket_keys (in a manifest, sumKey) to what the program uses", t.sumKey.column.SumKey))
+	}
 }
 
 func isZero(b []byte) bool { return len(bytes.TrimLeft(b, "\x00")) == 0 }
