@@ -30,6 +30,7 @@ const gadgetMetadata = `
 name: trace calls
 datasources:
   calls:
+    annotations: {profiles.stack-fields: "kstack,ustack.symbols"}
     fields:
       error: {annotations: {description: Why it failed, columns.hidden: true}}
       verdict: {}
@@ -103,6 +104,16 @@ func TestGadgetParameters(t *testing.T) {
 	stop(t, w)
 	rows.Check(t, "", nil, 1, 1)
 	rows.Check(t, "", Row{"kstack": regexp.MustCompile(`;`)}, 1, 1)
+}
+
+func TestGadgetProfileCollectsUserStacks(t *testing.T) {
+	for want, given := range map[modbundle.Literal]params{"true": nil, "false": {"collect-ustack": "false"}} {
+		b, err := resolveGadget(t, "trace", given)
+		must(t, err)
+		if got := b.Manifest.Params["collect_ustack"]; got != want {
+			t.Errorf("with %v, collect_ustack = %q, want %s", given, got, want)
+		}
+	}
 }
 
 // The other tests show that the same code is accepted while these parameters are off.

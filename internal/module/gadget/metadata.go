@@ -53,6 +53,8 @@ type SourceInfo struct {
 		// Rest names the bytes that follow an event, and RestLength the field with their number.
 		Rest       string `json:"ebpf.rest.name"`
 		RestLength string `json:"ebpf.rest.len"`
+		// StackFields lists the stacks of a source that is a profile, separated by commas.
+		StackFields string `json:"profiles.stack-fields"`
 	} `json:"annotations"`
 	// Fields holds the fields by their paths, such as "proc.pid".
 	Fields map[string]Field `json:"fields"`

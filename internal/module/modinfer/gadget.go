@@ -34,11 +34,26 @@ func (r *resolver) readGadget() (err error) {
 	r.m.Description = cmp.Or(r.m.Description, shorten(r.metadata.Description))
 	r.translateParams()
 	for _, v := range bpfobject.Params(r.spec) {
-		if param, ok := r.metadata.Params.EBPF[v.Name]; ok {
+		param, ok := r.metadata.Params.EBPF[v.Name]
+		// Inspektor Gadget's headers turn user stacks off, even for a profile that consists of them.
+		if v.Name == "collect_ustack" && r.profilesUserStacks() {
+			param.Default, ok = cmp.Or(param.Default, "true"), true
+		}
+		if ok {
 			r.applyGadgetParam(v, param)
 		}
 	}
 	return nil
+}
+
+// profilesUserStacks reports whether gadget.yaml declares a profile with user stacks.
+func (r *resolver) profilesUserStacks() bool {
+	for _, s := range r.metadata.Sources {
+		if fields := s.Annotations.StackFields; strings.Contains(fields, "user_stack") || strings.Contains(fields, "ustack") {
+			return true
+		}
+	}
+	return false
 }
 
 // shorten makes a description fit a manifest.

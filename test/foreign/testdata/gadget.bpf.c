@@ -43,7 +43,7 @@ struct gadget_socket_value {
 	static __always_inline void do_##name(void *ctx, __u32 n)
 
 const volatile __u32 targ_tid, min_value;
-const volatile bool collect_stacks, chain, unsupported, stop_it;
+const volatile bool collect_stacks, collect_ustack, chain, unsupported, stop_it;
 
 enum color_set { RED = 1, GREEN = 2 };
 
