@@ -15,6 +15,7 @@ import (
 	"github.com/google/pprof/profile"
 
 	"trivet/internal/render"
+	"trivet/internal/rows/stackprof"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/errtest"
 )
@@ -149,7 +150,7 @@ func TestProfile(t *testing.T) {
 	a := block("command:text pod:text u:stack:userStack:100Hz k:stack:kernelStack:100Hz",
 		"web", "web-1", "main;read", "read", "web", "web-1", "main;read", "read", "a;b\n", nil, nil, nil)
 	b := block("comm:text u:stack:userStack:50Hz k:stack:kernelStack:50Hz n:uint:count", "web", "main;read", "read", 3)
-	expect(t, "a\\x3bb\\n;[unknown] 1\nweb;main;read;read_[k] 5\n", render.Table, Options{Pprof: path, Folded: "-"}, "ab", a, b)
+	expect(t, "a\\x3bb\\n;[no stack] 1\nweb;main;read;read_[k] 5\n", render.Table, Options{Pprof: path, Folded: "-"}, "ab", a, b)
 	if err := printBlocks(io.Discard, render.Table, Options{Pprof: path}, ""); !errtest.Is(err, "NOT_FOUND: no samples") {
 		t.Errorf("empty profile: %v, want NOT_FOUND: no samples", err)
 	}
@@ -164,6 +165,18 @@ func TestProfile(t *testing.T) {
 		[]any{20 * ms, []int64{2, 20 * ms}, []int64{3, 60 * ms}, "read_[k]", map[string][]string{"node": {"a"}, "pod": {"web-1"}, "command": {"web"}}},
 		[]any{p.Period, s.Value, p.Sample[2].Value, s.Location[0].Line[0].Function.Name, s.Label}); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestProfileNamesTheCauseOfGaps(t *testing.T) {
+	for stack, want := range map[string]string{"": "collect-ustack", stackprof.FrameUnknown: "the process ended"} {
+		var p stackprof.Profile
+		var notes strings.Builder
+		err := p.Add(stackprof.Sample{Count: 1, Site: stackprof.Site{User: stack}})
+		err = errors.Join(err, (&Options{Folded: "-"}).SaveProfile(&render.Printer{Out: io.Discard, Err: &notes}, &p))
+		if got := notes.String(); err != nil || !strings.Contains(got, want) || strings.Contains(got, "frame pointers") != (stack != "") {
+			t.Errorf("stack %q: notes = %q, %v; want only the advice with %q", stack, got, err, want)
+		}
 	}
 }
 

@@ -73,7 +73,11 @@ func (o *Options) SaveProfile(out *render.Printer, p *stackprof.Profile) error {
 	q := p.Quality()
 	out.Notef("wrote %d samples: %s", q.Samples, q)
 	if q.Unnamed > q.Samples/10 {
-		out.Notef("the stacks of modules need frame pointers and symbols; for CPU time, 'trivet profile' also reads other programs")
+		out.Notef("a module's frames have no name if the process ended before its stack was read, or lacks frame pointers or symbols; " +
+			"for CPU time, 'trivet profile' needs no frame pointers")
+	}
+	if q.NoStack > q.Samples/10 {
+		out.Notef("a parameter may turn stacks on, as --param collect-ustack=true does for gadgets; 'trivet module inspect' lists them")
 	}
 	if o.Pprof != "" && o.Pprof != "-" {
 		out.Notef("to see the flame graph, run: go tool pprof -http=localhost: %s", errs.ShellQuote(o.Pprof))

@@ -32,7 +32,7 @@ func (s *Site) Frames() []string {
 		}
 	}
 	if frames == nil {
-		return []string{FrameUnknown}
+		return []string{FrameNoStack}
 	}
 	return frames
 }

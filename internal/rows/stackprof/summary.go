@@ -55,7 +55,7 @@ func (p *Profile) Quality() (q Quality) {
 		if strings.Contains(s.User+s.Kernel, FrameTruncated) {
 			q.Truncated += s.Count
 		}
-		if s.User == FrameNoStack {
+		if frames[0] == FrameNoStack {
 			q.NoStack += s.Count
 		}
 	}

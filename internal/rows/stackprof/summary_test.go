@@ -12,7 +12,8 @@ func TestSummary(t *testing.T) {
 		{Count: 5, Site: Site{User: "main;app+0x10;price (app.py);price (app.py);PyNumber_Add;libc.so.6+0x20"}},
 		{Count: 4, Site: Site{User: "main;app+0x10;price (app.py);price (app.py)"}},
 		{Count: 3, Site: Site{User: "[truncated];write", Kernel: FrameKernel}},
-		{Count: 2, Site: Site{User: FrameNoStack}},
+		{Count: 1, Site: Site{User: FrameNoStack}},
+		{Count: 1},
 		{Count: 1, Site: Site{User: "main;[anonymous]", Kernel: "entry;fault"}},
 	} {
 		if err := p.Add(s); err != nil {
