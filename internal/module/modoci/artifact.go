@@ -178,10 +178,7 @@ func push(ctx context.Context, name string, bundle, signature []byte) (none ocis
 	}
 	upload := func(mediaType string, data []byte) ocispec.Descriptor {
 		if err == nil {
-			_, err = oras.PushBytes(ctx, target, mediaType, data)
-		}
-		if errors.Is(err, errdef.ErrAlreadyExists) {
-			err = nil
+			err = pushBlob(ctx, target, mediaType, data)
 		}
 		return content.NewDescriptorFromBytes(mediaType, data)
 	}
@@ -201,4 +198,18 @@ func push(ctx context.Context, name string, bundle, signature []byte) (none ocis
 		return none, err
 	}
 	return oras.TagBytes(ctx, target, m.MediaType, raw, tag)
+}
+
+// pushBlob stores data. A layout takes any file with the right name for the blob, so an
+// existing one is verified.
+func pushBlob(ctx context.Context, target oras.Target, mediaType string, data []byte) error {
+	if _, err := oras.PushBytes(ctx, target, mediaType, data); !errors.Is(err, errdef.ErrAlreadyExists) {
+		return err
+	}
+	d := content.NewDescriptorFromBytes(mediaType, data)
+	if _, err := content.FetchAll(ctx, target, d); err != nil {
+		return errs.Errorf(codes.DataLoss, "the existing blob %s is corrupt or unreadable: %w", d.Digest, err).
+			WithHint("remove blobs/sha256/%s from the layout, and push again", d.Digest.Encoded())
+	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -27,6 +28,9 @@ import (
 )
 
 const defaultTag = "latest"
+
+// layoutTag matches the name of an image in a layout: a tag, or a whole reference.
+var layoutTag = regexp.MustCompile(`^\w[\w.:@+/-]*$`)
 
 // IsArtifact reports whether name is a reference, as in HOST/REPOSITORY[:TAG|@DIGEST], or an
 // image layout in a directory or tar file, as in PATH[:TAG].
@@ -102,8 +106,15 @@ func openDestination(ctx context.Context, name string) (oras.Target, string, err
 		return nil, "", errs.Errorf(codes.InvalidArgument, "the name has no registry").
 			WithHint("use a name such as registry.example.com/team/module:1.0, or ./DIRECTORY for an image layout")
 	}
+	tag = cmp.Or(tag, defaultTag)
+	if !layoutTag.MatchString(tag) {
+		return nil, "", errs.Errorf(codes.InvalidArgument, "invalid tag %q", tag).WithHint("use letters, digits, '.', '_' and '-', as in %s:1.0", path)
+	}
+	if entries, _ := os.ReadDir(path); len(entries) > 0 && !isLayout(path) {
+		return nil, "", errs.Errorf(codes.InvalidArgument, "the directory is neither empty nor an image layout").WithHint("name a new directory")
+	}
 	layout, err := oci.NewWithContext(ctx, path)
-	return layout, cmp.Or(tag, defaultTag), err
+	return layout, tag, err
 }
 
 func openRepository(ctx context.Context, reference string) (*remote.Repository, string, error) {

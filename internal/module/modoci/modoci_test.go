@@ -215,3 +215,23 @@ func TestLayout(t *testing.T) {
 		}
 	}
 }
+
+func TestPushRefusesBadLayouts(t *testing.T) {
+	t.Chdir(t.TempDir())
+	mustPush(t, "./corrupt:1", signed)
+	blob := filepath.Join("corrupt", "blobs", "sha256", digest.FromBytes(signed.Bundle).Encoded())
+	must(t, os.Remove(blob))
+	must(t, os.WriteFile(blob, []byte("forge"), 0o600))
+	must(t, os.MkdirAll("project/src", 0o700))
+	for name, want := range map[string]string{"./corrupt:2": "is corrupt", "./project:1": "neither empty nor", "./new:bad tag": "invalid tag"} {
+		if _, err := Push(t.Context(), name, signed.Bundle, signed.Signature); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("Push(%q) = %v, want an error with %q", name, err, want)
+		}
+	}
+	if IsArtifact("project") || IsArtifact("new") {
+		t.Error("a refused push has created a layout")
+	}
+	must(t, os.Remove(blob)) // as the hint says
+	mustPush(t, "./corrupt:2", signed)
+	checkPull(t, "corrupt:2", signed)
+}
