@@ -1,6 +1,7 @@
 package foreign
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -9,7 +10,9 @@ import (
 	"sync"
 	"testing"
 
+	"trivet/internal/errs"
 	"trivet/internal/module/modinfer"
+	"trivet/node/module/ebpf"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
@@ -99,5 +102,29 @@ func TestStacksHaveTheDirectCaller(t *testing.T) {
 				rows.Check(t, "", Row{"frames": stack, "by_id": stack}, 1, 1)
 			}
 		})
+	}
+}
+
+func TestUnloadableObjectsNameTheFix(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ section, value, want string }{
+		{"uprobe/./server/main:f", "1", "--target [PROGRAM=]BINARY:FUNCTION"},
+		{"usdt", "1", "--target [PROGRAM=]BINARY:PROVIDER:NAME"},
+		{"raw_tp/sys_enter", "__builtin_memcmp(c, c + 99, n)", "with a loop"},
+	} {
+		source := fmt.Sprintf(`int n; __attribute__((section(%q))) int p(char *c) { return n += %s; }`, c.section, c.value)
+		if _, err := Resolve(compile(t, source), modinfer.Overrides{}); err == nil || !strings.Contains(errs.From(err).Hint, c.want) {
+			t.Errorf("%s: Resolve() = %v, want the hint %q", c.section, err, c.want)
+		}
+	}
+}
+
+func TestUserTypeIsNotBlamedOnTheKernel(t *testing.T) {
+	needs.Root(t)
+	b, err := Resolve(compile(t, `struct app_data { int a; } __attribute__((preserve_access_index));
+		int n; __attribute__((section("uprobe/libc.so.6:malloc"))) int p(struct app_data *d) { n += d->a; return 0; }`), modinfer.Overrides{})
+	must(t, err)
+	if _, err := ebpf.NewLoader().Load(b); !strings.Contains(fmt.Sprint(err), "CO-RE for app_data.a, but only the kernel's types") {
+		t.Errorf("Load() = %v, want an error about relocating a type of the traced program", err)
 	}
 }

@@ -348,9 +348,12 @@ func (r *resolver) checkPrograms() error {
 	for _, p := range r.m.Programs {
 		prog := r.spec.Programs[p.Name]
 		switch undefined := findUndefinedFunction(prog); {
+		case slices.Contains([]string{"memcmp", "bcmp", "memcpy", "memmove", "memset"}, undefined):
+			return mismatch("program %s calls %s, which eBPF lacks and the compiler did not inline", p.Name, undefined).
+				WithHint("replace the call, or that of its __builtin_ form, with a loop; a newer clang may inline it if the size is constant")
 		case undefined != "":
 			return mismatch("program %s calls %s, which the object does not define", p.Name, undefined).
-				WithHint("pass the source to trivet, or compile it with newer libbpf headers and -Werror=implicit-function-declaration")
+				WithHint("define it in the source; if it is a macro of libbpf, compile with newer headers and -Werror=implicit-function-declaration")
 		case p.Attach == "" && prog.Type == ebpf.SchedCLS:
 			return incomplete("program %s (section %q) has no direction", p.Name, prog.SectionName).
 				WithHint("pass --target %s=INTERFACE:ingress, or INTERFACE:egress", p.Name)

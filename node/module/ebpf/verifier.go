@@ -76,7 +76,8 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 			message = fmt.Sprintf("%v: %s", errMissingField, relocationName(spec.Types, it.Ins))
 			hint = "guard the access with bpf_core_field_exists or its equivalent for types and enums"
 			if strings.HasPrefix(prog.SectionName, "u") { // uprobe, uretprobe or usdt
-				hint = "only the kernel's types are relocated; declare those of the traced program without preserve_access_index"
+				message = fmt.Sprintf("it uses CO-RE for %s, but only the kernel's types are relocated and none matches", relocationName(spec.Types, it.Ins))
+				hint = "declare the types of the traced program without preserve_access_index; for a type of the kernel, " + hint
 			}
 		case errors.Is(e, errTooComplex):
 			message = fmt.Sprintf("%v: %s", errTooComplex, message)
