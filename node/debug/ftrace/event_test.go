@@ -204,11 +204,17 @@ func TestTopLevelTracer(t *testing.T) {
 	if !slices.Contains(tr.Available(), "blk") {
 		t.Skip("SKIP reason: this process may not trace block devices")
 	}
+	if err := writeSetting(tr.root, "set_event", printkEvent); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := tr.Trace(t.Context(), Request{Tracer: "blk", Duration: 20 * time.Millisecond}, func(string) error { return nil }); err != nil {
 		t.Error(err)
 	}
 	if value, err := readSetting(tr.root, "current_tracer"); value != tracerNop || err != nil {
 		t.Errorf("current_tracer = %s, %v; want nop", value, err)
+	}
+	if value, err := readSetting(tr.root, "set_event"); value != printkEvent || err != nil {
+		t.Errorf("set_event = %s, %v; want %s", value, err, printkEvent)
 	}
 }
 

@@ -16,6 +16,10 @@ import (
 	"trivet/internal/sys/fsutil"
 )
 
+// printkEvent is no sign of a trace: the kernel enables it for good when any eBPF
+// program that calls bpf_trace_printk is loaded.
+const printkEvent = "bpf_trace:bpf_trace_printk"
+
 // ownerRecord is stored in Config.Record while a trace uses the top-level instance.
 // It serves conflict errors and crash recovery.
 type ownerRecord struct {
@@ -30,7 +34,7 @@ type ownerRecord struct {
 }
 
 // savedSettings are restored when the top-level instance is released.
-var savedSettings = []string{"tracing_on", "buffer_percent"}
+var savedSettings = []string{"set_event", "tracing_on", "buffer_percent"}
 
 // acquireTop locks the top-level instance for one trace.
 func acquireTop(root, record, owner, tracer string) (s *Session, err error) {
@@ -63,7 +67,7 @@ func prepareTop(root, record, owner, tracer string) error {
 		if err != nil {
 			return tracefsError("read kernel tracer state: %w", err)
 		}
-		if value != file.idle {
+		if value != file.idle && value != printkEvent {
 			return busyError("a trace is already in progress outside trivet: %s is %.60q", file.name, value).
 				WithHint("stop that trace or, if it is abandoned, write %q to %s", file.idle, filepath.Join(root, file.name))
 		}
@@ -77,7 +81,8 @@ func prepareTop(root, record, owner, tracer string) error {
 	if err := writeOwner(record, h); err != nil {
 		return fmt.Errorf("record trace owner: %w", err)
 	}
-	return nil
+	// Keep printkEvent out of the trace.
+	return writeSetting(root, "set_event")
 }
 
 // sweepTop resets the top-level instance if a dead trivet process left it in use,
