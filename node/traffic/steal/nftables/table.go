@@ -241,7 +241,8 @@ func (t natTable) forFamily(family nftables.TableFamily) *nftables.Table {
 }
 
 func leaseSet(table *nftables.Table) *nftables.Set {
-	return &nftables.Set{Table: table, Name: leaseSetName, KeyType: nftables.TypeInetProto, HasTimeout: true}
+	// Without an ID, the library takes one from a global counter that has no lock.
+	return &nftables.Set{Table: table, ID: 1, Name: leaseSetName, KeyType: nftables.TypeInetProto, HasTimeout: true}
 }
 
 // rules returns the rules of one family by destination.
