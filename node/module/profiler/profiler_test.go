@@ -170,13 +170,18 @@ func TestPrograms(t *testing.T) {
 		wg.Go(func() {
 			// On a busy machine, enough samples take several recordings.
 			var stacks []string
-			for len(stacks) < 80 {
+			for recording := 0; len(stacks) < 80; recording++ {
 				resp, err := f.Record(t.Context(), request(name, 2*time.Second))
 				if err != nil || !slices.Equal(resp.GetPods(), []string{name + "-0"}) {
 					t.Errorf("%s: Record = %v, %v; want its pod", name, resp, err)
 					return
 				}
-				stacks = append(stacks, fold(resp)...)
+				got := fold(resp)
+				// A starved worker needs some recordings to read ten programs.
+				loading := len(stacks) == 0 && recording < 10 && strings.Contains(strings.Join(got, "\n"), stackprof.FrameNoStack)
+				if !loading {
+					stacks = append(stacks, got...)
+				}
 			}
 			_ = syscall.Kill(f.pids[name], syscall.SIGSTOP) // leaves the CPU to the others
 			for _, w := range p.wants {
