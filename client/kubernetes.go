@@ -141,7 +141,8 @@ func (p *Pool) useKubernetes(ctx context.Context, c Context) (cfg serverpool.Con
 	})
 	creds := serverpool.MutualTLS(p.source)
 	creds.Explain = func(err error) error {
-		if err = pki.ExplainHandshake(err, p.source); errs.Code(err) == codes.Unauthenticated {
+		err = pki.ExplainHandshake(err, p.source)
+		if errs.Code(err) == codes.Unauthenticated || errs.Reason(err) == pki.ReasonRefused {
 			p.kubernetes.ReportRejection()
 		}
 		return err

@@ -116,19 +116,18 @@ func TestBadCertificates(t *testing.T) {
 	for name, x := range map[string]struct {
 		ca    *pki.CA
 		forge forgery
-		alert string
 	}{
-		"expired":           {c.CA, forgery{uris: []string{uri}, expiredFor: time.Minute}, "expired certificate"},
-		"foreign CA":        {foreign.CA, forgery{uris: []string{uri}}, "unknown certificate authority"},
-		"wrong usage":       {c.CA, forgery{uris: []string{uri}, usage: x509.ExtKeyUsageServerAuth}, "bad certificate"},
-		"another cluster":   {c.CA, forgery{uris: []string{"spiffe://prod/operator/mallory"}}, "bad certificate"},
-		"no name":           {c.CA, forgery{}, "bad certificate"},
-		"two names":         {c.CA, forgery{uris: []string{"spiffe://test/client/mallory", uri}}, "bad certificate"},
-		"not a SPIFFE name": {c.CA, forgery{uris: []string{"https://test/operator/mallory"}}, "bad certificate"},
-		"unknown role":      {c.CA, forgery{uris: []string{"spiffe://test/root/mallory"}}, "bad certificate"},
-		"percent encoding":  {c.CA, forgery{uris: []string{"spiffe://test/operator/mall%6Fry"}}, "bad certificate"},
-		"path traversal":    {c.CA, forgery{uris: []string{"spiffe://test/client/../operator/mallory"}}, "bad certificate"},
-		"name with a query": {c.CA, forgery{uris: []string{uri + "?x"}}, "bad certificate"},
+		"expired":           {c.CA, forgery{uris: []string{uri}, expiredFor: time.Minute}},
+		"foreign CA":        {foreign.CA, forgery{uris: []string{uri}}},
+		"wrong usage":       {c.CA, forgery{uris: []string{uri}, usage: x509.ExtKeyUsageServerAuth}},
+		"another cluster":   {c.CA, forgery{uris: []string{"spiffe://prod/operator/mallory"}}},
+		"no name":           {c.CA, forgery{}},
+		"two names":         {c.CA, forgery{uris: []string{"spiffe://test/client/mallory", uri}}},
+		"not a SPIFFE name": {c.CA, forgery{uris: []string{"https://test/operator/mallory"}}},
+		"unknown role":      {c.CA, forgery{uris: []string{"spiffe://test/root/mallory"}}},
+		"percent encoding":  {c.CA, forgery{uris: []string{"spiffe://test/operator/mall%6Fry"}}},
+		"path traversal":    {c.CA, forgery{uris: []string{"spiffe://test/client/../operator/mallory"}}},
+		"name with a query": {c.CA, forgery{uris: []string{uri + "?x"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			chain, key := x.forge.sign(t, x.ca)
@@ -143,8 +142,8 @@ func TestBadCertificates(t *testing.T) {
 			if code := errs.Code(err); err == nil || (code != codes.Unavailable && code != codes.Unauthenticated && code != codes.PermissionDenied) {
 				t.Fatalf("Invoke() = %v, want a handshake failure", err)
 			}
-			if !strings.Contains(err.Error(), x.alert) {
-				t.Errorf("error = %v, want it to contain %q", err, x.alert)
+			if !strings.Contains(err.Error(), "bad certificate") {
+				t.Errorf("error = %v, want the alert", err)
 			}
 		})
 	}

@@ -126,7 +126,7 @@ func TestAlertWithUnreadData(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := tc.Read(make([]byte, 1))
-		if err == nil || err.Error() != "remote error: "+tls.AlertError(45).Error() {
+		if err == nil || err.Error() != "remote error: "+tls.AlertError(42).Error() {
 			t.Fatalf("read: %v, want the alert", err)
 		}
 		_ = tc.Close()

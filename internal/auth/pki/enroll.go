@@ -76,9 +76,9 @@ func enrollConfig(src *Source, creds *Credentials) (*tls.Config, error) {
 	}, nil
 }
 
-// divertEnroll wraps a GetConfigForClient callback to use enrollConfig for clients
+// divertEnroll returns a GetConfigForClient callback that uses enrollConfig for clients
 // that offer ALPNEnroll.
-func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, error)) func(*tls.ClientHelloInfo) (*tls.Config, error) {
+func divertEnroll(src *Source) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	type cachedConfig struct {
 		creds *Credentials
 		conf  *tls.Config
@@ -86,7 +86,7 @@ func divertEnroll(src *Source, choose func(*tls.ClientHelloInfo) (*tls.Config, e
 	var cache atomic.Pointer[cachedConfig]
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, ALPNEnroll) {
-			return choose(hello)
+			return nil, nil
 		}
 		creds := src.Credentials()
 		c := cache.Load()

@@ -49,10 +49,6 @@ func ExplainHandshake(err error, local *Source) error {
 	if errors.As(err, &typed) {
 		return err
 	}
-	var chain *tls.CertificateVerificationError
-	if errors.As(err, &chain) {
-		return chainError(chain.Err, chain.UnverifiedCertificates, local.now())
-	}
 	var notTLS tls.RecordHeaderError
 	if errors.As(err, &notTLS) {
 		return errs.New(codes.Unavailable, ReasonProtocol, "peer is not using TLS: %w", err).
@@ -105,25 +101,16 @@ func explainAlert(alert tls.AlertError, err error, local *Source) error {
 	if localErr := creds.ValidAt(local.now()); localErr != nil {
 		return localErr
 	}
-	switch alert {
-	case alertExpired:
-		return errs.New(codes.Unauthenticated, ReasonExpired,
-			"peer rejected your certificate (%s) as expired, but it is valid from %s to %s: %w",
-			creds.ID, formatTime(creds.NotBefore), formatTime(creds.NotAfter), err).
-			WithHint("check the clocks on both machines; the local time is %s", formatTime(local.now()))
-	case alertUnknownCA:
-		return errs.New(codes.Unauthenticated, ReasonForeignCA,
-			"peer does not trust the CA of your certificate (%s): %w", creds.ID, err).WithHint("%s", foreignHint)
-	case alertCertificateNeeded:
+	if alert == alertCertificateNeeded {
 		return errs.New(codes.Unauthenticated, ReasonNoIdentity,
 			"peer requires a client certificate: %w", err).
 			WithHint("connect with credentials for this cluster")
-	default:
-		return errs.New(codes.PermissionDenied, ReasonRefused,
-			"peer rejected your certificate (%s): %w", creds.ID, err).
-			WithHint("the certificate has not expired, so the peer does not accept role %s, cluster %s or this identity; "+
-				"see the peer's log for details", creds.ID.Role, creds.ID.Cluster)
 	}
+	return errs.New(codes.PermissionDenied, ReasonRefused,
+		"peer rejected your certificate (%s), which is valid from %s to %s: %w",
+		creds.ID, formatTime(creds.NotBefore), formatTime(creds.NotAfter), err).
+		WithHint("check the clocks on both machines; the local time is %s. Otherwise the peer does not accept this identity, "+
+			"its role or its CA, and its log says which", formatTime(local.now()))
 }
 
 // isClosedByPeer reports whether err means that the peer closed the connection.

@@ -40,8 +40,6 @@ func TestExplainHandshake(t *testing.T) {
 		{"own certificate expired", viaGRPC("expired certificate"), expired, ReasonExpired},
 		{"own certificate expired, other alert", viaGRPC("bad certificate"), expired, ReasonExpired},
 		{"own certificate too new", viaGRPC("expired certificate"), early, ReasonNotYetValid},
-		{"clocks differ", viaGRPC("expired certificate"), good, ReasonExpired},
-		{"foreign", viaGRPC("unknown certificate authority"), good, ReasonForeignCA},
 		{"refused", viaGRPC("bad certificate"), good, ReasonRefused},
 		{"denied", viaGRPC("access denied"), good, ReasonRefused},
 		{"none sent", viaGRPC("certificate required"), good, ReasonNoIdentity},

@@ -2,6 +2,7 @@ package pki
 
 import (
 	"crypto/ecdsa"
+	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -44,7 +45,18 @@ type forged struct {
 	usage               []x509.ExtKeyUsage
 	isCA                bool
 	selfSigned          bool
-	leafOnly            bool // leave the issuing CA out of the chain
+	leafOnly            bool                // leave the issuing CA out of the chain
+	extra               []*x509.Certificate // appended to the chain
+}
+
+func certWithP521(t *testing.T, ca *CA) *x509.Certificate {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P521(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tmpl := &x509.Certificate{SerialNumber: big.NewInt(8), NotBefore: testNow.Add(-time.Hour), NotAfter: testNow.Add(time.Hour)}
+	return signCert(t, tmpl, ca.issuing, &key.PublicKey, ca.issuingKey)
 }
 
 // forge returns credentials for f without validating them.
@@ -83,7 +95,7 @@ func forge(t *testing.T, ca *CA, trust *CA, f forged) *Credentials {
 		parent, signer = tmpl, key
 	}
 	leaf := signCert(t, tmpl, parent, &key.PublicKey, signer)
-	chain := []*x509.Certificate{leaf, ca.issuing}
+	chain := append([]*x509.Certificate{leaf, ca.issuing}, f.extra...)
 	if f.leafOnly || f.selfSigned {
 		chain = chain[:1]
 	}

@@ -2,7 +2,6 @@ package pki
 
 import (
 	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/x509"
@@ -114,14 +113,14 @@ func parseCSR(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	if err != nil {
 		return nil, badCSR("parse certificate request: %w", err)
 	}
+	// This comes first, because a signature by a large key is costly to check.
+	if !isP256(csr.PublicKey) {
+		return nil, badCSR("certificate request is not for an ECDSA P-256 key")
+	}
 	if err := csr.CheckSignature(); err != nil {
 		return nil, badCSR("check signature of certificate request: %w", err)
 	}
-	pub, ok := csr.PublicKey.(*ecdsa.PublicKey)
-	if !ok || pub.Curve != elliptic.P256() {
-		return nil, badCSR("certificate request is not for an ECDSA P-256 key")
-	}
-	return pub, nil
+	return csr.PublicKey.(*ecdsa.PublicKey), nil
 }
 
 // NewCSR generates a key and a CSR for it. Pass the key and the signed chain to

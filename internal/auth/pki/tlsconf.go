@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"slices"
-	"sync/atomic"
 )
 
 // A Policy selects the verified peers that a TLS configuration accepts.
@@ -45,53 +44,28 @@ func (p Policy) rolesFor(alpn string) []Role {
 // certificates, except as described at [ALPNEnroll]. Changes to src apply from the
 // next handshake.
 //
-// The chain is verified twice: by crypto/tls, so that the client gets a specific
-// alert, and by VerifyConnection, so that a resumed session cannot outlive its
-// certificate or root.
+// Only VerifyConnection checks the chain, because crypto/tls would first spend as much
+// CPU time on it as the peer likes. The price is that every rejected client gets the same alert.
 func ServerConfig(src *Source, p Policy) *tls.Config {
-	build := func(creds *Credentials) *tls.Config {
-		return &tls.Config{
-			MinVersion: tls.VersionTLS13,
-			NextProtos: slices.Clone(p.ALPN),
-			Time:       src.now,
-			ClientAuth: tls.RequireAndVerifyClientCert,
-			ClientCAs:  creds.roots,
-			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-				return &src.Credentials().cert, nil
-			},
-			VerifyConnection: func(cs tls.ConnectionState) error {
-				err := verifyPeer(cs, src.Credentials(), p, x509.ExtKeyUsageClientAuth, src.now())
-				admitRevoked := p.AdmitRevoked != "" && cs.NegotiatedProtocol == p.AdmitRevoked
-				if err != nil || admitRevoked {
-					return err
-				}
-				return src.Revocations().Check(cs.PeerCertificates)
-			},
-		}
-	}
-	type cachedConfig struct {
-		creds *Credentials
-		conf  *tls.Config
-	}
-	var cache atomic.Pointer[cachedConfig]
-	first := src.Credentials()
-	conf := build(first)
-	// ClientCAs has no callback, so new roots need a new configuration. Session
-	// ticket keys are inherited from the outer one.
-	conf.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		creds := src.Credentials()
-		if creds == first {
-			return nil, nil
-		}
-		c := cache.Load()
-		if c == nil || c.creds != creds {
-			c = &cachedConfig{creds: creds, conf: build(creds)}
-			cache.Store(c)
-		}
-		return c.conf, nil
+	conf := &tls.Config{
+		MinVersion: tls.VersionTLS13,
+		NextProtos: slices.Clone(p.ALPN),
+		Time:       src.now,
+		ClientAuth: tls.RequireAnyClientCert,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return &src.Credentials().cert, nil
+		},
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			err := verifyPeer(cs, src.Credentials(), p, x509.ExtKeyUsageClientAuth, src.now())
+			admitRevoked := p.AdmitRevoked != "" && cs.NegotiatedProtocol == p.AdmitRevoked
+			if err != nil || admitRevoked {
+				return err
+			}
+			return src.Revocations().Check(cs.PeerCertificates)
+		},
 	}
 	if slices.Contains(p.ALPN, ALPNEnroll) {
-		conf.GetConfigForClient = divertEnroll(src, conf.GetConfigForClient)
+		conf.GetConfigForClient = divertEnroll(src)
 	}
 	return conf
 }

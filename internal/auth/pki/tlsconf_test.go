@@ -36,7 +36,7 @@ func TestServerVerifiesClient(t *testing.T) {
 			"not yet valid", forge(t, ca, ca, forged{uris: alice, notBefore: testNow.Add(time.Minute)}),
 			ReasonNotYetValid, ReasonNotYetValid,
 		},
-		{"foreign CA of the same name", forge(t, foreign, ca, forged{uris: alice}), ReasonForeignCA, ReasonForeignCA},
+		{"foreign CA of the same name", forge(t, foreign, ca, forged{uris: alice}), ReasonForeignCA, ReasonRefused},
 		{"wrong cluster", forge(t, ca, ca, forged{uris: []string{"spiffe://dev/client/alice"}}), ReasonWrongCluster, ReasonRefused},
 		{"wrong role", issue(t, ca, RoleViewer, "v", 0), ReasonWrongRole, ReasonRefused},
 		{
@@ -51,9 +51,12 @@ func TestServerVerifiesClient(t *testing.T) {
 		{"other URI", forge(t, ca, ca, forged{uris: []string{"https://prod/client/alice"}}), ReasonNoIdentity, ReasonRefused},
 		{"query in SAN", forge(t, ca, ca, forged{uris: []string{alice[0] + "?x"}}), ReasonNoIdentity, ReasonRefused},
 		{"escape in SAN", forge(t, ca, ca, forged{uris: []string{"spiffe://prod/client/%61lice"}}), ReasonNoIdentity, ReasonRefused},
-		{"self-signed", forge(t, ca, ca, forged{uris: alice, selfSigned: true}), ReasonForeignCA, ReasonForeignCA},
-		{"intermediate missing", forge(t, ca, ca, forged{uris: alice, leafOnly: true}), ReasonForeignCA, ReasonForeignCA},
+		{"self-signed", forge(t, ca, ca, forged{uris: alice, selfSigned: true}), ReasonForeignCA, ReasonRefused},
+		{"intermediate missing", forge(t, ca, ca, forged{uris: alice, leafOnly: true}), ReasonForeignCA, ReasonRefused},
 		{"CA as leaf", forge(t, ca, ca, forged{uris: alice, isCA: true}), ReasonInvalid, ReasonRefused},
+		// These chains are valid, but ones like them are costly to verify.
+		{"long chain", forge(t, ca, ca, forged{uris: alice, extra: []*x509.Certificate{ca.issuing, ca.issuing}}), ReasonForeignCA, ReasonRefused},
+		{"other kind of key", forge(t, ca, ca, forged{uris: alice, extra: []*x509.Certificate{certWithP521(t, ca)}}), ReasonForeignCA, ReasonRefused},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()

@@ -1,6 +1,9 @@
 package pki
 
 import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -12,8 +15,22 @@ import (
 	"trivet/internal/errs"
 )
 
+// maxChain admits a leaf, its issuer and the root.
+const maxChain = 3
+
+func isP256(key crypto.PublicKey) bool {
+	pub, ok := key.(*ecdsa.PublicKey)
+	return ok && pub.Curve == elliptic.P256()
+}
+
 // verifyChain verifies certs[0] against roots, using the rest as intermediates.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.ExtKeyUsage, now time.Time) error {
+	// crypto/x509 computes with the peer's keys before it trusts them, which takes
+	// seconds if they are many or large.
+	hasOtherKey := slices.ContainsFunc(certs, func(c *x509.Certificate) bool { return !isP256(c.PublicKey) })
+	if len(certs) > maxChain || hasOtherKey {
+		return chainError(x509.UnknownAuthorityError{}, certs, now)
+	}
 	intermediates := x509.NewCertPool()
 	for _, c := range certs[1:] {
 		intermediates.AddCert(c)
