@@ -41,8 +41,10 @@ func (r *Relay) join(s *stream, holding *limits.Holding) {
 	wg.Go(func() { r.copyDirection(s, client, node, &r.count.toClient) })
 	r.copyDirection(s, node, client, &r.count.toNode)
 	wg.Wait()
-	client.close()
-	node.close()
+	for _, e := range []*endpoint{client, node} {
+		holding.Flush(e.tcp)
+		e.close()
+	}
 }
 
 // copyDirection copies one direction of s. It propagates EOF and resets both sides

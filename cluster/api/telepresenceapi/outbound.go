@@ -68,10 +68,10 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	}
 	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, func(dialCtx context.Context, network, address string) (net.Conn, error) {
 		conn, err := tunnel.SystemDial(dialCtx, network, address)
-		if err == nil {
-			limits.KeepSocket(ctx, conn)
+		if err != nil {
+			return nil, err
 		}
-		return conn, err
+		return limits.KeepSocket(ctx, conn), nil
 	})
 }
 

@@ -112,7 +112,10 @@ func (p *pool) settle(now time.Time) {
 			busy += min(a.spent/(p.rate*sweepInterval.Seconds()), 1)
 		}
 		a.spent = 0
-		if len(a.holdings) == 0 && a.used == 0 && len(a.turns) == 0 {
+		// Disconnecting must forgive neither debt nor the calls that still run.
+		isWorking := len(a.turns)+len(a.handlers)+len(a.delegated) > 0
+		isInDebt := a.used > 0 || a.workPaidAt.After(now)
+		if len(a.holdings) == 0 && !isWorking && !isInDebt {
 			delete(p.accounts, name)
 		}
 	}

@@ -94,7 +94,10 @@ func (l *Limiter) meter(nc net.Conn) net.Conn {
 	c.plaintext, c.in, c.Holding = raw == nc, bufio.NewReaderSize(nc, bufferBytes), l.newHolding(who)
 	l.conns.Store(nc.RemoteAddr(), c)
 	// This bypasses TLS, whose farewell would block on a peer that does not read.
-	c.Attach(func() { _ = raw.Close() }, socketsOf(raw)...)
+	c.Attach(func() {
+		c.Flush(raw)
+		_ = raw.Close()
+	}, socketsOf(raw)...)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.audit = c.auditCalls
@@ -119,6 +122,7 @@ func socketsOf(nc net.Conn) []syscall.RawConn {
 func (c *conn) Close() error {
 	c.limiter.conns.Delete(c.RemoteAddr())
 	defer c.Release()
+	c.Flush(c.Conn)
 	return c.Conn.Close()
 }
 

@@ -3,6 +3,7 @@ package limits
 import (
 	"context"
 	"crypto/tls"
+	"net"
 	"syscall"
 	"time"
 
@@ -45,6 +46,7 @@ type Holding struct {
 	end   context.CancelFunc
 
 	account        *account // nil once ended
+	tenant         string   // of the last account
 	bytes, watches int      // included in those of the account
 	sockets        []syscall.RawConn
 	sampled        int // the part of bytes that inspect has measured
@@ -56,7 +58,7 @@ func (l *Limiter) newHolding(who party) *Holding {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.opened++
-	h := &Holding{limiter: l, number: l.opened, account: l.accountOf(who)}
+	h := &Holding{limiter: l, number: l.opened, account: l.accountOf(who), tenant: who.name}
 	h.ended, h.end = context.WithCancel(context.Background())
 	h.account.holdings[h] = struct{}{}
 	return h
@@ -117,6 +119,16 @@ func (h *Holding) Attach(closeAll func(), sockets ...syscall.RawConn) (stop func
 	defer h.limiter.mu.Unlock()
 	h.sockets = sockets
 	return context.AfterFunc(h.ended, closeAll)
+}
+
+// Flush prepares for closing conn gracefully: the tenant pays for its undelivered data until the
+// peer has it, and conn is reset if that is too much. Flush does not block. Nothing may be written
+// to conn afterward.
+func (h *Holding) Flush(conn net.Conn) {
+	h.limiter.mu.Lock()
+	tenant := h.tenant
+	h.limiter.mu.Unlock()
+	h.limiter.closed.Open(tenant).FlushSocket(conn)
 }
 
 // Release returns everything that h holds. It is idempotent.
@@ -227,7 +239,7 @@ func (h *Holding) move(to party) {
 	}
 	h.leave()
 	bytes := h.bytes
-	h.account, h.bytes = h.limiter.accountOf(to), 0
+	h.account, h.tenant, h.bytes = h.limiter.accountOf(to), to.name, 0
 	h.account.holdings[h] = struct{}{}
 	h.account.watches += h.watches
 	h.grow(bytes)

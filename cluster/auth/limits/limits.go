@@ -11,6 +11,7 @@ import (
 
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
+	"trivet/internal/fairshare"
 	"trivet/internal/kube"
 	"trivet/internal/retry"
 )
@@ -42,6 +43,8 @@ const (
 	maxDefaultMiB = 1024
 	// minAccountBytes lets a caller without a grant learn so, however small the server.
 	minAccountBytes = 4 << 20
+	// closedBytes and closedFiles bound the closed sockets whose peers have yet to read.
+	closedBytes, closedFiles = 128 << 20, 2048
 	// sweepInterval is the period at which rates, kernel buffers and stalls are measured.
 	sweepInterval = time.Second
 )
@@ -58,6 +61,8 @@ type Callers struct {
 type Limiter struct {
 	callers Callers
 	conns   sync.Map // *conn, by the pointer that its RemoteAddr returns
+	// closed pays for the undelivered data of closed sockets, which outlives their holdings.
+	closed *fairshare.Pool
 
 	// mu guards the following, and all pools, accounts, holdings and calls.
 	mu      sync.Mutex
@@ -77,6 +82,7 @@ func New(cfg Config, callers Callers) *Limiter {
 		return float64(limit) * factor
 	}
 	l := &Limiter{callers: callers, refused: map[string]uint64{"memory": 0, "watches": 0, "size": 0, "time": 0}}
+	l.closed = fairshare.NewPool(fairshare.Cost{Bytes: closedBytes, Files: closedFiles}, 0)
 	for class, s := range shares {
 		rate := scale(cfg.CallsPerSecond, s.rate)
 		l.pools[class] = pool{

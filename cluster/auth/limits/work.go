@@ -218,18 +218,19 @@ func (c *call) checkGrowth(n int) error {
 
 // KeepSocket charges the caller of an RPC for the kernel's buffers of a connection that its
 // handler has opened, until the call ends. They are measured only once a second, so it also
-// limits their size.
-func KeepSocket(ctx context.Context, conn net.Conn) {
+// limits their size. The handler must use the result in place of conn.
+func KeepSocket(ctx context.Context, conn net.Conn) net.Conn {
 	c := callOf(ctx)
 	if c == nil {
-		return
+		return conn
 	}
+	sockets := socketsOf(conn)
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		// These fail only for a closed socket.
 		_ = tcp.SetReadBuffer(socketBytes)
 		_ = tcp.SetWriteBuffer(socketBytes)
+		conn = keptConn{tcp, c.conn.Holding}
 	}
-	sockets := socketsOf(conn)
 	c.conn.limiter.mu.Lock()
 	defer c.conn.limiter.mu.Unlock()
 	// inspect reads the list without the lock, so it is replaced and never modified.
@@ -239,4 +240,20 @@ func KeepSocket(ctx context.Context, conn net.Conn) {
 		defer c.conn.limiter.mu.Unlock()
 		c.conn.sockets = slices.DeleteFunc(slices.Clone(c.conn.sockets), func(s syscall.RawConn) bool { return slices.Contains(sockets, s) })
 	})
+	return conn
+}
+
+// A keptConn calls [Holding.Flush] when it is closed.
+type keptConn struct {
+	*net.TCPConn
+	holding *Holding
+}
+
+// NetConn returns the socket, which may be closed directly to reset it.
+func (c keptConn) NetConn() net.Conn { return c.TCPConn }
+
+// Close implements net.Conn.
+func (c keptConn) Close() error {
+	c.holding.Flush(c.TCPConn)
+	return c.TCPConn.Close()
 }

@@ -3,6 +3,7 @@ package limits
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -183,7 +184,7 @@ func TestDialedSocketsAreCharged(t *testing.T) {
 	l := New(Config{}, Callers{})
 	ctx, end := context.WithCancel(newCallOf(t, l, "a"))
 	defer end()
-	KeepSocket(ctx, dialed)
+	kept := KeepSocket(ctx, dialed)
 	go func() { _, _ = dialed.Write(make([]byte, 8<<20)) }()
 	isCharged := func() bool {
 		callOf(ctx).conn.inspect()
@@ -192,6 +193,38 @@ func TestDialedSocketsAreCharged(t *testing.T) {
 	wait.Until(t, "the unsent bytes are charged", isCharged)
 	end()
 	wait.Until(t, "the charge ends with the call", func() bool { return !isCharged() })
+
+	_ = kept.Close()
+	closedBytes := func() int64 {
+		used, _ := l.closed.Usage()
+		return used.Bytes
+	}
+	wait.Until(t, "the closed socket is charged", func() bool { return closedBytes() > socketBytes/2 })
+	peer, err := listener.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer peer.Close()
+	if _, err := io.Copy(io.Discard, peer); err != nil {
+		t.Errorf("read the rest: %v", err)
+	}
+	wait.Until(t, "the charge ends with the delivery", func() bool { return closedBytes() == 0 })
+}
+
+func TestDisconnectingForgivesNothing(t *testing.T) {
+	for name, owe := range map[string]func(*account){
+		"a running handler": func(a *account) { a.handlers <- struct{}{} },
+		"a delegated call":  func(a *account) { a.delegated <- struct{}{} },
+		"unpaid work":       func(a *account) { a.workPaidAt = time.Now().Add(time.Hour) },
+	} {
+		l, who := New(Config{}, Callers{}), party{Granted, "mallory"}
+		a := l.accountOf(who)
+		owe(a)
+		l.settle()
+		if l.accountOf(who) != a {
+			t.Errorf("an account with %s was forgotten", name)
+		}
+	}
 }
 
 func TestDelegatedCallsCostTheUser(t *testing.T) {
