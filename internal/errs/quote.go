@@ -1,16 +1,6 @@
 package errs
 
-import (
-	"regexp"
-	"strings"
-)
+import "trivet/internal/shell"
 
-var shellWord = regexp.MustCompile(`^[\w@%+:,./-]+$`)
-
-// ShellQuote returns s as one word of a POSIX shell, for commands in hints.
-func ShellQuote(s string) string {
-	if shellWord.MatchString(s) {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
+// ShellQuote returns s as one word of the user's shell, for commands in hints.
+func ShellQuote(s string) string { return shell.Current().Quote(s) }
