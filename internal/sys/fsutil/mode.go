@@ -2,6 +2,8 @@ package fsutil
 
 import (
 	"io/fs"
+	"os"
+	"path/filepath"
 	"runtime"
 )
 
@@ -9,4 +11,24 @@ import (
 // reports true on Windows, where mode bits do not reflect access control lists.
 func IsPrivate(info fs.FileInfo) bool {
 	return runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0
+}
+
+// Create opens a new file for writing, and fails if it exists. If perm excludes other
+// users, it does so on Windows too.
+func Create(path string, perm fs.FileMode) (*os.File, error) { return create(path, perm) }
+
+// MkdirPrivate creates a directory and its parents, unless they exist. Other users have
+// no access to a directory that it creates, or to the files that are made there.
+func MkdirPrivate(path string) error {
+	path = filepath.Clean(path)
+	if _, err := os.Stat(path); err != nil && filepath.Dir(path) != path {
+		if err := MkdirPrivate(filepath.Dir(path)); err != nil {
+			return err
+		}
+	}
+	err := mkdirPrivate(path)
+	if info, statErr := os.Stat(path); statErr == nil && info.IsDir() {
+		return nil // possibly made by another process
+	}
+	return err
 }

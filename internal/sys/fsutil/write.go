@@ -9,19 +9,17 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-
-	"github.com/moby/sys/atomicwriter"
 )
 
 // WriteFile atomically replaces the file at path. After a crash the file has
 // either its old or its new content; once WriteFile returns nil it has the new.
-// The umask does not apply to perm. If path is a symbolic link, its target is
-// replaced. The parent directory must exist.
+// The umask does not apply to perm, which is as for [Create] on Windows. If path is a
+// symbolic link, its target is replaced. The parent directory must exist.
 func WriteFile(path string, data []byte, perm fs.FileMode) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
-	if err := atomicwriter.WriteFile(path, data, perm); err != nil {
+	if err := replace(path, data, perm); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return SyncDir(filepath.Dir(path))
@@ -29,7 +27,7 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 
 // Rename is like [os.Rename] but also makes the new name durable.
 func Rename(oldPath, newPath string) error {
-	if err := os.Rename(oldPath, newPath); err != nil {
+	if err := rename(oldPath, newPath); err != nil {
 		return err
 	}
 	return SyncDir(filepath.Dir(newPath))
