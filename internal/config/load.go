@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/sys/fsutil"
+	"trivet/internal/textfile"
 )
 
 // maxFileBytes protects against a mistaken path to a huge file. Real files, even
@@ -90,7 +91,7 @@ func readFile(path string) ([]byte, error) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
+	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxFileBytes+1))
 	if err != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "read configuration: %w", err)
 	}
