@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxAttempts is how many times an assignment is tried before it needs a
-	// manual retry.
+	// maxAttempts is how many times an assignment is tried before a rollout gives up on it.
+	// It then needs a manual retry unless it has run, and its backoff stops growing.
 	maxAttempts = 5
 	// maxNodesPerDecision bounds the size of one proposal.
 	maxNodesPerDecision = 256
@@ -79,7 +79,7 @@ func (m *modulePlan) planInstances() {
 				Module: i.GetModule(), Node: i.GetNode(), Generation: i.GetGeneration(), State: deployer.ModuleInstanceState_FAILED,
 				Message: fmt.Sprintf("no response within %s", m.lim.AssignmentTimeout),
 			}}})
-		case willRetry(i) && m.elapsed(i.GetReportedAt(), m.lim.ModuleRetry<<(max(i.GetAttempts(), 1)-1)):
+		case willRetry(i) && m.elapsed(i.GetReportedAt(), m.lim.ModuleRetry<<(min(max(i.GetAttempts(), 1), maxAttempts)-1)):
 			reset.Items = append(reset.Items, &commandv1.ResetInstances_Item{Node: i.GetNode(), SeenModifyRevision: i.GetModifyRevision()})
 		}
 	}
@@ -88,7 +88,12 @@ func (m *modulePlan) planInstances() {
 	}
 }
 
+// willRetry never gives up on a module that has run, because a pod may have caused its failures.
 func willRetry(i *commandv1.InstanceRow) bool {
+	return hasAttemptsLeft(i) || (i.GetState() == deployer.ModuleInstanceState_FAILED && i.GetHasRun())
+}
+
+func hasAttemptsLeft(i *commandv1.InstanceRow) bool {
 	return i.GetState() == deployer.ModuleInstanceState_FAILED && i.GetAttempts() < maxAttempts
 }
 
@@ -139,7 +144,7 @@ func (m *modulePlan) planWave() {
 	// Every result is in, yet no slot is free: failed nodes hold them all. Only a retry
 	// can still release one.
 	if p.Assigned < p.Wave {
-		if !slices.ContainsFunc(m.assignedInstances(), willRetry) {
+		if !slices.ContainsFunc(m.assignedInstances(), hasAttemptsLeft) {
 			m.rollBack("%d failed nodes use up the max-unavailable limit; %s", p.Failed, m.firstInstanceError())
 		}
 		return

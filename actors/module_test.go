@@ -317,6 +317,35 @@ func TestFailedNodesRetryWithBackoff(t *testing.T) {
 	})
 }
 
+func TestModuleThatHasRunAlwaysComesBack(t *testing.T) {
+	t.Parallel()
+	withFixture(t, func(t *testing.T, s *fixture) {
+		f, node := newFleet(s, 1), nodeName(0)
+		// crash ends the module after the given time, and returns how long it stays down.
+		crash := func(after time.Duration) time.Duration {
+			f.runFor(after)
+			i, _ := f.m.Root().Instance("snoop", node)
+			f.respond = func(string, string) string { return "out of memory" }
+			f.execute(i)
+			f.respond = func(string, string) string { return "" }
+			start := time.Now()
+			for f.runs[node] == "" && time.Since(start) < 10*time.Minute {
+				f.runFor(100 * time.Millisecond)
+			}
+			return time.Since(start).Round(time.Second)
+		}
+		var pauses []time.Duration
+		for range maxAttempts + 1 {
+			pauses = append(pauses, crash(time.Second))
+		}
+		pauses = append(pauses, crash(time.Minute))
+		want := []time.Duration{15 * time.Second, 30 * time.Second, time.Minute, 2 * time.Minute, 4 * time.Minute, 4 * time.Minute, 15 * time.Second}
+		if !slices.Equal(pauses, want) {
+			t.Errorf("retry delays = %v, want %v", pauses, want)
+		}
+	})
+}
+
 func TestDeletedModuleStopsActor(t *testing.T) {
 	t.Parallel()
 	withFixture(t, func(t *testing.T, s *fixture) {

@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -15,6 +16,9 @@ const (
 	instanceSucceeded  = deployer.ModuleInstanceState_SUCCEEDED
 	instanceFailed     = deployer.ModuleInstanceState_FAILED
 )
+
+// healthyPeriod is how long a module must run for its earlier failures to be forgotten.
+const healthyPeriod = time.Minute
 
 // assignInstances records assignments before they are sent, so that a result can
 // never arrive ahead of its assignment.
@@ -89,7 +93,7 @@ func (t *tx) assign(module, node, digest string) {
 	}
 	row := &commandv1.InstanceRow{Module: module, Node: node, Attempts: 1}
 	if old.GetDigest() == digest && old.GetDesiredState() == desired {
-		row.Attempts, row.Message = old.GetAttempts()+1, old.GetMessage()
+		row.Attempts, row.HasRun, row.Message = old.GetAttempts()+1, old.GetHasRun(), old.GetMessage()
 	}
 	row.Digest, row.DesiredState, row.State = digest, desired, instanceInProgress
 	row.Generation, row.AssignedAt = t.revision(), t.now()
@@ -117,8 +121,9 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 	row := edit(old)
 	row.State, row.Message = op.GetState(), ""
 	if row.GetState() != old.GetState() {
-		row.ReportedAt = t.now()
+		row.Attempts, row.ReportedAt = t.countAttempts(old), t.now()
 	}
+	row.HasRun = row.GetHasRun() || op.GetState() == instanceSucceeded
 	if op.GetState() == instanceFailed {
 		row.Message = truncate(op.GetMessage(), maxResultText)
 	}
@@ -129,6 +134,14 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 		put(t, &t.work.instances, row)
 	}
 	return done()
+}
+
+// countAttempts returns the attempts of an instance that now leaves its state.
+func (t *tx) countAttempts(row *commandv1.InstanceRow) uint32 {
+	if row.GetState() == instanceSucceeded && time.Duration(t.now()-row.GetReportedAt()) >= healthyPeriod {
+		return 1
+	}
+	return row.GetAttempts()
 }
 
 func (t *tx) resetInstances(op *commandv1.ResetInstances) *commandv1.Result {
@@ -147,7 +160,7 @@ func (t *tx) resetInstances(op *commandv1.ResetInstances) *commandv1.Result {
 func (t *tx) resetInstance(row *commandv1.InstanceRow) {
 	if row.GetState() != instanceInit {
 		row = edit(row)
-		row.State = instanceInit
+		row.Attempts, row.State = t.countAttempts(row), instanceInit
 		put(t, &t.work.instances, row)
 	}
 }

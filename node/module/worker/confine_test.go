@@ -106,6 +106,14 @@ func TestMapsShareTheNodeLimit(t *testing.T) {
 	}
 }
 
+func TestWorkerOutOfMemoryCountsAsCrash(t *testing.T) {
+	w := &Worker{memory: func() Memory { return Memory{} }}
+	w.stderr.sawOOM = true
+	if err := w.exitErrorLocked(nil); !errtest.Is(err, "ABORTED: memory limit") {
+		t.Errorf("the error is %v, want one that restarts the module", err)
+	}
+}
+
 func TestOOMKillIsExplained(t *testing.T) {
 	h := newHost(t, workerArg)
 	var kills atomic.Uint64

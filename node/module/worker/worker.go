@@ -252,9 +252,10 @@ func (w *Worker) exitErrorLocked(waitErr error) error {
 	case w.killCause != nil:
 		return w.killCause
 	case w.stderr.sawOOM:
-		return errs.Errorf(codes.ResourceExhausted, "module exceeded the memory limit of %d MiB", memoryLimit>>20)
+		// A pod may have caused it with its events, so the code is that of a crash, which restarts the module.
+		return errs.Errorf(codes.Aborted, "module exceeded the memory limit of %d MiB", memoryLimit>>20)
 	case memory.OOMKills > w.oomKills && wasKilled(waitErr):
-		// Another process may have caused the shortage, so the code is that of a crash, which restarts the module.
+		// Likewise, another process may have caused the shortage.
 		return errs.Errorf(codes.Aborted, "module was killed for lack of memory; all modules of this node share %d MiB (modules.maxMemoryMiB)", memory.LimitMiB).
 			WithHint("undeploy a module, or raise modules.maxMemoryMiB and the node's own memory limit")
 	}

@@ -376,9 +376,12 @@ type InstanceRow struct {
 	State deployer.ModuleInstanceState `protobuf:"varint,6,opt,name=state,proto3,enum=tricorder.deployer.servicepb.ModuleInstanceState" json:"state,omitempty"`
 	// The last error. A success clears it.
 	Message string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
-	// The number of consecutive identical assignments.
-	Attempts   uint32 `protobuf:"varint,8,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	AssignedAt int64  `protobuf:"varint,9,opt,name=assigned_at,json=assignedAt,proto3" json:"assigned_at,omitempty"`
+	// The number of consecutive identical assignments. It returns to 1 when a run
+	// of at least a minute ends.
+	Attempts uint32 `protobuf:"varint,8,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// One of the identical assignments has started the bundle on the node.
+	HasRun     bool  `protobuf:"varint,13,opt,name=has_run,json=hasRun,proto3" json:"has_run,omitempty"`
+	AssignedAt int64 `protobuf:"varint,9,opt,name=assigned_at,json=assignedAt,proto3" json:"assigned_at,omitempty"`
 	// When the node first reported its current state, or zero.
 	ReportedAt     int64  `protobuf:"varint,12,opt,name=reported_at,json=reportedAt,proto3" json:"reported_at,omitempty"`
 	CreateRevision uint64 `protobuf:"varint,10,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
@@ -471,6 +474,13 @@ func (x *InstanceRow) GetAttempts() uint32 {
 		return x.Attempts
 	}
 	return 0
+}
+
+func (x *InstanceRow) GetHasRun() bool {
+	if x != nil {
+		return x.HasRun
+	}
+	return false
 }
 
 func (x *InstanceRow) GetAssignedAt() int64 {
@@ -1704,7 +1714,7 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	" \x03(\v2*.trivet.command.v1.ModuleRow.SelectorEntryR\bselector\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xed\x03\n" +
 	"\vInstanceRow\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1e\n" +
@@ -1715,7 +1725,8 @@ const file_trivet_command_v1_modules_proto_rawDesc = "" +
 	"\rdesired_state\x18\x05 \x01(\x0e2).tricorder.deployer.servicepb.ModuleStateR\fdesiredState\x12G\n" +
 	"\x05state\x18\x06 \x01(\x0e21.tricorder.deployer.servicepb.ModuleInstanceStateR\x05state\x12\x18\n" +
 	"\amessage\x18\a \x01(\tR\amessage\x12\x1a\n" +
-	"\battempts\x18\b \x01(\rR\battempts\x12\x1f\n" +
+	"\battempts\x18\b \x01(\rR\battempts\x12\x17\n" +
+	"\ahas_run\x18\r \x01(\bR\x06hasRun\x12\x1f\n" +
 	"\vassigned_at\x18\t \x01(\x03R\n" +
 	"assignedAt\x12\x1f\n" +
 	"\vreported_at\x18\f \x01(\x03R\n" +
