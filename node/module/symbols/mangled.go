@@ -2,13 +2,14 @@ package symbols
 
 import (
 	"bytes"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// maxDemangled limits the symbols of a table that a search demangles, at some microseconds each.
-const maxDemangled = 200_000
+// maxDemangled limits the bytes of a table that a search demangles.
+const maxDemangled = 32 << 20
 
 var (
 	// notSpelled matches the parts of a name that mangling encodes: operators, and braces such
@@ -44,6 +45,9 @@ type mangledSearch struct {
 // find calls visit with the offset of each such symbol in a piece of a string table.
 func (s *mangledSearch) find(piece []byte, name string, visit func(start int)) {
 	word := []byte(findSpelledWord(name))
+	// The names of C and Go functions are among these, so their search never runs the demangler.
+	global := !strings.Contains(name, ":") && !notSpelled.MatchString(name)
+	spelled := fmt.Append(nil, len(name), name)
 	for at := 0; at < len(piece) && s.f.err == nil; {
 		i := bytes.Index(piece[at:], word)
 		if i < 0 {
@@ -56,11 +60,33 @@ func (s *mangledSearch) find(piece []byte, name string, visit func(start int)) {
 		if !whole || !mangled || len(symbol) > maxSymbol || IsFragment(string(symbol)) {
 			continue
 		}
-		s.demangled++
-		if s.demangled > maxDemangled {
-			s.f.fail("too many symbols resemble %s; use its mangled name", name)
-		} else if cleanName(demangleName(string(symbol))) == name {
+		if (global && isGlobal(symbol, spelled)) || (!global && s.demanglesTo(symbol, name)) {
 			visit(start)
 		}
 	}
+}
+
+// isGlobal reports whether a symbol is that of a function outside all namespaces and classes.
+// spelled is the length of its name, and the name.
+func isGlobal(symbol, spelled []byte) bool {
+	const static, tag = "_ZL", "B"
+	rest, ok := bytes.CutPrefix(symbol, []byte(static))
+	if !ok {
+		rest = bytes.TrimPrefix(symbol, []byte("_Z"))
+	}
+	rest, ok = bytes.CutPrefix(rest, spelled)
+	return ok && !bytes.HasPrefix(rest, []byte(tag))
+}
+
+func (s *mangledSearch) demanglesTo(symbol []byte, name string) bool {
+	s.demangled += len(symbol)
+	switch {
+	case s.demangled > maxDemangled:
+		s.f.fail("too many symbols resemble %s; use its mangled name", name)
+	case cleanName(demangleName(string(symbol))) == name:
+		return true
+	case overdueNames.Load() > 0:
+		s.f.fail("demangling a symbol takes too long; use the mangled name of %s", name)
+	}
+	return false
 }

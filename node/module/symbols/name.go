@@ -1,6 +1,8 @@
 package symbols
 
 import (
+	"fmt"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -42,9 +44,38 @@ func demangleName(name string) string {
 			result <- out
 		}()
 		const maxLengthLog2 = 9 // above maxName, so that cleanName marks the cut
-		out = demangle.Filter(name, demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
+		masked, unmask := maskParameters(name)
+		text, err := demangle.ToString(masked, demangle.NoParams, demangle.NoEnclosingParams, demangle.NoTemplateParams, demangle.MaxLength(maxLengthLog2))
+		if err == nil {
+			out = unmask.Replace(text)
+		}
 	}()
 	return <-result
+}
+
+// templateParameter matches the start of a <template-param> of the Itanium C++ ABI.
+var templateParameter = regexp.MustCompile(`TL?\d*_`)
+
+// maskParameters turns the template parameters of a C++ symbol into class names of the same
+// length. The demangler copies or parses again whatever contains a parameter, so that 300 bytes
+// can take it years, or all memory. unmask shows them as "auto", and restores the identifiers
+// that only look as if they had one.
+func maskParameters(symbol string) (masked string, unmask *strings.Replacer) {
+	if strings.HasPrefix(symbol, "_R") {
+		return symbol, strings.NewReplacer()
+	}
+	var pairs []string
+	masks := make(map[string]string)
+	masked = templateParameter.ReplaceAllStringFunc(symbol, func(parameter string) string {
+		if masks[parameter] == "" {
+			// No real name has control characters, or that many parameters.
+			class := strings.Repeat(string(rune(1+len(masks)%31)), len(parameter)-1)
+			masks[parameter] = fmt.Sprint(len(class)) + class
+			pairs = append(pairs, masks[parameter], parameter, class, "auto")
+		}
+		return masks[parameter]
+	})
+	return masked, strings.NewReplacer(pairs...)
 }
 
 // cleanName returns a copy of name that is usable as one frame. Rust and Go type
