@@ -26,6 +26,8 @@ const (
 	// allowTTL is the main part of the 30 s within which a revocation takes effect.
 	allowTTL = 10 * time.Second
 	denyTTL  = 2 * time.Second
+	// recheckDenyTTL is longer, because every open watch asks again about what it may not see.
+	recheckDenyTTL = 25 * time.Second
 	// reviewTimeout includes the wait for one of the maxReviews slots.
 	reviewTimeout = 4 * time.Second
 	maxReviews    = 32
@@ -100,7 +102,7 @@ func (r *Reviewer) Recheck(ctx context.Context, node string, user kube.User, rul
 
 func (r *Reviewer) decide(ctx context.Context, l *lane, node string, user kube.User, rule kube.Rule) (bool, error) {
 	key := sha256.Sum256(fmt.Appendf(nil, "%q %s", []string{rule.Verb, rule.Group, rule.Resource, rule.Namespace, rule.Name}, user))
-	if cached, ok := r.decisions.Get(key); ok && r.isFresh(cached.(decision)) {
+	if cached, ok := r.decisions.Get(key); ok && r.isFresh(l, cached.(decision)) {
 		r.hits.Add(1)
 		return cached.(decision).allowed, nil
 	}
@@ -135,12 +137,16 @@ func (r *Reviewer) decide(ctx context.Context, l *lane, node string, user kube.U
 
 // isFresh reports whether d may be reused. Any RBAC change expires the denials, so a new
 // binding works at once.
-func (r *Reviewer) isFresh(d decision) bool {
+func (r *Reviewer) isFresh(l *lane, d decision) bool {
 	age := r.now().Sub(d.at)
 	if d.allowed {
 		return age < allowTTL
 	}
-	return age < denyTTL && d.generation == r.bindings.generation.Load()
+	ttl := denyTTL
+	if l == &r.rechecks {
+		ttl = recheckDenyTTL
+	}
+	return age < ttl && d.generation == r.bindings.generation.Load()
 }
 
 func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.User, rule kube.Rule) (decision, error) {
