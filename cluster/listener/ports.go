@@ -94,7 +94,7 @@ func Open(cfg Config) (*Ports, error) {
 		p.maxConns = math.MaxInt32
 	}
 	maxPending := cmp.Or(max(cfg.Quotas.Unauthenticated, 0), portmux.DefaultMaxPending)
-	p.compatConns, p.adminConns = admission.NewPort(compatFactor*maxPending, nil), admission.NewPort(admission.MaxAdminConns, nil)
+	p.compatConns, p.adminConns = admission.NewPort(compatFactor*maxPending, nil), admission.NewAdminPort(nil)
 	serverOnly := []pki.Role{pki.RoleServer}
 	p.Mux = portmux.New(cfg.Listener, pki.ServerConfig(cfg.Source, pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch, pki.ALPNEnroll}, Roles: pki.Roles(), AdmitRevoked: "h2",

@@ -61,7 +61,7 @@ func (d *daemon) openAdmin() (*adminServer, error) {
 	evicted := promauto.With(cfg.Registry).NewCounter(prometheus.CounterOpts{
 		Name: "trivet_node_admin_evicted_total", Help: "Connections to the admin port closed to make room for newer ones.",
 	})
-	a.server, a.conns = admission.NewAdminServer(mux), admission.NewPort(admission.MaxAdminConns, evicted.Inc)
+	a.server, a.conns = admission.NewAdminServer(mux), admission.NewAdminPort(evicted.Inc)
 	return a, nil
 }
 

@@ -14,6 +14,9 @@ const MaxAdminConns = 256
 // token; gRPC's default is 16 MiB.
 const MaxHeaderBytes = 64 << 10
 
+// adminHeaderBytes is smaller, because an admin port reads no token.
+const adminHeaderBytes = 8 << 10
+
 // PrefaceTimeout limits the wait for the first bytes of a gRPC connection. A gRPC server
 // cannot stop during that wait, which is two minutes by default.
 const PrefaceTimeout = 10 * time.Second
@@ -39,6 +42,6 @@ func NewAdminServer(handler http.Handler) *http.Server {
 		handler.ServeHTTP(w, r)
 	}
 	return &http.Server{
-		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: MaxHeaderBytes,
+		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: adminHeaderBytes,
 	}
 }

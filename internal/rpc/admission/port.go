@@ -3,6 +3,7 @@ package admission
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"syscall"
@@ -14,11 +15,19 @@ import (
 // acceptDelay is the pause while the process is out of file descriptors.
 const acceptDelay = 50 * time.Millisecond
 
+const (
+	// adminWriteBytes is the kernel's send buffer for a connection of an admin port.
+	adminWriteBytes = 64 << 10
+	// adminLinger is how long the peer of a closed one may take to read the rest.
+	adminLinger = 10 * time.Second
+)
+
 // A Port bounds the connections of a plaintext server. They stay in a [Gate] until they
 // are closed or protected. It is safe for concurrent use.
 type Port struct {
 	gate    *Gate
 	onEvict func()
+	isAdmin bool
 
 	mu        sync.Mutex
 	conns     map[net.Addr]*conn // by the pointer that RemoteAddr returns; guarded by mu
@@ -29,6 +38,14 @@ type Port struct {
 // protected ones. It calls onEvict, if not nil, for each eviction.
 func NewPort(limit int, onEvict func()) *Port {
 	return &Port{gate: NewGate(limit), onEvict: onEvict, conns: make(map[net.Addr]*conn)}
+}
+
+// NewAdminPort returns a Port for [NewAdminServer]. It also bounds the kernel's memory for
+// responses that nobody reads, which would otherwise outlive their connections by minutes.
+func NewAdminPort(onEvict func()) *Port {
+	p := NewPort(MaxAdminConns, onEvict)
+	p.isAdmin = true
+	return p
 }
 
 // Wrap returns a listener whose connections count against p. Closing it closes ln.
@@ -58,6 +75,12 @@ func remoteAddr(ctx context.Context) net.Addr {
 
 func (p *Port) admit(nc net.Conn) *conn {
 	c := &conn{Conn: nc, port: p}
+	if tcp, ok := nc.(*net.TCPConn); ok && p.isAdmin {
+		// These fail only for a closed socket.
+		_ = tcp.SetWriteBuffer(adminWriteBytes)
+		_ = tcp.SetLinger(0)
+		c.lingering = tcp
+	}
 	c.release = p.gate.Admit(nc.RemoteAddr(), func() {
 		if p.onEvict != nil {
 			p.onEvict()
@@ -105,6 +128,8 @@ type conn struct {
 	port      *Port
 	release   func()
 	protected bool // guarded by port.mu
+	// lingering, if set, is the socket, which closing resets.
+	lingering *net.TCPConn
 }
 
 // NetConn returns the underlying connection.
@@ -112,6 +137,21 @@ func (c *conn) NetConn() net.Conn { return c.Conn }
 
 // Close implements net.Conn.
 func (c *conn) Close() error {
+	if c.lingering == nil || c.lingering.CloseWrite() != nil {
+		return c.closeNow()
+	}
+	// The connection counts against the port until its peer has read everything and hangs up.
+	go func() {
+		_ = c.SetReadDeadline(time.Time{})
+		timer := time.AfterFunc(adminLinger, func() { _ = c.Conn.Close() })
+		defer timer.Stop()
+		_, _ = io.CopyN(io.Discard, c.Conn, MaxHeaderBytes)
+		_ = c.closeNow()
+	}()
+	return nil
+}
+
+func (c *conn) closeNow() error {
 	c.port.remove(c)
 	return c.Conn.Close()
 }
