@@ -4,6 +4,8 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"trivet/internal/rpc/admission"
 )
 
 // batchSize is the most ciphertext read or written with one system call.
@@ -23,6 +25,8 @@ type batchConn struct {
 	// handoffTo names the receiving process, writes are dropped.
 	recorded  []byte
 	handoffTo string
+	// handshake is set during the TLS handshake.
+	handshake *admission.Handshake
 
 	// TLS also writes from Read, to send alerts.
 	writeMu  sync.Mutex
@@ -39,6 +43,13 @@ func newBatchConn(conn net.Conn) *batchConn {
 }
 
 func (b *batchConn) Read(p []byte) (int, error) {
+	if b.handshake != nil {
+		return b.handshake.Read(p, b.readBatched)
+	}
+	return b.readBatched(p)
+}
+
+func (b *batchConn) readBatched(p []byte) (int, error) {
 	if len(b.unread) == 0 {
 		buf, n, err := b.read(batchBuffers.get, batchBuffers.put)
 		if err != nil {

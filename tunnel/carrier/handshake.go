@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/rpc/admission"
 )
 
 // ALPN is the TLS application protocol of a carrier.
@@ -29,7 +30,11 @@ func handshakeTLS(conn *batchConn, side func(net.Conn, *tls.Config) *tls.Conn, c
 		return nil, err
 	}
 	t := side(conn, cfg)
-	if err := t.Handshake(); err != nil {
+	conn.handshake = new(admission.Handshake)
+	err := t.Handshake()
+	conn.handshake.Yield()
+	conn.handshake = nil
+	if err != nil {
 		return nil, err
 	}
 	peer, err := pki.PeerID(t.ConnectionState())

@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"trivet/internal/rpc/admission"
 )
 
 // conn is an accepted connection. It replays the bytes consumed by protocol
@@ -26,6 +28,8 @@ type conn struct {
 	stopRouting context.CancelFunc
 	// endTurn, if set, ends the connection's turn at Mux.signers.
 	endTurn func()
+	// handshake is set during the TLS handshake.
+	handshake *admission.Handshake
 
 	release func() // stops counting the connection as pending
 	evicted atomic.Bool
@@ -62,6 +66,13 @@ func (c *conn) Write(p []byte) (int, error) {
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
 	c.yieldTurn()
+	if c.handshake != nil {
+		return c.handshake.Read(p, c.read)
+	}
+	return c.read(p)
+}
+
+func (c *conn) read(p []byte) (int, error) {
 	if len(c.prefix) > 0 {
 		n := copy(p, c.prefix)
 		c.prefix = c.prefix[n:]

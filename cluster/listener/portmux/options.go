@@ -23,8 +23,8 @@ type Options struct {
 	// HandshakeTimeout limits the time from accepting a connection to routing it.
 	HandshakeTimeout time.Duration
 	// MaxPending limits the connections before a ClientHello, and separately those in
-	// the rest of the handshake; see package admission. Each uses a goroutine and about
-	// 20 KiB. A quarter as many may stay open without a client certificate.
+	// the rest of the handshake; see package admission. Each uses a goroutine and 20 to
+	// 120 KiB. A quarter as many may stay open without a client certificate.
 	MaxPending int
 	// Admit, if set, may refuse a peer that has a certificate. After refusalDelay, a gRPC
 	// peer receives ResourceExhausted.

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"io"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,6 +27,11 @@ func TestReject(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+	}
+	padded := c.client(pki.RoleClient, alpnH2)
+	valid, _ := padded.GetClientCertificate(nil)
+	padded.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return &tls.Certificate{Certificate: append(slices.Clone(valid.Certificate), make([]byte, 60<<10)), PrivateKey: valid.PrivateKey}, nil
 	}
 	handshake := func(conf *tls.Config) func(*testing.T, net.Conn) {
 		return func(t *testing.T, nc net.Conn) {
@@ -62,6 +68,7 @@ func TestReject(t *testing.T) {
 		{"silence", send(""), ReasonTimeout, ""},
 		{"half a preamble", send("TRV"), ReasonTimeout, ""},
 		{"half a hello", send("\x16\x03\x01\x01\x00\x01"), ReasonTimeout, ""},
+		{"padded chain", handshake(padded), ReasonCertificate, ""},
 		{"foreign CA", handshake(unverified), ReasonCertificate, pki.ReasonForeignCA},
 		{"peer that does not trust us", handshake(foreign.client(pki.RoleClient, alpnH2)), ReasonHandshake, pki.ReasonRefused},
 		{"wrong role for the protocol", handshake(c.client(pki.RoleClient, alpnRaft)), ReasonCertificate, pki.ReasonWrongRole},

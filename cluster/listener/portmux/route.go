@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/admission"
 )
 
 // Limits on draining a rejected connection; see rejectAndDrain.
@@ -46,6 +47,7 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 			offered = chosen.NextProtos
 		}
 		if c, ok := hello.Conn.(*conn); ok {
+			c.handshake.Yield()
 			m.pending.enter(c, stageHello)
 			if m.awaitTurn(c) != nil {
 				return nil, os.ErrDeadlineExceeded
@@ -137,7 +139,10 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
+	c.handshake = new(admission.Handshake)
 	err := tc.Handshake()
+	c.handshake.Yield()
+	c.handshake = nil
 	c.yieldTurn()
 	if err != nil {
 		m.rejectAndDrain(c, handshakeReason(c, err), err)
@@ -214,12 +219,11 @@ func (m *Mux) rejectAndDrain(c *conn, reason Reason, err error) {
 
 // handshakeReason classifies a handshake error.
 func handshakeReason(c *conn, err error) Reason {
-	var chain *tls.CertificateVerificationError
 	var identity *errs.Error
 	switch {
 	case c.noALPN:
 		return ReasonALPN
-	case errors.As(err, &chain), errors.As(err, &identity):
+	case errors.Is(err, admission.ErrHandshakeTooLarge), errors.As(err, &identity):
 		return ReasonCertificate
 	}
 	return ioReason(err, ReasonHandshake)

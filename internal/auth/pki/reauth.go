@@ -12,6 +12,9 @@ import (
 // bindingLabel is the TLS exporter label (RFC 5705) of reauthentication.
 const bindingLabel = "EXPORTER-trivet-reauthenticate"
 
+// chainGrowth is the number of bytes by which a new chain may exceed that of the connection.
+const chainGrowth = 4 << 10
+
 // exportBinding returns a value that only the two ends of a connection know.
 func exportBinding(state tls.ConnectionState) ([]byte, error) {
 	return state.ExportKeyingMaterial(bindingLabel, nil, sha256.Size)
@@ -35,6 +38,14 @@ func (s *Source) VerifyPossession(state tls.ConnectionState, chain, signature []
 	peer, err := PeerID(state)
 	if err != nil {
 		return nil, err
+	}
+	// A parsed certificate can be 75 times its size, and a renewed one is about as large as the first.
+	limit := chainGrowth
+	for _, c := range state.PeerCertificates {
+		limit += len(c.Raw)
+	}
+	if len(chain) > limit {
+		return nil, invalidError("certificate chain is %d bytes, limit is %d", len(chain), limit)
 	}
 	certs, err := x509.ParseCertificates(chain)
 	if err != nil {

@@ -54,8 +54,9 @@ func TestServerVerifiesClient(t *testing.T) {
 		{"self-signed", forge(t, ca, ca, forged{uris: alice, selfSigned: true}), ReasonForeignCA, ReasonRefused},
 		{"intermediate missing", forge(t, ca, ca, forged{uris: alice, leafOnly: true}), ReasonForeignCA, ReasonRefused},
 		{"CA as leaf", forge(t, ca, ca, forged{uris: alice, isCA: true}), ReasonInvalid, ReasonRefused},
-		// These chains are valid, but ones like them are costly to verify.
+		// These chains are valid, but ones like them are costly to verify or keep.
 		{"long chain", forge(t, ca, ca, forged{uris: alice, extra: []*x509.Certificate{ca.issuing, ca.issuing}}), ReasonForeignCA, ReasonRefused},
+		{"unrelated certificate", forge(t, ca, ca, forged{uris: alice, extra: []*x509.Certificate{foreign.issuing}}), ReasonInvalid, ReasonRefused},
 		{"other kind of key", forge(t, ca, ca, forged{uris: alice, extra: []*x509.Certificate{certWithP521(t, ca)}}), ReasonForeignCA, ReasonRefused},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

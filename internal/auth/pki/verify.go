@@ -35,7 +35,7 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	for _, c := range certs[1:] {
 		intermediates.AddCert(c)
 	}
-	_, err := certs[0].Verify(x509.VerifyOptions{
+	chains, err := certs[0].Verify(x509.VerifyOptions{
 		Roots:         roots,
 		Intermediates: intermediates,
 		CurrentTime:   now,
@@ -43,6 +43,12 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool, usage x509.Ext
 	})
 	if err != nil {
 		return chainError(err, certs, now)
+	}
+	// The peer's certificates stay in memory, and nothing limits one that no CA has signed.
+	for _, c := range certs {
+		if !slices.ContainsFunc(slices.Concat(chains...), c.Equal) {
+			return chainError(errors.New("the chain has an unrelated certificate"), certs, now)
+		}
 	}
 	return nil
 }

@@ -1,0 +1,50 @@
+package admission
+
+import "errors"
+
+const (
+	// maxHandshakeBytes admits a ClientHello and a chain whose leaf has 32 KiB of attributes.
+	// crypto/tls would accept 256 KiB.
+	maxHandshakeBytes = 48 << 10
+	// smallHandshakeBytes admits the handshake of a peer with a few groups.
+	smallHandshakeBytes = 8 << 10
+)
+
+// ErrHandshakeTooLarge means that a peer has sent more than any valid TLS handshake needs.
+var ErrHandshakeTooLarge = errors.New("TLS handshake is too large")
+
+// largeHandshakes has an element for each large handshake whose input is being parsed.
+var largeHandshakes = make(chan struct{}, 2)
+
+// A Handshake bounds the memory of a TLS handshake with an unknown peer. A parsed certificate
+// can be 75 times its size, so the input has a limit, and a process parses only a few large
+// ones at a time. The zero value is ready for use by one goroutine.
+type Handshake struct {
+	received int
+	hasTurn  bool
+}
+
+// Read calls read, which is that of the connection below TLS. It may then wait for a turn, which
+// lasts until the next Read or Yield.
+func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) {
+	h.Yield()
+	left := maxHandshakeBytes - h.received
+	if left == 0 {
+		return 0, ErrHandshakeTooLarge
+	}
+	n, err := read(p[:min(len(p), left)])
+	h.received += n
+	if n > 0 && h.received > smallHandshakeBytes {
+		largeHandshakes <- struct{}{}
+		h.hasTurn = true
+	}
+	return n, err
+}
+
+// Yield ends the turn, if any. Call it before waiting for anything, and when the handshake ends.
+func (h *Handshake) Yield() {
+	if h.hasTurn {
+		h.hasTurn = false
+		<-largeHandshakes
+	}
+}
