@@ -42,6 +42,10 @@ type Catalog interface {
 	// PeersAt returns the owner of an address, as a pod of the namespace on the node sees it,
 	// and a recent one. It omits what is unknown or ambiguous.
 	PeersAt(addr netip.Addr, node, namespace string) []Tenure
+	// AddHosts adds the hosts of a namespace to list, sorted by name, as far as they fit.
+	AddHosts(list *HostList, namespace string)
+	// HostNamespaces returns the namespaces that have hosts, in no order. The caller owns the result.
+	HostNamespaces() []string
 	// Network returns the discovered network configuration.
 	Network() Network
 	// Watch subscribes to changes. The caller must close the result.
@@ -61,6 +65,8 @@ type Authority interface {
 	// selector, or endpoints besides those that it selects.
 	// One that cannot be parsed is the zero Addr.
 	EndpointsOf(addr netip.AddrPort) []netip.Addr
+	// AddAPIServer adds the Service of the Kubernetes API server to list.
+	AddAPIServer(list *HostList)
 	// IsPrivileged reports whether a connection from addr can be from a pod that has control
 	// of node, by the host's process namespace or a privileged container.
 	IsPrivileged(node string, addr netip.Addr) bool

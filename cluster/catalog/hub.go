@@ -14,10 +14,10 @@ const maxPending = 4096
 type Topic struct {
 	// Namespace selects the workloads of a namespace.
 	Namespace string
-	// Node selects changes to [Catalog.PodsOn], and Network those to [Catalog.Network].
-	// Neither has keys.
-	Node    string
-	Network bool
+	// Node selects changes to [Catalog.PodsOn], Network those to [Catalog.Network], and Hosts
+	// those to the names of [Catalog.AddHosts]. None of them has keys.
+	Node           string
+	Network, Hosts bool
 }
 
 // A Hub delivers changes to subscriptions without blocking. The zero value is ready to use.

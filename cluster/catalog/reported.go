@@ -64,6 +64,7 @@ func (r *Reported) publishRow(m proto.Message) {
 	if row, _ := m.(*commandv1.WorkloadRow); row != nil {
 		r.Publish(Key{row.GetNamespace(), row.GetName()})
 		r.Invalidate(Topic{Network: true})
+		r.Invalidate(Topic{Hosts: true})
 		for _, pod := range row.GetPods() {
 			r.Invalidate(Topic{Node: pod.GetNode()})
 		}

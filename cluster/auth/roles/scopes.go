@@ -70,6 +70,7 @@ var scopes = map[string]Scope{
 	opSvc + "Status":                           ScopeNamespace,
 	carrierSvc + "GetRelayTickets":             ScopeNamespace,
 	carrierSvc + "WatchPodGrants":              ScopeNamespace,
+	carrierSvc + "WatchHosts":                  ScopeNamespace,
 
 	mgrSvc + "SetLogLevel":     ScopeRole,
 	mgrSvc + "UninstallAgents": ScopeRole,

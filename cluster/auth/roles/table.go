@@ -138,6 +138,7 @@ var table = map[string][]pki.Role{
 	// Narrowed per service by serviceRoles.
 	carrierSvc + "GetRelayTickets": roles(pki.RoleClient, pki.RoleDebug, pki.RoleOperator, pki.RoleNode),
 	carrierSvc + "WatchPodGrants":  roles(pki.RoleClient, pki.RoleOperator),
+	carrierSvc + "WatchHosts":      roles(pki.RoleClient, pki.RoleOperator),
 	carrierSvc + "AdmitPodStream":  roles(pki.RoleNode),
 	carrierSvc + "HoldAccess":      roles(pki.RoleNode),
 

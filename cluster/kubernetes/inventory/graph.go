@@ -53,6 +53,9 @@ type graph struct {
 	bySubnet index[subnet]
 	// routed has the pods with routed ports, by namespace.
 	routed index[string]
+	// services has the Services by namespace, and bySubdomain the pods with a name below each.
+	services    index[string]
+	bySubdomain index[scoped]
 }
 
 type endpoint struct {
@@ -71,6 +74,7 @@ func newGraph() *graph {
 		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
 		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
 		routed: index[string]{}, byQualified: index[scoped]{}, byEndpoint: index[endpoint]{},
+		services: index[string]{}, bySubdomain: index[scoped]{},
 	}
 }
 
@@ -125,6 +129,12 @@ func (g *graph) link(o *object, add bool) {
 	}
 	if node := o.pod.GetNode(); node != "" {
 		g.byNode.link(node, o, add)
+	}
+	if o.kind == catalog.Service {
+		g.services.link(o.namespace, o, add)
+	}
+	if o.subdomain != "" {
+		g.bySubdomain.link(scoped{o.namespace, o.subdomain}, o, add)
 	}
 	if o.routed {
 		g.routed.link(o.namespace, o, add)

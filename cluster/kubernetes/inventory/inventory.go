@@ -81,6 +81,9 @@ func (v *Inventory) update(key id, o *object) {
 	if v.graph.set(key, o) {
 		v.resetNetworkLocked()
 	}
+	if key.kind == catalog.Service || old.hasHostname() != o.hasHostname() {
+		v.Invalidate(catalog.Topic{Hosts: true})
+	}
 	for _, version := range []*object{old, o} {
 		v.graph.addDependents(affected, version, work)
 		if version != nil && version.pod.GetNode() != "" {

@@ -59,6 +59,8 @@ type object struct {
 	declared []*carrierv1.DeclaredContainer
 	// routed marks a scheduled pod that needs its agent although nobody uses its workload.
 	routed bool
+	// hostname and subdomain give a pod a name below the Service called subdomain.
+	hostname, subdomain string
 	// templateFrom is a Rollout's workloadRef.
 	templateFrom *id
 
@@ -155,10 +157,10 @@ func ownerOf(kind string, m metav1.Object) *owner {
 }
 
 func (o *object) setService(s *corev1.Service) {
-	if s.Spec.Type == corev1.ServiceTypeExternalName {
-		return // Kubernetes ignores its selector
+	// Kubernetes ignores the selector of an ExternalName.
+	if s.Spec.Type != corev1.ServiceTypeExternalName {
+		o.selector, o.ips = flatten(s.Spec.Selector), parseAll(s.Spec.ClusterIPs, netip.ParseAddr)
 	}
-	o.selector, o.ips = flatten(s.Spec.Selector), parseAll(s.Spec.ClusterIPs, netip.ParseAddr)
 	for _, p := range s.Spec.Ports {
 		o.ports = append(o.ports, &commandv1.ServicePort{Name: p.Name, Port: p.Port, Protocol: string(p.Protocol), Target: p.TargetPort.String()})
 	}

@@ -41,6 +41,9 @@ func (o *object) setPod(p *corev1.Pod) {
 	}
 	o.labels, o.desired = flatten(p.Labels), 1
 	o.setContainers(&p.ObjectMeta, &p.Spec, created)
+	if p.Spec.Hostname != "" {
+		o.hostname, o.subdomain = p.Spec.Hostname, p.Spec.Subdomain
+	}
 	o.pod = &commandv1.Pod{
 		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName, HostNetwork: p.Spec.HostNetwork,
 		Phase: phaseOf(p), Containers: o.containers, QosClass: string(p.Status.QOSClass),

@@ -2132,6 +2132,217 @@ func (x *WatchPodGrantsResponse) GetStartCommand() string {
 	return ""
 }
 
+// WatchHostsRequest is the request of WatchHosts.
+type WatchHostsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the pod. Required.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Up to 64 further namespaces. The default is all.
+	OtherNamespaces []string `protobuf:"bytes,2,rep,name=other_namespaces,json=otherNamespaces,proto3" json:"other_namespaces,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *WatchHostsRequest) Reset() {
+	*x = WatchHostsRequest{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchHostsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchHostsRequest) ProtoMessage() {}
+
+func (x *WatchHostsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchHostsRequest.ProtoReflect.Descriptor instead.
+func (*WatchHostsRequest) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *WatchHostsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *WatchHostsRequest) GetOtherNamespaces() []string {
+	if x != nil {
+		return x.OtherNamespaces
+	}
+	return nil
+}
+
+// WatchHostsResponse replaces all earlier responses.
+type WatchHostsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The cluster's DNS domain, without a trailing dot.
+	Domain string `protobuf:"bytes,1,opt,name=domain,proto3" json:"domain,omitempty"`
+	// The hosts, with up to 2,048 ports in all. Those of the pod's namespace have precedence.
+	Hosts []*Host `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// Up to 64 of the namespaces whose hosts did not all fit.
+	IncompleteNamespaces []string `protobuf:"bytes,3,rep,name=incomplete_namespaces,json=incompleteNamespaces,proto3" json:"incomplete_namespaces,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
+}
+
+func (x *WatchHostsResponse) Reset() {
+	*x = WatchHostsResponse{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchHostsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchHostsResponse) ProtoMessage() {}
+
+func (x *WatchHostsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchHostsResponse.ProtoReflect.Descriptor instead.
+func (*WatchHostsResponse) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *WatchHostsResponse) GetDomain() string {
+	if x != nil {
+		return x.Domain
+	}
+	return ""
+}
+
+func (x *WatchHostsResponse) GetHosts() []*Host {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+func (x *WatchHostsResponse) GetIncompleteNamespaces() []string {
+	if x != nil {
+		return x.IncompleteNamespaces
+	}
+	return nil
+}
+
+// Host is a Service, or a pod with a name below one. Without Kubernetes, it is a workload.
+// Its name is [HOSTNAME.]SERVICE.NAMESPACE.svc.
+type Host struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the Service.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The name of the Service or workload.
+	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// The host name of the pod, or empty for the Service itself.
+	Hostname string `protobuf:"bytes,3,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	// The cluster IPs of the Service, if it has any.
+	Ips []string `protobuf:"bytes,4,rep,name=ips,proto3" json:"ips,omitempty"`
+	// The declared TCP ports, sorted.
+	TcpPorts []uint32 `protobuf:"varint,5,rep,packed,name=tcp_ports,json=tcpPorts,proto3" json:"tcp_ports,omitempty"`
+	// The declared UDP ports, sorted.
+	UdpPorts      []uint32 `protobuf:"varint,6,rep,packed,name=udp_ports,json=udpPorts,proto3" json:"udp_ports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Host) Reset() {
+	*x = Host{}
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Host) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Host) ProtoMessage() {}
+
+func (x *Host) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Host.ProtoReflect.Descriptor instead.
+func (*Host) Descriptor() ([]byte, []int) {
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Host) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Host) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Host) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+func (x *Host) GetIps() []string {
+	if x != nil {
+		return x.Ips
+	}
+	return nil
+}
+
+func (x *Host) GetTcpPorts() []uint32 {
+	if x != nil {
+		return x.TcpPorts
+	}
+	return nil
+}
+
+func (x *Host) GetUdpPorts() []uint32 {
+	if x != nil {
+		return x.UdpPorts
+	}
+	return nil
+}
+
 // DeclaredContainer is a container as a pod's specification describes it.
 type DeclaredContainer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2147,7 +2358,7 @@ type DeclaredContainer struct {
 
 func (x *DeclaredContainer) Reset() {
 	*x = DeclaredContainer{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2370,7 @@ func (x *DeclaredContainer) String() string {
 func (*DeclaredContainer) ProtoMessage() {}
 
 func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[25]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2383,7 @@ func (x *DeclaredContainer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredContainer.ProtoReflect.Descriptor instead.
 func (*DeclaredContainer) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{25}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeclaredContainer) GetName() string {
@@ -2212,7 +2423,7 @@ type DeclaredVolume struct {
 
 func (x *DeclaredVolume) Reset() {
 	*x = DeclaredVolume{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +2435,7 @@ func (x *DeclaredVolume) String() string {
 func (*DeclaredVolume) ProtoMessage() {}
 
 func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[26]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +2448,7 @@ func (x *DeclaredVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVolume.ProtoReflect.Descriptor instead.
 func (*DeclaredVolume) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{26}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeclaredVolume) GetPath() string {
@@ -2285,7 +2496,7 @@ type DeclaredVariable struct {
 
 func (x *DeclaredVariable) Reset() {
 	*x = DeclaredVariable{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2508,7 @@ func (x *DeclaredVariable) String() string {
 func (*DeclaredVariable) ProtoMessage() {}
 
 func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[27]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2521,7 @@ func (x *DeclaredVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeclaredVariable.ProtoReflect.Descriptor instead.
 func (*DeclaredVariable) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{27}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeclaredVariable) GetName() string {
@@ -2426,7 +2637,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2649,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[28]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2662,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{28}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Problem) GetCode() uint32 {
@@ -2505,7 +2716,7 @@ type GrantedPod struct {
 
 func (x *GrantedPod) Reset() {
 	*x = GrantedPod{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2728,7 @@ func (x *GrantedPod) String() string {
 func (*GrantedPod) ProtoMessage() {}
 
 func (x *GrantedPod) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[29]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2741,7 @@ func (x *GrantedPod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedPod.ProtoReflect.Descriptor instead.
 func (*GrantedPod) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{29}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GrantedPod) GetName() string {
@@ -2596,7 +2807,7 @@ type HoldAccessRequest struct {
 
 func (x *HoldAccessRequest) Reset() {
 	*x = HoldAccessRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2819,7 @@ func (x *HoldAccessRequest) String() string {
 func (*HoldAccessRequest) ProtoMessage() {}
 
 func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[30]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2832,7 @@ func (x *HoldAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessRequest.ProtoReflect.Descriptor instead.
 func (*HoldAccessRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{30}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HoldAccessRequest) GetReleased() []uint64 {
@@ -2670,7 +2881,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2682,7 +2893,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[31]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2695,7 +2906,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{31}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Access) GetClient() string {
@@ -2779,7 +2990,7 @@ type View struct {
 
 func (x *View) Reset() {
 	*x = View{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +3002,7 @@ func (x *View) String() string {
 func (*View) ProtoMessage() {}
 
 func (x *View) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[32]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +3015,7 @@ func (x *View) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use View.ProtoReflect.Descriptor instead.
 func (*View) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{32}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *View) GetRules() []*ViewRule {
@@ -2829,7 +3040,7 @@ type ViewRule struct {
 
 func (x *ViewRule) Reset() {
 	*x = ViewRule{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +3052,7 @@ func (x *ViewRule) String() string {
 func (*ViewRule) ProtoMessage() {}
 
 func (x *ViewRule) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[33]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +3065,7 @@ func (x *ViewRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewRule.ProtoReflect.Descriptor instead.
 func (*ViewRule) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{33}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ViewRule) GetNamespaces() []string {
@@ -2891,7 +3102,7 @@ type HoldAccessResponse struct {
 
 func (x *HoldAccessResponse) Reset() {
 	*x = HoldAccessResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +3114,7 @@ func (x *HoldAccessResponse) String() string {
 func (*HoldAccessResponse) ProtoMessage() {}
 
 func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[34]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +3127,7 @@ func (x *HoldAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldAccessResponse.ProtoReflect.Descriptor instead.
 func (*HoldAccessResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{34}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HoldAccessResponse) GetDecisions() map[uint64]*AccessDecision {
@@ -2948,7 +3159,7 @@ type AccessDecision struct {
 
 func (x *AccessDecision) Reset() {
 	*x = AccessDecision{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3171,7 @@ func (x *AccessDecision) String() string {
 func (*AccessDecision) ProtoMessage() {}
 
 func (x *AccessDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[35]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3184,7 @@ func (x *AccessDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessDecision.ProtoReflect.Descriptor instead.
 func (*AccessDecision) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{35}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AccessDecision) GetAllowed() bool {
@@ -3012,7 +3223,7 @@ type AdmitPodStreamRequest struct {
 
 func (x *AdmitPodStreamRequest) Reset() {
 	*x = AdmitPodStreamRequest{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3235,7 @@ func (x *AdmitPodStreamRequest) String() string {
 func (*AdmitPodStreamRequest) ProtoMessage() {}
 
 func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[36]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3248,7 @@ func (x *AdmitPodStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamRequest.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{36}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *AdmitPodStreamRequest) GetStream() *PodStream {
@@ -3083,7 +3294,7 @@ type AdmitPodStreamResponse struct {
 
 func (x *AdmitPodStreamResponse) Reset() {
 	*x = AdmitPodStreamResponse{}
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3095,7 +3306,7 @@ func (x *AdmitPodStreamResponse) String() string {
 func (*AdmitPodStreamResponse) ProtoMessage() {}
 
 func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[37]
+	mi := &file_trivet_carrier_v1_carrier_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3108,7 +3319,7 @@ func (x *AdmitPodStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitPodStreamResponse.ProtoReflect.Descriptor instead.
 func (*AdmitPodStreamResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{37}
+	return file_trivet_carrier_v1_carrier_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AdmitPodStreamResponse) GetDestination() *Workload {
@@ -3305,7 +3516,21 @@ const file_trivet_carrier_v1_carrier_proto_rawDesc = "" +
 	"\rstart_command\x18\v \x01(\tR\fstartCommand\x1aU\n" +
 	"\vDeniedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"\xa7\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.trivet.carrier.v1.ProblemR\x05value:\x028\x01\"\\\n" +
+	"\x11WatchHostsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12)\n" +
+	"\x10other_namespaces\x18\x02 \x03(\tR\x0fotherNamespaces\"\x90\x01\n" +
+	"\x12WatchHostsResponse\x12\x16\n" +
+	"\x06domain\x18\x01 \x01(\tR\x06domain\x12-\n" +
+	"\x05hosts\x18\x02 \x03(\v2\x17.trivet.carrier.v1.HostR\x05hosts\x123\n" +
+	"\x15incomplete_namespaces\x18\x03 \x03(\tR\x14incompleteNamespaces\"\xa6\x01\n" +
+	"\x04Host\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
+	"\bhostname\x18\x03 \x01(\tR\bhostname\x12\x10\n" +
+	"\x03ips\x18\x04 \x03(\tR\x03ips\x12\x1b\n" +
+	"\ttcp_ports\x18\x05 \x03(\rR\btcpPorts\x12\x1b\n" +
+	"\tudp_ports\x18\x06 \x03(\rR\budpPorts\"\xa7\x01\n" +
 	"\x11DeclaredContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12A\n" +
 	"\tvariables\x18\x02 \x03(\v2#.trivet.carrier.v1.DeclaredVariableR\tvariables\x12;\n" +
@@ -3411,7 +3636,7 @@ func file_trivet_carrier_v1_carrier_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_carrier_v1_carrier_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_trivet_carrier_v1_carrier_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(Service)(0),                    // 0: trivet.carrier.v1.Service
 	(Caught_Ending)(0),              // 1: trivet.carrier.v1.Caught.Ending
@@ -3440,25 +3665,28 @@ var file_trivet_carrier_v1_carrier_proto_goTypes = []any{
 	(*Workload)(nil),                // 24: trivet.carrier.v1.Workload
 	(*WatchPodGrantsRequest)(nil),   // 25: trivet.carrier.v1.WatchPodGrantsRequest
 	(*WatchPodGrantsResponse)(nil),  // 26: trivet.carrier.v1.WatchPodGrantsResponse
-	(*DeclaredContainer)(nil),       // 27: trivet.carrier.v1.DeclaredContainer
-	(*DeclaredVolume)(nil),          // 28: trivet.carrier.v1.DeclaredVolume
-	(*DeclaredVariable)(nil),        // 29: trivet.carrier.v1.DeclaredVariable
-	(*Problem)(nil),                 // 30: trivet.carrier.v1.Problem
-	(*GrantedPod)(nil),              // 31: trivet.carrier.v1.GrantedPod
-	(*HoldAccessRequest)(nil),       // 32: trivet.carrier.v1.HoldAccessRequest
-	(*Access)(nil),                  // 33: trivet.carrier.v1.Access
-	(*View)(nil),                    // 34: trivet.carrier.v1.View
-	(*ViewRule)(nil),                // 35: trivet.carrier.v1.ViewRule
-	(*HoldAccessResponse)(nil),      // 36: trivet.carrier.v1.HoldAccessResponse
-	(*AccessDecision)(nil),          // 37: trivet.carrier.v1.AccessDecision
-	(*AdmitPodStreamRequest)(nil),   // 38: trivet.carrier.v1.AdmitPodStreamRequest
-	(*AdmitPodStreamResponse)(nil),  // 39: trivet.carrier.v1.AdmitPodStreamResponse
-	nil,                             // 40: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	nil,                             // 41: trivet.carrier.v1.GrantedPod.PortsEntry
-	nil,                             // 42: trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	nil,                             // 43: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	(*v1.VolumeMount)(nil),          // 44: trivet.node.v1.VolumeMount
-	(*v1.PodSpec)(nil),              // 45: trivet.node.v1.PodSpec
+	(*WatchHostsRequest)(nil),       // 27: trivet.carrier.v1.WatchHostsRequest
+	(*WatchHostsResponse)(nil),      // 28: trivet.carrier.v1.WatchHostsResponse
+	(*Host)(nil),                    // 29: trivet.carrier.v1.Host
+	(*DeclaredContainer)(nil),       // 30: trivet.carrier.v1.DeclaredContainer
+	(*DeclaredVolume)(nil),          // 31: trivet.carrier.v1.DeclaredVolume
+	(*DeclaredVariable)(nil),        // 32: trivet.carrier.v1.DeclaredVariable
+	(*Problem)(nil),                 // 33: trivet.carrier.v1.Problem
+	(*GrantedPod)(nil),              // 34: trivet.carrier.v1.GrantedPod
+	(*HoldAccessRequest)(nil),       // 35: trivet.carrier.v1.HoldAccessRequest
+	(*Access)(nil),                  // 36: trivet.carrier.v1.Access
+	(*View)(nil),                    // 37: trivet.carrier.v1.View
+	(*ViewRule)(nil),                // 38: trivet.carrier.v1.ViewRule
+	(*HoldAccessResponse)(nil),      // 39: trivet.carrier.v1.HoldAccessResponse
+	(*AccessDecision)(nil),          // 40: trivet.carrier.v1.AccessDecision
+	(*AdmitPodStreamRequest)(nil),   // 41: trivet.carrier.v1.AdmitPodStreamRequest
+	(*AdmitPodStreamResponse)(nil),  // 42: trivet.carrier.v1.AdmitPodStreamResponse
+	nil,                             // 43: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	nil,                             // 44: trivet.carrier.v1.GrantedPod.PortsEntry
+	nil,                             // 45: trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	nil,                             // 46: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	(*v1.VolumeMount)(nil),          // 47: trivet.node.v1.VolumeMount
+	(*v1.PodSpec)(nil),              // 48: trivet.node.v1.PodSpec
 }
 var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	0,  // 0: trivet.carrier.v1.GetRelayTicketsRequest.service:type_name -> trivet.carrier.v1.Service
@@ -3482,35 +3710,36 @@ var file_trivet_carrier_v1_carrier_proto_depIdxs = []int32{
 	20, // 18: trivet.carrier.v1.PodStream.files:type_name -> trivet.carrier.v1.PodContainer
 	21, // 19: trivet.carrier.v1.PodStream.snapshot:type_name -> trivet.carrier.v1.PodSnapshot
 	20, // 20: trivet.carrier.v1.PodSnapshot.container:type_name -> trivet.carrier.v1.PodContainer
-	44, // 21: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
+	47, // 21: trivet.carrier.v1.ContainerInfo.volumes:type_name -> trivet.node.v1.VolumeMount
 	22, // 22: trivet.carrier.v1.ContainerInfo.files:type_name -> trivet.carrier.v1.VolumeFile
 	24, // 23: trivet.carrier.v1.WatchPodGrantsRequest.workload:type_name -> trivet.carrier.v1.Workload
-	31, // 24: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
-	30, // 25: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
-	40, // 26: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
-	27, // 27: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
+	34, // 24: trivet.carrier.v1.WatchPodGrantsResponse.pods:type_name -> trivet.carrier.v1.GrantedPod
+	33, // 25: trivet.carrier.v1.WatchPodGrantsResponse.problem:type_name -> trivet.carrier.v1.Problem
+	43, // 26: trivet.carrier.v1.WatchPodGrantsResponse.denied:type_name -> trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry
+	30, // 27: trivet.carrier.v1.WatchPodGrantsResponse.declared:type_name -> trivet.carrier.v1.DeclaredContainer
 	3,  // 28: trivet.carrier.v1.WatchPodGrantsResponse.tickets:type_name -> trivet.carrier.v1.GetRelayTicketsResponse
-	29, // 29: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
-	28, // 30: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
-	29, // 31: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
-	41, // 32: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
-	42, // 33: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
-	24, // 34: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
-	35, // 35: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
-	43, // 36: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
-	30, // 37: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
-	34, // 38: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
-	17, // 39: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
-	24, // 40: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
-	45, // 41: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
-	30, // 42: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
-	33, // 43: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
-	37, // 44: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	29, // 29: trivet.carrier.v1.WatchHostsResponse.hosts:type_name -> trivet.carrier.v1.Host
+	32, // 30: trivet.carrier.v1.DeclaredContainer.variables:type_name -> trivet.carrier.v1.DeclaredVariable
+	31, // 31: trivet.carrier.v1.DeclaredContainer.volumes:type_name -> trivet.carrier.v1.DeclaredVolume
+	32, // 32: trivet.carrier.v1.DeclaredVolume.files:type_name -> trivet.carrier.v1.DeclaredVariable
+	44, // 33: trivet.carrier.v1.GrantedPod.ports:type_name -> trivet.carrier.v1.GrantedPod.PortsEntry
+	45, // 34: trivet.carrier.v1.HoldAccessRequest.added:type_name -> trivet.carrier.v1.HoldAccessRequest.AddedEntry
+	24, // 35: trivet.carrier.v1.Access.workload:type_name -> trivet.carrier.v1.Workload
+	38, // 36: trivet.carrier.v1.View.rules:type_name -> trivet.carrier.v1.ViewRule
+	46, // 37: trivet.carrier.v1.HoldAccessResponse.decisions:type_name -> trivet.carrier.v1.HoldAccessResponse.DecisionsEntry
+	33, // 38: trivet.carrier.v1.AccessDecision.denial:type_name -> trivet.carrier.v1.Problem
+	37, // 39: trivet.carrier.v1.AccessDecision.view:type_name -> trivet.carrier.v1.View
+	17, // 40: trivet.carrier.v1.AdmitPodStreamRequest.stream:type_name -> trivet.carrier.v1.PodStream
+	24, // 41: trivet.carrier.v1.AdmitPodStreamResponse.destination:type_name -> trivet.carrier.v1.Workload
+	48, // 42: trivet.carrier.v1.AdmitPodStreamResponse.spec:type_name -> trivet.node.v1.PodSpec
+	33, // 43: trivet.carrier.v1.WatchPodGrantsResponse.DeniedEntry.value:type_name -> trivet.carrier.v1.Problem
+	36, // 44: trivet.carrier.v1.HoldAccessRequest.AddedEntry.value:type_name -> trivet.carrier.v1.Access
+	40, // 45: trivet.carrier.v1.HoldAccessResponse.DecisionsEntry.value:type_name -> trivet.carrier.v1.AccessDecision
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_trivet_carrier_v1_carrier_proto_init() }
@@ -3535,7 +3764,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 		(*PodStream_Files)(nil),
 		(*PodStream_Snapshot)(nil),
 	}
-	file_trivet_carrier_v1_carrier_proto_msgTypes[27].OneofWrappers = []any{
+	file_trivet_carrier_v1_carrier_proto_msgTypes[30].OneofWrappers = []any{
 		(*DeclaredVariable_Value)(nil),
 		(*DeclaredVariable_ConfigMap)(nil),
 		(*DeclaredVariable_Secret)(nil),
@@ -3547,7 +3776,7 @@ func file_trivet_carrier_v1_carrier_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_carrier_v1_carrier_proto_rawDesc), len(file_trivet_carrier_v1_carrier_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   42,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Carriers_GetRelayTickets_FullMethodName = "/trivet.carrier.v1.Carriers/GetRelayTickets"
 	Carriers_WatchPodGrants_FullMethodName  = "/trivet.carrier.v1.Carriers/WatchPodGrants"
+	Carriers_WatchHosts_FullMethodName      = "/trivet.carrier.v1.Carriers/WatchHosts"
 	Carriers_AdmitPodStream_FullMethodName  = "/trivet.carrier.v1.Carriers/AdmitPodStream"
 	Carriers_HoldAccess_FullMethodName      = "/trivet.carrier.v1.Carriers/HoldAccess"
 )
@@ -46,6 +47,11 @@ type CarriersClient interface {
 	//
 	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
 	WatchPodGrants(ctx context.Context, in *v1.WatchPodGrantsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchPodGrantsResponse], error)
+	// WatchHosts streams the hosts that the caller can resolve from a pod, at once and
+	// after they have changed. It omits the namespaces that the caller may not list.
+	//
+	// It fails with PERMISSION_DENIED as soon as that holds for the pod's namespace.
+	WatchHosts(ctx context.Context, in *v1.WatchHostsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchHostsResponse], error)
 	// AdmitPodStream authorizes and audits a stream that a client has opened to the
 	// calling node. It fails with PERMISSION_DENIED if the node must reject it.
 	AdmitPodStream(ctx context.Context, in *v1.AdmitPodStreamRequest, opts ...grpc.CallOption) (*v1.AdmitPodStreamResponse, error)
@@ -92,6 +98,25 @@ func (c *carriersClient) WatchPodGrants(ctx context.Context, in *v1.WatchPodGran
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Carriers_WatchPodGrantsClient = grpc.ServerStreamingClient[v1.WatchPodGrantsResponse]
 
+func (c *carriersClient) WatchHosts(ctx context.Context, in *v1.WatchHostsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchHostsResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[1], Carriers_WatchHosts_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[v1.WatchHostsRequest, v1.WatchHostsResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_WatchHostsClient = grpc.ServerStreamingClient[v1.WatchHostsResponse]
+
 func (c *carriersClient) AdmitPodStream(ctx context.Context, in *v1.AdmitPodStreamRequest, opts ...grpc.CallOption) (*v1.AdmitPodStreamResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(v1.AdmitPodStreamResponse)
@@ -104,7 +129,7 @@ func (c *carriersClient) AdmitPodStream(ctx context.Context, in *v1.AdmitPodStre
 
 func (c *carriersClient) HoldAccess(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[v1.HoldAccessRequest, v1.HoldAccessResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[1], Carriers_HoldAccess_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Carriers_ServiceDesc.Streams[2], Carriers_HoldAccess_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -135,6 +160,11 @@ type CarriersServer interface {
 	//
 	// It fails with PERMISSION_DENIED as soon as no policy allows the access.
 	WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error
+	// WatchHosts streams the hosts that the caller can resolve from a pod, at once and
+	// after they have changed. It omits the namespaces that the caller may not list.
+	//
+	// It fails with PERMISSION_DENIED as soon as that holds for the pod's namespace.
+	WatchHosts(*v1.WatchHostsRequest, grpc.ServerStreamingServer[v1.WatchHostsResponse]) error
 	// AdmitPodStream authorizes and audits a stream that a client has opened to the
 	// calling node. It fails with PERMISSION_DENIED if the node must reject it.
 	AdmitPodStream(context.Context, *v1.AdmitPodStreamRequest) (*v1.AdmitPodStreamResponse, error)
@@ -157,6 +187,9 @@ func (UnimplementedCarriersServer) GetRelayTickets(context.Context, *v1.GetRelay
 }
 func (UnimplementedCarriersServer) WatchPodGrants(*v1.WatchPodGrantsRequest, grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchPodGrants not implemented")
+}
+func (UnimplementedCarriersServer) WatchHosts(*v1.WatchHostsRequest, grpc.ServerStreamingServer[v1.WatchHostsResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchHosts not implemented")
 }
 func (UnimplementedCarriersServer) AdmitPodStream(context.Context, *v1.AdmitPodStreamRequest) (*v1.AdmitPodStreamResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AdmitPodStream not implemented")
@@ -214,6 +247,17 @@ func _Carriers_WatchPodGrants_Handler(srv interface{}, stream grpc.ServerStream)
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Carriers_WatchPodGrantsServer = grpc.ServerStreamingServer[v1.WatchPodGrantsResponse]
 
+func _Carriers_WatchHosts_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(v1.WatchHostsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(CarriersServer).WatchHosts(m, &grpc.GenericServerStream[v1.WatchHostsRequest, v1.WatchHostsResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Carriers_WatchHostsServer = grpc.ServerStreamingServer[v1.WatchHostsResponse]
+
 func _Carriers_AdmitPodStream_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(v1.AdmitPodStreamRequest)
 	if err := dec(in); err != nil {
@@ -259,6 +303,11 @@ var Carriers_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "WatchPodGrants",
 			Handler:       _Carriers_WatchPodGrants_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "WatchHosts",
+			Handler:       _Carriers_WatchHosts_Handler,
 			ServerStreams: true,
 		},
 		{

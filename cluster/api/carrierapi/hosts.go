@@ -1,0 +1,107 @@
+package carrierapi
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
+	"trivet/cluster/catalog"
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
+)
+
+const (
+	// maxHostNamespaces bounds the lists of namespaces in a request and in a response.
+	maxHostNamespaces = 64
+	// hostBytes estimates the memory of a host.
+	hostBytes = 256
+	// hostsRest is the least time between two listings, which any tenant's Services cause.
+	hostsRest = 500 * time.Millisecond
+	// hostsInterval is the greatest. Nothing announces a new grant, or a new port of a pod.
+	hostsInterval = 5 * time.Second
+)
+
+// WatchHosts streams the hosts of the namespaces that the caller may list.
+func (s *Service) WatchHosts(req *carrierv1.WatchHostsRequest, stream grpc.ServerStreamingServer[carrierv1.WatchHostsResponse]) error {
+	if req.GetNamespace() == "" || len(req.GetOtherNamespaces()) > maxHostNamespaces {
+		return errs.Errorf(codes.InvalidArgument, "request a namespace and at most %d others", maxHostNamespaces)
+	}
+	ctx := stream.Context()
+	sub, own := grants.Caller(ctx), grants.Request{Namespace: req.GetNamespace(), Verb: grants.List}
+	if err := s.cfg.Access.Require(ctx, sub, own); err != nil {
+		return err
+	}
+	s.cfg.Access.Hold(ctx, func(ctx context.Context) error { return s.cfg.Access.Check(ctx, sub, own) })
+	changes := s.cfg.Catalog.Watch(catalog.Topic{Hosts: true})
+	defer changes.Close()
+	var sent *carrierv1.WatchHostsResponse
+	for {
+		switch next, err := s.listHosts(ctx, sub, req); {
+		case err != nil:
+			return err
+		case !proto.Equal(next, sent):
+			if err := stream.Send(next); err != nil {
+				return err
+			}
+			sent = next
+		}
+		if err := retry.Sleep(ctx, hostsRest); err != nil {
+			return err
+		}
+		select {
+		case <-changes.Changed():
+		case <-time.After(hostsInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-s.cfg.Stopping:
+			return errStopping
+		}
+	}
+}
+
+// listHosts fails rather than return less than the caller may see, so that a client keeps the
+// names that it has.
+func (s *Service) listHosts(ctx context.Context, sub grants.Subject, req *carrierv1.WatchHostsRequest) (*carrierv1.WatchHostsResponse, error) {
+	if err := s.checkLeader(); err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Catalog.Ready(ctx); err != nil {
+		return nil, err
+	}
+	visible, err := s.cfg.Access.Visible(ctx, sub)
+	if err != nil {
+		return nil, err
+	}
+	var list catalog.HostList
+	err = limits.Work(ctx, func() error {
+		others := slices.Clone(req.GetOtherNamespaces())
+		if len(others) == 0 {
+			others = s.cfg.Catalog.HostNamespaces()
+		}
+		others = slices.DeleteFunc(others, func(namespace string) bool {
+			return namespace == "" || namespace == req.GetNamespace() || !visible(namespace)
+		})
+		slices.Sort(others)
+		namespaces := append([]string{req.GetNamespace()}, slices.Compact(others)...)
+		// As in DNS, the name of the API server is never hidden.
+		if authority, ok := s.cfg.Catalog.(catalog.Authority); ok && !slices.Contains(namespaces, "default") {
+			authority.AddAPIServer(&list)
+		}
+		for _, namespace := range namespaces {
+			if len(list.Incomplete) < maxHostNamespaces {
+				s.cfg.Catalog.AddHosts(&list, namespace)
+			}
+		}
+		return limits.Keep(ctx, 2*hostBytes*len(list.Hosts)) // the previous list is kept too
+	})
+	domain := strings.TrimSuffix(s.cfg.Network().Domain(), ".")
+	return &carrierv1.WatchHostsResponse{Domain: domain, Hosts: list.Hosts, IncompleteNamespaces: list.Incomplete}, err
+}
