@@ -107,7 +107,7 @@ func post(ctx context.Context, socket, path string, in, out any) error {
 		return err
 	}
 	transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", socket)
+		return dial(ctx, socket)
 	}}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {

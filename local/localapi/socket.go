@@ -59,12 +59,11 @@ func Serve(stateDir string, h http.Handler) (stop func(), err error) {
 		return nil, err
 	}
 	unlock := func() { _, _ = lock.Close(), os.Remove(base+lockSuffix) }
-	ln, err := net.Listen("unix", base+socketSuffix)
+	ln, err := listen(base + socketSuffix)
 	if err != nil {
 		unlock()
 		return nil, err
 	}
-	_ = os.Chmod(base+socketSuffix, 0o600) // the directory already protects it
 	calls, endCalls := context.WithCancel(context.Background())
 	server := &http.Server{Handler: h, ReadHeaderTimeout: readTimeout, BaseContext: func(net.Listener) context.Context { return calls }}
 	var wg sync.WaitGroup

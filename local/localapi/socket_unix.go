@@ -3,7 +3,9 @@
 package localapi
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"syscall"
 
@@ -25,4 +27,16 @@ func SecureDir(dir string) error {
 		return os.Chmod(dir, 0o700)
 	}
 	return nil
+}
+
+func listen(socket string) (net.Listener, error) {
+	ln, err := net.Listen("unix", socket)
+	if err == nil {
+		_ = os.Chmod(socket, 0o600) // the directory already protects it
+	}
+	return ln, err
+}
+
+func dial(ctx context.Context, socket string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "unix", socket)
 }
