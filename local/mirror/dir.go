@@ -8,7 +8,9 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
+	"strings"
 	"sync"
 
 	"trivet/internal/sys/fsutil"
@@ -32,6 +34,7 @@ type Dir struct {
 	root               *os.Root
 	lock               io.Closer
 	state              fs.FileInfo // of stateDir
+	names              nameRules
 	created, temporary bool
 
 	mu       sync.Mutex
@@ -65,9 +68,12 @@ func Open(dir string) (*Dir, error) {
 	}
 	_, err = os.Lstat(dir)
 	d := &Dir{created: err != nil, owned: map[string]record{}}
-	if err := os.MkdirAll(filepath.Join(dir, stateDir), 0o700); err != nil {
+	// On Windows, each copy gets its permissions from stateDir, where it is downloaded.
+	if err := fsutil.MkdirPrivate(filepath.Join(dir, stateDir)); err != nil {
 		return nil, err
 	}
+	_, err = os.Lstat(filepath.Join(dir, strings.ToUpper(stateDir)))
+	d.names = nameRules{windows: runtime.GOOS == "windows", ignoresCase: err == nil}
 	d.lock, err = fsutil.TryLock(filepath.Join(dir, lockFile))
 	if errors.Is(err, fsutil.ErrLocked) {
 		return nil, fmt.Errorf("%s is in use by another trivet command", dir)

@@ -255,3 +255,15 @@ func TestHostileNode(t *testing.T) {
 		t.Errorf("parent directory holds %v", entries)
 	}
 }
+
+func TestNamesOnOtherSystems(t *testing.T) {
+	d := openDir(t, t.TempDir())
+	d.names = nameRules{ignoresCase: true}
+	newNode("v/Key=1 v/key=2 v/Dir/a=3 v/dir/b=4").check(t, d, Volume{}, "only in case, which this file system ignores:[/v/dir /v/key]", "v/Key=1 v/Dir/a=3")
+	newNode("v/key=2").check(t, d, Volume{}, "", "v/key=2")
+
+	d.names.windows = true
+	newNode("v/key=2 v/key.=3 v/a./b=4 v/a|b=5").check(t, d, Volume{}, "invalid name on this system:[/v/a. /v/a|b /v/key.]", "v/key=2")
+	newNode("v/db.url=http://db v/Desktop.ini=1 v/a.LNK=2 v/b.url=[InternetShortcut]").
+		check(t, d, Volume{}, "is shown:[/v/Desktop.ini /v/a.LNK /v/b.url]", "v/db.url=http://db")
+}

@@ -38,7 +38,6 @@ const (
 
 var (
 	errNotServed = errors.New("special file, unreadable file, or link that loops or leaves the volumes")
-	errBadName   = errors.New("invalid name on this system")
 	errTooDeep   = fmt.Errorf("more than %d levels deep", maxDepth)
 )
 
@@ -70,6 +69,8 @@ type pass struct {
 	source source
 	// entries lists parents before their children.
 	entries []entry
+	// folded holds their local names in lower case, if the file system ignores case.
+	folded map[string]bool
 	// free is the unused part of MaxBytes.
 	free atomic.Int64
 
@@ -119,6 +120,7 @@ func (p *pass) list() error {
 	if err != nil {
 		return err
 	}
+	p.folded = map[string]bool{}
 	p.add(p.Path, info, 0)
 	for i, seen := 0, 0; i < len(p.entries); i++ {
 		dir := p.entries[i]
@@ -133,6 +135,8 @@ func (p *pass) list() error {
 		if err != nil && len(children) <= p.MaxEntries {
 			return err
 		}
+		// The same file must win a name in every pass.
+		slices.SortFunc(children, func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) })
 		for _, child := range children {
 			seen++
 			if seen > p.MaxEntries {
@@ -155,18 +159,23 @@ func hideKubeletFiles(children []fs.FileInfo) []fs.FileInfo {
 }
 
 func (p *pass) add(remote string, info fs.FileInfo, depth int) {
-	local, err := filepath.Localize(strings.TrimPrefix(remote, "/"))
+	local, err := p.dir.names.localize(remote)
 	switch {
 	case depth > 0 && slices.Contains(p.Skip, remote):
 		return
-	case err != nil || local == "." || len(remote) > maxPath:
-		p.omit(remote, errBadName)
+	case err != nil:
+		p.omit(remote, err)
+	case p.folded[strings.ToLower(local)]:
+		p.omit(remote, errSameName)
 	case !info.IsDir() && !info.Mode().IsRegular():
 		p.omit(remote, errNotServed)
 	case depth > maxDepth:
 		p.omit(remote, errTooDeep)
 	default:
 		p.entries = append(p.entries, entry{info, remote, local, depth})
+		if p.dir.names.ignoresCase {
+			p.folded[strings.ToLower(local)] = true
+		}
 	}
 }
 
@@ -251,6 +260,9 @@ func (p *pass) copyFile(e entry) error {
 	defer func() { _ = p.dir.root.Remove(staged) }()
 	digest := sha256.New()
 	if err := cmp.Or(p.download(io.MultiWriter(dst, digest), src, e.Size()), dst.Close()); err != nil {
+		return err
+	}
+	if err := p.dir.checkShortcut(e.local, staged); err != nil {
 		return err
 	}
 	// With a time in the past, even an immediate edit changes it.

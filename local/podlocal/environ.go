@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -18,6 +19,17 @@ const (
 	// maxNames is the number of variables that a message names.
 	maxNames = 40
 )
+
+// ignoresCase is true if this system takes Path and PATH for one variable.
+var ignoresCase = runtime.GOOS == "windows"
+
+// localName returns a name that is equal for variables that this system cannot tell apart.
+func localName(name string) string {
+	if ignoresCase {
+		return strings.ToUpper(name)
+	}
+	return name
+}
 
 // An Environment holds the NAME=VALUE pairs that a command gets besides those of its parent.
 type Environment struct {
@@ -39,9 +51,13 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 		name, value, _ := strings.Cut(pair, "=")
 		own[name] = value
 	}
+	overridden := map[string]bool{}
+	for name := range own {
+		overridden[localName(name)] = true
+	}
 	var env, ignoredNames, withheldNames []string
 	for _, name := range slices.Sorted(maps.Keys(workload)) {
-		if _, overridden := own[name]; overridden || !l.opts.selects(name) {
+		if overridden[localName(name)] || !l.opts.selects(name) {
 			continue
 		}
 		switch judge(name, workload[name], l.opts.allow) {
@@ -70,7 +86,7 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 	}
 	if l.cfg.Command {
 		l.env = Environment{Overrides: fixed}
-		env = l.dropLargest(env, slices.Concat(os.Args, os.Environ(), fixed))
+		env = l.dropLargest(l.dropSameNames(env), slices.Concat(os.Args, os.Environ(), fixed))
 		for _, pair := range env {
 			if name, _, _ := strings.Cut(pair, "="); matchAny(l.opts.allow, name) {
 				l.env.Overrides = append(l.env.Overrides, pair)
@@ -88,7 +104,7 @@ func (o *Options) selects(name string) bool {
 	switch {
 	case matchAny(o.exclude, name):
 		return false
-	case name == "PATH" || name == "HOME" || name == "HOSTNAME":
+	case slices.Contains([]string{"PATH", "HOME", "HOSTNAME"}, localName(name)):
 		return slices.Contains(o.allow, name) // no pattern such as * is meant to include them
 	}
 	return len(o.include) == 0 || matchAny(o.include, name)
@@ -104,6 +120,22 @@ func (l *Local) warnLocallySet(env []string) {
 	}
 	slices.Sort(dropped)
 	l.warnEnv(dropped, "overridden by local ones", "to use the workload's values, "+suggestFlags(dropped))
+}
+
+// dropSameNames returns the first of the pairs that have one [localName].
+func (l *Local) dropSameNames(env []string) (kept []string) {
+	values := map[string]string{}
+	var dropped []string
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if first, taken := values[localName(name)]; !taken {
+			values[localName(name)], kept = value, append(kept, pair)
+		} else if first != value {
+			dropped = append(dropped, name)
+		}
+	}
+	l.warnEnv(dropped, "hidden by others that differ only in case", "choose with --env-exclude NAME, or read both from --env-file")
+	return kept
 }
 
 // dropLargest returns the smallest pairs that exec accepts in addition to others.

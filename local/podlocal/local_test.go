@@ -123,6 +123,17 @@ func TestPrecedence(t *testing.T) {
 	p.wantWarnings(t, "withheld: X_OPTS\n", "local ones: X_LOCAL\n")
 }
 
+func TestNamesOnWindows(t *testing.T) {
+	defer func(old bool) { ignoresCase = old }(ignoresCase)
+	ignoresCase = true
+	p := &fakePod{env: map[string]string{"Path": "pod", "x_set": "pod", "X_TWICE": "1", "x_twice": "2", "X_SAME": "1", "x_same": "1"}}
+	env := p.start(t, "--allow-env=*", "--env=X_SET=mine", "--skip-volume=/").Environment()
+	if got := fmt.Sprint(env.Defaults, env.Overrides); got != "[] [X_SET=mine X_SAME=1 X_TWICE=1]" {
+		t.Errorf("Environment() = %s", got)
+	}
+	p.wantWarnings(t, "only in case: x_twice\n")
+}
+
 func TestHugeEnvironmentStillExecutes(t *testing.T) {
 	p := &fakePod{env: map[string]string{"SMALL": "ok", "HUGE": strings.Repeat("x", 200<<10)}}
 	for i := range 70 {
