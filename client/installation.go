@@ -52,7 +52,7 @@ func readInstallID(path string) (string, bool) {
 func UserName(getenv func(string) string) string {
 	name := getenv("USER")
 	if u, err := user.Current(); err == nil && u.Username != "" {
-		name = u.Username
+		name = u.Username[strings.LastIndexByte(u.Username, '\\')+1:] // without the domain of Windows
 	}
 	if name == "" {
 		name = "unknown"

@@ -10,7 +10,8 @@ import (
 // terminate kills p. Windows has no equivalent of sending SIGTERM.
 func terminate(p *os.Process) error { return p.Kill() }
 
-// detachedProcAttr starts a process without a console.
+// detachedProcAttr starts a process with a hidden console. Without any, each program that it
+// runs, such as a credential plug-in, would open a window.
 func detachedProcAttr() *syscall.SysProcAttr {
-	return &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP | windows.DETACHED_PROCESS}
+	return &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP | windows.CREATE_NO_WINDOW}
 }

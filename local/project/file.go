@@ -61,7 +61,7 @@ func Find(dir string) (string, error) {
 	for {
 		path := filepath.Join(dir, FileName)
 		if info, err := os.Lstat(path); err == nil {
-			if !isTrustedOwner(info) { // as in /tmp
+			if !isTrustedOwner(path, info) { // as in /tmp
 				return "", render.Usagef("%s belongs to another user", path).WithHint("use it with --project %s, or ignore it with --no-project", path)
 			}
 			return path, nil

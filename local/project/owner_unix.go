@@ -9,7 +9,7 @@ import (
 )
 
 // isTrustedOwner reports whether a file belongs to the user or to root.
-func isTrustedOwner(info fs.FileInfo) bool {
+func isTrustedOwner(_ string, info fs.FileInfo) bool {
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
 	return uid == 0 || uid == os.Geteuid()
 }

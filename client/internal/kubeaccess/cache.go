@@ -51,7 +51,7 @@ func (c cache) get(key, value any) bool {
 // put replaces an entry atomically. Unlike fsutil.WriteFile, it does not wait for the disk.
 func (c cache) put(key, value any) {
 	path := c.path(key)
-	if path == "" || os.MkdirAll(c.dir, 0o700) != nil {
+	if path == "" || fsutil.MkdirPrivate(c.dir) != nil {
 		return
 	}
 	c.prune()

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -13,12 +14,13 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/sys/fsutil"
+	"trivet/internal/textfile"
 )
 
 // WriteNewFile atomically creates a file with mode 0600 and the content of r. It
 // fails if the file exists.
 func WriteNewFile(file string, r io.Reader) error {
-	tmp, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".*")
+	tmp, err := fsutil.Create(filepath.Join(filepath.Dir(file), "."+filepath.Base(file)+"."+rand.Text()[:10]), 0o600)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
@@ -65,7 +67,7 @@ func (a *App) ReadValue(name, arg string, limit int) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	data, err := io.ReadAll(io.LimitReader(in, int64(limit)+1))
+	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(in), int64(limit)+1))
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/auth/auditchain"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/textfile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -222,7 +223,7 @@ func verifyCluster(a *cli.App, q cli.Request, f *auditFlags) error {
 
 func verifyExport(a *cli.App, in io.Reader, name string) error {
 	c := newVerifier()
-	lines := bufio.NewScanner(in)
+	lines := bufio.NewScanner(textfile.NewReader(in))
 	lines.Buffer(nil, maxAuditLine)
 	n := 0
 	for lines.Scan() {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/render"
+	"trivet/internal/textfile"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -201,7 +201,7 @@ Requires the operator role.`,
 // rotateIssuing completes req with a new issuing CA and the files in keep, and sends it.
 func rotateIssuing(a *cli.App, q cli.Request, dir string, req *operatorv1.RotateAuthorityRequest, keep []string) error {
 	for _, path := range keep {
-		data, err := os.ReadFile(path)
+		data, err := textfile.Read(path)
 		if err != nil {
 			return render.Usagef("--keep: %v", err)
 		}

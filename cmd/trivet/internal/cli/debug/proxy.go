@@ -15,6 +15,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
+	"trivet/local/proctree"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
@@ -97,9 +98,13 @@ func runProxy(ctx context.Context, a *cli.App, conn *grpc.ClientConn, socket str
 			return nil
 		}
 	}
-	child := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	child := proctree.Command(argv[0], argv[1:]...)
 	child.Stdin, child.Stdout, child.Stderr = a.In, a.Out, a.Err
-	err = child.Run()
+	if err := child.Start(); err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = child.Process.Kill() })()
+	err = child.Wait()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return cli.ExitStatus(max(exit.ExitCode(), 1)) // ExitCode is -1 after a signal
 	}

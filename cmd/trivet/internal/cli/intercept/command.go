@@ -47,7 +47,7 @@ func (c *Command) Validate() error {
 	if len(c.Args) == 0 {
 		return nil
 	}
-	if err := exec.Command(c.Args[0]).Err; err != nil {
+	if err := proctree.Command(c.Args[0]).Err; err != nil {
 		return newStartError(err)
 	}
 	return nil
@@ -80,7 +80,7 @@ type Process struct{ tree *proctree.Tree }
 
 // Start starts the command with the streams of a. The caller must call [Process.Supervise].
 func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
-	cmd := exec.Command(c.Args[0], c.Args[1:]...)
+	cmd := proctree.Command(c.Args[0], c.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = setup.Env.Environ(), a.In, a.Out, a.Err
 	opts := proctree.Options{Grace: c.grace, Sandbox: setup.Sandbox}
 	if setup.Sandbox != "" {

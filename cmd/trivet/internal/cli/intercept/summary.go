@@ -3,12 +3,12 @@ package intercept
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"trivet/client"
 	"trivet/internal/http/httpfilter"
+	"trivet/internal/shell"
 )
 
 // An Origin is the container that a command stands in for. Unknown names are empty.
@@ -92,29 +92,19 @@ func suggestRequest(origin Origin, f client.HTTPFilter, status client.InterceptS
 	if req == nil || port.Address == "" || port.Protocol != "TCP" {
 		return ""
 	}
-	words := []string{"try in the cluster:", "curl"}
+	words, syntax := []string{"try in the cluster:", "curl"}, shell.POSIX
 	if origin.HasNetwork {
-		words[0] = "try: trivet exec --"
+		words[0], syntax = "try: trivet exec --", shell.Current()
 	}
 	switch method := string(req.Method); method {
 	case "GET":
 	case "HEAD":
 		words = append(words, "--head") // with -X, curl would wait for a body
 	default:
-		words = append(words, "-X", quoteArgument(method))
+		words = append(words, "-X", syntax.Quote(method))
 	}
 	for _, field := range req.Fields {
-		words = append(words, "-H", quoteArgument(string(field.Name)+": "+string(field.Value)))
+		words = append(words, "-H", syntax.Quote(string(field.Name)+": "+string(field.Value)))
 	}
-	return strings.Join(append(words, quoteArgument("http://"+strings.TrimSuffix(port.Address, ":80")+string(req.Target))), " ")
-}
-
-var plainArgument = regexp.MustCompile(`^[\w./:-]+$`)
-
-// quoteArgument quotes text for a POSIX shell.
-func quoteArgument(text string) string {
-	if plainArgument.MatchString(text) {
-		return text
-	}
-	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+	return strings.Join(append(words, syntax.Quote("http://"+strings.TrimSuffix(port.Address, ":80")+string(req.Target))), " ")
 }

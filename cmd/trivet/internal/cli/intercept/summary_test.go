@@ -18,7 +18,7 @@ func TestSuggestRequest(t *testing.T) {
 		"-H 'baggage: trivet=a%20b' http://web.shop/": {Key: "a b"},
 		"-X POST http://web.shop/api/":                {Methods: []string{"POST", "PUT"}, Paths: []string{"/api/*"}},
 		"--head http://web.shop/carts/a/items":        {Methods: []string{"HEAD"}, Paths: []string{"/carts/*/items"}},
-		"'http://web.shop/a%20b'":                     {Methods: []string{"PUT", "GET"}, Paths: []string{":path-equal:/a b"}},
+		"http://web.shop/a%20b":                       {Methods: []string{"PUT", "GET"}, Paths: []string{":path-equal:/a b"}},
 		"http://web.shop/v1/a":                        {Paths: []string{":path-regex:/v[0-9]/[^/]+"}},
 	} {
 		if got := suggestRequest(Origin{HasNetwork: true}, filter, status); got != "try: trivet exec -- curl "+want {

@@ -18,6 +18,8 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modoci"
 	"trivet/internal/render"
+	"trivet/internal/sys/fsutil"
+	"trivet/internal/textfile"
 )
 
 // File name suffixes of a module bundle and of its detached signature.
@@ -132,7 +134,7 @@ Writes the private key to FILE and the public key to FILE.pub.`,
 
 // writeNew creates a file. It fails if the file exists.
 func writeNew(path string, content []byte, mode os.FileMode) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	f, err := fsutil.Create(path, mode)
 	if errors.Is(err, os.ErrExist) {
 		return errs.Errorf(codes.AlreadyExists, "%s already exists", path).WithHint("choose another name")
 	}
@@ -145,7 +147,7 @@ func writeNew(path string, content []byte, mode os.FileMode) error {
 
 // readKey reads and parses a key file.
 func readKey[K any](path string, parse func([]byte) (K, error)) (none K, err error) {
-	raw, err := os.ReadFile(path)
+	raw, err := textfile.Read(path)
 	if err != nil {
 		return none, err
 	}

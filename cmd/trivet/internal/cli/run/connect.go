@@ -19,6 +19,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
+	"trivet/internal/shell"
 	"trivet/local/conngroup"
 	"trivet/local/outbound"
 	"trivet/local/proxyserver"
@@ -114,7 +115,7 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	c.print(event{
 		Event: "listening", Address: ln.Addr().String(), Pod: pod.Name(),
 		Message: fmt.Sprintf("SOCKS5 and HTTP proxy listening on %s (from pod %s/%s)", ln.Addr(), c.namespace, pod.Name()),
-		Hint:    "export " + strings.Join(proxyserver.Variables(ln.Addr()), " "),
+		Hint:    shell.Current().Export(proxyserver.Variables(ln.Addr())...),
 	})
 	return c.followPods(ctx)
 }
