@@ -148,9 +148,12 @@ func wantHealthy(t *testing.T, c *harness.Cluster) {
 		r := c.Trivet(t, harness.OperatorContext, "doctor", "-o", "jsonl")
 		seen := map[string]int{}
 		for line := range strings.Lines(r.Out) {
-			var f struct{ Target, Check, Level, Message string }
+			var f struct{ Kind, Check, Level string }
 			if err := json.Unmarshal([]byte(line), &f); err != nil {
 				t.Fatalf("doctor printed %q: %v", line, err)
+			}
+			if f.Kind == "local" && f.Level == "skipped" {
+				continue // a network mode that this machine lacks
 			}
 			seen[f.Check]++
 			// Free disk space depends on the machine, which all servers share, and the tests cause elections.

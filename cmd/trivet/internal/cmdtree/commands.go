@@ -1,7 +1,7 @@
 package cmdtree
 
 import (
-	"runtime"
+	"context"
 
 	"github.com/spf13/cobra"
 
@@ -29,8 +29,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/version"
 	"trivet/cmd/trivet/internal/cli/workload"
 	"trivet/cmd/trivet/internal/daemon"
-	"trivet/internal/errs"
-	"trivet/local/sandbox"
+	"trivet/internal/render"
+	"trivet/local/selfcheck"
 )
 
 // Commands lists the portable commands, followed by those that need Linux.
@@ -39,7 +39,7 @@ var Commands = append([]cli.Factory{
 	ca.NewCommand,
 	contexts.NewCommand,
 	debug.NewCommand,
-	doctor.WithLocalChecks(checkSandbox),
+	doctor.WithLocalChecks(checkMachine),
 	identity.NewCommand,
 	intercept.NewCommand,
 	intercept.NewProjectCommand,
@@ -67,11 +67,10 @@ func newModuleCommand(a *cli.App) *cobra.Command {
 	return module.NewCommand(a, daemon.CheckModule)
 }
 
-// checkSandbox warns if "trivet run" would fall back to a proxy on a system that can do better.
-func checkSandbox() []doctor.Finding {
-	e := errs.From(sandbox.Check())
-	if e == nil || runtime.GOOS != "linux" {
-		return nil
-	}
-	return []doctor.Finding{{Kind: "context", Target: "local", Check: "run", Level: "warning", Message: "trivet run is limited to a proxy: " + e.Message, Hint: e.Hint}}
+// checkMachine keeps package doctor, which other commands import, independent of all that it checks.
+func checkMachine(ctx context.Context, a *cli.App) []doctor.Finding {
+	dir, _ := a.StateDir() // a check reports its absence
+	return render.Map(selfcheck.Run(ctx, selfcheck.Config{StateDir: dir, Getenv: a.Getenv}), func(r selfcheck.Result) doctor.Finding {
+		return doctor.Finding{Check: r.Check, Level: string(r.Level), Message: r.Message, Hint: r.Hint}
+	})
 }

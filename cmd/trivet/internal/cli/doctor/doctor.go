@@ -2,8 +2,11 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
+	"runtime"
 	"slices"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -13,15 +16,23 @@ import (
 	"trivet/local/outbound"
 )
 
+// kindLocal is the kind of the findings about this machine.
+const kindLocal = "local"
+
+// A LocalChecker returns findings about this machine, without their kind and target.
+type LocalChecker func(context.Context, *cli.App) []Finding
+
 // NewCommand returns the "trivet doctor" command.
-func NewCommand(a *cli.App) *cobra.Command { return newCommand(a, func() []Finding { return nil }) }
+func NewCommand(a *cli.App) *cobra.Command {
+	return newCommand(a, func(context.Context, *cli.App) []Finding { return nil })
+}
 
 // WithLocalChecks is like NewCommand and adds findings about this machine.
-func WithLocalChecks(check func() []Finding) cli.Factory {
+func WithLocalChecks(check LocalChecker) cli.Factory {
 	return func(a *cli.App) *cobra.Command { return newCommand(a, check) }
 }
 
-func newCommand(a *cli.App, checkLocal func() []Finding) *cobra.Command {
+func newCommand(a *cli.App, checkLocal LocalChecker) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
@@ -32,20 +43,37 @@ Checks your credentials and the cluster's servers, nodes, module bundles,
 modules, sinks, certificates and intercepts. One reachable server is enough,
 even without a leader. Most checks need the operator or viewer role.
 
+It also tries each network mode of "trivet run" on this machine, and what commands,
+sessions, volumes and queries need. That takes no cluster and no password.
+
 The exit code is 1 if a finding is critical or unknown. Warnings do not affect
 it. docs/guides/operate/runbook.md describes each check and its repair.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			var local []Finding
+			var wg sync.WaitGroup
+			wg.Go(func() { local = checkLocal(cmd.Context(), a) })
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)
 			defer cancel()
-			c, err := a.Context()
-			if err != nil {
-				return err
+			var findings []Finding
+			c, contextErr := a.Context()
+			if contextErr == nil {
+				findings = dialAndDiagnose(ctx, c)
 			}
-			findings := append(dialAndDiagnose(ctx, c), checkLocal()...)
+			wg.Wait()
+			for _, f := range local {
+				f.Kind, f.Target = kindLocal, runtime.GOOS
+				findings = append(findings, f)
+			}
+			if len(findings) == 0 {
+				return contextErr
+			}
 			sortFindings(findings)
 			if !all && !a.Printer().Format.Structured() && slices.ContainsFunc(findings, Finding.IsProblem) {
-				findings = slices.DeleteFunc(findings, func(f Finding) bool { return f.Level == "ok" })
+				findings = slices.DeleteFunc(findings, func(f Finding) bool {
+					absentMode := f.Kind == kindLocal && f.Level == "skipped"
+					return f.Level == "ok" || absentMode
+				})
 			}
 			if err := render.List(a.Printer(), findings, 0, "findings", []render.Column[Finding]{
 				{Name: "KIND", Value: func(f Finding) string { return f.Kind }},
@@ -57,7 +85,7 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 			}); err != nil {
 				return err
 			}
-			return Judge(findings)
+			return cmp.Or(contextErr, Judge(findings))
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "Show passing checks even when there are problems")

@@ -18,7 +18,7 @@ import (
 )
 
 // A Finding is the result of one check; see [operatorv1.Finding]. The CLI's own checks
-// have the kind "context".
+// have the kind "context" or "local".
 type Finding struct {
 	Kind    string `json:"kind"`
 	Target  string `json:"target"`
