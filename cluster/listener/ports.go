@@ -101,7 +101,8 @@ func Open(cfg Config) (*Ports, error) {
 		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
 	}), portmux.Options{
-		MaxPending: maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
+		AnonymousALPN: pki.ALPNEnroll,
+		MaxPending:    maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
 		OnReject: func(r portmux.Rejection) {
 			cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
 		},

@@ -26,6 +26,9 @@ type Options struct {
 	// the rest of the handshake; see package admission. Each uses a goroutine and 20 to
 	// 120 KiB. A quarter as many may stay open without a client certificate.
 	MaxPending int
+	// AnonymousALPN is a protocol whose peers count as having no certificate, because it
+	// accepts expired and revoked ones.
+	AnonymousALPN string
 	// Admit, if set, may refuse a peer that has a certificate. After refusalDelay, a gRPC
 	// peer receives ResourceExhausted.
 	Admit func(tls.ConnectionState) error

@@ -208,6 +208,20 @@ func TestFloodEvictsItself(t *testing.T) {
 	}
 }
 
+func TestCertificateProvesNothingOnAnonymousProtocol(t *testing.T) {
+	t.Parallel()
+	const limit, flood = 4, 10
+	c, m := start(t, Options{MaxPending: 4 * limit, AnonymousALPN: alpnH2, HandshakeTimeout: testTimeout})
+	l := m.ALPN(alpnH2)
+	for range flood {
+		dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
+		accept(t, l)
+	}
+	if n := m.Evictions(); n != flood-limit {
+		t.Errorf("%d connections were evicted, want %d", n, flood-limit)
+	}
+}
+
 // A distant client spends a round trip in the handshake, in which a flood from the same
 // load balancer can turn over many times.
 func TestStalledFloodSparesHandshakeAtSameAddress(t *testing.T) {

@@ -172,6 +172,9 @@ func (m *Mux) handshake(c *conn) {
 	case len(state.PeerCertificates) == 0:
 		// A peer without a certificate stays under the limits for pending connections.
 		m.pending.enter(c, stageAnonymous)
+	case state.NegotiatedProtocol == m.opts.AnonymousALPN:
+		m.trackCertificate(c, state)
+		m.pending.enter(c, stageAnonymous)
 	case m.opts.Admit != nil && m.opts.Admit(state) != nil:
 		_ = retry.Sleep(c.routing, refusalDelay) // it only ends sooner
 		m.rejectWithStatus(c, tc, ReasonTenantLimit, codes.ResourceExhausted, "you or your namespace have too many open connections and calls; close some")
