@@ -21,6 +21,10 @@ const (
 	actorCost       = 32
 	// hintRetryDelay is the delay before resending a hint to a full mailbox.
 	hintRetryDelay = 50 * time.Millisecond
+	// Clients can connect and disconnect without a write, so no limit paces them. A round of
+	// more than freeOwnerRows rows is therefore followed by a rest of ownerRowTime for each.
+	freeOwnerRows = projectorBudget / actorCost
+	ownerRowTime  = 50 * time.Microsecond
 )
 
 // projectorMsg is a message to the projector.
@@ -35,12 +39,15 @@ type (
 	resumeWork struct{}
 	// retryHints offers deferred hints again.
 	retryHints struct{}
+	// rested allows the next round of Leader.owners.
+	rested struct{}
 )
 
 func (stateChanged) isProjectorMsg() {}
 func (kicked) isProjectorMsg()       {}
 func (resumeWork) isProjectorMsg()   {}
 func (retryHints) isProjectorMsg()   {}
+func (rested) isProjectorMsg()       {}
 
 // rowEntry is a running actor and the create revision of its row.
 type rowEntry struct {
@@ -72,6 +79,9 @@ type projector struct {
 	// changed queues the rows to process and may hold duplicates. It is bounded
 	// because the cursor is read only when it is empty.
 	changed []rowKey
+	// owned queues the rows of one round of Leader.owners.
+	owned   []rowKey
+	resting bool // a rested is pending
 	// initial queues the rows that existed at startup, in priority order.
 	initial  []rowKey
 	loading  bool // readiness has not been signaled
@@ -149,6 +159,8 @@ func (p *projector) Handle(ctx *actor.Ctx[projectorMsg], m projectorMsg) error {
 	case retryHints:
 		p.retrying = false
 		p.enqueueDeferred()
+	case rested:
+		p.resting = false
 	}
 	p.processQueues(ctx)
 	return nil
@@ -212,9 +224,15 @@ func (p *projector) enqueueEvents() {
 // Changes take priority over the initial load.
 func (p *projector) processQueues(ctx *actor.Ctx[projectorMsg]) {
 	root := p.l.cfg.Replicator.Root()
-	p.enqueuePending(root)
+	// Sort to keep simulations deterministic.
+	p.changed = append(p.changed, slices.SortedFunc(maps.Keys(p.l.dirty.drain()), compareKeys)...)
 	budget := projectorBudget
 	p.changed, budget = p.syncRows(root, p.changed, budget)
+	p.owned, budget = p.syncRows(root, p.owned, budget)
+	if len(p.owned) == 0 && !p.resting {
+		p.enqueueOwned(ctx, root)
+		p.owned, budget = p.syncRows(root, p.owned, budget)
+	}
 	p.initial, _ = p.syncRows(root, p.initial, budget)
 	if p.loading && len(p.initial) == 0 {
 		p.loading = false
@@ -228,7 +246,7 @@ func (p *projector) processQueues(ctx *actor.Ctx[projectorMsg]) {
 	if len(p.changed) == 0 && !p.waiting {
 		p.watchState(ctx)
 	}
-	if len(p.changed)+len(p.initial) > 0 && !p.resuming {
+	if len(p.changed)+len(p.owned)+len(p.initial) > 0 && !p.resuming {
 		p.resuming = true
 		// Go through the mailbox so that other messages are not starved.
 		ctx.After(0, resumeWork{})
@@ -257,18 +275,20 @@ func (p *projector) syncRows(root *fsm.Root, keys []rowKey, budget int) ([]rowKe
 	return nil, budget
 }
 
-// enqueuePending queues the rows affected by Leader.owners and Leader.dirty.
-func (p *projector) enqueuePending(root *fsm.Root) {
-	// Sort to keep simulations deterministic.
+// enqueueOwned starts a round with the rows affected by Leader.owners.
+func (p *projector) enqueueOwned(ctx *actor.Ctx[projectorMsg], root *fsm.Root) {
 	for _, session := range slices.Sorted(maps.Keys(p.l.owners.drain())) {
 		if node, ok := parseNodeStream(session); ok {
-			p.changed = append(p.changed, rowKey{fsm.TableNodes, node})
+			p.owned = append(p.owned, rowKey{fsm.TableNodes, node})
 		}
 		for row := range root.InterceptsOf(session) {
-			p.changed = append(p.changed, rowKey{fsm.TableIntercepts, row.Id})
+			p.owned = append(p.owned, rowKey{fsm.TableIntercepts, row.Id})
 		}
 	}
-	p.changed = append(p.changed, slices.SortedFunc(maps.Keys(p.l.dirty.drain()), compareKeys)...)
+	if len(p.owned) > freeOwnerRows {
+		p.resting = true
+		ctx.After(time.Duration(len(p.owned))*ownerRowTime, rested{})
+	}
 }
 
 // createRevision returns the create revision of an actor's row, and whether there
