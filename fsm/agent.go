@@ -55,17 +55,17 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 		}
 		row = t.putAgent(id, old, op, sealed)
 	}
-	lostAgent := ""
+	var lostAgents map[string]bool
 	if live && agentRestarted(old.GetAgent(), info) {
-		lostAgent = id
+		lostAgents = map[string]bool{id: true}
 	}
 	prev := old.GetAgent()
 	moved := live && (prev.GetNamespace() != info.GetNamespace() || prev.GetName() != info.GetName())
 	if moved {
 		// The previous workload has lost this agent.
-		t.recheckIntercepts(prev.GetNamespace(), prev.GetName(), id)
+		t.recheckIntercepts(prev.GetNamespace(), prev.GetName(), map[string]bool{id: true})
 	}
-	t.recheckIntercepts(info.GetNamespace(), info.GetName(), lostAgent)
+	t.recheckIntercepts(info.GetNamespace(), info.GetName(), lostAgents)
 	return withSession(row)
 }
 
@@ -281,8 +281,8 @@ func mechanismSet(a *commandv1.AgentInfo) map[string]*commandv1.AgentInfo_Mechan
 }
 
 // recheckIntercepts updates a workload's intercepts after its agents have changed.
-// lostAgent, if not empty, is the session of an agent that left or restarted.
-func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
+// lostAgents is true for the sessions of the agents that left or restarted.
+func (t *tx) recheckIntercepts(namespace, workload string, lostAgents map[string]bool) {
 	rows := slices.Collect(t.work.InterceptsFor(namespace, workload))
 	if len(rows) == 0 {
 		return
@@ -299,7 +299,7 @@ func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
 		return t.work.conflictOf(x, row, &steps) == nil
 	}
 	for _, row := range rows {
-		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgent, mayClaim)
+		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgents, mayClaim)
 	}
 }
 
@@ -308,15 +308,15 @@ func (t *tx) recheckIntercepts(namespace, workload, lostAgent string) {
 const maxRecheckedPairs = 4096
 
 // applyVerdict updates the disposition of one intercept.
-func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgent string, mayClaim func(*commandv1.InterceptRow) bool) {
-	lost := lostAgent != "" && row.GetAgentSessionId() == lostAgent
+func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgents map[string]bool, mayClaim func(*commandv1.InterceptRow) bool) {
+	lost := lostAgents[row.GetAgentSessionId()]
 	cur := verdict{row.GetDisposition(), row.GetMessage()}
 	next := cur.next(v, lost)
 	if !ClaimsTraffic(cur.disposition) && ClaimsTraffic(next.disposition) && !mayClaim(row) {
 		next = cur
 	}
 	if next == cur && !lost {
-		t.forgetPod(row, strings.TrimPrefix(lostAgent, agentPrefix))
+		t.forgetPods(row, lostAgents)
 		return
 	}
 	row = edit(row)

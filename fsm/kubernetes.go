@@ -135,7 +135,7 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	}
 	t.storeWorkload(row)
 	t.removeStrayAgents(row)
-	t.recheckIntercepts(row.GetNamespace(), row.GetName(), "")
+	t.recheckIntercepts(row.GetNamespace(), row.GetName(), nil)
 	return done()
 }
 
@@ -168,14 +168,16 @@ func checkWorkloadSize(row *commandv1.WorkloadRow) *commandv1.Result {
 
 // removeStrayAgents ends the sessions of nodes' agents whose pod or address is not in row.
 func (t *tx) removeStrayAgents(row *commandv1.WorkloadRow) {
-	for _, session := range slices.Collect(t.work.AgentsOf(row.GetNamespace(), row.GetName())) {
+	var strays []*commandv1.SessionRow
+	for session := range t.work.AgentsOf(row.GetNamespace(), row.GetName()) {
 		role, node := RoleOf(session.GetIdentity())
 		if role == roleNode && !slices.ContainsFunc(PodsOn(row, node), func(p *commandv1.Pod) bool {
 			return p.GetUid() == session.GetAgent().GetPodUid() && mayHaveIP(p, session.GetAgent().GetPodIp())
 		}) {
-			t.removeSession(session)
+			strays = append(strays, session)
 		}
 	}
+	t.removeSessions(strays...)
 }
 
 // mayHaveIP reports whether ip agrees with Kubernetes, which learns of a new pod's

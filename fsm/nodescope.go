@@ -71,11 +71,13 @@ func (t *tx) withinScope(w *commandv1.WorkloadReport) *commandv1.WorkloadReport 
 
 // evictClaims removes the agents and reported pods that an identity may no longer host.
 func (t *tx) evictClaims(identity string) {
-	for _, row := range slices.Collect(t.work.SessionsOf(identity)) {
+	var evicted []*commandv1.SessionRow
+	for row := range t.work.SessionsOf(identity) {
 		if a := row.GetAgent(); a != nil && !t.work.MayHost(identity, a.GetNamespace(), a.GetPodIp()) {
-			t.removeSession(row)
+			evicted = append(evicted, row)
 		}
 	}
+	t.removeSessions(evicted...)
 	role, node := RoleOf(identity)
 	if role != roleNode {
 		return

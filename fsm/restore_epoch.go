@@ -98,9 +98,7 @@ func (t *tx) keepIdentities(current *Root, continuous bool) {
 		put(t, &t.work.identities, row)
 		t.evictClaims(row.GetUri())
 		if row.GetDenied() {
-			for _, session := range slices.Collect(t.work.SessionsOf(row.GetUri())) {
-				t.removeSession(session)
-			}
+			t.removeSessions(slices.Collect(t.work.SessionsOf(row.GetUri()))...)
 		}
 	}
 }
@@ -171,9 +169,7 @@ func (t *tx) replaceKeys(current *Root) {
 	t.copyKeys(current)
 	t.work.meta.DedupeKey = current.meta.GetDedupeKey()
 	t.revokeSavedTokens(current)
-	for _, session := range slices.Collect(t.work.Sessions) {
-		t.removeSession(session)
-	}
+	t.removeSessions(slices.Collect(t.work.Sessions)...)
 }
 
 func (t *tx) copyKeys(current *Root) {

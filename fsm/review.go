@@ -109,11 +109,12 @@ func withPodReport(row *commandv1.InterceptRow, agent *commandv1.AgentInfo, revi
 	}
 }
 
-// forgetPod deletes the report of a pod whose agent has left or restarted.
-func (t *tx) forgetPod(row *commandv1.InterceptRow, uid string) {
-	if i, found := findPodReport(row, uid); found {
+// forgetPods deletes the reports of the pods whose agents have left or restarted.
+func (t *tx) forgetPods(row *commandv1.InterceptRow, lostAgents map[string]bool) {
+	isLost := func(p *commandv1.PodReport) bool { return lostAgents[agentPrefix+p.GetPodUid()] }
+	if len(lostAgents) > 0 && slices.ContainsFunc(row.GetPods(), isLost) {
 		row = edit(row)
-		row.Pods = slices.Delete(slices.Clone(row.GetPods()), i, i+1)
+		row.Pods = slices.DeleteFunc(slices.Clone(row.GetPods()), isLost)
 		t.putIntercept(row)
 	}
 }

@@ -65,29 +65,44 @@ func (t *tx) depart(op *commandv1.Depart) *commandv1.Result {
 	if !t.mayActFor(row.GetIdentity()) {
 		return sessionNotOwned(row.GetId())
 	}
-	t.removeSession(row)
+	t.removeSessions(row)
 	return done()
 }
 
 func (t *tx) expireSessions(op *commandv1.ExpireSessions) *commandv1.Result {
+	var expired []*commandv1.SessionRow
 	for _, item := range op.GetItems() {
 		row, ok := t.work.sessions.get(item.GetSessionId())
-		if ok && row.GetModifyRevision() == item.GetSeenModifyRevision() {
-			t.removeSession(row)
+		if ok && row.GetModifyRevision() == item.GetSeenModifyRevision() && !slices.Contains(expired, row) {
+			expired = append(expired, row)
 		}
 	}
+	t.removeSessions(expired...)
 	return done()
 }
 
-// removeSession deletes a session and the intercepts that it owns, and updates
-// those that it served.
-func (t *tx) removeSession(row *commandv1.SessionRow) {
-	for _, intercept := range slices.Collect(t.work.InterceptsOf(row.GetId())) {
-		t.deleteIntercept(intercept)
+// removeSessions deletes sessions and the intercepts that they own, and updates those that they
+// served. It rewrites an intercept once, however many of its agents leave.
+func (t *tx) removeSessions(rows ...*commandv1.SessionRow) {
+	type workload struct{ namespace, name string }
+	var workloads []workload // in a deterministic order
+	lost := make(map[workload]map[string]bool)
+	for _, row := range rows {
+		for _, intercept := range slices.Collect(t.work.InterceptsOf(row.GetId())) {
+			t.deleteIntercept(intercept)
+		}
+		drop(t, &t.work.sessions, row.GetId())
+		if agent := row.GetAgent(); agent != nil {
+			w := workload{agent.GetNamespace(), agent.GetName()}
+			if lost[w] == nil {
+				lost[w] = make(map[string]bool)
+				workloads = append(workloads, w)
+			}
+			lost[w][row.GetId()] = true
+		}
 	}
-	drop(t, &t.work.sessions, row.GetId())
-	if agent := row.GetAgent(); agent != nil {
-		t.recheckIntercepts(agent.GetNamespace(), agent.GetName(), row.GetId())
+	for _, w := range workloads {
+		t.recheckIntercepts(w.namespace, w.name, lost[w])
 	}
 }
 
