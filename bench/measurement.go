@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -34,7 +35,7 @@ func samples(rounds []measurement, metric string) []float64 {
 }
 
 // addSubjectRows summarizes results, which holds the rounds of each subject, and
-// compares each subject with the later ones.
+// compares those of trivet with the later ones.
 func addSubjectRows(res *Result, name string, subjects []string, metrics []column, results map[string][]measurement) {
 	for _, m := range metrics {
 		for i, subject := range subjects {
@@ -43,6 +44,9 @@ func addSubjectRows(res *Result, name string, subjects []string, metrics []colum
 				continue
 			}
 			res.Add(name+": "+subject, m.name, m.unit, values)
+			if !strings.HasPrefix(subject, subjectTrivet) {
+				continue
+			}
 			for _, other := range subjects[i+1:] {
 				res.Compare(other, values, samples(results[other], m.name))
 			}
@@ -53,6 +57,8 @@ func addSubjectRows(res *Result, name string, subjects []string, metrics []colum
 // A targetSpec bounds trivet's median ratio to a baseline. Without a baseline, it
 // bounds the value itself in every round.
 type targetSpec struct {
+	// subject is subjectTrivet by default.
+	subject          string
 	metric, baseline string
 	limit            float64
 	upper            bool
@@ -72,27 +78,52 @@ func (t targetSpec) times(baseline string) targetSpec {
 	return t
 }
 
+// of makes the limit apply to subject.
+func (t targetSpec) of(subject string) targetSpec {
+	t.subject = subject
+	return t
+}
+
+func (t targetSpec) allows(value float64) bool {
+	if t.upper {
+		return value <= t.limit
+	}
+	return value >= t.limit
+}
+
 // checkTargets adds the verdicts of a case to res. It notes missing baselines.
 func checkTargets(res *Result, caseName string, targets []targetSpec, results map[string][]measurement) {
 	for _, t := range targets {
-		name, values := caseName+": "+t.metric, samples(results[subjectTrivet], t.metric)
-		got, ok := ratioOf(values, samples(results[t.baseline], t.metric))
-		switch {
-		case t.baseline != "":
-			name += " vs. " + t.baseline
-		case len(values) == 0:
-		case t.upper:
-			got, ok = round(slices.Max(values)), true
-		default:
-			got, ok = round(slices.Min(values)), true
-		}
-		switch {
-		case !ok:
-			res.Note("target not checked: %s: not measured", name)
-		case t.upper:
-			res.Targets = append(res.Targets, Target{Name: name, Want: fmt.Sprintf("<= %g", t.limit), Got: got, Met: got <= t.limit})
-		default:
-			res.Targets = append(res.Targets, Target{Name: name, Want: fmt.Sprintf(">= %g", t.limit), Got: got, Met: got >= t.limit})
+		if verdict, measured := t.check(caseName, results); measured {
+			res.Targets = append(res.Targets, verdict)
+		} else {
+			res.Note("target not checked: %s: not measured", verdict.Name)
 		}
 	}
+}
+
+func (t targetSpec) check(caseName string, results map[string][]measurement) (v Target, measured bool) {
+	if t.subject != "" {
+		caseName += ": " + t.subject
+	}
+	v = Target{Name: caseName + ": " + t.metric, Want: fmt.Sprintf(">= %g", t.limit)}
+	if t.upper {
+		v.Want = fmt.Sprintf("<= %g", t.limit)
+	}
+	values := samples(results[cmp.Or(t.subject, subjectTrivet)], t.metric)
+	switch {
+	case t.baseline != "":
+		base := samples(results[t.baseline], t.metric)
+		v.Name += " vs. " + t.baseline
+		v.Got, measured = ratioOf(values, base)
+		v.Interval = medianInterval(sortedRatios(values, base))
+	case len(values) == 0:
+	case t.upper:
+		v.Got, measured = round(slices.Max(values)), true
+	default:
+		v.Got, measured = round(slices.Min(values)), true
+	}
+	v.Met = t.allows(v.Got)
+	v.WithinNoise = v.Interval != nil && t.allows(v.Interval.Low) != t.allows(v.Interval.High)
+	return v, measured
 }

@@ -48,6 +48,8 @@ type Row struct {
 	// Ratio maps a baseline's name to the median of the per-round ratios to that
 	// baseline.
 	Ratio map[string]float64 `json:"ratio,omitempty"`
+	// Interval has an entry for each ratio that has enough rounds.
+	Interval map[string]*Interval `json:"interval,omitempty"`
 }
 
 // A Target compares a measurement with its performance target.
@@ -56,6 +58,50 @@ type Target struct {
 	Want string  `json:"want"`
 	Got  float64 `json:"got"`
 	Met  bool    `json:"met"`
+	// Interval is that of Got, if it is a ratio with enough rounds.
+	Interval *Interval `json:"interval,omitempty"`
+	// WithinNoise is set if Interval contains the limit, so that another run may differ in Met.
+	WithinNoise bool `json:"withinNoise,omitempty"`
+}
+
+// Verdict describes Met and WithinNoise.
+func (t Target) Verdict() string {
+	verdict := "missed"
+	if t.Met {
+		verdict = "met"
+	}
+	if t.WithinNoise {
+		verdict += ", within noise"
+	}
+	return verdict
+}
+
+// An Interval contains the true median with a probability of at least 90%.
+type Interval struct {
+	Low  float64 `json:"low"`
+	High float64 `json:"high"`
+}
+
+// String returns "" for a nil Interval.
+func (i *Interval) String() string {
+	if i == nil {
+		return ""
+	}
+	return fmt.Sprintf("[%.2f, %.2f]", i.Low, i.High)
+}
+
+// medianInterval returns nil for fewer than five samples. It assumes no distribution: each
+// sample is below the true median with a probability of one half (the sign test).
+func medianInterval(sorted []float64) (narrowest *Interval) {
+	const maxTail = 0.05
+	n := len(sorted)
+	// exactly is the probability that k samples are below the median, and tail that at most k are.
+	exactly := math.Pow(0.5, float64(n))
+	for k, tail := 0, exactly; tail <= maxTail; k, tail = k+1, tail+exactly {
+		narrowest = &Interval{round(sorted[k]), round(sorted[n-1-k])}
+		exactly *= float64(n-k) / float64(k+1)
+	}
+	return narrowest
 }
 
 // NewResult returns an empty result for the named benchmark.
@@ -86,9 +132,12 @@ func (r *Result) Compare(baseline string, samples, base []float64) {
 	}
 	row := &r.Rows[len(r.Rows)-1]
 	if row.Ratio == nil {
-		row.Ratio = make(map[string]float64)
+		row.Ratio, row.Interval = make(map[string]float64), make(map[string]*Interval)
 	}
 	row.Ratio[baseline] = ratio
+	if interval := medianInterval(sortedRatios(samples, base)); interval != nil {
+		row.Interval[baseline] = interval
+	}
 }
 
 // Note appends a formatted note.
@@ -99,17 +148,21 @@ func (r *Result) Note(format string, args ...any) {
 // ratioOf returns the median of the per-round ratios, which cancels out noise that
 // affects a whole round.
 func ratioOf(samples, base []float64) (float64, bool) {
-	var ratios []float64
+	ratios := sortedRatios(samples, base)
+	if len(ratios) == 0 {
+		return 0, false
+	}
+	return round(median(ratios)), true
+}
+
+func sortedRatios(samples, base []float64) (ratios []float64) {
 	for i := range min(len(samples), len(base)) {
 		if base[i] > 0 {
 			ratios = append(ratios, samples[i]/base[i])
 		}
 	}
-	if len(ratios) == 0 {
-		return 0, false
-	}
 	slices.Sort(ratios)
-	return round(median(ratios)), true
+	return ratios
 }
 
 // percentile returns the pth percentile of samples by the nearest-rank method.
@@ -159,11 +212,7 @@ func (r *Result) Table(w io.Writer) {
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "\nTARGET\tWANT\tGOT\tRESULT")
 	for _, t := range r.Targets {
-		verdict := "missed"
-		if t.Met {
-			verdict = "met"
-		}
-		fmt.Fprintf(tw, "%s\t%s\t%.2f\t%s\n", t.Name, t.Want, t.Got, verdict)
+		fmt.Fprintf(tw, "%s\t%s\t%.2f %s\t%s\n", t.Name, t.Want, t.Got, t.Interval, t.Verdict())
 	}
 	_ = tw.Flush()
 }
@@ -171,7 +220,7 @@ func (r *Result) Table(w io.Writer) {
 func (x Row) ratios() string {
 	var out []string
 	for _, base := range slices.Sorted(maps.Keys(x.Ratio)) {
-		out = append(out, fmt.Sprintf("%.2f x %s", x.Ratio[base], base))
+		out = append(out, strings.TrimSpace(fmt.Sprintf("%.2f x %s %s", x.Ratio[base], base, x.Interval[base])))
 	}
 	return strings.Join(out, ", ")
 }

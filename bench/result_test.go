@@ -56,3 +56,16 @@ func TestPercentile(t *testing.T) {
 		t.Errorf("percentile(nil) = %v, want 0", got)
 	}
 }
+
+// The ranks are those of the tables for the sign test.
+func TestMedianInterval(t *testing.T) {
+	for n, want := range map[int]*Interval{0: nil, 4: nil, 5: {1, 5}, 7: {1, 7}, 8: {2, 7}, 9: {2, 8}, 11: {3, 9}, 20: {6, 15}} {
+		var ranks []float64
+		for i := range n {
+			ranks = append(ranks, float64(i+1))
+		}
+		if diff := cmp.Diff(want, medianInterval(ranks)); diff != "" {
+			t.Errorf("%d samples (-want +got):\n%s", n, diff)
+		}
+	}
+}
