@@ -8,7 +8,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test-unit test test-long test-all proof fuzz bench clean
+.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test-unit test test-long test-all proof fuzz bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
@@ -73,6 +73,13 @@ fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 
 bench: build ## Measure leader failover
 	bin/trivet-bench failover
+
+bench-check: build ## Fail if tunnels are clearly slower than at BASE=COMMIT (needs root)
+	@git cat-file -e '$(BASE)^{commit}' 2>/dev/null || { echo 'BASE must name a commit, as in: make bench-check BASE=main' >&2; exit 2; }
+	set -eo pipefail; base=$$(mktemp -d); trap 'rm -rf "$$base"' EXIT; \
+	git archive '$(BASE)' | tar -x -C "$$base"; \
+	go -C "$$base" build -ldflags '-s -w' -o trivet-base ./cmd/trivet; \
+	bin/trivet-bench check "$$base/trivet-base"
 
 clean: ## Remove build output and local cluster state
 	rm -rf bin dist .trivet

@@ -87,9 +87,7 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 	if o.Nodes > 0 && (min(o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
 		return nil, errors.New("pods, changes, intercepts and time must be positive")
 	}
-	b := &kubernetesBench{KubernetesOptions: o, res: NewResult("kubernetes")}
-	fmt.Fprintln(o.Progress, "starting Kubernetes and installing trivet")
-	b.cluster, err = kubetest.Start(ctx)
+	b, err := startKubernetes(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -103,12 +101,28 @@ func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error)
 	defer local.Close()
 	_, b.localPort, _ = net.SplitHostPort(ln.Addr().String())
 
-	for _, step := range []func(context.Context) error{b.createDeveloper, b.install, b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureScale} {
+	for _, step := range []func(context.Context) error{b.measureLogins, b.measureRoundTrips, b.measurePool, b.measureScale} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
 	}
 	return b.res, nil
+}
+
+// startKubernetes starts a cluster, which the caller must close, and installs trivet and benchWorkload.
+func startKubernetes(ctx context.Context, o KubernetesOptions) (_ *kubernetesBench, err error) {
+	b := &kubernetesBench{KubernetesOptions: o, res: NewResult("kubernetes")}
+	fmt.Fprintln(o.Progress, "starting Kubernetes and installing trivet")
+	b.cluster, err = kubetest.Start(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, step := range []func(context.Context) error{b.createDeveloper, b.install} {
+		if err := step(ctx); err != nil {
+			return nil, errors.Join(err, b.cluster.Close())
+		}
+	}
+	return b, nil
 }
 
 func (b *kubernetesBench) createDeveloper(ctx context.Context) error {
@@ -170,10 +184,14 @@ func (b *kubernetesBench) addLimit(name string, got, limit float64) {
 	b.res.Targets = append(b.res.Targets, Target{Name: name, Want: fmt.Sprint("< ", limit), Got: got, Met: got < limit})
 }
 
+func (b *kubernetesBench) developerEnv() []string {
+	return []string{"HOME=" + b.home, "KUBECONFIG=" + filepath.Join(b.home, "kubeconfig")}
+}
+
 // command returns a CLI command of the developer. Start it in the laptop's network.
 func (b *kubernetesBench) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, b.cluster.Binary(), args...)
-	cmd.Env = []string{"HOME=" + b.home, "KUBECONFIG=" + filepath.Join(b.home, "kubeconfig")}
+	cmd.Env = b.developerEnv()
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, 30*time.Second
 	cmd.Stderr = b.Progress
 	return cmd

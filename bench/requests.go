@@ -25,6 +25,9 @@ type RequestsOptions struct {
 	Progress io.Writer
 }
 
+// wrkDuration is the length of one load.
+const wrkDuration = 2 * time.Second
+
 const (
 	metricPerRequest = "CPU per request"
 	metricInNode     = "of which in the node"

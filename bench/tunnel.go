@@ -1,18 +1,22 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/devenv/launch"
+	"trivet/test/kit/kubetest"
 )
 
 // TunnelOptions configures [Tunnel].
@@ -24,8 +28,10 @@ type TunnelOptions struct {
 	Dir string
 	// Rounds is the number of measurements per case.
 	Rounds int
-	// Cases selects cases by substring. The default is all.
+	// Cases selects cases by substring. Without it, only the comparisons with other tunnels
+	// run, unless All is set.
 	Cases []string
+	All   bool
 	// Short trades accuracy for a shorter run.
 	Short bool
 	// Progress receives progress messages.
@@ -38,14 +44,41 @@ func (o TunnelOptions) logf(format string, args ...any) {
 
 // Tunnel measures intercepts end to end, through the command line of a trivet binary,
 // beside other tunnels and proxies. It requires root.
-func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
+func Tunnel(ctx context.Context, o TunnelOptions) (*Result, error) {
 	suites := o.selectSuites()
 	switch {
 	case o.Rounds < 1:
 		return nil, fmt.Errorf("invalid number of rounds %d", o.Rounds)
 	case len(suites) == 0:
 		return nil, fmt.Errorf("no case matches %q", o.Cases)
-	case os.Geteuid() != 0:
+	}
+	return o.run(ctx, suites)
+}
+
+// selectSuites returns the suites, reduced to the selected cases.
+func (o TunnelOptions) selectSuites() (selected []tunnelSuite) {
+	unwanted := func(c tunnelCase) bool {
+		return len(o.Cases) > 0 && !slices.ContainsFunc(o.Cases, func(part string) bool { return strings.Contains(c.name, part) })
+	}
+	for _, s := range tunnelSuites(o.Short, o.All || len(o.Cases) > 0) {
+		s.cases = slices.DeleteFunc(s.cases, unwanted)
+		if len(s.cases) > 0 {
+			selected = append(selected, s)
+		}
+	}
+	return selected
+}
+
+// A tunnelRun holds what the suites of one run share.
+type tunnelRun struct {
+	TunnelOptions
+	res *Result
+	// kube is started by the first suite that needs it.
+	kube *kubernetesBench
+}
+
+func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result, err error) {
+	if os.Geteuid() != 0 {
 		return nil, errors.New("the tunnel benchmark requires root to create network namespaces")
 	}
 	if o.Dir == "" {
@@ -55,100 +88,116 @@ func Tunnel(ctx context.Context, o TunnelOptions) (res *Result, err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(o.Dir)) }()
 	}
-	res = NewResult("tunnel")
+	r := &tunnelRun{TunnelOptions: o, res: NewResult("tunnel")}
+	defer func() {
+		if r.kube != nil {
+			err = errors.Join(err, r.kube.cluster.Close())
+		}
+	}()
 	if o.Compare != "" {
-		res.Note("%s is %s", subjectCompare, filepath.Base(o.Compare))
+		r.res.Note("%s is %s", subjectCompare, filepath.Base(o.Compare))
 	}
 	for _, s := range suites {
 		if missing := missingProgram(s.programs...); missing != "" {
-			res.Note("skipped %s: %s is not installed", s.name, missing)
-		} else if err := o.runSuite(ctx, s, res); err != nil {
+			r.res.Note("skipped %s: %s is not installed", s.name, missing)
+		} else if err := r.runSuite(ctx, s); errors.Is(err, kubetest.ErrUnsupported) {
+			r.res.Note("skipped %s: %v", s.name, err)
+		} else if err != nil {
 			return nil, err
 		}
 	}
-	return res, nil
-}
-
-// selectSuites returns the suites, reduced to the selected cases.
-func (o TunnelOptions) selectSuites() (selected []tunnelSuite) {
-	unwanted := func(c tunnelCase) bool {
-		return len(o.Cases) > 0 && !slices.ContainsFunc(o.Cases, func(part string) bool { return strings.Contains(c.name, part) })
-	}
-	for _, s := range tunnelSuites(o.Short) {
-		s.cases = slices.DeleteFunc(s.cases, unwanted)
-		if len(s.cases) > 0 {
-			selected = append(selected, s)
-		}
-	}
-	return selected
+	return r.res, nil
 }
 
 // newTestbeds returns an unstarted testbed for each subject of s that is installed.
-func (o TunnelOptions) newTestbeds(s tunnelSuite, res *Result) (beds []*testbed, subjects []string) {
+func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed, subjects []string) {
 	add := func(subject, exe string) {
-		beds, subjects = append(beds, &testbed{subject: subject, exe: exe, logf: o.logf}), append(subjects, subject)
+		beds, subjects = append(beds, &testbed{subject: subject, exe: exe, kube: r.kube, logf: r.logf}), append(subjects, subject)
 	}
-	add(subjectTrivet, o.Exe)
-	if o.Compare != "" {
-		add(subjectCompare, o.Compare)
+	addBuild := func(relayed, direct, exe string) {
+		add(relayed, exe)
+		if s.direct {
+			add(direct, exe)
+		}
+	}
+	addBuild(subjectTrivet, subjectDirect, r.Exe)
+	if r.Compare != "" && !s.kubernetes { // a cluster has one installation
+		addBuild(subjectCompare, subjectCompareDirect, r.Compare)
 	}
 	for _, subject := range s.others {
 		if missing := missingProgram(subjectPrograms[subject]...); missing != "" {
-			res.Note("skipped %s over %s: %s is not installed", s.name, subject, missing)
+			r.res.Note("skipped %s over %s: %s is not installed", s.name, subject, missing)
 		} else {
-			add(subject, o.Exe)
+			add(subject, r.Exe)
 		}
 	}
 	return beds, subjects
 }
 
-func (o TunnelOptions) runSuite(ctx context.Context, s tunnelSuite, res *Result) (err error) {
-	beds, subjects := o.newTestbeds(s, res)
+func (r *tunnelRun) runSuite(ctx context.Context, s tunnelSuite) (err error) {
+	r.logf("start %s", s.name)
+	if s.kubernetes && r.kube == nil {
+		r.kube, err = startKubernetes(ctx, KubernetesOptions{Exe: r.Exe, Progress: r.Progress})
+		if err != nil {
+			return err
+		}
+	}
+	beds, subjects := r.newTestbeds(s)
 	defer func() { err = errors.Join(err, launch.StopAll(beds)) }()
-	o.logf("start %s", s.name)
-	err = forEachTestbed(beds, true, func(_ int, t *testbed) error {
-		return t.start(ctx, filepath.Join(o.Dir, fileName(s.name+" "+t.subject)), s)
+	err = forEachTestbed(beds, true, func(t *testbed) error {
+		return t.start(ctx, filepath.Join(r.Dir, fileName(s.name+" "+t.subject)), s)
 	})
 	if err != nil {
 		return fmt.Errorf("start %s: %w", s.name, err)
 	}
-	rounds := o.Rounds
-	if s.maxRounds > 0 {
-		rounds = min(rounds, s.maxRounds)
-	}
-	// Testbeds that are limited by their own links can share the CPU.
-	concurrent := s.link.Rate > 0
 	for _, c := range s.cases {
-		results := make(map[string][]measurement)
-		for range rounds {
-			got := make([]measurement, len(beds))
-			err := forEachTestbed(beds, concurrent, func(i int, t *testbed) (err error) {
-				got[i], err = c.load(ctx, t)
-				return err
-			})
-			if err := errors.Join(err, ctx.Err()); err != nil {
-				return fmt.Errorf("%s: %w", c.name, err)
-			}
-			for i, subject := range subjects {
-				o.logf("%s: %s: %s", c.name, subject, got[i])
-				results[subject] = append(results[subject], got[i])
-			}
+		results, err := r.measureCase(ctx, s, c, beds)
+		if err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
 		}
-		addSubjectRows(res, c.name, subjects, s.metrics, results)
-		checkTargets(res, c.name, c.targets, results)
+		addSubjectRows(r.res, c.name, subjects, s.metrics, results)
+		checkTargets(r.res, c.name, c.targets, results)
 	}
 	return nil
 }
 
+// measureCase returns the rounds of each subject.
+func (r *tunnelRun) measureCase(ctx context.Context, s tunnelSuite, c tunnelCase, beds []*testbed) (map[string][]measurement, error) {
+	// Testbeds that are limited by their own links can share the CPU.
+	concurrent := s.link.Rate > 0
+	var mu sync.Mutex
+	results := make(map[string][]measurement)
+	for range min(r.Rounds, cmp.Or(s.maxRounds, r.Rounds)) {
+		// In a fixed order, one subject would always pay for the cleanup of another.
+		order := slices.Clone(beds)
+		rand.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
+		err := forEachTestbed(order, concurrent, func(t *testbed) error {
+			m, err := t.measure(ctx, c.load)
+			if err != nil {
+				return err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			r.logf("%s: %s: %s", c.name, t.subject, m)
+			results[t.subject] = append(results[t.subject], m)
+			return nil
+		})
+		if err := errors.Join(err, ctx.Err()); err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
+}
+
 // forEachTestbed calls f for every testbed and returns the first error.
-func forEachTestbed(beds []*testbed, concurrent bool, f func(int, *testbed) error) error {
+func forEachTestbed(beds []*testbed, concurrent bool, f func(*testbed) error) error {
 	var g errgroup.Group
 	if !concurrent {
 		g.SetLimit(1)
 	}
-	for i, t := range beds {
+	for _, t := range beds {
 		g.Go(func() error {
-			if err := f(i, t); err != nil {
+			if err := f(t); err != nil {
 				return fmt.Errorf("%s: %w", t.subject, err)
 			}
 			return nil

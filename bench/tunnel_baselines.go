@@ -2,7 +2,6 @@ package bench
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/http"
@@ -10,7 +9,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 
 	"trivet/internal/retry"
@@ -18,32 +16,7 @@ import (
 
 // subjectPrograms lists the programs that each baseline needs.
 var subjectPrograms = map[string][]string{
-	subjectHAProxy: {"haproxy"}, subjectSSH: {"sshd", "ssh", "ssh-keygen"}, subjectStunnel: {"stunnel4"}, subjectNginx: {"nginx"},
-}
-
-const haproxyConfig = `global
-  maxconn 4000
-listen hop
-  mode tcp
-  option splice-auto
-  timeout connect 10s
-  timeout client 1h
-  timeout server 1h
-  bind %s
-  server next %s
-`
-
-// startHAProxies starts a chain with one haproxy process per role.
-func (t *testbed) startHAProxies(ctx context.Context) error {
-	t.entry = t.local
-	for i, r := range slices.Backward(roles) {
-		listen := localAddr(1 + i)
-		if err := t.startConfigured(ctx, r, listen, fmt.Sprintf(haproxyConfig, listen, t.entry), "haproxy", "-db", "-f"); err != nil {
-			return err
-		}
-		t.entry = listen
-	}
-	return nil
+	subjectSSH: {"sshd", "ssh", "ssh-keygen"}, subjectChisel: {"chisel"}, subjectFrp: {"frps", "frpc"}, subjectNginx: {"nginx"},
 }
 
 const sshdConfig = `ListenAddress %s
@@ -73,29 +46,25 @@ func (t *testbed) startSSH(ctx context.Context) error {
 	return errors.Join(err, retry.Sleep(ctx, settleTime))
 }
 
-const stunnelConfig = `foreground = yes
-pid =
-debug = 3
-socket = l:TCP_NODELAY=1
-socket = r:TCP_NODELAY=1
-[tunnel]
-client = %s
-PSKsecrets = %s
-accept = %s
-connect = %s
-`
-
-// startStunnel starts a TLS server in front of the local process, and a TLS client as the node.
-func (t *testbed) startStunnel(ctx context.Context) error {
-	key, server := filepath.Join(t.dir, "key"), localAddr(1)
+// startChisel makes chisel's server the node. Its defaults encrypt with SSH over a WebSocket.
+func (t *testbed) startChisel(ctx context.Context) error {
+	server := localAddr(1)
 	t.entry = localAddr(2)
-	if err := os.WriteFile(key, []byte("bench:"+rand.Text()+"\n"), 0o600); err != nil {
+	if err := t.startDaemon(ctx, roleNode, server, "chisel", "server", "--reverse", "--port", formatPort(server)); err != nil {
 		return err
 	}
-	if err := t.startConfigured(ctx, roleClient, server, fmt.Sprintf(stunnelConfig, "no", key, server, t.local), "stunnel4"); err != nil {
+	return t.startDaemon(ctx, roleClient, t.entry, "chisel", "client", server, "R:"+t.entry+":"+t.local)
+}
+
+// startFrp makes frps the node. Its defaults multiplex connections over TLS.
+func (t *testbed) startFrp(ctx context.Context) error {
+	server := localAddr(1)
+	t.entry = localAddr(2)
+	if err := t.startDaemon(ctx, roleNode, server, "frps", "--bind_port", formatPort(server)); err != nil {
 		return err
 	}
-	return t.startConfigured(ctx, roleNode, t.entry, fmt.Sprintf(stunnelConfig, "yes", key, t.entry, server), "stunnel4")
+	return t.startDaemon(ctx, roleClient, t.entry, "frpc", "tcp", "--proxy_name", benchName,
+		"--server_port", formatPort(server), "--remote_port", formatPort(t.entry), "--local_port", formatPort(t.local))
 }
 
 const nginxProxyConfig = `daemon off;

@@ -10,13 +10,18 @@ import (
 
 // The subjects that carry connections from a caller to the local process.
 const (
-	subjectTrivet  = "trivet"        // TunnelOptions.Exe, through a relay
-	subjectCompare = "compare"       // TunnelOptions.Compare, through a relay
-	subjectDirect  = "trivet direct" // TunnelOptions.Exe, without a relay
-	subjectHAProxy = "haproxy"       // three chained plaintext hops
-	subjectSSH     = "ssh -R"        // two encrypted hops
-	subjectStunnel = "stunnel"       // two encrypted hops
-	subjectTCP     = "plain TCP"     // no hop
+	subjectTrivet        = "trivet"         // TunnelOptions.Exe, through a relay
+	subjectDirect        = "trivet direct"  // TunnelOptions.Exe, without a relay
+	subjectCompare       = "compare"        // TunnelOptions.Compare, through a relay
+	subjectCompareDirect = "compare direct" // TunnelOptions.Compare, without a relay
+	subjectTCP           = "plain TCP"      // no hop
+
+	// These have as many hops as the direct path.
+	subjectSSH    = "ssh -R"
+	subjectChisel = "chisel"
+	subjectFrp    = "frp"
+	// subjectKubectl is "kubectl port-forward", whose callers are on the laptop.
+	subjectKubectl = "kubectl"
 )
 
 // Metric names. Rates are in Gbit/s for bulk transfers and operations per second
@@ -47,7 +52,11 @@ type tunnelSuite struct {
 	filtered bool
 	// link, if set, lies between the laptop and the cluster.
 	link netsim.Rule
-	// others are the subjects to measure beside subjectTrivet and subjectCompare.
+	// kubernetes replaces "trivet dev" by a cluster of which the laptop reaches only the API server.
+	kubernetes bool
+	// direct adds the direct path of each build.
+	direct bool
+	// others are the subjects to measure beside trivet.
 	others []string
 	// maxRounds, if not zero, limits TunnelOptions.Rounds.
 	maxRounds int
@@ -73,24 +82,88 @@ var (
 	lossyLink = netsim.Rule{Delay: 25 * time.Millisecond, Loss: 0.001}
 )
 
-func tunnelSuites(short bool) []tunnelSuite {
-	const idleStreams = 5000
+var (
+	requestMetrics = slices.Concat([]column{{metricRate, "/s"}, {metricFailed, ""}, {metricCPUPerRequest, "us"}}, perRole(metricCPUPerRequest, "us"))
+	bulkMetrics    = slices.Concat([]column{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}}, perRole(metricCPUPerGiB, "s/GiB"),
+		[]column{{metricVersusAlone, ""}, {metricFairness, ""}})
+
+	noFailures   = atMost(metricFailed, 0)
+	otherTunnels = []string{subjectSSH, subjectChisel, subjectFrp}
+)
+
+// tunnelSuites returns the comparisons with other tunnels, and with all, also the other suites.
+func tunnelSuites(short, all bool) []tunnelSuite {
 	window, longWindow := time.Second, 6*time.Second
 	if short {
 		window, longWindow = window/2, longWindow/3
 	}
-	tunnels := []string{subjectDirect, subjectHAProxy, subjectSSH, subjectStunnel}
-	bulkMetrics := []column{{metricRate, "Gbit/s"}, {metricCPUPerGiB, "s/GiB"}, {metricVersusAlone, ""}, {metricFairness, ""}}
+	suites := loopbackSuites(window)
+	if all {
+		suites = slices.Concat(suites, stressSuites(window, longWindow), filterSuites(2*window), runSuites(int(1024*window.Seconds())))
+	}
+	// Kubernetes comes last, because it uses CPU time until the end of the run.
+	return append(suites, apiServerSuites(window)...)
+}
 
-	noFailures := atMost(metricFailed, 0)
-	versusSSH := func(factor float64) targetSpec { return atLeast(metricRate, factor).times(subjectSSH) }
-	bulkTargets := []targetSpec{versusSSH(1.3), atMost(metricCPUPerGiB, 5)}
+// loopbackSuites compares both paths with other tunnels on one host.
+func loopbackSuites(window time.Duration) []tunnelSuite {
+	faster := func(relayed, direct float64, more ...targetSpec) (targets []targetSpec) {
+		for _, other := range []string{subjectSSH, subjectChisel} {
+			targets = append(targets, atLeast(metricRate, relayed).times(other), atLeast(metricRate, direct).times(other).of(subjectDirect))
+		}
+		return append(targets, more...)
+	}
+	lossless := []targetSpec{noFailures, noFailures.of(subjectDirect)}
+	bulkTargets := faster(1.3, 1.8, atMost(metricCPUPerGiB, 5))
+	return []tunnelSuite{{
+		name: "wrk", nginx: true, direct: true, others: otherTunnels, programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
+		cases: []tunnelCase{
+			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.5, 2, lossless...)},
+			{"wrk, 1 connection", runWrk(window, "-c1"), faster(1, 1.3, lossless...)},
+			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.7, lossless...)},
+		},
+	}, {
+		name: "bulk", direct: true, others: otherTunnels, metrics: bulkMetrics,
+		cases: []tunnelCase{
+			{"bulk in, 1 stream", sendBulk(1, inbound, window), bulkTargets},
+			{"bulk out, 1 stream", sendBulk(1, outbound, window), bulkTargets},
+		},
+	}}
+}
+
+// apiServerSuites compares the path through the API server with "kubectl port-forward".
+func apiServerSuites(window time.Duration) []tunnelSuite {
+	asFast := atLeast(metricRate, 1).times(subjectKubectl)
+	// kubectl's callers are on the laptop, so its connections point the other way.
+	send := func(direction, forKubectl byte) tunnelLoad {
+		return func(ctx context.Context, t *testbed) (measurement, error) {
+			if t.subject == subjectKubectl {
+				return sendBulk(1, forKubectl, window)(ctx, t)
+			}
+			return sendBulk(1, direction, window)(ctx, t)
+		}
+	}
+	return []tunnelSuite{{
+		name: "API server, requests", kubernetes: true, nginx: true, others: []string{subjectKubectl}, programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
+		cases: []tunnelCase{{"API server, requests", runWrk(window, "-c64"), []targetSpec{asFast, noFailures}}},
+	}, {
+		name: "API server, bulk", kubernetes: true, others: []string{subjectKubectl}, metrics: bulkMetrics,
+		cases: []tunnelCase{
+			{"API server, download", send(inbound, outbound), []targetSpec{asFast}},
+			{"API server, upload", send(outbound, inbound), []targetSpec{asFast}},
+		},
+	}}
+}
+
+// stressSuites measures many streams, stalled ones and poor links.
+func stressSuites(window, longWindow time.Duration) []tunnelSuite {
+	const idleStreams = 5000
 	manyTargets := []targetSpec{atLeast(metricVersusAlone, 0.8), atLeast(metricFairness, 0.5)}
 	// Low latency is easy to achieve by leaving the link idle, so check the rate too.
 	linkTargets := []targetSpec{atMost(metricP99, 1.5).times(subjectTCP), atLeast(metricBulkRate, 0.8).times(subjectTCP)}
 	lossTargets := []targetSpec{atLeast(metricRate, 0.8).times(subjectTCP)}
 
-	suites := []tunnelSuite{{
+	return []tunnelSuite{{
 		// A second round would reuse the memory of the first.
 		name: "idle", nginx: true, maxRounds: 1, programs: []string{"nginx"},
 		metrics: slices.Concat([]column{{metricIntercepted, ""}}, perRole(metricMemory, "KiB"), perRole(metricFDs, "")),
@@ -101,15 +174,6 @@ func tunnelSuites(short bool) []tunnelSuite {
 			atMost(roleNode.metric(metricMemory), 32), atMost(roleClient.metric(metricMemory), 32),
 		}}},
 	}, {
-		name: "wrk", nginx: true, others: tunnels, programs: []string{"nginx", "wrk"},
-		metrics: append([]column{{metricRate, "/s"}, {metricFailed, ""}}, perRole(metricCPUPerRequest, "us")...),
-		cases: []tunnelCase{
-			{"wrk, 64 connections", runWrk("-c64"), []targetSpec{atLeast(metricRate, 0.9).times(subjectHAProxy), versusSSH(1.5), noFailures}},
-			{"wrk, 1 connection", runWrk("-c1"), []targetSpec{versusSSH(1), noFailures}},
-			{"wrk, new connections", runWrk("-c64", "-H", "Connection: close"), []targetSpec{versusSSH(1.3), noFailures}},
-			{"wrk, new connections, 16 at a time", runWrk("-c16", "-H", "Connection: close"), []targetSpec{atLeast(metricRate, 1200), noFailures}},
-		},
-	}, {
 		name: "burst", nginx: true, maxRounds: 1, programs: []string{"nginx"},
 		metrics: []column{{metricIntercepted, ""}, {metricFallback, ""}, {metricFailed, ""}, {metricDuration, "s"}},
 		cases: []tunnelCase{
@@ -117,20 +181,10 @@ func tunnelSuites(short bool) []tunnelSuite {
 			{"burst, 10000", openBurst(10000), []targetSpec{atLeast(metricIntercepted, 10000)}},
 		},
 	}, {
-		name: "bulk", others: tunnels, metrics: bulkMetrics,
+		name: "streams", maxRounds: 3, metrics: bulkMetrics,
 		cases: []tunnelCase{
-			{"bulk in, 1 stream", sendBulk(1, inbound, window), bulkTargets},
-			{"bulk out, 1 stream", sendBulk(1, outbound, window), bulkTargets},
 			{"bulk in, 64 streams", compareWithOneStream(inbound, longWindow/2), manyTargets},
 			{"bulk out, 64 streams", compareWithOneStream(outbound, longWindow/2), manyTargets},
-		},
-	}, {
-		name: "round trip", others: tunnels, metrics: []column{{metricP50, "us"}, {metricP99, "us"}, {metricRate, "/s"}},
-		cases: []tunnelCase{
-			{"round trip, 64 B, 1 connection", ping(1, 64, window), []targetSpec{atMost(metricP50, 2).times(subjectHAProxy)}},
-			{"round trip, 64 B, 64 connections", ping(64, 64, window), nil},
-			{"round trip, 4 KiB, 1 connection", ping(1, 4<<10, window), nil},
-			{"round trip, 4 KiB, 64 connections", ping(64, 4<<10, window), nil},
 		},
 	}, {
 		name: "stalled", maxRounds: 3, metrics: append(perRole(metricMemory, "KiB"), bulkMetrics...),
@@ -151,5 +205,4 @@ func tunnelSuites(short bool) []tunnelSuite {
 			{"loss, bulk out", sendBulk(1, outbound, longWindow), lossTargets},
 		},
 	}}
-	return slices.Concat(suites, filterSuites(2*window), runSuites(int(1024*window.Seconds())))
 }

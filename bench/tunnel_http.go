@@ -9,14 +9,14 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/devenv"
 	"trivet/internal/retry"
@@ -25,30 +25,30 @@ import (
 // answerTimeout is how long a set of connections may take to be answered.
 const answerTimeout = 20 * time.Second
 
-// wrk runs for wrkDuration. The rate is taken at nginx, after wrk has opened its
-// connections, so that their setup does not count against keep-alive requests.
-const wrkDuration, wrkWarmUp, wrkWindow = 2 * time.Second, 600 * time.Millisecond, 1200 * time.Millisecond
+// wrkWarmUp lets wrk open its connections, so that their setup does not count against
+// keep-alive requests.
+const wrkWarmUp = 400 * time.Millisecond
 
-// runWrk runs wrk with args. Requests that did not reach nginx count as failed.
-func runWrk(args ...string) tunnelLoad {
+// runWrk runs wrk with args, and takes the rate at nginx. Requests that did not reach nginx
+// count as failed.
+func runWrk(window time.Duration, args ...string) tunnelLoad {
 	return func(ctx context.Context, t *testbed) (measurement, error) {
 		before, err := t.nginxRequests(ctx)
 		if err != nil {
 			return nil, err
 		}
-		var (
-			g errgroup.Group
-			m measurement
-		)
-		g.Go(func() (err error) {
-			m, err = t.sampleRequests(ctx)
-			return err
-		})
-		out, err := t.cluster.run(ctx, "wrk", slices.Concat(args, []string{"-t1", "-d", wrkDuration.String(), "http://" + t.entry + "/"})...)
-		if err := errors.Join(err, g.Wait()); err != nil {
+		var out strings.Builder
+		wrk := exec.CommandContext(ctx, "wrk", slices.Concat(args, []string{"-t1", "-d1m", "http://" + t.entry + "/"})...)
+		wrk.Stdout, wrk.Stderr = &out, &out
+		if err := t.cluster.ns.Do(wrk.Start); err != nil {
 			return nil, err
 		}
-		report, err := parseWrk(out)
+		m, err := t.sampleRequests(ctx, window)
+		_ = wrk.Process.Signal(os.Interrupt) // its duration could only be whole seconds
+		if err := errors.Join(err, wrk.Wait()); err != nil {
+			return nil, fmt.Errorf("wrk: %w: %s", err, &out)
+		}
+		report, err := parseWrk(out.String())
 		if err != nil {
 			return nil, err
 		}
@@ -59,14 +59,14 @@ func runWrk(args ...string) tunnelLoad {
 }
 
 // sampleRequests measures nginx's request rate and each role's CPU time per request.
-func (t *testbed) sampleRequests(ctx context.Context) (measurement, error) {
+func (t *testbed) sampleRequests(ctx context.Context, window time.Duration) (measurement, error) {
 	var readings [2]struct {
 		requests float64
 		at       time.Time
 		usage    map[role]roleUsage
 	}
 	start := time.Now()
-	for i, offset := range []time.Duration{wrkWarmUp, wrkWarmUp + wrkWindow} {
+	for i, offset := range []time.Duration{wrkWarmUp, wrkWarmUp + window} {
 		r := &readings[i]
 		err := retry.Sleep(ctx, offset-time.Since(start))
 		if err != nil {
@@ -85,11 +85,7 @@ func (t *testbed) sampleRequests(ctx context.Context) (measurement, error) {
 	before, after := readings[0], readings[1]
 	served := after.requests - before.requests
 	m := measurement{metricRate: served / after.at.Sub(before.at).Seconds()}
-	if served > 0 {
-		for r := range after.usage {
-			m[r.metric(metricCPUPerRequest)] = float64((after.usage[r].cpu - before.usage[r].cpu).Microseconds()) / served
-		}
-	}
+	m.addCPU(metricCPUPerRequest, time.Microsecond, before.usage, after.usage, served)
 	return m, nil
 }
 

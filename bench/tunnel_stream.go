@@ -101,24 +101,18 @@ func (t *testbed) sampleBulk(counts []atomic.Uint64, window time.Duration) (meas
 	for i := range counts {
 		moved[i] = float64(counts[i].Load())
 	}
-	var cpu time.Duration
-	for r := range after {
-		cpu += after[r].cpu - before[r].cpu
-	}
-	return bulkMeasurement(moved, time.Since(start), cpu), errors.Join(beforeErr, afterErr)
+	return bulkMeasurement(moved, time.Since(start), before, after), errors.Join(beforeErr, afterErr)
 }
 
-// bulkMeasurement computes the metrics from the bytes that each stream moved.
-func bulkMeasurement(moved []float64, elapsed, cpu time.Duration) measurement {
+// bulkMeasurement computes the metrics from the bytes that each stream moved between two readings.
+func bulkMeasurement(moved []float64, elapsed time.Duration, before, after map[role]roleUsage) measurement {
 	const gib = 1 << 30
 	sum := 0.0
 	for _, n := range moved {
 		sum += n
 	}
 	m := measurement{metricRate: sum * 8 / 1e9 / elapsed.Seconds()}
-	if cpu > 0 && sum > 0 {
-		m[metricCPUPerGiB] = cpu.Seconds() / (sum / gib)
-	}
+	m.addCPU(metricCPUPerGiB, time.Second, before, after, sum/gib)
 	if len(moved) > 1 && sum > 0 {
 		m[metricFairness] = slices.Min(moved) / slices.Max(moved)
 	}
@@ -168,18 +162,7 @@ func stallReaders(n int, window time.Duration) tunnelLoad {
 	})
 }
 
-// ping sends echo requests of size bytes back to back on n connections.
-func ping(n, size int, window time.Duration) tunnelLoad {
-	return func(_ context.Context, t *testbed) (measurement, error) {
-		conns, err := t.openStreams(modeEcho, n)
-		if err != nil {
-			return nil, err
-		}
-		defer resetAll(conns)
-		return timeRoundTrips(conns, size, window)
-	}
-}
-
+// timeRoundTrips sends echo requests of size bytes back to back on each connection.
 func timeRoundTrips(conns []*net.TCPConn, size int, window time.Duration) (measurement, error) {
 	warm := time.Now().Add(window / 4)
 	end := warm.Add(window)
@@ -204,7 +187,7 @@ func timeRoundTrips(conns []*net.TCPConn, size int, window time.Duration) (measu
 	}
 	err := g.Wait()
 	all := slices.Concat(micros...)
-	return measurement{metricRate: float64(len(all)) / window.Seconds(), metricP50: percentile(all, 50), metricP99: percentile(all, 99)}, err
+	return measurement{metricP50: percentile(all, 50), metricP99: percentile(all, 99)}, err
 }
 
 // pingBesideBulk measures 64 B round trips while another stream saturates the link.

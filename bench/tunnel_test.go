@@ -44,7 +44,7 @@ func startTestbed(t *testing.T, subject string, s tunnelSuite) *testbed {
 func TestSubjectsCarryData(t *testing.T) {
 	needs.Long(t)
 	needs.Machine(t)
-	for _, subject := range []string{subjectTrivet, subjectDirect, subjectHAProxy, subjectSSH, subjectStunnel} {
+	for _, subject := range []string{subjectTrivet, subjectDirect, subjectSSH, subjectChisel, subjectFrp} {
 		if missing := missingProgram(subjectPrograms[subject]...); missing != "" {
 			t.Logf("%s is not tested: %s is not installed", subject, missing)
 			continue
@@ -82,12 +82,14 @@ func TestLinkDelaysPackets(t *testing.T) {
 
 func TestBulkMeasurement(t *testing.T) {
 	const gib = 1 << 30
-	got := bulkMeasurement([]float64{gib, 3 * gib}, 2*time.Second, 8*time.Second)
-	want := measurement{metricRate: 4 * gib * 8 / 1e9 / 2, metricCPUPerGiB: 2, metricFairness: 1. / 3}
+	before := map[role]roleUsage{roleNode: {cpu: time.Second}}
+	after := map[role]roleUsage{roleNode: {cpu: 7 * time.Second}, roleClient: {cpu: 2 * time.Second}}
+	got := bulkMeasurement([]float64{gib, 3 * gib}, 2*time.Second, before, after)
+	want := measurement{metricRate: 4 * gib * 8 / 1e9 / 2, metricCPUPerGiB: 2, "node CPU": 1.5, "client CPU": 0.5, metricFairness: 1. / 3}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("bulkMeasurement() mismatch (-want +got):\n%s", diff)
 	}
-	if got := bulkMeasurement([]float64{0}, time.Second, time.Second); got[metricRate] != 0 || len(got) != 1 {
+	if got := bulkMeasurement([]float64{0}, time.Second, before, after); got[metricRate] != 0 || len(got) != 1 {
 		t.Errorf("bulkMeasurement() of a stalled stream = %v, want only a zero rate", got)
 	}
 }
@@ -150,17 +152,17 @@ func TestOpenConnsCountsByOrigin(t *testing.T) {
 func TestTargetsAndPage(t *testing.T) {
 	res := NewResult("tunnel")
 	results := map[string][]measurement{
-		subjectTrivet:  {{metricRate: 95, metricFailed: 0}, {metricRate: 10, metricFailed: 3}, {metricRate: 200, metricFailed: 0}},
-		subjectHAProxy: {{metricRate: 100}, {metricRate: 100}, {metricRate: 200}},
+		subjectTrivet: {{metricRate: 95, metricFailed: 0}, {metricRate: 10, metricFailed: 3}, {metricRate: 200, metricFailed: 0}},
+		subjectChisel: {{metricRate: 100}, {metricRate: 100}, {metricRate: 200}},
 	}
-	addSubjectRows(res, "case", []string{subjectTrivet, subjectHAProxy}, []column{{metricRate, "/s"}}, results)
+	addSubjectRows(res, "case", []string{subjectTrivet, subjectChisel}, []column{{metricRate, "/s"}}, results)
 	checkTargets(res, "case", []targetSpec{
-		atLeast(metricRate, 0.9).times(subjectHAProxy),
+		atLeast(metricRate, 0.9).times(subjectChisel),
 		atLeast(metricRate, 2).times(subjectCompare),
 		atMost(metricFailed, 0),
 	}, results)
 	want := []Target{
-		{Name: "case: rate vs. haproxy", Want: ">= 0.9", Got: 0.95, Met: true},
+		{Name: "case: rate vs. chisel", Want: ">= 0.9", Got: 0.95, Met: true},
 		{Name: "case: failed", Want: "<= 0", Got: 3},
 	}
 	if diff := cmp.Diff(want, res.Targets); diff != "" {

@@ -16,6 +16,7 @@ import (
 	"trivet/internal/devenv"
 	"trivet/internal/devenv/launch"
 	"trivet/internal/retry"
+	"trivet/internal/sys/netns"
 	"trivet/test/kit/netsim"
 )
 
@@ -30,16 +31,18 @@ const (
 	linkBuffer = 100 * time.Millisecond
 )
 
-// A role is one of the three hops between a caller and the local process.
+// A role is one of the hops between a caller and the local process.
 type role string
 
 const (
 	roleNode   role = "node"
 	roleRelay  role = "relay"
 	roleClient role = "client"
+	// roleKubernetes stands for the API server, the kubelets and containerd.
+	roleKubernetes role = "Kubernetes"
 )
 
-var roles = []role{roleNode, roleRelay, roleClient}
+var roles = []role{roleNode, roleRelay, roleKubernetes, roleClient}
 
 // metric returns the name under which a metric is reported for the role.
 func (r role) metric(name string) string { return string(r) + " " + name }
@@ -57,13 +60,15 @@ func perRole(name, unit string) (metrics []column) {
 type testbed struct {
 	subject string
 	exe     string
+	kube    *kubernetesBench // used only if the suite asks for it
 	logf    func(format string, args ...any)
 
 	dir string
 	// Callers run on cluster, and the client and the local process on laptop. They are
-	// the same host unless the suite has a link.
+	// the same host unless the suite has a link or Kubernetes. subjectKubectl swaps them.
 	cluster, laptop netHost
 	net             *netsim.Network
+	podNets         []*netns.Handle
 	// entry is the address that callers dial, and local that of the local process.
 	entry, local string
 	app          *application      // nil if the local process is nginx
@@ -72,6 +77,8 @@ type testbed struct {
 	// devPID is the process of "trivet dev", and config the environment entry that selects it.
 	devPID int
 	config string
+	// prepare, if set, is called before each measurement.
+	prepare func(context.Context) error
 	// statusRequests counts the calls to nginxRequests.
 	statusRequests float64
 }
@@ -88,27 +95,25 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	if err := os.MkdirAll(t.dir, 0o755); err != nil {
 		return err
 	}
+	if s.kubernetes {
+		return t.startOnKubernetes(ctx, s)
+	}
 	if err := t.createNetwork(s.link); err != nil {
 		return err
 	}
-	if s.nginx {
-		err = t.startNginx(ctx)
-	} else {
-		err = t.startApp()
-	}
-	if err != nil {
+	if err := t.startLocal(ctx, s); err != nil {
 		return err
 	}
 	switch t.subject {
 	case subjectTCP:
 		t.entry = t.local
 		return nil
-	case subjectHAProxy:
-		return t.startHAProxies(ctx)
 	case subjectSSH:
 		return t.startSSH(ctx)
-	case subjectStunnel:
-		return t.startStunnel(ctx)
+	case subjectChisel:
+		return t.startChisel(ctx)
+	case subjectFrp:
+		return t.startFrp(ctx)
 	case subjectNginx, subjectReverseProxy:
 		return t.startProxiedSample(ctx)
 	}
@@ -126,6 +131,23 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 	return t.startIntercept(ctx)
 }
 
+// startLocal starts the local process.
+func (t *testbed) startLocal(ctx context.Context, s tunnelSuite) error {
+	if s.nginx {
+		return t.startNginx(ctx)
+	}
+	return t.startApp()
+}
+
+func (t *testbed) measure(ctx context.Context, load tunnelLoad) (measurement, error) {
+	if t.prepare != nil {
+		if err := t.prepare(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return load(ctx, t)
+}
+
 // Stop stops all processes and removes the network.
 func (t *testbed) Stop() error {
 	var err error
@@ -134,6 +156,9 @@ func (t *testbed) Stop() error {
 	}
 	if t.app != nil {
 		err = errors.Join(err, t.app.close())
+	}
+	for _, ns := range t.podNets {
+		err = errors.Join(err, ns.Close())
 	}
 	if t.net != nil {
 		err = errors.Join(err, t.net.Close())
@@ -267,7 +292,7 @@ func (t *testbed) startNginx(ctx context.Context) error {
 var (
 	// devReady matches a command that "trivet dev" suggests once it is up.
 	devReady        = regexp.MustCompile(`curl http://(\S+)/`)
-	interceptActive = regexp.MustCompile(`"event": ?"active"`)
+	interceptActive = regexp.MustCompile(`intercept \S+ is active`)
 )
 
 // formatDevConfig returns the environment entry that selects "trivet dev --dir dir".
@@ -290,15 +315,23 @@ func (t *testbed) startCluster(ctx context.Context) error {
 	return errors.Join(serversErr, nodeErr)
 }
 
+// startIntercept sets no flag that a user would not, except to choose the path.
 func (t *testbed) startIntercept(ctx context.Context) error {
 	route := "relay"
-	if t.subject == subjectDirect {
+	if t.subject == subjectDirect || t.subject == subjectCompareDirect {
 		route = "direct"
+		delete(t.pids, roleRelay)
 	}
-	port := fmt.Sprintf("%d:%s", netip.MustParseAddrPort(t.local).Port(), devenv.SamplePort)
 	p := t.addProcess(t.laptop, "intercept", t.exe,
-		"intercept", "create", benchName, "--workload", devenv.SampleName, "--port", port, "--route", route, "-o", "jsonl")
+		"intercept", "create", benchName, "--workload", devenv.SampleName, "--port", formatPort(t.local)+":"+devenv.SamplePort, "--route", route)
 	p.Env = []string{t.config}
+	return t.startClient(ctx, p)
+}
+
+func formatPort(address string) string { return fmt.Sprint(netip.MustParseAddrPort(address).Port()) }
+
+// startClient starts p and waits until its intercept is active.
+func (t *testbed) startClient(ctx context.Context, p *launch.Process) error {
 	if _, err := startAndMatch(ctx, p, interceptActive); err != nil {
 		return err
 	}
@@ -308,11 +341,12 @@ func (t *testbed) startIntercept(ctx context.Context) error {
 
 // startAndMatch starts p, waits until its output matches re and returns the submatches.
 func startAndMatch(ctx context.Context, p *launch.Process, re *regexp.Regexp) (match []string, err error) {
+	earlier := p.LogSize()
 	if err := p.Start(); err != nil {
 		return nil, err
 	}
 	err = p.WaitUntil(ctx, func() error {
-		out, err := p.LogSince(0)
+		out, err := p.LogSince(earlier)
 		match = re.FindStringSubmatch(out)
 		if err == nil && match == nil {
 			return fmt.Errorf("output does not match %s", re)
@@ -387,5 +421,17 @@ func (m measurement) addGrowth(before, after map[role]roleUsage, n float64) {
 	for r := range after {
 		m[r.metric(metricMemory)] = float64(after[r].memory-before[r].memory) / 1024 / n
 		m[r.metric(metricFDs)] = float64(after[r].fds-before[r].fds) / n
+	}
+}
+
+// addCPU adds the CPU time between two readings, in total and for each role. It is in
+// multiples of unit, and divided by an amount of work.
+func (m measurement) addCPU(metric string, unit time.Duration, before, after map[role]roleUsage, work float64) {
+	if work == 0 {
+		return
+	}
+	for r := range after {
+		m[r.metric(metric)] = float64(after[r].cpu-before[r].cpu) / float64(unit) / work
+		m[metric] += m[r.metric(metric)]
 	}
 }

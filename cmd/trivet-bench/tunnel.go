@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -10,35 +11,41 @@ import (
 )
 
 func newTunnelCommand(output, exe *string) *cobra.Command {
-	o := bench.TunnelOptions{Rounds: 3, Progress: os.Stderr}
+	o := bench.TunnelOptions{Rounds: 9, Progress: os.Stderr}
 	var page string
 	cmd := &cobra.Command{
 		Use:   "tunnel",
 		Short: "Measure intercepts end to end, beside other tunnels",
 		Long: `Measure the throughput, latency and resource usage of tunnels.
 
-Each case runs "trivet dev" and "trivet intercept create" in network namespaces of
-its own, and requires root. Cases and baselines whose programs are not installed
-are skipped: nginx, wrk, curl, nft, haproxy, sshd and stunnel4.
+Each case runs trivet with its default flags and output in network namespaces of its
+own, and requires root. The default cases take about ten minutes:
 
-  wrk         HTTP requests per second
-  bulk        1 and 64 streams in each direction
-  round trip  latency of small messages
+  wrk         HTTP requests per second on 64 connections, on one, and on new ones
+  bulk        one stream in each direction
+  API server  requests, a download and an upload on a temporary Kubernetes
+
+The first two compare the relayed and the direct path with ssh -R, chisel and frp.
+The third compares with kubectl port-forward, and must run in the source tree.
+--all adds these cases:
+
   idle        memory and descriptors per idle stream
   burst       3000 and 10000 simultaneous connections
+  64 streams  throughput and fairness of many bulk streams
   stalled     one stream beside 32 that are not read
   link        latency beside a bulk stream at 20 Mbit/s and 40 ms RTT
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
   run         start of "trivet run", and a download against an inbound one
 
-The first three compare the relay with the direct route, three chained haproxy
-hops, ssh -R and stunnel.`,
-		Example: `  # Compare two builds
-  trivet-bench tunnel --compare ./trivet-old
+Cases and baselines whose programs are not installed are skipped: nginx, wrk, curl,
+nft, sshd, chisel, frps and frpc. With five rounds or more, ratios have a 90%
+confidence interval.`,
+		Example: `  # Run a single case in under a minute
+  trivet-bench tunnel --cases 'wrk, 64' --rounds 5
 
-  # Run a single case
-  trivet-bench tunnel --cases 'wrk, 64' --rounds 5`,
+  # Compare two builds
+  trivet-bench tunnel --compare ./trivet-old`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if o.Short && !cmd.Flags().Changed("rounds") {
@@ -60,9 +67,36 @@ hops, ssh -R and stunnel.`,
 	f.StringVar(&o.Compare, "compare", "", "Second trivet binary to measure in the same rounds")
 	f.IntVar(&o.Rounds, "rounds", o.Rounds, "Number of measurements per case")
 	f.StringArrayVar(&o.Cases, "cases", nil, "Run only cases whose name contains this string (repeatable)")
+	f.BoolVar(&o.All, "all", false, "Run all cases, not only the comparisons with other tunnels")
 	f.BoolVar(&o.Short, "short", false, "Run one shorter round")
 	f.StringVar(&page, "html", "", "Write an HTML report with charts to this file")
 	return cmd
+}
+
+func newCheckCommand(output, exe *string) *cobra.Command {
+	return &cobra.Command{
+		Use:   "check BASE",
+		Short: "Fail if tunnels are clearly slower than with another trivet binary",
+		Long: `Run the wrk and bulk cases of "trivet-bench tunnel" on the relayed and the direct path,
+alternating between trivet and the binary BASE.
+
+A rate or a CPU time is a loss if its whole confidence interval is more than 5% worse
+than BASE, and is so again with new processes. Requires root, nginx and wrk.
+"make bench-check BASE=COMMIT" builds both binaries and runs this command.`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			current, currentErr := findTrivet(*exe)
+			base, baseErr := filepath.Abs(args[0])
+			if err := errors.Join(currentErr, baseErr); err != nil {
+				return err
+			}
+			res, err := bench.Check(cmd.Context(), current, base, os.Stderr)
+			if res == nil {
+				return err
+			}
+			return errors.Join(err, printResult(res, *output, os.Stdout))
+		},
+	}
 }
 
 func writeHTML(res *bench.Result, path string) error {

@@ -172,6 +172,26 @@ func (c *Cluster) Dialer(host string) func(ctx context.Context, network, address
 	}
 }
 
+// FindProcesses returns the processes of host whose command line satisfies match. Those of
+// a node include its containers. The IDs are those of this machine.
+func (c *Cluster) FindProcesses(host string, match func(args []string) bool) (pids []int, _ error) {
+	prefixes, prefixesErr := os.ReadFile(filepath.Join(c.Dir, "cgroups"))
+	procs, procsErr := procfs.AllProcs()
+	if err := errors.Join(prefixesErr, procsErr); err != nil {
+		return nil, err
+	}
+	cgroup := filepath.Base(strings.TrimSpace(string(prefixes))) + "-" + host + "/"
+	for _, p := range procs {
+		// Either read fails if the process has exited.
+		args, _ := p.CmdLine()
+		cgroups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", p.PID))
+		if len(args) > 0 && strings.Contains(string(cgroups), cgroup) && match(args) {
+			pids = append(pids, p.PID)
+		}
+	}
+	return pids, nil
+}
+
 // AdminConfig returns the path of the administrator's kubeconfig.
 func (c *Cluster) AdminConfig() string { return filepath.Join(c.Dir, "admin.conf") }
 
