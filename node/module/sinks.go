@@ -35,7 +35,7 @@ type SinkSettings struct {
 // Retention limits the rows on the node. Zero selects the default.
 type Retention struct {
 	Age     config.Duration `json:"age,omitempty" doc:"Age at which rows are deleted. Defaults to 24h."`
-	SizeMiB int64           `json:"sizeMiB,omitempty" doc:"Size above which the oldest rows are deleted. Defaults to 256."`
+	SizeMiB int64           `json:"sizeMiB,omitempty" doc:"Size above which the largest namespace loses its oldest rows. Defaults to 256."`
 }
 
 // Paths returns the settings that are file names.

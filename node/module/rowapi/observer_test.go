@@ -160,6 +160,37 @@ func TestObserverCannotCountOtherRows(t *testing.T) {
 	}
 }
 
+func TestGapsReachOnlyTheirNamespaces(t *testing.T) {
+	f, m := newObserved(t)
+	addSamples(m)
+	for _, namespace := range []string{"bank", "data", ""} {
+		f.Store.RecordGap("m", sqlite.Gap{Cause: sqlite.CauseEvicted, From: time.Now(), To: time.Now(), Scoped: true, Namespace: namespace})
+	}
+	observer, operator := f.api, f.dial(t, pki.RoleOperator)
+	for name, test := range map[string]struct {
+		api        rowsvc.RowsClient
+		conditions []*rowv1.Condition
+		want       string // what follows the cause, or "none"
+	}{
+		"operator":            {operator, nil, " (only for bank, data, processes outside pods)"},
+		"selected":            {operator, where("NAMESPACE", "=", "bank", "shop"), " (only for bank)"},
+		"not selected":        {operator, where("namespace", "=", "shop"), "none"},
+		"host":                {operator, where("namespace", "is null"), ""},
+		"observer":            {observer, where("n", ">", "0"), " (only for data)"},
+		"observer of another": {observer, where("namespace", "=", "bank"), "none"},
+	} {
+		f.api = test.api
+		_, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Conditions: test.conditions})
+		got := "none"
+		if len(gaps) > 0 {
+			got = strings.TrimPrefix(gaps[0].GetCause(), string(sqlite.CauseEvicted))
+		}
+		if got != test.want || err != nil {
+			t.Errorf("%s: got the gaps %v, %v; want %q", name, gaps, err, test.want)
+		}
+	}
+}
+
 func TestModulesAreHiddenUnlessObservable(t *testing.T) {
 	f, m := newObserved(t)
 	m.Add(1, 1, "s", "shop", "web", nil, nil, nil)

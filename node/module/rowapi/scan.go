@@ -2,14 +2,17 @@ package rowapi
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
@@ -26,9 +29,14 @@ const (
 	progressInterval = 2 * time.Second
 	// messageBytes is the size at which a scan sends the rows that it has collected.
 	messageBytes = 64 << 10
+	// maxNamed limits the namespaces in the cause of a gap.
+	maxNamed = 5
 )
 
-var idColumn = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
+var (
+	idColumn         = rowset.Column{Name: rowset.ColumnRow, Type: rowset.Uint, Observable: true}
+	namespaceColumns = rowset.Columns{{Name: rowset.ColumnNamespace, Type: rowset.Text}}
+)
 
 // Scan streams a module's stored rows.
 func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
@@ -66,6 +74,8 @@ type scan struct {
 	send func(*rowv1.ScanResponse) error
 
 	bounds sqlite.Range
+	// namespaces has the request's conditions on namespaceColumns.
+	namespaces *rowfilter.Filter
 	// top holds the sorted IDs of the only rows to return, unless it is nil.
 	top []uint64
 
@@ -94,6 +104,9 @@ func (s *scan) run(ctx context.Context) error {
 		filter = rowfilter.New(conditions, columns.Names())
 	}
 	s.bounds.Since, s.bounds.Until = rowfilter.Period(conditions)
+	s.namespaces = rowfilter.New(slices.DeleteFunc(slices.Clone(conditions), func(c rowset.Condition) bool {
+		return namespaceColumns.Index(c.Column) < 0
+	}), nil)
 	s.bounds.FirstRow, s.bounds.EndRow, err = s.findRange()
 	if err != nil {
 		return err
@@ -206,15 +219,53 @@ func (s *scan) flush() error {
 
 func (s *scan) sendGaps() error {
 	gaps := s.cfg.Store.Gaps(s.req.GetModule(), sqlite.Range{Since: s.bounds.Since, Until: s.bounds.Until})
+	gaps = slices.DeleteFunc(gaps, func(g sqlite.Gap) bool { return g.Scoped && !s.mayCover(g.Namespace) })
 	if len(gaps) == 0 {
 		return nil
 	}
-	resp := new(rowv1.ScanResponse)
+	resp, causes := new(rowv1.ScanResponse), describeCauses(gaps)
 	for _, g := range gaps {
 		if s.observer != nil {
-			g.Rows = 0 // the count covers all namespaces
+			g.Rows = 0 // the count may cover other workloads
 		}
-		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: string(g.Cause), Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
+		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: causes[g.Cause], Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
 	}
 	return s.send(resp)
+}
+
+// mayCover reports whether the scan can return rows of a namespace, which is empty outside pods.
+func (s *scan) mayCover(namespace string) bool {
+	if s.observer != nil && !view.ShowsSome(s.observer.current(), namespace) {
+		return false
+	}
+	b := rowset.Block{Columns: namespaceColumns, Len: 1}
+	b.Data = rowset.AppendValue(nil, rowset.Text, rowset.Value{Bytes: []byte(namespace), Valid: namespace != ""})
+	selected, err := s.namespaces.Apply(b)
+	return err != nil || selected.Len > 0
+}
+
+// describeCauses returns the text for each cause. It names the namespaces if only some have lost rows.
+func describeCauses(gaps []sqlite.Gap) map[sqlite.Cause]string {
+	scopes, general := make(map[sqlite.Cause][]string), make(map[sqlite.Cause]bool)
+	for _, g := range gaps {
+		scopes[g.Cause] = append(scopes[g.Cause], g.Namespace)
+		general[g.Cause] = general[g.Cause] || !g.Scoped
+	}
+	texts := make(map[sqlite.Cause]string)
+	for cause, namespaces := range scopes {
+		slices.Sort(namespaces)
+		namespaces = slices.Compact(namespaces)
+		if general[cause] || slices.Equal(namespaces, []string{""}) {
+			texts[cause] = string(cause)
+			continue
+		}
+		if namespaces[0] == "" {
+			namespaces = append(namespaces[1:], "processes outside pods")
+		}
+		if more := len(namespaces) - maxNamed; more > 0 {
+			namespaces = append(namespaces[:maxNamed], fmt.Sprintf("and %d more", more))
+		}
+		texts[cause] = fmt.Sprintf("%s (only for %s)", cause, strings.Join(namespaces, ", "))
+	}
+	return texts
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -60,25 +61,31 @@ func (r *Router) Open(schema Schema) Table {
 	r.mu.Lock()
 	r.runs[schema.Module] = f
 	r.mu.Unlock()
-	r.publish(schema.Module, rowset.Block{Columns: schema.Columns})
+	f.publish(rowset.Block{Columns: schema.Columns})
 	return f
-}
-
-func (r *Router) publish(module string, b rowset.Block) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	for _, s := range r.subscriptions {
-		if s.module == module {
-			s.put(b)
-		}
-	}
 }
 
 // A fanout is the Table of a Router.
 type fanout struct {
-	router *Router
-	schema Schema
-	tables []Table
+	router   *Router
+	schema   Schema
+	tables   []Table
+	splitter Splitter
+}
+
+func (f *fanout) publish(b rowset.Block) {
+	f.router.mu.RLock()
+	defer f.router.mu.RUnlock()
+	var parts []Part // shared, so that a stalled subscription adds no work for each row
+	for _, s := range f.router.subscriptions {
+		if s.module != f.schema.Module || s.put(b) {
+			continue
+		}
+		if parts == nil {
+			parts = f.splitter.Split(b, time.Time{})
+		}
+		s.putParts(parts)
+	}
 }
 
 func (f *fanout) Append(b rowset.Block) {
@@ -88,7 +95,7 @@ func (f *fanout) Append(b rowset.Block) {
 	for _, table := range f.tables {
 		table.Append(b)
 	}
-	f.router.publish(f.schema.Module, b)
+	f.publish(b)
 }
 
 func (f *fanout) Close() {
@@ -127,12 +134,25 @@ func (r *Router) Subscribe(module string) *Subscription {
 	return s
 }
 
-func (s *Subscription) put(b rowset.Block) {
+func (s *Subscription) put(b rowset.Block) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.queue.Put(b) {
-		s.missed += uint64(b.Len)
+	s.notify()
+	return s.queue.Put(b)
+}
+
+func (s *Subscription) putParts(parts []Part) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.notify()
+	for _, p := range parts {
+		if !s.queue.PutPart(p) {
+			s.missed += uint64(p.Len)
+		}
 	}
+}
+
+func (s *Subscription) notify() {
 	select {
 	case s.ready <- struct{}{}:
 	default:

@@ -57,8 +57,14 @@ func (e *exporter) status() sink.Status {
 	defer e.mu.Unlock()
 	s, p := e.stats, e.log.Position()
 	// Losses count at once, not only when the database is back.
-	s.Dropped += e.sent.skipped + p.First - min(p.First, max(e.cursor, e.sent.next))
-	s.Pending = p.Next - max(p.First, e.cursor)
+	lost := e.sent.skipped + p.First - min(p.First, max(e.cursor, e.sent.next))
+	if p.Exported == e.cursor {
+		// Eviction also leaves holes. The rows of the batch that was sent may be among them.
+		gone := p.Next - p.Exported - min(p.Unexported, p.Next-p.Exported)
+		lost = max(lost, gone-min(gone, e.sent.rows))
+	}
+	s.Dropped += lost
+	s.Pending = min(p.Unexported, p.Next-max(p.First, e.cursor))
 	if s.Pending > 0 && !e.oldest.IsZero() {
 		s.Lag = time.Since(e.oldest)
 	}

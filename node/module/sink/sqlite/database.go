@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ CREATE TABLE state (id INTEGER PRIMARY KEY, document TEXT NOT NULL);
 CREATE TABLE blocks (
 	first INTEGER PRIMARY KEY, count INTEGER NOT NULL,
 	earliest INTEGER NOT NULL, latest INTEGER NOT NULL, written INTEGER NOT NULL,
-	checksum INTEGER NOT NULL, data BLOB NOT NULL
+	checksum INTEGER NOT NULL, contents BLOB NOT NULL, data BLOB NOT NULL
 );
 COMMIT`
 
@@ -130,12 +131,8 @@ func (db *database) readState() (s *state, err error) {
 	return s, err
 }
 
-// commit atomically saves s, adds blocks and deletes the blocks before s.Index.First.
-func (db *database) commit(s state, blocks []storedBlock) (err error) {
-	document, err := json.Marshal(s)
-	if err != nil {
-		return err
-	}
+// commit atomically replaces blocks and saves s, whose index it trims to the blocks that remain.
+func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
 	defer func() {
 		if err != nil {
 			_ = db.Exec("ROLLBACK") // fails if SQLite has already rolled back
@@ -144,36 +141,62 @@ func (db *database) commit(s state, blocks []storedBlock) (err error) {
 	if err := db.Exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
-	if err := db.exec("DELETE FROM blocks WHERE first < ?", nil, int64(s.Index.First)); err != nil {
-		return err
-	}
-	for _, b := range blocks {
-		if err := db.exec("INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?)", b.data,
-			int64(b.first), int64(b.count), b.earliest, b.latest, b.written, int64(b.checksum)); err != nil {
+	for _, b := range removed {
+		if err := db.exec("DELETE FROM blocks WHERE first = ?", []int64{int64(b.first)}); err != nil {
 			return err
 		}
 	}
-	if err := db.exec("REPLACE INTO state VALUES (1, CAST(? AS TEXT))", document); err != nil {
+	for _, b := range added {
+		numbers := []int64{int64(b.first), int64(b.count), b.earliest, b.latest, b.written, int64(b.checksum)}
+		if err := db.exec("INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", numbers, b.contents, b.data); err != nil {
+			return err
+		}
+	}
+	first, err := db.queryInt("SELECT min(first) FROM blocks") // 0 if there are none
+	if err != nil {
+		return err
+	}
+	s.Index.trim(min(cmp.Or(uint64(first), s.Index.Next), s.Index.Next))
+	document, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	if err := db.exec("REPLACE INTO state VALUES (1, CAST(? AS TEXT))", nil, document); err != nil {
 		return err
 	}
 	return db.Exec("COMMIT")
 }
 
-// exec runs a statement whose parameters are the numbers followed by an optional blob.
-func (db *database) exec(sql string, blob []byte, numbers ...int64) error {
+// exec runs a statement whose parameters are the numbers followed by the blobs.
+func (db *database) exec(sql string, numbers []int64, blobs ...[]byte) error {
 	return db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
 		for i, n := range numbers {
 			if err := stmt.BindInt64(i+1, n); err != nil {
 				return err
 			}
 		}
-		if blob != nil {
-			if err := stmt.BindBlob(len(numbers)+1, blob); err != nil {
+		for i, blob := range blobs {
+			if err := stmt.BindBlob(len(numbers)+i+1, blob); err != nil {
 				return err
 			}
 		}
 		return stmt.Exec()
 	})
+}
+
+// readBlock returns the block that starts at a row ID, with its data, or else the next one.
+func (db *database) readBlock(first uint64) (found storedBlock, err error) {
+	err = db.readBlocks(first, new(Range), func(b storedBlock) bool {
+		found = b
+		return false
+	})
+	return found, err
+}
+
+// countRows returns the number of rows in the blocks that start in [from, to).
+func (db *database) countRows(from, to uint64) (uint64, error) {
+	n, err := db.queryInt(fmt.Sprintf("SELECT sum(count) FROM blocks WHERE first >= %d AND first < %d", from, to))
+	return uint64(n), err
 }
 
 // readBlocks visits the blocks from a row ID on until visit returns false. It loads
@@ -184,7 +207,7 @@ func (db *database) readBlocks(from uint64, load *Range, visit func(storedBlock)
 		since, until := load.bounds()
 		wanted = fmt.Sprintf("latest >= %d AND earliest <= %d", since, until)
 	}
-	sql := fmt.Sprintf(`SELECT first, count, earliest, latest, written, checksum, length(data), CASE WHEN %s THEN data END
+	sql := fmt.Sprintf(`SELECT first, count, earliest, latest, written, checksum, length(data), CASE WHEN %s THEN data END, contents
 		FROM blocks WHERE first >= %d ORDER BY first`, wanted, from)
 	return db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
 		for more := true; more && stmt.Step(); {
@@ -192,6 +215,7 @@ func (db *database) readBlocks(from uint64, load *Range, visit func(storedBlock)
 				first: uint64(stmt.ColumnInt64(0)), count: uint64(stmt.ColumnInt64(1)),
 				earliest: stmt.ColumnInt64(2), latest: stmt.ColumnInt64(3), written: stmt.ColumnInt64(4),
 				checksum: uint32(stmt.ColumnInt64(5)), size: stmt.ColumnInt64(6), data: stmt.ColumnBlob(7, nil),
+				contents: stmt.ColumnBlob(8, nil),
 			})
 		}
 		return nil

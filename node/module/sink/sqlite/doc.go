@@ -6,6 +6,13 @@
 // with the schema versions and the gaps. Readers copy a few blocks at a time and
 // hold no lock while they process them.
 //
+// # Fairness
+//
+// Within each block, the rows are grouped by namespace, and the block lists those groups.
+// While the store is too large, the namespace that holds the most loses its oldest groups.
+// What each namespace holds is added up from the lists only then, so it costs a store with
+// room nothing and needs no saving.
+//
 // # Row IDs
 //
 // A module's rows are numbered consecutively under a random identity; see

@@ -66,7 +66,22 @@ func (l Log) WriteTime(from uint64) (written time.Time, err error) {
 func (l Log) SetExported(next uint64) {
 	l.t.io.Lock()
 	defer l.t.io.Unlock()
-	l.t.update(func() { l.t.index.Exported = next })
+	_ = l.t.access(func() error { // a failure appears in the status, and the exporter calls again
+		x := &l.t.index
+		n, err := l.t.db.countRows(min(x.Exported, next), max(x.Exported, next))
+		if err != nil {
+			return err
+		}
+		l.t.update(func() {
+			if next < x.Exported {
+				x.Unexported += n
+			} else {
+				x.Unexported -= min(n, x.Unexported)
+			}
+			x.Exported = next
+		})
+		return nil
+	})
 }
 
 // RenewID gives the rows a new identity. It is the remedy for a file that was
@@ -77,6 +92,6 @@ func (l Log) RenewID() error {
 	return l.t.access(func() error {
 		x := l.t.index
 		x.ID = uuid.New()
-		return l.t.commit(x, nil, nil)
+		return l.t.commit(x, edit{})
 	})
 }

@@ -28,8 +28,11 @@ const (
 )
 
 const (
-	// maxGaps limits the gaps of a module. Beyond it, the closest gaps are merged.
+	// maxGaps limits the gaps of a module, besides one for each cause and namespace. Beyond it,
+	// the closest gaps are merged.
 	maxGaps = 64
+	// maxScopes limits those pairs. Beyond it, the oldest gaps count for all namespaces.
+	maxScopes = 256
 	// mergeDistance joins the consecutive losses of one overload.
 	mergeDistance = 2 * time.Second
 )
@@ -41,6 +44,16 @@ type Gap struct {
 	To    time.Time `json:"to"`
 	// Rows is the number of missing rows or events, or zero if it is unknown.
 	Rows uint64 `json:"rows"`
+	// Scoped is set if only the rows of Namespace are missing, which is empty outside pods.
+	Scoped    bool   `json:"scoped,omitempty"`
+	Namespace string `json:"namespace,omitempty"`
+}
+
+// A gapKind is what gaps must have in common to be merged.
+type gapKind struct {
+	cause     Cause
+	scoped    bool
+	namespace string
 }
 
 // history records the life of a module on this node.
@@ -56,11 +69,19 @@ type history struct {
 }
 
 func (h *history) add(gaps ...Gap) {
+	if len(gaps) == 0 {
+		return
+	}
 	h.Gaps = append(h.Gaps, gaps...)
 	slices.SortStableFunc(h.Gaps, func(a, b Gap) int { return a.From.Compare(b.From) })
 	for {
-		i, j, distance := closestGaps(h.Gaps)
-		mustMerge := distance <= mergeDistance || len(h.Gaps) > maxGaps
+		i, j, distance, scopes := closestGaps(h.Gaps)
+		if scopes > maxScopes {
+			oldest := &h.Gaps[slices.IndexFunc(h.Gaps, func(g Gap) bool { return g.Scoped })]
+			oldest.Scoped, oldest.Namespace = false, ""
+			continue
+		}
+		mustMerge := distance <= mergeDistance || len(h.Gaps) > maxGaps+scopes
 		if j == 0 || !mustMerge {
 			return
 		}
@@ -72,12 +93,13 @@ func (h *history) add(gaps ...Gap) {
 	}
 }
 
-// closestGaps returns the indexes i < j of the closest gaps with the same cause, or
-// zeros if all causes differ.
-func closestGaps(gaps []Gap) (i, j int, distance time.Duration) {
-	previous := make(map[Cause]int)
+// closestGaps returns the indexes i < j of the closest gaps of one kind, or zeros if all
+// kinds differ. scopes is the number of scoped kinds.
+func closestGaps(gaps []Gap) (i, j int, distance time.Duration, scopes int) {
+	previous := make(map[gapKind]int, len(gaps))
 	for n, gap := range gaps {
-		if p, ok := previous[gap.Cause]; ok {
+		kind := gapKind{gap.Cause, gap.Scoped, gap.Namespace}
+		if p, ok := previous[kind]; ok {
 			d := gap.From.Sub(gaps[p].To)
 			if gap.Cause == CauseEvicted {
 				d = 0 // no rows remain between two evictions
@@ -85,10 +107,12 @@ func closestGaps(gaps []Gap) (i, j int, distance time.Duration) {
 			if j == 0 || d < distance {
 				i, j, distance = p, n, d
 			}
+		} else if gap.Scoped {
+			scopes++
 		}
-		previous[gap.Cause] = n
+		previous[kind] = n
 	}
-	return i, j, distance
+	return i, j, distance, scopes
 }
 
 // downtime returns the gap since the module last ran.

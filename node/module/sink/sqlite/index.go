@@ -13,12 +13,15 @@ type Position struct {
 	// ID is the identity under which row IDs are unique. It is zero while the
 	// database cannot be opened.
 	ID uuid.UUID `json:"id"`
-	// The stored rows have the IDs from First up to, but not including, Next.
+	// The stored rows have IDs from First up to, but not including, Next. Eviction leaves holes.
 	First uint64 `json:"first"`
 	Next  uint64 `json:"next"`
 	// Exported is the value last passed to [Log.SetExported]. After a crash, it
 	// may be an earlier one.
 	Exported uint64 `json:"exported"`
+	// Rows counts the stored rows, and Unexported those from the ID Exported on.
+	Rows       uint64 `json:"rows"`
+	Unexported uint64 `json:"unexported"`
 }
 
 // An index describes the blocks of a database. A copy is unaffected by later changes.
@@ -47,7 +50,23 @@ func (x *index) add(b rowset.Block) (first uint64) {
 	return first
 }
 
-// trim removes the rows before first.
+// count updates the numbers of rows for a replacement of blocks.
+func (x *index) count(removed, added []storedBlock) {
+	for _, b := range added {
+		x.Rows += b.count
+		if b.first >= x.Exported {
+			x.Unexported += b.count
+		}
+	}
+	for _, b := range removed {
+		x.Rows -= min(b.count, x.Rows) // b may be damaged
+		if b.first >= x.Exported {
+			x.Unexported -= min(b.count, x.Unexported)
+		}
+	}
+}
+
+// trim forgets the versions of the rows before first.
 func (x *index) trim(first uint64) {
 	x.First = first
 	for len(x.Versions) > 1 && x.Versions[1].First <= first {

@@ -38,7 +38,7 @@ func (t *table) countUnexported(end uint64) uint64 {
 	}
 	p := Log{t}.Position()
 	end = min(end, p.Next)
-	return end - min(end, max(p.First, p.Exported))
+	return min(p.Unexported, end-min(end, max(p.First, p.Exported)))
 }
 
 // Purge deletes a module's rows. It returns their number and how many of them awaited

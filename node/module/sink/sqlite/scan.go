@@ -3,7 +3,6 @@ package sqlite
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"time"
 
@@ -112,6 +111,7 @@ func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(f
 			if data, err = t.store.codec.unpack(b, data); err != nil {
 				err = t.deleteDamaged(b, err)
 			} else {
+				from = b.first + b.count // an eviction may divide the block meanwhile
 				err = visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
 			}
 			if err != nil {
@@ -138,19 +138,20 @@ func (t *table) readPage(from uint64, r Range) (page []storedBlock, x index, err
 
 // deleteDamaged replaces an unreadable block with a gap.
 func (t *table) deleteDamaged(b storedBlock, cause error) error {
-	t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
 	t.io.Lock()
 	defer t.io.Unlock()
 	return t.access(func() error {
-		if err := t.db.exec("DELETE FROM blocks WHERE first = ?", nil, int64(b.first)); err != nil {
-			return fmt.Errorf("delete damaged block: %w", err)
+		current, err := t.db.readBlock(b.first)
+		if err != nil || current.first != b.first { // another reader was faster
+			return err
 		}
-		if t.db.Changes() > 0 { // otherwise another reader was faster
-			t.update(func() {
-				t.history.add(b.gap(CauseDamaged))
-				t.damagedAt = time.Now()
-			})
-		}
-		return nil
+		return t.commit(t.index, edit{removed: []storedBlock{b}, gaps: []Gap{t.noteDamage(b, cause)}})
 	})
+}
+
+// noteDamage reports an unreadable block, and returns the gap that its deletion leaves.
+func (t *table) noteDamage(b storedBlock, cause error) Gap {
+	t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
+	t.update(func() { t.damagedAt = time.Now() })
+	return b.gap(CauseDamaged)
 }

@@ -40,9 +40,11 @@ type table struct {
 	writer          sync.WaitGroup
 
 	// io is held during disk access, and is acquired before mu.
-	io     sync.Mutex
-	db     *database // guarded by io; opened on demand
-	closed bool      // guarded by io
+	io       sync.Mutex
+	db       *database     // guarded by io; opened on demand
+	closed   bool          // guarded by io
+	usage    usage         // guarded by io
+	splitter sink.Splitter // guarded by io
 
 	mu        sync.Mutex
 	index     index          // written under both locks, read under either
@@ -100,14 +102,18 @@ func (t *table) begin(columns rowset.Columns) {
 // Append implements [sink.Table].
 func (t *table) Append(b rowset.Block) {
 	t.update(func() {
-		if !t.queue.Put(b) {
-			t.dropLocked(b, CauseQueue)
-			return
-		}
 		if t.stats.Pending == 0 {
 			t.queuedAt = time.Now()
 		}
 		t.stats.Pending += uint64(b.Len)
+		if !t.queue.Put(b) {
+			for _, p := range new(sink.Splitter).Split(b, time.Now()) {
+				if !t.queue.PutPart(p) {
+					t.stats.Pending -= uint64(p.Len)
+					t.dropLocked(p, CauseQueue)
+				}
+			}
+		}
 		if t.queue.Size() >= writeBytes {
 			signal(t.urgent)
 		}
@@ -117,11 +123,12 @@ func (t *table) Append(b rowset.Block) {
 // Close implements [sink.Table].
 func (t *table) Close() { t.update(func() { signal(t.urgent) }) }
 
-func (t *table) dropLocked(b rowset.Block, cause Cause) {
-	if b.Len > 0 {
-		t.stats.Dropped += uint64(b.Len)
-		t.history.add(summarize(b, time.Now()).gap(cause))
-	}
+func (t *table) dropLocked(p sink.Part, cause Cause) {
+	t.stats.Dropped += uint64(p.Len)
+	t.history.add(Gap{
+		Cause: cause, From: time.Unix(0, p.Earliest), To: time.Unix(0, p.Latest), Rows: uint64(p.Len),
+		Scoped: true, Namespace: p.Namespace,
+	})
 }
 
 func (t *table) status() sink.Status {
@@ -181,7 +188,9 @@ func (t *table) flush() {
 	for _, b := range blocks {
 		t.stats.Pending -= uint64(b.Len)
 		if err != nil {
-			t.dropLocked(b, CauseWrite)
+			for _, p := range t.splitter.Split(b, now) {
+				t.dropLocked(p, CauseWrite)
+			}
 		} else {
 			t.stats.Written += uint64(b.Len)
 		}
@@ -202,32 +211,40 @@ func (t *table) insert(blocks []rowset.Block) error {
 	var packed []storedBlock
 	for _, b := range blocks {
 		first := x.add(b)
-		if b.Len > 0 {
-			packed = append(packed, t.store.codec.pack(b, first, now))
-		}
+		packed = t.store.codec.packParts(packed, t.splitter.Split(b, now), first, now)
 	}
-	return t.commit(x, packed, nil)
+	return t.commit(x, edit{added: packed})
 }
 
-// commit saves a new index together with the blocks and gaps that it implies.
-func (t *table) commit(x index, blocks []storedBlock, gaps []Gap) error {
-	if !t.store.opts.Export {
-		// An export that is enabled later has not missed the rows that are gone by then.
-		x.Exported = max(x.Exported, x.First)
-	}
+// An edit is a change of the stored blocks, with the gaps that it leaves.
+type edit struct {
+	removed, added []storedBlock
+	gaps           []Gap
+}
+
+// commit saves e together with an index in which its new rows have IDs.
+func (t *table) commit(x index, e edit) error {
+	x.count(e.removed, e.added)
 	t.mu.Lock()
 	h := t.history
 	h.Gaps = slices.Clone(h.Gaps)
 	t.mu.Unlock()
-	h.add(gaps...)
-	if err := t.db.commit(state{Index: x, History: h}, blocks); err != nil {
+	h.add(e.gaps...)
+	s := state{Index: x, History: h}
+	if err := t.db.commit(&s, e.removed, e.added); err != nil {
 		return err
 	}
+	t.usage.apply(e)
 	size, _ := t.db.size() // the next commit corrects a failure
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.index, t.size = x, size
-	t.history.add(gaps...)
+	t.index, t.size = s.Index, size
+	t.history.add(e.gaps...)
+	if !t.store.opts.Export {
+		// An export that is enabled later has not missed the rows that are gone by then.
+		t.dirty = t.dirty || t.index.Exported < t.index.First
+		t.index.Exported = max(t.index.Exported, t.index.First)
+	}
 	return nil
 }
 
@@ -310,9 +327,11 @@ func (t *table) discard(cause Cause) (rows uint64, err error) {
 	if err := removeDatabase(t.path); err != nil {
 		return 0, err
 	}
+	t.usage = usage{}
 	t.update(func() {
 		now := time.Now()
-		rows, t.size = t.index.Next-t.index.First, 0
+		rows, t.size = t.index.Rows, 0
+		t.index.Rows, t.index.Unexported = 0, 0
 		t.index.trim(t.index.Next)
 		t.history.Gaps = []Gap{{Cause: cause, From: now.Add(-t.store.opts.Age), To: now, Rows: rows}}
 	})

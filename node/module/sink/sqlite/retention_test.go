@@ -1,0 +1,168 @@
+package sqlite
+
+import (
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"trivet/node/module/sink"
+	"trivet/proto/trivet/row/v1/rowset"
+)
+
+var podColumns = append(slices.Clip(columns), rowset.Column{Name: rowset.ColumnNamespace, Type: rowset.Text})
+
+// podBlock returns a row with the number n and incompressible padding for each namespace.
+func podBlock(padding int, n uint64, namespaces ...string) rowset.Block {
+	b, random := rowset.Block{Columns: podColumns, Len: len(namespaces)}, make([]byte, padding)
+	for _, namespace := range namespaces {
+		rand.Read(random)
+		b.Data = rowset.AppendNumber(rowset.AppendNumber(b.Data, uint64(time.Now().UnixNano())), n)
+		b.Data = rowset.AppendBytes(rowset.AppendBytes(b.Data, random), namespace)
+	}
+	return b
+}
+
+// A podRow is the ID and the number of a stored row.
+type podRow struct{ id, n uint64 }
+
+func (f fixture) podRows(module string) map[string][]podRow {
+	f.t.Helper()
+	rows := make(map[string][]podRow)
+	check(f.t, f.Scan(f.t.Context(), module, Range{}, func(id uint64, b rowset.Block) error {
+		for row := range b.Rows() {
+			rows[string(row[3].Bytes)] = append(rows[string(row[3].Bytes)], podRow{id, row[1].Number})
+			id++
+		}
+		return b.Validate()
+	}))
+	return rows
+}
+
+func TestFloodEvictsOnlyItsNamespace(t *testing.T) {
+	// A small flood shares its blocks with the others, and a large one has its own.
+	for _, perBlock := range []int{40, 400} {
+		synctest.Test(t, func(t *testing.T) {
+			const limit, rounds = 512 << 10, 100
+			f, start := openFixture(t, t.TempDir(), Options{Bytes: limit, Export: true}), time.Now()
+			flood := slices.Repeat([]string{"flood"}, perBlock/2)
+			var first map[string][]podRow
+			for n := range uint64(rounds) {
+				f.write("m", podBlock(300, n, slices.Concat([]string{"shop"}, flood, []string{"bank", "shop"}, flood)...))
+				if n == 0 {
+					first = f.podRows("m")
+				} else if n%30 == 0 {
+					f = f.reopen()
+				}
+				time.Sleep(time.Second)
+			}
+			rows := f.podRows("m")
+			if len(rows["shop"]) != 2*rounds || len(rows["bank"]) != rounds || rows["shop"][0] != first["shop"][0] || rows["bank"][0] != first["bank"][0] {
+				t.Fatalf("shop has %d rows and bank %d, want all of them under the same IDs", len(rows["shop"]), len(rows["bank"]))
+			}
+			oldest := rows["flood"][0].n
+			if _, size := f.table("m").snapshot(); size > limit || len(rows["flood"]) != perBlock*int(rounds-oldest) {
+				t.Errorf("the file has %d bytes, and the flood %d rows from round %d on", size, len(rows["flood"]), oldest)
+			}
+			gap := f.wantGap("m", CauseEvicted, oldest*uint64(perBlock))
+			if !gap.Scoped || gap.Namespace != "flood" || !gap.From.Equal(start) || gap.To.Sub(start) != time.Duration(oldest-1)*time.Second {
+				t.Errorf("gap = %+v, want the flood's first %d rounds", gap, oldest)
+			}
+
+			// The holes do not count as rows.
+			stored := uint64(3*rounds + len(rows["flood"]))
+			f.Logs()["m"].SetExported(uint64(1 + perBlock + 3))
+			if got, unexported, err := f.Purge("m"); got != stored || unexported != stored-3 || err != nil {
+				t.Errorf("Purge() = %d, %d, %v; want %d rows, of which 3 were exported", got, unexported, err, stored)
+			}
+		})
+	}
+}
+
+// The flood is not the largest in any table, and its tables are not the largest.
+func TestNamespacesAreWeighedAcrossTables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 20 << 10
+		f := openFixture(t, t.TempDir(), Options{Bytes: 50 * size})
+		for n := range uint64(15) {
+			f.write("quiet", podBlock(size, n, "shop"))
+		}
+		for n := range uint64(40) {
+			f.write(fmt.Sprint("m", n%4), podBlock(size, n, "flood"))
+			synctest.Wait()
+		}
+		if got := f.podRows("quiet")["shop"]; len(got) != 15 || len(f.Gaps("m0", Range{})) == 0 {
+			t.Errorf("shop has %d of 15 rows, and the flood the gaps %v", len(got), f.Gaps("m0", Range{}))
+		}
+	})
+}
+
+// The reader holds a copy of a block that an eviction then divides.
+func TestScanDuringEviction(t *testing.T) {
+	f := openFixture(t, t.TempDir(), Options{})
+	const padding = 15 << 10
+	var want, got []uint64
+	for n := range uint64(2 * pageBytes / (3 * padding)) {
+		f.write("m", podBlock(padding, n, "shop", "flood", "bank"))
+		want = append(want, n)
+	}
+	table := f.table("m")
+	check(t, f.Scan(t.Context(), "m", Range{}, func(_ uint64, b rowset.Block) error {
+		for row := range b.Rows() {
+			if string(row[3].Bytes) == "bank" {
+				got = append(got, row[1].Number)
+			}
+		}
+		table.measure(t.Context())
+		return table.evict("flood", trimBytes)
+	}))
+	if !slices.Equal(got, want) || len(f.podRows("m")["flood"]) > 0 {
+		t.Errorf("the rows of bank are %v, want %v", got, want)
+	}
+}
+
+func TestStalledWriterDropsOnlyTheFloodingNamespace(t *testing.T) {
+	f := openFixture(t, t.TempDir(), Options{})
+	table := f.Open(sink.Schema{Module: "m", Columns: podColumns})
+	b := podBlock(1<<10, 0, append(slices.Repeat([]string{"flood"}, 99), "shop")...)
+	stalled := f.table("m")
+	stalled.io.Lock()
+	defer stalled.io.Unlock()
+	for range 2 * queueBytes / len(b.Data) {
+		table.Append(b)
+	}
+	stalled.update(func() { stalled.queue.Drain() }) // writing would only slow the test
+	if gap := f.wantGap("m", CauseQueue, f.Status()["m"].Dropped); gap.Namespace != "flood" || gap.Rows%99 != 0 {
+		t.Errorf("gap = %+v, want only rows of the flood", gap)
+	}
+}
+
+func TestScopedGapsAreBounded(t *testing.T) {
+	var h history
+	for n := range int64(2 * maxScopes) {
+		at := time.Unix(10*n, 0)
+		h.add(Gap{Cause: CauseEvicted, From: at, To: at, Rows: 1, Scoped: true, Namespace: fmt.Sprint(n)})
+	}
+	if oldest := h.Gaps[0]; len(h.Gaps) != 1+maxScopes || oldest.Scoped || oldest.Rows != maxScopes {
+		t.Errorf("got %d gaps, starting with %+v", len(h.Gaps), oldest)
+	}
+}
+
+func BenchmarkAppendNamespaces(b *testing.B) {
+	for _, namespaces := range [][]string{{"shop"}, {"shop", "bank", "data", "mail"}} {
+		b.Run(fmt.Sprint(len(namespaces)), func(b *testing.B) {
+			f := openFixture(b, b.TempDir(), Options{Bytes: 16 << 20})
+			table := f.Open(sink.Schema{Module: "m", Columns: podColumns})
+			rows := podBlock(16, 0, slices.Repeat(namespaces, 6000/len(namespaces))...)
+			for b.Loop() {
+				for range 4 {
+					table.Append(rows)
+				}
+				f.Flush()
+			}
+			b.ReportMetric(float64(b.Elapsed())/float64(f.Status()["m"].Written), "ns/row")
+		})
+	}
+}
