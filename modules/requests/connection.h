@@ -7,6 +7,7 @@
 
 #include "call.h"
 #include "event.h"
+#include "owner.h"
 #include "relay.h"
 
 #define IPPROTO_MPTCP 262
@@ -14,6 +15,8 @@
 
 /* IGNORED_INTERVAL is the time between events of a connection that is not decoded. */
 #define IGNORED_INTERVAL 1000000000ULL
+/* REFUSED_INTERVAL is the time between an owner's events REFUSED. */
+#define REFUSED_INTERVAL 1000000000ULL
 
 /* MIDSTREAM is the first offset of a connection whose start was not seen. Its low 32 bits are 0. */
 #define MIDSTREAM (1ULL << 32)
@@ -22,6 +25,10 @@
 #define EPOCH_SHIFT 4
 
 const volatile u32 pid = 0;
+
+struct bpf_map {
+	u32 max_entries;
+} KERNEL;
 
 struct inode {
 	unsigned long i_ino;
@@ -88,8 +95,9 @@ struct process {
 };
 
 struct connection {
-	/* id is random, because the kernel reuses the addresses of sockets. */
+	/* id is mostly random, because the kernel reuses the addresses of sockets. */
 	u64 id;
+	u64 owner;
 	/* The next offsets, by direction, on the socket and inside TLS. */
 	u64 offset[2], plaintext_offset[2];
 	/* origin holds the sequence numbers of the first offsets. */
@@ -112,14 +120,41 @@ struct connection {
 	u64 session;     /* the address of that session */
 };
 
-/* connections has the address of a struct sock as its key, because uprobes cannot use socket
- * storage. An evicted connection returns as one that is older than the module. */
+/* connections has the address of a struct sock as its key, because neither uprobes nor on_return
+ * can use socket storage. It evicts nothing. A connection that finds no room in its owner's share
+ * is added once there is some, as one that is older than the module. */
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 65536);
 	__type(key, u64);
 	__type(value, struct connection);
 } connections SEC(".maps");
+
+/* A local is an address in one process. */
+struct local {
+	u64 pid, id;
+};
+
+/* A socket_ref refers to a connection, and not to a later one at the same address. */
+struct socket_ref {
+	u64 sk;
+	u32 id;
+};
+
+/* A session is an SSL or a tls.Conn that has had a socket; see tls.h. */
+struct session {
+	struct socket_ref socket;
+	u32 reports; /* counts the calls that were reported */
+};
+
+/* sessions has at most one entry for each connection, and so the same shares. It evicts only
+ * because a session that is paired while its socket closes can stay behind. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 65536);
+	__type(key, struct local);
+	__type(value, struct session);
+} sessions SEC(".maps");
 
 /* The decoder lists the IDs of the connections that it has given up on. The value is 1, plus
  * PLAINTEXT if that includes the data inside TLS. */
@@ -178,6 +213,12 @@ static __always_inline u16 read_protocol(u64 address)
 	return is_internet(BPF_CORE_READ(sk, __sk_common.skc_family)) ? BPF_CORE_READ(sk, sk_protocol) : 0;
 }
 
+/* is_accepted relies on such a socket inheriting the backlog of its listener. */
+static __always_inline bool is_accepted(u64 sk)
+{
+	return BPF_CORE_READ((struct sock___stream *)sk, sk_max_ack_backlog);
+}
+
 /* SET_PROGRESS sets the sequence and the departure of a call. read is BPF_CORE_READ or, for a
  * pointer whose type the verifier knows, the faster LOAD. */
 #define LOAD(pointer, field) ((pointer)->field)
@@ -222,9 +263,10 @@ static __always_inline void set_origin(struct connection *c, u64 sk, u32 sent, u
 	c->sequenced = read_protocol(sk) == IPPROTO_TCP;
 }
 
-static __always_inline void init_connection(struct connection *c, u64 sk, u8 flags)
+static __always_inline void init_connection(struct connection *c, u64 sk, u64 owner, u8 flags)
 {
-	c->id = (u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32();
+	c->id = tag_with_owner((u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32(), owner);
+	c->owner = owner;
 	c->flags = flags;
 	read_remote_ip(c->peer_address, (void *)sk);
 	c->peer_port = remote_port((void *)sk);
@@ -248,40 +290,6 @@ __noinline int find_caller(struct connection *c, u64 sk, bool missed)
 		c->peer_port = 0;
 	}
 	return 0;
-}
-
-/* adopt_connection adds a connection whose handshake was not seen, after a call that moved the
- * given numbers of bytes. */
-__noinline int adopt_connection(u64 sk, u32 sent, u32 received)
-{
-	struct connection c = {.offset = {MIDSTREAM, MIDSTREAM}, .plaintext_offset = {MIDSTREAM, MIDSTREAM}};
-	/* An accepted socket inherits the backlog of its listener. */
-	bool accepted = BPF_CORE_READ((struct sock___stream *)sk, sk_max_ack_backlog);
-
-	init_connection(&c, sk, accepted ? SERVER : 0);
-	set_origin(&c, sk, sent, received);
-	bpf_map_update_elem(&connections, &sk, &c, BPF_NOEXIST);
-	return 0;
-}
-
-/* find_connection returns the connection of a stream socket, adopting it if necessary. */
-static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 received)
-{
-	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
-
-	if (c)
-		return c;
-	adopt_connection(sk, sent, received);
-	find_caller(bpf_map_lookup_elem(&connections, &sk), sk, true); /* here, to save stack */
-	return bpf_map_lookup_elem(&connections, &sk);
-}
-
-/* find_stream returns the connection of a call that has moved its data. */
-static __always_inline struct connection *find_stream(struct call *call)
-{
-	u64 moved = call->size + call->following;
-
-	return find_connection(call->sk, call->received ? 0 : moved, call->received ? moved : 0);
 }
 
 /* is_admin reports whether the task has CAP_SYS_ADMIN on the host. */
@@ -325,6 +333,95 @@ static __always_inline bool describe_process(struct event *e, struct process *p)
 	e->pid = p->pid;
 	e->shift = p->shift;
 	return p->traced;
+}
+
+/* report_refusal counts a call of the current process whose connection has found no room. */
+__noinline int report_refusal(struct owner *o, u64 sk)
+{
+	struct process p = find_process();
+	struct event *e;
+	u64 now;
+
+	if (!o || !p.traced)
+		return 0;
+	trivet_lost();
+	now = bpf_ktime_get_ns();
+	if (now < o->refused + REFUSED_INTERVAL)
+		return 0;
+	o->refused = now;
+	e = trivet_begin(&events, sizeof(*e));
+	if (!e)
+		return 0;
+	__builtin_memset(e, 0, sizeof(*e));
+	e->time = now;
+	e->kind = REFUSED;
+	e->flags = is_accepted(sk) ? SERVER : 0;
+	describe_process(e, &p);
+	trivet_end(&events, e);
+	return 0;
+}
+
+/* find_room returns the owner of a socket if that may add a connection, and otherwise 0.
+ * in_call is set if the current process is using the socket. */
+__noinline u64 find_room(u64 sk, bool in_call)
+{
+	u64 owner = find_owner(sk);
+	struct owner *o = bpf_map_lookup_elem(&owners, &owner);
+
+	if (!o) {
+		bpf_map_update_elem(&owners, &owner, &(struct owner){}, BPF_NOEXIST);
+		o = bpf_map_lookup_elem(&owners, &owner);
+	}
+	if (!o || has_room(o, ((struct bpf_map *)&connections)->max_entries))
+		return owner;
+	if (in_call)
+		report_refusal(o, sk);
+	return 0;
+}
+
+static __always_inline void add_connection(struct connection *c, u64 sk)
+{
+	if (!bpf_map_update_elem(&connections, &sk, c, BPF_NOEXIST))
+		count_connection(c->owner, 1);
+}
+
+/* adopt_connection adds a connection whose handshake was not seen, after a call that moved the
+ * given numbers of bytes. */
+__noinline int adopt_connection(u64 sk, u64 owner, u32 sent, u32 received)
+{
+	struct connection c = {.offset = {MIDSTREAM, MIDSTREAM}, .plaintext_offset = {MIDSTREAM, MIDSTREAM}};
+
+	/* No program would see the end of this one; see on_state. */
+	if (read_protocol(sk) == IPPROTO_MPTCP && BPF_CORE_READ((struct sock_common *)sk, skc_state) == CLOSE)
+		return 0;
+	init_connection(&c, sk, owner, is_accepted(sk) ? SERVER : 0);
+	set_origin(&c, sk, sent, received);
+	add_connection(&c, sk);
+	return 0;
+}
+
+/* find_connection returns the connection of a stream socket, adopting it if necessary. */
+static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 received)
+{
+	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
+	u64 owner;
+
+	if (c)
+		return c;
+	owner = find_room(sk, true);
+	if (!owner)
+		return NULL;
+	adopt_connection(sk, owner, sent, received);
+	find_caller(bpf_map_lookup_elem(&connections, &sk), sk, true); /* here, to save stack */
+	return bpf_map_lookup_elem(&connections, &sk);
+}
+
+/* find_stream returns the connection of a call that has moved its data. */
+static __always_inline struct connection *find_stream(struct call *call)
+{
+	u64 moved = call->size + call->following;
+
+	return find_connection(call->sk, call->received ? 0 : moved, call->received ? moved : 0);
 }
 
 __noinline int refresh_connection(struct connection *c, u32 epoch)
@@ -412,6 +509,30 @@ static __always_inline void report_state(struct connection *c, enum kind kind)
 	emit(&e, 0, 0);
 }
 
+/* remove_session deletes the session of c, unless that has another socket by now. */
+__noinline int remove_session(struct connection *c, u64 sk)
+{
+	struct local key;
+	struct session *s;
+
+	if (!c || !c->session_pid)
+		return 0;
+	key = (struct local){c->session_pid, c->session};
+	s = bpf_map_lookup_elem(&sessions, &key);
+	if (s && (s->socket.sk == sk || !s->socket.sk))
+		bpf_map_delete_elem(&sessions, &key);
+	return 0;
+}
+
+static __always_inline void remove_connection(struct connection *c, u64 sk)
+{
+	u64 owner = c->owner;
+
+	remove_session(c, sk);
+	if (!bpf_map_delete_elem(&connections, &sk))
+		count_connection(owner, -1);
+}
+
 static __always_inline void end_connection(u64 sk, enum kind kind)
 {
 	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
@@ -419,7 +540,7 @@ static __always_inline void end_connection(u64 sk, enum kind kind)
 	if (!c)
 		return;
 	report_state(c, kind);
-	bpf_map_delete_elem(&connections, &sk);
+	remove_connection(c, sk);
 }
 
 /* report_plaintext reports size bytes of user memory that the current process has passed to or

@@ -133,9 +133,9 @@ struct batch {
 };
 
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
-	__uint(max_entries, 1024);
-	__type(key, u32);
+	__uint(type, BPF_MAP_TYPE_TASK_STORAGE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, int);
 	__type(value, struct batch);
 } batches SEC(".maps");
 
@@ -157,20 +157,20 @@ __noinline int is_partial(struct call *call)
  * counts them and follows the kernel's rules for ending the call. */
 static __always_inline void report_next_message(struct call *call, int result, u16 protocol)
 {
-	u32 thread = bpf_get_current_pid_tgid();
-	struct batch *old = bpf_map_lookup_elem(&batches, &thread);
-	struct batch new = {call->sk, call->data};
+	struct batch *b = bpf_task_storage_get(&batches, bpf_get_current_task_btf(), NULL, BPF_LOCAL_STORAGE_GET_F_CREATE);
 	bool last;
 
-	if (old && old->sk == new.sk && old->headers == new.headers && old->next < call->messages)
-		new.next = old->next;
-	report_message(call, new.headers + new.next * sizeof(struct mmsghdr), protocol);
-	last = ++new.next >= min(call->messages, UIO_MAXIOV) || result < 0;
+	if (!b) {
+		trivet_lost();
+		return;
+	}
+	if (b->sk != call->sk || b->headers != call->data || b->next >= call->messages)
+		*b = (struct batch){call->sk, call->data};
+	report_message(call, b->headers + b->next * sizeof(struct mmsghdr), protocol);
+	last = ++b->next >= min(call->messages, UIO_MAXIOV) || result < 0;
 	/* A datagram is sent whole or not at all. */
 	if (last || (result > 0 && !call->received && protocol != IPPROTO_UDP && is_partial(call)))
-		bpf_map_delete_elem(&batches, &thread);
-	else
-		bpf_map_update_elem(&batches, &thread, &new, BPF_ANY);
+		b->next = 0;
 }
 
 /* address_of turns a pointer into an integer that other functions accept. */
@@ -310,20 +310,19 @@ int BPF_PROG(on_splice, struct sock *sk)
 	return 0;
 }
 
-/* open_connection also replaces the entry of an earlier socket whose end was missed. */
-__noinline int open_connection(u64 sk, bool accepted)
+__noinline int open_connection(u64 sk, u64 owner, bool accepted)
 {
 	struct event e = {.kind = CONNECTING};
 	struct connection c = {};
 
-	init_connection(&c, sk, accepted ? SERVER : 0);
+	init_connection(&c, sk, owner, accepted ? SERVER : 0);
 	if (accepted) {
 		set_origin(&c, sk, 0, 0);
 		find_caller(&c, sk, false);
 	} else if (admit(&e, &c, 0)) {
 		emit(&e, 0, 0);
 	}
-	bpf_map_update_elem(&connections, &sk, &c, BPF_ANY);
+	add_connection(&c, sk);
 	return 0;
 }
 
@@ -373,7 +372,14 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 	if (after == SYN_SENT)
 		note_caller(key);
 	if (after == SYN_SENT || (before == SYN_RECV && after == ESTABLISHED)) {
-		open_connection(key, after == ESTABLISHED);
+		u64 owner;
+
+		c = bpf_map_lookup_elem(&connections, &key);
+		if (c) /* an earlier socket whose end was missed */
+			remove_connection(c, key);
+		owner = find_room(key, after == SYN_SENT);
+		if (owner)
+			open_connection(key, owner, after == ESTABLISHED);
 		return 0;
 	}
 	if (is_closing(sk, after)) {
@@ -392,6 +398,8 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 			c->error = BPF_CORE_READ((struct inet_sock *)sk, inet_sport) ? ECANCELED : EADDRNOTAVAIL;
 		forget_caller(key);
 		end_connection(key, CONNECT_FAILED);
+	} else if (sk->sk_protocol == IPPROTO_MPTCP) { /* on_destroy sees only its subflows */
+		end_connection(key, LOST);
 	}
 	return 0;
 }

@@ -65,24 +65,7 @@ struct pt_regs___user_aarch64 {
 #define GO_ARG3 REGISTER(cx, regs[2])
 #define GOROUTINE REGISTER(r14, regs[28])
 
-/* A local is an address or a thread in one process. */
-struct local {
-	u64 pid, id;
-};
-
 #define LOCAL(id) (&(struct local){current_pid(), id})
-
-/* A socket_ref refers to a connection, and not to a later one at the same address. */
-struct socket_ref {
-	u64 sk;
-	u32 id;
-};
-
-struct session {
-	struct socket_ref socket;
-	u32 reports; /* counts the calls that were reported */
-	bool fresh;  /* it is newer than the probes, which have therefore missed nothing */
-};
 
 struct hello {
 	u32 pid;
@@ -99,7 +82,7 @@ struct hello_sockets {
 struct clue {
 	enum { SOCKET_READ, SOCKETS_READ, SOCKET_WRITTEN, SESSION_ENTERED, SESSION_WRITTEN, SESSIONS_WRITTEN } kind;
 	bool hello; /* as in struct connection */
-	u64 time;
+	u64 time;   /* 0 if there is no clue */
 	union {
 		struct socket_ref socket;
 		struct {
@@ -114,6 +97,20 @@ struct ssl_call {
 	u32 reports; /* as in struct session */
 };
 
+/* A thread has storage of its own, which no other process can evict. */
+struct thread {
+	struct clue clue;
+	struct ssl_call call; /* the latest one */
+	u64 frame;            /* its ssl_frame, or 0 once it has returned */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_TASK_STORAGE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, int);
+	__type(value, struct thread);
+} threads SEC(".maps");
+
 #define LRU(name, key_type, value_type, entries)     \
 	struct {                                     \
 		__uint(type, BPF_MAP_TYPE_LRU_HASH); \
@@ -122,10 +119,12 @@ struct ssl_call {
 		__type(value, value_type);           \
 	} name SEC(".maps")
 
-LRU(sessions, struct local, struct session, 65536);
+/* These entries matter only until a session has its socket. fresh lists the sessions that are
+ * newer than the probes, which have therefore missed nothing. clues has those of goroutines. */
+LRU(fresh, struct local, bool, 16384);
 LRU(hellos, struct hello, struct hello_sockets, 16384);
 LRU(clues, struct local, struct clue, 16384);
-/* The key is the stack pointer, because callbacks can nest calls. */
+/* ssl_calls has the calls that a thread has left for another, as in a callback, by ssl_frame. */
 LRU(ssl_calls, struct local, struct ssl_call, 16384);
 
 static __always_inline u64 read_word(u64 address)
@@ -147,9 +146,40 @@ static __always_inline u64 find_goroutine(void)
 	return stack[0] <= sp && sp < stack[1] && stack[1] - stack[0] <= max_stack ? g : 0;
 }
 
-static __always_inline u32 current_thread(void)
+static __always_inline struct thread *current_thread(void)
 {
-	return bpf_get_current_pid_tgid();
+	return bpf_task_storage_get(&threads, bpf_get_current_task_btf(), NULL, BPF_LOCAL_STORAGE_GET_F_CREATE);
+}
+
+/* find_clue returns the clue of the goroutine g or, if g is 0, of the current thread. */
+static __always_inline struct clue *find_clue(u64 g)
+{
+	struct thread *t;
+
+	if (g)
+		return bpf_map_lookup_elem(&clues, LOCAL(g));
+	t = current_thread();
+	return t && t->clue.time ? &t->clue : NULL;
+}
+
+/* set_clue must be inlined: Linux 6.1 takes no argument of a global function as a map's value. */
+static __always_inline void set_clue(u64 g, struct clue *clue)
+{
+	struct thread *t = g ? NULL : current_thread();
+
+	if (g)
+		bpf_map_update_elem(&clues, LOCAL(g), clue, BPF_ANY);
+	else if (t)
+		t->clue = *clue;
+}
+
+/* remove_clue removes a result of find_clue. */
+static __always_inline void remove_clue(u64 g, struct clue *clue)
+{
+	if (g)
+		bpf_map_delete_elem(&clues, LOCAL(g));
+	else
+		clue->time = 0;
 }
 
 /* follow returns the connection of s, or NULL if it has ended. Sampling changes the high half of an ID. */
@@ -180,34 +210,36 @@ static __always_inline struct session *find_session(u64 address)
 
 static __always_inline void start_session(u64 address)
 {
-	struct session s = {.fresh = true};
+	struct local key = *LOCAL(address);
+	struct session *earlier = bpf_map_lookup_elem(&sessions, &key);
 
-	bpf_map_update_elem(&sessions, LOCAL(address), &s, BPF_ANY);
+	if (earlier) /* It stays until its connection ends, or that would look like an orphan. */
+		*earlier = (struct session){};
+	bpf_map_update_elem(&fresh, &key, &(bool){true}, BPF_ANY);
 }
 
 /* is_fresh also knows the sessions that a server has started before it forked. */
 static __always_inline bool is_fresh(u64 address)
 {
 	struct local key = *LOCAL(address);
-	struct session *s = bpf_map_lookup_elem(&sessions, &key);
 
-	if (!s) {
-		key.pid = bpf_get_current_task_btf()->real_parent->tgid;
-		s = bpf_map_lookup_elem(&sessions, &key);
-	}
-	return s && s->fresh;
+	if (bpf_map_lookup_elem(&fresh, &key))
+		return true;
+	key.pid = bpf_get_current_task_btf()->real_parent->tgid;
+	return bpf_map_lookup_elem(&fresh, &key);
 }
 
 /* pair gives a socket to the session at an address, unless another session has it. */
 __noinline int pair(u64 address, u64 sk, u32 id)
 {
-	struct session s = {{sk, id}, .fresh = is_fresh(address)};
+	struct session s = {{sk, id}};
 	struct connection *c = follow(&s.socket);
 	struct event e = {.kind = SENT, .flags = PLAINTEXT};
 
 	if (!c || c->session_pid == current_pid() || bpf_map_update_elem(&sessions, LOCAL(address), &s, BPF_ANY))
 		return 0;
-	if (!c->session_pid && !s.fresh)
+	remove_session(c, sk); /* of another process */
+	if (!c->session_pid && !is_fresh(address))
 		c->plaintext_offset[SENT] = c->plaintext_offset[RECEIVED] = MIDSTREAM;
 	c->session = address;
 	c->session_pid = current_pid();
@@ -255,7 +287,7 @@ __noinline int pair_by_hello(u64 ssl, u64 address)
 	s = is_vacant(&sockets->sent) ? &sockets->sent : &sockets->received;
 	if (s == &sockets->sent && is_vacant(&sockets->received)) {
 		/* The process talks to itself. The end that has just been read is being served. */
-		struct clue *clue = bpf_map_lookup_elem(&clues, LOCAL(current_thread()));
+		struct clue *clue = find_clue(0);
 
 		if (!clue || clue->kind > SOCKETS_READ)
 			return true;
@@ -274,8 +306,8 @@ static __always_inline bool fits_record(u64 size, u64 plaintext)
 	return size > plaintext && size - plaintext <= MAX_OVERHEAD * (1 + plaintext / MAX_RECORD);
 }
 
-/* drop_orphan forgets a connection whose session was evicted, which any process can cause, and
- * reports whether it did. Neither its plaintext nor its ciphertext would be reported again.
+/* drop_orphan forgets a connection whose session was evicted, as from a map that is too small,
+ * and reports whether it did. Neither its plaintext nor its ciphertext would be reported again.
  * It returns as one that is older than the module. */
 __noinline int drop_orphan(struct connection *c, u64 sk)
 {
@@ -297,8 +329,8 @@ __noinline int note_record(struct call *call)
 {
 	struct clue next = {}, *last;
 	struct connection *c;
-	struct local caller;
 	struct iovec first;
+	u64 g;
 	u8 head[6];
 
 	if (!call)
@@ -318,8 +350,8 @@ __noinline int note_record(struct call *call)
 	if (!c)
 		return 0;
 	c->records = true;
-	caller = *LOCAL(find_goroutine() ?: current_thread());
-	last = bpf_map_lookup_elem(&clues, &caller);
+	g = find_goroutine();
+	last = find_clue(g);
 	if (last && last->kind >= SESSION_ENTERED) {
 		bool follows_write = last->kind == SESSION_WRITTEN && !call->received && !c->hello && fits_record(call->size, last->size);
 		struct session *s;
@@ -329,10 +361,10 @@ __noinline int note_record(struct call *call)
 		s = last->size ? find_session(last->session) : NULL;
 		if (s && s->socket.sk == call->sk && (last->kind == SESSION_ENTERED || follows_write))
 			report_plaintext(call->sk, false, last->data, last->size, last->time);
-		bpf_map_delete_elem(&clues, &caller);
+		remove_clue(g, last);
 		last = NULL;
 	}
-	if (c->session_pid == caller.pid)
+	if (c->session_pid == current_pid())
 		return 0;
 
 	if (!c->hello && head[0] == HANDSHAKE && head[5] == CLIENT_HELLO && min(call->size, first.length) >= HELLO_RANDOM + 32) {
@@ -345,7 +377,7 @@ __noinline int note_record(struct call *call)
 	next.hello = c->hello;
 	next.time = bpf_ktime_get_ns();
 	next.socket = (struct socket_ref){call->sk, c->id};
-	bpf_map_update_elem(&clues, &caller, &next, BPF_ANY);
+	set_clue(g, &next);
 	return 0;
 }
 
@@ -361,21 +393,31 @@ int on_ssl_call(void *ctx)
 {
 	struct ssl_call call = {.ssl = C_ARG1, .data = C_ARG2, .size_at = C_ARG4, .time = bpf_ktime_get_ns()};
 	struct session *s = find_session(call.ssl);
+	struct thread *t;
+	u64 frame;
 
 	if (s)
 		call.reports = s->reports;
 	else if (!pair_by_hello(call.ssl, read_word(call.ssl + SSL_S3) + S3_RANDOM))
 		for (u64 at = SSL_RANDOM_FIRST; at <= SSL_RANDOM_LAST && !pair_by_hello(call.ssl, call.ssl + at); at += 4)
 			;
-	bpf_map_update_elem(&ssl_calls, LOCAL(ssl_frame()), &call, BPF_ANY);
+	t = current_thread();
+	frame = ssl_frame();
+	if (!t) {
+		bpf_map_update_elem(&ssl_calls, LOCAL(frame), &call, BPF_ANY);
+		return 0;
+	}
+	if (t->frame && t->frame != frame)
+		bpf_map_update_elem(&ssl_calls, LOCAL(t->frame), &t->call, BPF_ANY);
+	t->call = call;
+	t->frame = frame;
 	return 0;
 }
 
 /* pair_by_clue looks for the socket of an SSL after a call that moved size bytes. */
 __noinline int pair_by_clue(struct ssl_call *call, bool received, u64 size)
 {
-	struct local *thread = LOCAL(current_thread());
-	struct clue *last = bpf_map_lookup_elem(&clues, thread);
+	struct clue *last = find_clue(0);
 	struct clue next = {.kind = SESSION_WRITTEN};
 
 	if (!call)
@@ -386,7 +428,7 @@ __noinline int pair_by_clue(struct ssl_call *call, bool received, u64 size)
 
 		if (during_call || before_read)
 			pair(call->ssl, last->socket.sk, last->socket.id);
-		bpf_map_delete_elem(&clues, thread);
+		remove_clue(0, last);
 		last = NULL;
 	}
 	if (received || !size || find_session(call->ssl))
@@ -398,24 +440,41 @@ __noinline int pair_by_clue(struct ssl_call *call, bool received, u64 size)
 	next.session = call->ssl;
 	next.data = call->data;
 	next.size = size;
-	bpf_map_update_elem(&clues, thread, &next, BPF_ANY);
+	set_clue(0, &next);
 	return 0;
+}
+
+/* take_ssl_call removes the record of the call that is returning, and reports whether it has one. */
+static __always_inline bool take_ssl_call(struct ssl_call *call)
+{
+	struct thread *t = current_thread();
+	struct local key = *LOCAL(ssl_frame());
+	struct ssl_call *saved;
+
+	if (t && t->frame == key.id) {
+		*call = t->call;
+		t->frame = 0;
+		return true;
+	}
+	saved = bpf_map_lookup_elem(&ssl_calls, &key);
+	if (!saved)
+		return false;
+	*call = *saved;
+	bpf_map_delete_elem(&ssl_calls, &key);
+	return true;
 }
 
 /* end_ssl_call reports the plaintext of a call. The _ex functions return 1 for success, and
  * store the size. */
 static __always_inline int end_ssl_call(bool received, bool ex)
 {
-	struct local *frame = LOCAL(ssl_frame());
-	struct ssl_call call, *saved = bpf_map_lookup_elem(&ssl_calls, frame);
+	struct ssl_call call;
 	int result = RESULT;
 	struct session *s;
 	u64 size = 0;
 
-	if (!saved)
+	if (!take_ssl_call(&call))
 		return 0;
-	call = *saved;
-	bpf_map_delete_elem(&ssl_calls, frame);
 	if (result > 0)
 		size = ex ? read_word(call.size_at) : result;
 	s = find_session(call.ssl);
@@ -472,7 +531,7 @@ static __always_inline void await_socket(u64 g, u64 conn, u64 data, u64 size)
 	next.session = conn;
 	next.data = data;
 	next.size = size;
-	bpf_map_update_elem(&clues, LOCAL(g), &next, BPF_ANY);
+	set_clue(g, &next);
 }
 
 /* The first request often arrives with the handshake, and Read then makes no system call. */
@@ -480,7 +539,7 @@ SEC("uprobe")
 int on_go_handshake(void *ctx)
 {
 	u64 g = find_goroutine(), conn = GO_ARG1;
-	struct clue *last = bpf_map_lookup_elem(&clues, LOCAL(g));
+	struct clue *last = g ? find_clue(g) : NULL;
 	bool within_write = last && last->kind == SESSION_ENTERED && last->session == conn;
 
 	if (!find_session(conn)) /* or else this is a renegotiation */
@@ -524,7 +583,7 @@ int on_go_read(void *ctx)
 		return 0;
 	s = find_session(args.conn);
 	if (!s) {
-		struct clue *last = bpf_map_lookup_elem(&clues, LOCAL(g));
+		struct clue *last = find_clue(g);
 
 		if (last && last->kind <= SOCKETS_READ)
 			pair(args.conn, last->socket.sk, last->socket.id);

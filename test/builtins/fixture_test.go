@@ -79,17 +79,23 @@ func newSandbox(t *testing.T) *sandbox {
 	t.Helper()
 	netnstest.Require(t)
 	s := &sandbox{t: t, dir: t.TempDir(), net: netnstest.New(t)}
-	var err error
-	s.cgroup, err = cgroup.Make(s.net.Name)
+	s.enterCgroup(s.net.Name)
+	return s
+}
+
+// enterCgroup makes a new cgroup that of the sandbox's next programs.
+func (s *sandbox) enterCgroup(name string) {
+	t := s.t
+	t.Helper()
+	group, err := cgroup.Make(name)
 	must(t, err)
 	t.Cleanup(func() {
-		s.cgroup.Close()
-		wait.Until(t, "the cgroup is removed", func() bool { return cgroup.Remove(s.net.Name) == nil })
+		group.Close()
+		wait.Until(t, "the cgroup is removed", func() bool { return cgroup.Remove(name) == nil })
 	})
 	var stat unix.Stat_t
-	must(t, unix.Fstat(int(s.cgroup.Fd()), &stat))
-	s.cgroupID = stat.Ino
-	return s
+	must(t, unix.Fstat(int(group.Fd()), &stat))
+	s.cgroup, s.cgroupID = group, stat.Ino
 }
 
 func (s *sandbox) start(program string, args ...string) *exec.Cmd {

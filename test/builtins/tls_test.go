@@ -20,6 +20,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"trivet/internal/module/modbundle"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/wait"
@@ -82,6 +83,7 @@ func (s *sandbox) startPeer(name string, port int) *peer {
 	must(t, err)
 	args := map[string][]string{
 		"go":     {s.dir + "/" + goPeer, role, fmt.Sprint(port)},
+		"fake":   {s.dir + "/fake"},
 		"node":   {"node", scripts + "/peer.js", role, fmt.Sprint(port)},
 		"python": {"/usr/bin/python3", scripts + "/peer.py", role, fmt.Sprint(port)},
 		"nginx":  {"nginx", "-e", "stderr", "-p", s.dir, "-c", fmt.Sprint("nginx", port)},
@@ -216,7 +218,7 @@ func TestTLS(t *testing.T) {
 	}
 	awaitRows(t, module.rows, total)
 
-	// Any process can evict the sessions of the others.
+	// A map that is too small evicts sessions.
 	dropped := module.Counters().Dropped
 	evictSessions(t)
 	for i, pair := range pairs {
@@ -235,6 +237,45 @@ func TestTLS(t *testing.T) {
 				wantRows(t, where(rows, "pid", p.cmd.Process.Pid), tlsColumns, want[p]...)
 			}
 		})
+	}
+}
+
+// The server waits inside SSL_read while another process starts more sessions and calls than the maps hold.
+func TestTLSOutlastsFakeLibrary(t *testing.T) {
+	needs.Programs(t, "gcc", "/usr/bin/python3")
+	s, hostile := newTLSSandbox(t), newSandbox(t)
+	gcc := exec.Command("gcc", "-x", "c", "-o", hostile.dir+"/fake", "-")
+	gcc.Stdin = strings.NewReader(`#include <alloca.h>
+		#include <setjmp.h>
+		#include <unistd.h>
+		static jmp_buf back;
+		long SSL_new(long address) { return address; }
+		int SSL_read(long ssl) { if (ssl) longjmp(back, 1); return 0; }
+		static void abandon(long depth) { *(volatile char *)alloca(16 * depth) = 0; if (!setjmp(back)) SSL_read(depth); }
+		int main(void) {
+			for (char c; read(0, &c, 1) > 0; write(1, &c, 1))
+				for (long i = 1; i <= 8192; i++)
+					abandon(SSL_new(i));
+		}`)
+	must(t, gcc.Run())
+	fake := hostile.startPeer("fake library", 0)
+	server, client := s.startServer("python blocking_server", 443), s.startPeer("python client", 443)
+	client.run("before")
+	b := loadModule(t, "requests")
+	b.Manifest.Maps = map[string]modbundle.MapSize{"sessions": {Entries: 4096}, "ssl_calls": {Entries: 1024}}
+	b.Manifest.Budget.CPU = 100_000 // no sampling
+	module := startModule(t, b, "cgroup", s.cgroupID)
+	module.attachUprobes()
+
+	client.run("new")
+	fake.run("")
+	client.run("old")
+	rows := func() []row {
+		return slices.DeleteFunc(slices.Clone(module.rows()), func(r row) bool { return r["outcome"] != "ok" })
+	}
+	awaitRows(t, rows, 4*connections*requestsPerPhase)
+	for side, p := range map[string]*peer{"client": client, "server": server} {
+		wantRows(t, where(rows(), "pid", p.cmd.Process.Pid), tlsColumns, append(phaseRows(side, "http", "new"), phaseRows(side, "http", "old")...)...)
 	}
 }
 

@@ -112,6 +112,9 @@ func (c *requestConverter) put(raw []byte) bool {
 		c.cause = causeSampling
 	case eventLost:
 		c.cause = causeLoss
+	case eventRefused:
+		c.instance.warn("a pod has had more connections than its share, and the rest were not traced; find it by the status '" +
+			requests.StatusConnections + "', and raise the limit with --map-size connections=N --map-size sessions=N")
 	default:
 		c.cause = causeEvent
 	}

@@ -14,7 +14,11 @@ import (
 // bundles outlive the node's binary, so another layout needs another name for the decoder.
 type socketEvent []byte
 
-const socketEventSize = 88
+const (
+	socketEventSize = 88
+	// ownerShift is OWNER_SHIFT.
+	ownerShift = 44
+)
 
 // Values of enum kind.
 const (
@@ -26,6 +30,7 @@ const (
 	eventClosed
 	eventSampledOut
 	eventLost
+	eventRefused
 )
 
 // Values of enum flag.
@@ -53,14 +58,14 @@ func (e socketEvent) hasProcess() bool    { return e.kind() <= eventConnecting }
 
 // isValid reports whether the other methods may be called.
 func (e socketEvent) isValid() bool {
-	return len(e) >= socketEventSize && e.kind() <= eventLost && e.shift() <= maxShift &&
+	return len(e) >= socketEventSize && e.kind() <= eventRefused && e.shift() <= maxShift &&
 		e.captured() <= min(len(e)-socketEventSize, e.size())
 }
 
 var eventKinds = [...]requests.Kind{
 	eventSent: requests.Data, eventReceived: requests.Data,
 	eventConnecting: requests.ConnectStarted, eventConnected: requests.ConnectSucceeded, eventConnectFailed: requests.ConnectFailed,
-	eventClosed: requests.Close, eventSampledOut: requests.Close, eventLost: requests.Close,
+	eventClosed: requests.Close, eventSampledOut: requests.Close, eventLost: requests.Close, eventRefused: requests.Refused,
 }
 
 // decode overwrites out, which then refers to the memory of e.
@@ -71,7 +76,7 @@ func (e socketEvent) decode(out *requests.Event) {
 	out.Offset, out.Reverse, out.HasReverse = e.offset(), e.reverse(), e.kind() != eventSampledOut
 	out.Size, out.Data, out.Errno = e.size(), e.data(), syscall.Errno(e[87])
 	out.PID, out.Cgroup, out.Weight = e.pid(), e.cgroup(), 1<<e.shift()
-	out.Command, out.Peer = e[40:56], netip.AddrPort{}
+	out.Owner, out.Command, out.Peer = e.connection()>>ownerShift, e[40:56], netip.AddrPort{}
 	if end := bytes.IndexByte(out.Command, 0); end >= 0 {
 		out.Command = out.Command[:end]
 	}

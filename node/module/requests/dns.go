@@ -20,7 +20,7 @@ const (
 	// maxSameLookups limits the concurrent lookups of one name by one client.
 	maxSameLookups = 256
 	lookupSize     = 3 * entrySize
-	// lookupLimit is the part of its limit that a cgroup can fill with lookups, which cannot
+	// lookupLimit is the part of its limit that an owner can fill with lookups, which cannot
 	// be evicted.
 	lookupLimit = 4 << 20
 )
@@ -125,7 +125,7 @@ func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 }
 
 func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
-	g := t.group(e.Cgroup)
+	g := t.group(e.owner())
 	l := findRetried(g.lookups[key], a, e.Time)
 	if l == nil {
 		o := origin{side: side}
@@ -153,7 +153,7 @@ func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 }
 
 func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessage.RCode) {
-	g := t.groups[e.Cgroup]
+	g := t.groups[e.owner()]
 	if g == nil {
 		return
 	}

@@ -12,7 +12,7 @@ const (
 
 	// unreadInterval is how long the bytes of undecodable traffic add up to one row.
 	unreadInterval = 3 * time.Second
-	// maxUnread limits those rows for each cgroup. Further peers share a row without an address.
+	// maxUnread limits those rows for each owner. Further peers share a row without an address.
 	maxUnread = 256
 
 	// firstEphemeralPort is the start of Linux's default ip_local_port_range.
@@ -116,12 +116,13 @@ func isClientHello(record []byte) bool { return len(record) > 5 && record[0] == 
 
 // An unreadKey identifies the undecodable traffic that shares a row.
 type unreadKey struct {
+	cgroup         uint64
 	side           Side
 	encrypted, tls bool
 	peer           netip.AddrPort
 }
 
-// flushOpaque moves the counted bytes to the cgroup, so that short connections share a row.
+// flushOpaque moves the counted bytes to the group, so that short connections share a row.
 func (c *conn) flushOpaque(now time.Duration) {
 	t, g, o := c.tracker, c.group, &c.opaque
 	requestBytes, responseBytes := o.sent, o.received
@@ -131,7 +132,7 @@ func (c *conn) flushOpaque(now time.Duration) {
 		return
 	}
 
-	key := unreadKey{side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer}
+	key := unreadKey{cgroup: c.cgroup, side: Client, encrypted: o.encrypted, tls: c.tls, peer: c.peer}
 	if c.side == Server || (c.side == UnknownSide && c.peer.Port() >= firstEphemeralPort) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes

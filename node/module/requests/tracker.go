@@ -31,7 +31,7 @@ const promotionInterval = 10 * time.Millisecond
 
 // A Tracker follows connections and reports their requests. It is not safe for concurrent use.
 //
-// It keeps about 100 MB at most. At that limit, the cgroup that holds the most gives up its
+// It keeps about 100 MB at most. At that limit, the owner that holds the most gives up its
 // least recently used connections.
 type Tracker struct {
 	emit func(*Request)
@@ -46,7 +46,7 @@ type Tracker struct {
 	input    input
 }
 
-// A group is the state of one cgroup.
+// A group is the state of one owner; see [Event].
 type group struct {
 	size        int
 	conns       list.List // of *conn, the most recently used first
@@ -72,6 +72,10 @@ func (t *Tracker) Add(e *Event) Advice {
 	switch e.Kind {
 	case Datagram:
 		t.addDatagram(e)
+	case Refused:
+		o := origin{side: e.Side}
+		o.update(t, e)
+		t.reportUndecoded(&exchange{Request: o.newRequest("unknown", e.Time)}, StatusConnections)
 	case Close:
 		t.close(e)
 	case ConnectStarted:
@@ -137,11 +141,11 @@ func (t *Tracker) streams(tls bool) map[uint64]*conn {
 	return t.plain
 }
 
-func (t *Tracker) group(cgroup uint64) *group {
-	g := t.groups[cgroup]
+func (t *Tracker) group(owner uint64) *group {
+	g := t.groups[owner]
 	if g == nil {
 		g = new(group)
-		t.groups[cgroup] = g
+		t.groups[owner] = g
 		t.charge(g, entrySize)
 	}
 	return g
@@ -157,7 +161,7 @@ func (t *Tracker) open(e *Event) *conn {
 		}
 		return c
 	}
-	c = &conn{tracker: t, id: e.Conn, group: t.group(e.Cgroup), origin: origin{tls: e.TLS}}
+	c = &conn{tracker: t, id: e.Conn, group: t.group(e.owner()), origin: origin{tls: e.TLS}}
 	if socket := t.plain[e.Conn]; socket != nil {
 		c.side, c.peer = socket.side, socket.peer
 		// The probes have come too late for this connection.

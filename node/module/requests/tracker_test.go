@@ -203,6 +203,20 @@ func TestHostileCgroup(t *testing.T) {
 	}
 }
 
+// Each of the pod's cgroups holds less than the innocent one.
+func TestCgroupsOfAPodShareALimit(t *testing.T) {
+	tr := newTrace(t, Server)
+	tr.request(get("/innocent"))
+	innocent, offsets := tr.event, tr.offsets
+	for i := range uint64(totalLimit / (3 * entrySize)) {
+		tr.tracker.Add(&Event{Kind: ConnectStarted, Conn: 100 + i, Cgroup: 100 + i, Owner: 99})
+	}
+	tr.event, tr.offsets = innocent, offsets
+	tr.rows = nil
+	tr.response(reply("200"))
+	tr.want("http GET /innocent -> ok 200")
+}
+
 func TestTotalLimit(t *testing.T) {
 	tr := newTrace(t, Server)
 	tr.request(get("/innocent"))

@@ -300,6 +300,29 @@ static void do_flood(char *unused)
 	}
 }
 
+/* do_hoard makes a request on each of many connections, and stops while they are open. */
+static void do_hoard(char *count)
+{
+	int listener = bound("::1", "0", 0);
+	struct sockaddr_in6 address;
+	socklen_t length = sizeof(address);
+	char buffer[256];
+
+	MUST(listen(listener, 16));
+	MUST(getsockname(listener, (void *)&address, &length));
+	for (int i = atoi(count); i > 0; i--) {
+		int client = MUST(socket(AF_INET6, SOCK_STREAM, 0)), server;
+
+		MUST(connect(client, (void *)&address, length));
+		server = MUST(accept(listener, NULL, NULL));
+		SEND(client, "GET /hoard HTTP/1.1\r\n\r\n");
+		MUST(read(server, buffer, sizeof(buffer)));
+		SEND(server, "HTTP/1.1 204 No Content\r\n\r\n");
+		MUST(read(client, buffer, sizeof(buffer)));
+	}
+	raise(SIGSTOP);
+}
+
 /* do_victim joins a memory cgroup, volunteers for the OOM killer and waits. */
 static void do_victim(char *procs)
 {
@@ -389,6 +412,7 @@ int main(int argc, char **argv)
 	SCENARIO(http);
 	SCENARIO(impostor);
 	SCENARIO(flood);
+	SCENARIO(hoard);
 	SCENARIO(victim);
 	SCENARIO(allocate);
 	SCENARIO(signal);

@@ -42,6 +42,11 @@ def server():
     s.serve_forever()
 
 
+def blocking_server():
+    Handler.timeout = None
+    server()
+
+
 def client():
     def run(i):
         if phase != "old":
