@@ -192,6 +192,37 @@ func TestSlowDetachmentHoldsUpNoOtherWriter(t *testing.T) {
 	})
 }
 
+// The slow link stands for a file system that stalls in the middle of an attachment.
+func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
+	prog, _ := newCounter(t)
+	failing, _ := newCounter(t)
+	check(t, failing.Close())
+	dir := t.TempDir()
+	compileEcho(t, dir+"/hostile")
+	compile(t, dir+"/built")
+	s, err := Attach(t.Context(), []*Probe{
+		{Name: "failing", Binary: Running, Symbol: uniqueName(t), Program: failing},
+		{Name: "p", Binary: dir + "/later", Symbol: "traced", Program: prog},
+	})
+	check(t, err)
+	defer s.Close()
+	source, err := os.Open(dir + "/hostile")
+	check(t, err)
+	st, err := readStamp(source)
+	check(t, err)
+	slow := slowLink{closing: make(chan struct{})}
+	var attachment sync.WaitGroup
+	defer attachment.Wait()
+	defer close(slow.closing)
+	attachment.Go(func() {
+		hostile := &file{binary: Running, owner: "hostile", source: source, stamp: st, links: []link.Link{slow}}
+		_, _ = s.acquire(t.Context(), hostile, func(string) (*os.File, error) { return nil, os.ErrNotExist })
+	})
+	slow.closing <- struct{}{}
+	check(t, os.Rename(dir+"/built", dir+"/later"))
+	waitForFiles(t, s, 1)
+}
+
 func TestProbesOfOneFileAreLimited(t *testing.T) {
 	path := t.TempDir() + "/program"
 	compile(t, path)

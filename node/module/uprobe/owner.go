@@ -21,26 +21,26 @@ func ownerOf(pid int) string {
 	return string(cgroups)
 }
 
-// An ownerLock is a mutex for each owner. The zero value is ready to use.
-type ownerLock struct {
+// A keyedLock is a mutex for each key. The zero value is ready to use.
+type keyedLock[K comparable] struct {
 	mu     sync.Mutex
-	queues map[string]*queue // guarded by mu
+	queues map[K]*queue // guarded by mu
 }
 
 type queue struct {
 	head   sync.Mutex
-	length int // guarded by ownerLock.mu
+	length int // guarded by keyedLock.mu
 }
 
-func (l *ownerLock) lock(owner string) (unlock func()) {
+func (l *keyedLock[K]) lock(key K) (unlock func()) {
 	l.mu.Lock()
 	if l.queues == nil {
-		l.queues = make(map[string]*queue)
+		l.queues = make(map[K]*queue)
 	}
-	q := l.queues[owner]
+	q := l.queues[key]
 	if q == nil {
 		q = new(queue)
-		l.queues[owner] = q
+		l.queues[key] = q
 	}
 	q.length++
 	l.mu.Unlock()
@@ -52,7 +52,7 @@ func (l *ownerLock) lock(owner string) (unlock func()) {
 		defer l.mu.Unlock()
 		q.length--
 		if q.length == 0 {
-			delete(l.queues, owner)
+			delete(l.queues, key)
 		}
 	}
 }

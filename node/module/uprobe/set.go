@@ -90,12 +90,12 @@ type Set struct {
 	cancel    context.CancelFunc
 	watchers  sync.WaitGroup
 	done      chan struct{}
-	// changing serializes the comparison, attachment and removal of files. Unlike mu,
-	// it is held during I/O.
-	changing sync.Mutex
-	specs    specTable // guarded by changing
+	// changing serializes the comparison, attachment and removal of the files of one version,
+	// which alone can have the same inode. Unlike mu, it is held during I/O.
+	changing keyedLock[version]
+	specs    specTable
 	// An owner reads one process or root at a time, and detaches one file at a time.
-	reading, detaching ownerLock
+	reading, detaching keyedLock[string]
 	readers            chan struct{} // a semaphore
 
 	mu                sync.Mutex
@@ -264,9 +264,9 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 			candidate.close()
 		}
 	}()
-	s.changing.Lock()
+	unlock := s.changing.lock(candidate.stamp.version)
 	f, err = s.shareFile(candidate)
-	s.changing.Unlock()
+	unlock()
 	if f != nil || err != nil {
 		return f, err
 	}
@@ -279,8 +279,8 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 		return nil, nil
 	}
 
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	unlock = s.changing.lock(candidate.stamp.version)
+	defer unlock()
 	f, err = s.shareFile(candidate)
 	if f != nil || err != nil {
 		return f, err
@@ -301,7 +301,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 }
 
 // shareFile returns a reference to the file that has the inode of candidate, or nil. The
-// caller must hold s.changing.
+// caller must hold s.changing for its version.
 func (s *Set) shareFile(candidate *file) (*file, error) {
 	for _, f := range s.listFiles() {
 		if f.binary != candidate.binary {
@@ -319,7 +319,8 @@ func (s *Set) shareFile(candidate *file) (*file, error) {
 	return nil, nil
 }
 
-// checkRoom returns an error if owner may not add a file.
+// checkRoom returns an error if owner may not add a file. The files that other owners are
+// attaching do not count yet, so the total can exceed its limit by maxReaders.
 func (s *Set) checkRoom(owner string) error {
 	files, owned, share := s.listFiles(), 0, maxOwnedFiles
 	for _, f := range files {
@@ -361,8 +362,8 @@ func (s *Set) discard(f *file) {
 	unlock := s.detaching.lock(f.owner)
 	f.close()
 	unlock()
-	s.changing.Lock()
-	defer s.changing.Unlock()
+	unlock = s.changing.lock(f.stamp.version)
+	defer unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.files, f)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/cilium/ebpf"
 
@@ -151,7 +152,10 @@ func locateMarkers(r io.ReaderAt, b *symbols.Binary, p *Probe) (found sites, err
 
 // A specTable lists the elements of a module's map of specs. Markers with the same operands share
 // one, which is never freed.
-type specTable []argumentSpec
+type specTable struct {
+	mu    sync.Mutex
+	specs []argumentSpec // guarded by mu
+}
 
 // store adds specs to the map of prog, and sets cookies to their indexes.
 func (t *specTable) store(prog *ebpf.Program, specs []argumentSpec, cookies []uint64) error {
@@ -163,17 +167,19 @@ func (t *specTable) store(prog *ebpf.Program, specs []argumentSpec, cookies []ui
 		return err // if there is none, the program reads no arguments
 	}
 	defer m.Close()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for i, spec := range specs {
-		index := slices.Index(*t, spec)
+		index := slices.Index(t.specs, spec)
 		if index < 0 {
-			index = len(*t)
+			index = len(t.specs)
 			if index >= int(m.MaxEntries()) {
 				return fmt.Errorf("the markers of all files have more than %d lists of arguments; raise that with --map-size %ss=N", index, specMap)
 			}
 			if err := m.Put(uint32(index), spec); err != nil {
 				return fmt.Errorf("store the arguments of a marker: %w", err)
 			}
-			*t = append(*t, spec)
+			t.specs = append(t.specs, spec)
 		}
 		cookies[i] = uint64(index)
 	}
