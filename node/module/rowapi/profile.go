@@ -18,6 +18,9 @@ import (
 // Observers may record maxProfiles at a time, and so may the other roles.
 const maxTenantProfiles, maxProfiles = 4, 12
 
+// maxNamespaceProfiles limits the profiles that all observers together record of one namespace.
+const maxNamespaceProfiles = 5
+
 // A RecordFunc records a profile. Its errors with the code Unavailable may tell of any process.
 type RecordFunc func(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error)
 
@@ -56,6 +59,13 @@ func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest
 	c.meter.stop() // the call only waits
 	if err := c.checkProfile(req); err != nil {
 		return nil, err
+	}
+	if c.observer != nil {
+		if !s.profiled.TryAcquire(req.GetNamespace()) {
+			return nil, errs.Errorf(codes.ResourceExhausted, "%d profiles of namespace %s are being recorded on this node", maxNamespaceProfiles, req.GetNamespace()).
+				WithHint("try again when one has ended")
+		}
+		defer s.profiled.Release(req.GetNamespace())
 	}
 	s.cfg.Logger.Info("recording profile", "user", user.String(), "request", fmt.Sprintf("%.*s", maxLogged, req))
 	resp, err := s.cfg.Record(ctx, req)

@@ -75,3 +75,29 @@ func TestOneTenantCannotTakeAllProfiles(t *testing.T) {
 		t.Errorf("a profile of another user: %v", err)
 	}
 }
+
+func TestOneNamespaceCannotTakeAllProfiles(t *testing.T) {
+	f, _ := newObserved(t)
+	results := make(chan error, 12)
+	f.Record = func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
+		if req.GetNamespace() == "shop" {
+			results <- nil
+			<-ctx.Done()
+		}
+		return new(profilev1.RecordResponse), nil
+	}
+	for _, user := range []string{"a", "b", "c"} {
+		api := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, user))
+		for range 4 {
+			go func() { // ends with the test
+				_, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web"})
+				results <- err
+			}()
+			<-results
+		}
+	}
+	other := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, "other"))
+	if _, err := other.Record(t.Context(), &profilev1.RecordRequest{Namespace: "data", Workload: "cache"}); err != nil {
+		t.Errorf("a profile of another namespace: %v", err)
+	}
+}

@@ -76,6 +76,7 @@ type Service struct {
 	cfg            Config
 	watches, scans slots
 	profiles       slots
+	profiled       *admission.Quota[string] // by namespace
 	observerCalls  *admission.Quota[string] // by tenant
 	cpu            cpuShares
 	memory         memory
@@ -90,6 +91,7 @@ func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
 		observerCalls: admission.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
+		profiled: admission.NewQuota[string](maxNamespaceProfiles, math.MaxInt),
 		profiles: slots{admission.NewQuota[string](maxTenantProfiles, maxProfiles), admission.NewQuota[string](maxTenantProfiles, maxProfiles)},
 	}
 }
