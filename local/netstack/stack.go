@@ -1,4 +1,4 @@
-package sandbox
+package netstack
 
 import (
 	"context"
@@ -8,14 +8,12 @@ import (
 	"net"
 	"net/netip"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/miekg/dns"
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
-	"gvisor.dev/gvisor/pkg/tcpip/link/fdbased"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
@@ -23,6 +21,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 	"gvisor.dev/gvisor/pkg/waiter"
 
+	"trivet/internal/sys/sockerr"
 	"trivet/local/conngroup"
 	"trivet/tunnel"
 )
@@ -36,8 +35,23 @@ const (
 	udpBuffer = 1 << 20
 )
 
-// A netstack answers for every address on the other side of the TUN device.
-type netstack struct {
+// Config configures a Stack. Its functions are called concurrently.
+type Config struct {
+	// Dial makes the "tcp" and "udp" connections that leave the namespace. For TCP, the
+	// program sees an error as ECONNREFUSED.
+	Dial func(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error)
+	// Resolve answers DNS questions with an Rcode and an Answer. No search list has been
+	// applied to name.
+	Resolve func(ctx context.Context, name string, qtype uint16) *dns.Msg
+	// Conns owns the connections. Drain it before closing the Stack.
+	Conns *conngroup.Group
+	// Warn receives each omission.
+	Warn func(error)
+}
+
+// A Stack answers for every address on the other side of a TUN device. It is safe for
+// concurrent use.
+type Stack struct {
 	cfg       Config
 	stack     *stack.Stack
 	resolvers sync.WaitGroup
@@ -45,17 +59,15 @@ type netstack struct {
 	queries   chan struct{} // a semaphore
 }
 
-// newNetstack serves tun, which must stay open until close returns.
-func newNetstack(tun int, cfg Config) (*netstack, error) {
-	link, err := fdbased.New(&fdbased.Options{FDs: []int{tun}, MTU: mtu, RXChecksumOffload: true, ProcessorsPerChannel: 1})
-	if err != nil {
-		return nil, err
-	}
+// New serves link, which must stay open until Close returns.
+func New(link stack.LinkEndpoint, cfg Config) (*Stack, error) {
+	// See [Device.DivertLoopback] and [Stack.Dial].
+	newIPv4 := ipv4.NewProtocolWithOptions(ipv4.Options{AllowExternalLoopbackTraffic: true})
 	s := stack.New(stack.Options{
-		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
+		NetworkProtocols:   []stack.NetworkProtocolFactory{newIPv4, ipv6.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})
-	n := &netstack{cfg: cfg, stack: s, queries: make(chan struct{}, maxQueries)}
+	n := &Stack{cfg: cfg, stack: s, queries: make(chan struct{}, maxQueries)}
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s, 0, conngroup.MaxConns, n.acceptTCP).HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s, n.acceptUDP).HandlePacket)
 	for _, err := range []tcpip.Error{
@@ -65,19 +77,20 @@ func newNetstack(tun int, cfg Config) (*netstack, error) {
 		s.CreateNIC(nicID, link), s.SetPromiscuousMode(nicID, true), s.SetSpoofing(nicID, true),
 	} {
 		if err != nil {
-			n.close()
+			n.Close()
 			return nil, errors.New(err.String())
 		}
 	}
 	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nicID}, {Destination: header.IPv6EmptySubnet, NIC: nicID}})
 	if err := n.startResolvers(); err != nil {
-		n.close()
+		n.Close()
 		return nil, err
 	}
 	return n, nil
 }
 
-func (n *netstack) close() {
+// Close ends all connections.
+func (n *Stack) Close() {
 	for _, socket := range n.sockets {
 		_ = socket.Close()
 	}
@@ -91,7 +104,7 @@ func destinationOf(id stack.TransportEndpointID) netip.AddrPort {
 }
 
 // acceptTCP dials before it answers the SYN, so that a closed port looks closed.
-func (n *netstack) acceptTCP(req *tcp.ForwarderRequest) {
+func (n *Stack) acceptTCP(req *tcp.ForwarderRequest) {
 	conns := n.cfg.Conns
 	started := conns.Go(func(context.Context) {
 		remote, err := n.cfg.Dial(conns.Running(), "tcp", destinationOf(req.ID()))
@@ -113,9 +126,9 @@ func (n *netstack) acceptTCP(req *tcp.ForwarderRequest) {
 	}
 }
 
-func (n *netstack) acceptUDP(req *udp.ForwarderRequest) bool {
+func (n *Stack) acceptUDP(req *udp.ForwarderRequest) bool {
 	to := destinationOf(req.ID())
-	if !to.Addr().IsGlobalUnicast() {
+	if !to.Addr().IsGlobalUnicast() && !to.Addr().IsLoopback() {
 		return false
 	}
 	var queue waiter.Queue
@@ -133,8 +146,55 @@ func (n *netstack) acceptUDP(req *udp.ForwarderRequest) bool {
 	return started
 }
 
-func (n *netstack) startResolvers() error {
-	addr := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(resolverIP.As4()), Port: dnsPort}
+// Dial connects over "tcp" or "udp" to an address of the namespace, from [Gateway] or its
+// IPv6 counterpart. 127.0.0.0/8 needs the sysctl route_localnet, and ::1 cannot be reached.
+func (n *Stack) Dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	protocol, from := ipv4.ProtocolNumber, Gateway
+	if to.Addr().Is6() {
+		protocol, from = ipv6.ProtocolNumber, gatewayIPv6
+	}
+	local := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(from.AsSlice())}
+	remote := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}
+	if network == "udp" {
+		conn, err := gonet.DialUDP(n.stack, &local, &remote, protocol)
+		if err != nil {
+			return nil, err
+		}
+		return conn, nil
+	}
+	// gonet's dialer hides the endpoint, which tcpConn needs.
+	var queue waiter.Queue
+	ep, err := n.stack.NewEndpoint(tcp.ProtocolNumber, protocol, &queue)
+	if err != nil {
+		return nil, errors.New(err.String())
+	}
+	entry, settled := waiter.NewChannelEntry(waiter.WritableEvents)
+	queue.EventRegister(&entry)
+	defer queue.EventUnregister(&entry)
+	if err = ep.Bind(local); err == nil {
+		err = ep.Connect(remote)
+	}
+	if _, started := err.(*tcpip.ErrConnectStarted); started {
+		select {
+		case <-settled:
+			err = ep.LastError()
+		case <-ctx.Done():
+			ep.Close()
+			return nil, ctx.Err()
+		}
+	}
+	if err == nil {
+		return tcpConn{gonet.NewTCPConn(&queue, ep), ep}, nil
+	}
+	ep.Close()
+	if _, refused := err.(*tcpip.ErrConnectionRefused); refused {
+		return nil, sockerr.ConnRefused
+	}
+	return nil, errors.New(err.String())
+}
+
+func (n *Stack) startResolvers() error {
+	addr := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(Gateway.As4()), Port: dnsPort}
 	if err := n.stack.AddProtocolAddress(nicID, tcpip.ProtocolAddress{Protocol: ipv4.ProtocolNumber, AddressWithPrefix: addr.Addr.WithPrefix()}, stack.AddressProperties{}); err != nil {
 		return errors.New(err.String())
 	}
@@ -154,7 +214,7 @@ func (n *netstack) startResolvers() error {
 }
 
 // ServeDNS implements [dns.Handler].
-func (n *netstack) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+func (n *Stack) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	if len(query.Question) != 1 {
 		return
 	}
@@ -190,7 +250,7 @@ type tcpConn struct {
 func (c tcpConn) Read(p []byte) (int, error) {
 	n, err := c.TCPConn.Read(p)
 	if errors.Is(err, io.EOF) && tcp.EndpointState(c.ep.State()) == tcp.StateError {
-		err = syscall.ECONNRESET
+		err = sockerr.ConnReset
 	}
 	return n, err
 }

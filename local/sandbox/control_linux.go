@@ -144,7 +144,7 @@ func (socket socketFunc) dial(ctx context.Context, to endpoint) (net.Conn, error
 }
 
 // dialSelf dials from the address that it dials, which keeps the connection in the sandbox
-// if that is the pod's; see [assignAddress].
+// if that is the pod's; see [trivet/local/netstack.Device.Configure].
 func (socket socketFunc) dialSelf(ctx context.Context, to endpoint) (net.Conn, error) {
 	from := netip.AddrPortFrom(to.addr.Addr(), 0)
 	d := net.Dialer{Control: socket.replace, LocalAddr: net.TCPAddrFromAddrPort(from)}

@@ -4,7 +4,7 @@
 //
 // [New] starts the holder: a second instance of the calling program, in new user, network
 // and mount namespaces. It builds a root directory, routes all packets to a TUN device,
-// and passes the device to its parent, where gVisor's network stack turns the packets into
+// and passes the device to its parent, where package netstack turns the packets into
 // connections. A running Go process cannot join a user namespace, so the holder also
 // creates the sockets that the parent needs inside.
 //

@@ -1,20 +1,18 @@
 package sandbox
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"trivet/local/netstack"
 	"trivet/local/proctree"
 )
 
@@ -29,17 +27,6 @@ const (
 
 	tunPath = "/dev/net/tun"
 	tunName = "trivet0"
-	// mtu is near the maximum. At 1500, a download takes about seven times the CPU.
-	mtu = 65520
-	// tunQueue holds the packets of a burst of connections; the default is 500.
-	tunQueue = 4096
-)
-
-// The IPv4 addresses are from the range of RFC 7335, which never appears on a network.
-var (
-	commandIPv4 = netip.MustParseAddr("192.0.0.5")
-	resolverIP  = netip.MustParseAddr("192.0.0.6")
-	commandIPv6 = netip.MustParseAddr("fd74:7269:7665::5")
 )
 
 // RunHelper does not return if this package or package proctree started the process, and
@@ -140,87 +127,31 @@ func createTUN() (int, error) {
 }
 
 // configureNetwork returns the addresses that it has assigned.
-func configureNetwork(addresses []netip.Addr, warnf func(string, ...any)) (assigned []netip.Addr, err error) {
-	lo, err := netlink.LinkByName("lo")
+func configureNetwork(addresses []netip.Addr, warnf func(string, ...any)) ([]netip.Addr, error) {
+	tun, err := net.InterfaceByName(tunName)
 	if err != nil {
 		return nil, err
 	}
-	tun, err := netlink.LinkByName(tunName)
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("socket", err)
 	}
-	_ = netlink.LinkSetTxQLen(tun, tunQueue) // only an optimization
-	if err := errors.Join(netlink.LinkSetUp(lo), netlink.LinkSetMTU(tun, mtu), netlink.LinkSetUp(tun)); err != nil {
-		return nil, err
-	}
-	// This makes the address usable without showing it to programs that look for their own.
-	hidden := &netlink.Route{LinkIndex: lo.Attrs().Index, Dst: hostNet(commandIPv4), Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_LOCAL, Scope: netlink.SCOPE_HOST}
-	if err := errors.Join(netlink.RouteAdd(hidden), netlink.RouteAdd(defaultRoute(tun, commandIPv4))); err != nil {
-		return nil, err
-	}
-	if err := cmp.Or(addAddress(tun, commandIPv6), netlink.RouteAdd(defaultRoute(tun, commandIPv6))); err != nil {
-		warnf("the command cannot use IPv6: %v", err)
-	}
-	for _, ip := range addresses {
-		if !ip.IsGlobalUnicast() {
-			continue // a loopback address is there already
-		}
-		if err := assignAddress(tun, ip); err != nil {
-			warnf("the command does not have the pod's address %s: %v", ip, err)
-		} else {
-			assigned = append(assigned, ip)
-		}
-	}
-	if !slices.ContainsFunc(assigned, netip.Addr.Is4) {
-		if err := addAddress(tun, commandIPv4); err != nil {
+	socket := os.NewFile(uintptr(fd), "rtnetlink")
+	defer socket.Close()
+	device := netstack.Device{Index: tun.Index, Exchange: func(request []byte) ([]byte, error) {
+		if _, err := socket.Write(request); err != nil {
 			return nil, err
 		}
+		response := make([]byte, os.Getpagesize())
+		n, err := socket.Read(response)
+		return response[:n], err
+	}}
+	assigned, err := device.Configure(addresses, warnf)
+	if err != nil {
+		return nil, err
 	}
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0); err != nil && os.Geteuid() != 0 {
 		warnf("the command cannot listen on ports below 1024: %v", err)
 	}
 	return assigned, nil
-}
-
-// assignAddress gives link the pod's address without hiding the pod behind it. Only a
-// socket that is bound to the address reaches it directly. Others are routed to the TUN
-// device, where [Sandbox.dialOut] chooses between a command and the pod.
-func assignAddress(link netlink.Link, ip netip.Addr) error {
-	const podTable = 100
-	family, source := unix.AF_INET, commandIPv4
-	if ip.Is6() {
-		family, source = unix.AF_INET6, commandIPv6
-	}
-	newRule := func(priority, table int) *netlink.Rule {
-		r := netlink.NewRule()
-		r.Family, r.Priority, r.Table = family, priority, table
-		return r
-	}
-	bound, unbound := newRule(1, unix.RT_TABLE_LOCAL), newRule(2, podTable)
-	bound.Src, bound.Dst = hostNet(ip), hostNet(ip)
-	unbound.IifName, unbound.Dst = "lo", hostNet(ip)
-	route := defaultRoute(link, source)
-	route.Table, route.Src = podTable, source.AsSlice()
-	// The kernel's own rule for local addresses comes first, so it has to move.
-	err := errors.Join(netlink.RouteAdd(route), netlink.RuleAdd(bound), netlink.RuleAdd(unbound), netlink.RuleAdd(newRule(3, unix.RT_TABLE_LOCAL)))
-	if err == nil {
-		err = netlink.RuleDel(newRule(0, unix.RT_TABLE_LOCAL))
-	}
-	if err != nil {
-		return err
-	}
-	return addAddress(link, ip)
-}
-
-func addAddress(link netlink.Link, ip netip.Addr) error {
-	return netlink.AddrAdd(link, &netlink.Addr{IPNet: hostNet(ip), Flags: unix.IFA_F_NODAD})
-}
-
-func hostNet(ip netip.Addr) *net.IPNet {
-	return &net.IPNet{IP: ip.AsSlice(), Mask: net.CIDRMask(ip.BitLen(), ip.BitLen())}
-}
-
-// defaultRoute leads the whole address family of ip to link.
-func defaultRoute(link netlink.Link, ip netip.Addr) *netlink.Route {
-	return &netlink.Route{LinkIndex: link.Attrs().Index, Dst: &net.IPNet{IP: make(net.IP, ip.BitLen()/8), Mask: net.CIDRMask(0, ip.BitLen())}}
 }

@@ -12,6 +12,8 @@ import (
 	"unicode"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/local/netstack"
 )
 
 // The host's root directory and the command's, while the latter is being built.
@@ -53,7 +55,7 @@ func planRoot(binds []Bind, warnf func(string, ...any)) (*rootPlan, error) {
 	}
 	nsswitch, _ := os.ReadFile("/etc/nsswitch.conf") // optional
 	p := &rootPlan{rebuilt: map[string]bool{"/": true, etc: true}, binds: map[string]string{}, warnf: warnf, files: map[string]string{
-		etc + "/resolv.conf":   fmt.Sprintf("nameserver %s\nsearch .\noptions ndots:0 timeout:10 edns0\n", resolverIP),
+		etc + "/resolv.conf":   netstack.ResolvConf,
 		etc + "/nsswitch.conf": rewriteNSSwitch(string(nsswitch)),
 	}}
 	if os.Geteuid() != 0 {

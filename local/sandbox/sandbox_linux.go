@@ -16,8 +16,10 @@ import (
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
+	"gvisor.dev/gvisor/pkg/tcpip/link/fdbased"
 
 	"trivet/internal/errs"
+	"trivet/local/netstack"
 )
 
 // maxTempDir leaves room for the sandbox's socket in the 108 bytes of an address.
@@ -29,7 +31,7 @@ type Sandbox struct {
 	cfg    Config
 	dir    string
 	holder *holder
-	stack  *netstack
+	stack  *netstack.Stack
 	mirror *mirror
 	joins  net.Listener
 	stop   context.CancelFunc
@@ -93,8 +95,11 @@ func New(cfg Config) (_ *Sandbox, err error) {
 		cfg.Warn(errors.New(text))
 	}
 	s.cfg.Addresses, s.mirror = result.Addresses, newMirror(cfg, s.holder.socket)
-	cfg.Dial = s.dialOut
-	s.stack, err = newNetstack(s.holder.tun, cfg)
+	link, err := fdbased.New(&fdbased.Options{FDs: []int{s.holder.tun}, MTU: netstack.MTU, RXChecksumOffload: true, ProcessorsPerChannel: 1})
+	if err != nil {
+		return nil, err
+	}
+	s.stack, err = netstack.New(link, netstack.Config{Dial: s.dialOut, Resolve: cfg.Resolve, Conns: cfg.Conns, Warn: cfg.Warn})
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +201,7 @@ func (s *Sandbox) Dial(ctx context.Context, network string, to netip.AddrPort) (
 
 // ListensOutside reports whether a program outside the sandbox listens on a TCP port.
 func (s *Sandbox) ListensOutside(port uint16) bool {
-	_, found := s.mirror.findListener(s.mirror.host, endpoint{"tcp", netip.AddrPortFrom(loopbackIPv4, port)})
+	_, found := s.mirror.findListener(s.mirror.host, endpoint{"tcp", netip.AddrPortFrom(netstack.LoopbackIPv4, port)})
 	return found
 }
 
@@ -214,7 +219,7 @@ func (s *Sandbox) Close() {
 		s.mirror.close()
 	}
 	if s.stack != nil {
-		s.stack.close()
+		s.stack.Close()
 	}
 	if s.holder != nil {
 		s.holder.close()
