@@ -35,9 +35,9 @@ release: ## Build the archives, packages and chart for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 
-gen: deps ## Regenerate protobuf code, eBPF objects and docs/reference
+gen: deps ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/reference
 	bash proto/gen.sh
-	for s in $$(find node -path '*/bpf/build.sh'); do bash "$$s" || exit; done
+	for s in $$(find node -path '*/bpf/build.sh') local/sidecar/helper/build.sh; do bash "$$s" || exit; done
 	go test ./modules -run TestObjectsMatchSources -rebuild
 	$(MAKE) reference
 

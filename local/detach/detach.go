@@ -72,7 +72,7 @@ func Start(ctx context.Context, stateDir, name string, args []string) (*Process,
 	child := exec.Command(exe, args...)
 	child.Stdout, child.Stderr = log, log
 	child.Env = append(os.Environ(), logVariable+"="+log.Name())
-	child.SysProcAttr = detachedProcAttr()
+	child.SysProcAttr = ProcAttr()
 	if err := child.Start(); err != nil {
 		return nil, fmt.Errorf("start background process: %w", err)
 	}

@@ -10,5 +10,5 @@ import (
 // terminate asks p to exit.
 func terminate(p *os.Process) error { return p.Signal(syscall.SIGTERM) }
 
-// detachedProcAttr starts a process without a controlling terminal.
-func detachedProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
+// ProcAttr starts a process without a controlling terminal.
+func ProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }

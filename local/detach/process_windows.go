@@ -10,8 +10,8 @@ import (
 // terminate kills p. Windows has no equivalent of sending SIGTERM.
 func terminate(p *os.Process) error { return p.Kill() }
 
-// detachedProcAttr starts a process with a hidden console. Without any, each program that it
+// ProcAttr starts a process with a hidden console. Without any, each program that it
 // runs, such as a credential plug-in, would open a window.
-func detachedProcAttr() *syscall.SysProcAttr {
+func ProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP | windows.CREATE_NO_WINDOW}
 }

@@ -90,9 +90,8 @@ func Open(dir string) (*Dir, error) {
 	return d, nil
 }
 
-// OpenTemp returns a temporary Dir, which Close removes with all its contents. It also
-// removes those of crashed processes.
-func OpenTemp() (*Dir, error) {
+// RemoveAbandoned removes the temporary Dirs of crashed processes.
+func RemoveAbandoned() {
 	// A journal exists only after its lock was taken.
 	journals, _ := filepath.Glob(filepath.Join(os.TempDir(), tempPattern, journalFile))
 	for _, journal := range journals {
@@ -105,6 +104,12 @@ func OpenTemp() (*Dir, error) {
 			_ = os.RemoveAll(dir) // it may be another user's
 		}
 	}
+}
+
+// OpenTemp returns a temporary Dir, which Close removes with all its contents. It also
+// calls [RemoveAbandoned].
+func OpenTemp() (*Dir, error) {
+	RemoveAbandoned()
 	dir, err := os.MkdirTemp("", tempPattern)
 	if err != nil {
 		return nil, err

@@ -84,7 +84,9 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 			return fmt.Errorf("--env-file: %w", err)
 		}
 	}
-	if l.cfg.Command {
+	if l.cfg.InContainer {
+		l.env = l.splitForContainer(env, fixed)
+	} else if l.cfg.Command {
 		l.env = Environment{Overrides: fixed}
 		env = l.dropLargest(l.dropSameNames(env), slices.Concat(os.Args, os.Environ(), fixed))
 		for _, pair := range env {

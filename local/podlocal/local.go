@@ -51,6 +51,8 @@ type Config struct {
 	Variables map[string]string
 	// Command enables [Local.Environment], and RealPaths enables [Local.Binds].
 	Command, RealPaths bool
+	// InContainer says that the command has neither the variables nor the files of this machine.
+	InContainer bool
 	// Warn receives each omission. It may be called concurrently until Close returns.
 	Warn func(error)
 	// Note, if set, is like Warn for the omissions that need no action.
@@ -103,7 +105,11 @@ func (l *Local) start(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		own["TRIVET_ROOT"], own["TELEPRESENCE_ROOT"] = l.copier.dir.Path(), l.copier.dir.Path()
+		root := l.copier.dir.Path()
+		if l.cfg.InContainer {
+			root = "/"
+		}
+		own["TRIVET_ROOT"], own["TELEPRESENCE_ROOT"] = root, root
 	} else if len(l.opts.volumes) > 0 {
 		l.cfg.Warn(warningf(reasonVolume, "--volume has no effect, because no volumes are copied").WithHint("add --mount DIR"))
 	}

@@ -120,8 +120,12 @@ func (c *copier) chooseVolume(v client.Volume, local func() *host) (target strin
 	case !c.cfg.RealPaths:
 		return "", true
 	}
-	target = resolveLinks(v.Path)
-	if objection := local().findObjection(v.Path, target); objection != "" && !forced {
+	target, objection := v.Path, findImageObjection(v.Path)
+	if !c.cfg.InContainer {
+		target = resolveLinks(v.Path)
+		objection = local().findObjection(v.Path, target)
+	}
+	if objection != "" && !forced {
 		c.reportSkipped(v.Path, objection)
 		return "", c.opts.mount != ""
 	}
@@ -149,7 +153,7 @@ func (c *copier) listBinds(p *plan) (binds []Bind) {
 		b := Bind{Local: filepath.Join(c.dir.Path(), v.Path), Real: v.target}
 		outer := slices.IndexFunc(binds, func(o Bind) bool { return isWithin(b.Real, o.Real) })
 		switch info, err := os.Lstat(b.Local); {
-		case v.target == "", outer >= 0 && isWithin(b.Local, binds[outer].Local):
+		case v.target == "", outer >= 0 && isWithin(filepath.ToSlash(b.Local), filepath.ToSlash(binds[outer].Local)):
 			// It has no target, or comes with the bind of an outer volume.
 		case outer >= 0, err != nil, !info.IsDir() && !info.Mode().IsRegular():
 			c.warnNotBound(v.Path)
