@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/local/localapi"
+	"trivet/local/sidecar"
 )
 
 // maxWarnings is the number of warnings that are kept for commands that have not read
@@ -27,6 +28,8 @@ var (
 	holdMethod = localapi.Method[struct{}, struct{}]("/hold")
 	newsMethod = localapi.Method[newsRequest, news]("/news")
 	stopMethod = localapi.Method[struct{}, struct{}]("/stop")
+	// updateMethod exists only in a session for containers.
+	updateMethod = localapi.Method[sidecar.Change, struct{}]("/update")
 )
 
 type (
@@ -104,6 +107,11 @@ func (s *Server) Serve(stateDir string, info Info, setup Setup, onStop func()) (
 		<-s.closed
 		return struct{}{}, s.result
 	})
+	if c := setup.Containers; c != nil {
+		updateMethod.Handle(mux, func(ctx context.Context, change sidecar.Change) (struct{}, error) {
+			return struct{}{}, c.Update(ctx, change)
+		})
+	}
 	s.stopServing, err = localapi.Serve(apiDir(stateDir), mux)
 	return err
 }

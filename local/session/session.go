@@ -8,8 +8,10 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/local/dockercmd"
 	"trivet/local/localapi"
 	"trivet/local/podlocal"
+	"trivet/local/sidecar"
 )
 
 const (
@@ -38,6 +40,8 @@ type Setup struct {
 	Env podlocal.Environment
 	// Sandbox is the directory of the session's sandbox, or empty if it has none.
 	Sandbox string
+	// Containers is set if the session is for containers, and for nothing else.
+	Containers *dockercmd.Session
 }
 
 // A Session is one that another process holds.
@@ -81,6 +85,12 @@ func (s *Session) Join(ctx context.Context, warn func(error)) (*Member, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if c := joined.Setup.Containers; c != nil {
+		c.Update = func(ctx context.Context, change sidecar.Change) error {
+			_, err := updateMethod.Call(ctx, s.dir, s.process, change)
+			return err
+		}
 	}
 	ctx, leave := context.WithCancel(context.WithoutCancel(ctx))
 	ending, end := context.WithCancel(ctx)

@@ -18,6 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/dockercmd"
 	"trivet/local/proctree"
 	"trivet/local/sandbox"
 	"trivet/local/session"
@@ -29,8 +30,10 @@ const defaultGrace = 30 * time.Second
 // A Command is a program of the user, which "intercept create", "run" or "exec" starts.
 type Command struct {
 	// Args starts with the program. It is empty if there is no command.
-	Args  []string
-	grace time.Duration
+	Args []string
+	// Container is the parsed form of Args in a session for containers.
+	Container *dockercmd.Command
+	grace     time.Duration
 }
 
 // AddFlags defines the flags of the command.
@@ -76,10 +79,17 @@ func catch(signals ...os.Signal) (_ <-chan os.Signal, stop func()) {
 }
 
 // A Process is a running [Command] with its descendants.
-type Process struct{ tree *proctree.Tree }
+type Process struct {
+	tree *proctree.Tree
+	// release, if not nil, removes what the tree has started elsewhere.
+	release func()
+}
 
 // Start starts the command with the streams of a. The caller must call [Process.Supervise].
 func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
+	if c.Container != nil {
+		return c.startContainer(a, setup)
+	}
 	cmd := proctree.Command(c.Args[0], c.Args[1:]...)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = setup.Env.Environ(), a.In, a.Out, a.Err
 	opts := proctree.Options{Grace: c.grace, Sandbox: setup.Sandbox}
@@ -90,7 +100,7 @@ func (c *Command) Start(a *cli.App, setup session.Setup) (*Process, error) {
 	if err != nil {
 		return nil, newStartError(err)
 	}
-	return &Process{tree}, nil
+	return &Process{tree: tree}, nil
 }
 
 // Supervise passes signals on, stops the command when ctx is done, and returns its exit
@@ -101,6 +111,9 @@ func (p *Process) Supervise(ctx context.Context, signals <-chan os.Signal, warn 
 	go func() {
 		defer close(exited)
 		result, err = p.tree.Wait()
+		if p.release != nil {
+			p.release()
+		}
 	}()
 	for stop := ctx.Done(); ; {
 		select {

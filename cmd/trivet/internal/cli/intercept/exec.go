@@ -32,8 +32,7 @@ const (
 // notify catches signals until the job has ended.
 func (rt *Runtime) notify(signals ...os.Signal) <-chan os.Signal {
 	c, stop := catch(signals...)
-	// Stop last, so that a repeated signal does not cut the cleanup short.
-	rt.cleanups = append([]func(){stop}, rt.cleanups...)
+	rt.DeferLast(stop) // so that a repeated signal does not cut the cleanup short
 	return c
 }
 

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
+	"trivet/local/dockercmd"
 	"trivet/local/inspector"
 	"trivet/local/localapi"
 	"trivet/local/podlocal"
@@ -41,6 +42,8 @@ const (
 type Job struct {
 	// Command is the user's command and its arguments.
 	Command []string
+	// Container is [Command.Container].
+	Container *dockercmd.Command
 	// PortOptional allows running without an intercept.
 	PortOptional bool
 	// Validate checks further flags after the project file has been applied.
@@ -95,6 +98,9 @@ func (rt *Runtime) end(err error) {
 // Defer calls f when the job ends, in the order of defer statements.
 func (rt *Runtime) Defer(f func()) { rt.cleanups = append(rt.cleanups, f) }
 
+// DeferLast calls f when the job ends, after all that has been deferred.
+func (rt *Runtime) DeferLast(f func()) { rt.cleanups = append([]func(){f}, rt.cleanups...) }
+
 // Warn prints the message and hint of err. It is safe for concurrent use.
 func (rt *Runtime) Warn(err error) { rt.report.event(warningEvent("", err)) }
 
@@ -123,7 +129,7 @@ func (rt *Runtime) close(result error) error {
 // Run creates the intercepts and prints their events until they end, a signal arrives, or
 // the job's command exits. It then removes them.
 func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
-	o.command.Args = job.Command
+	o.command.Args, o.command.Container = job.Command, job.Container
 	targets, notice, err := o.loadTargets(a, cmd, job)
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/conngroup"
+	"trivet/local/dockercmd"
 	"trivet/local/session"
 )
 
@@ -28,6 +29,7 @@ those, the workloads of the nearest trivet.yaml choose.`
 func NewExecCommand(a *cli.App) *cobra.Command {
 	var s selector
 	var command intercept.Command
+	var docker dockerOptions
 	cmd := &cobra.Command{
 		Use:   "exec [flags] -- COMMAND [ARG...]",
 		Short: "Run a local command in the session of a trivet run",
@@ -38,6 +40,9 @@ session.
 
 The command has this terminal and working directory, and its exit code is that of
 trivet. It ends with the session.
+
+In a session of "trivet run --docker", the command must be "docker run" or
+"docker compose up", whose container then joins the session.
 
 ` + selectionHelp,
 		Example: `  trivet run -w checkout -p 8080 --http-header x-dev=me --detach
@@ -52,6 +57,9 @@ trivet. It ends with the session.
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			command.Args = args
+			if docker.enabled {
+				command.Args = dockercmd.Expand(args)
+			}
 			if err := command.Validate(); err != nil {
 				return err
 			}
@@ -59,16 +67,17 @@ trivet. It ends with the session.
 			if err != nil {
 				return err
 			}
-			return execute(cmd.Context(), a, chosen, &command)
+			return execute(cmd.Context(), a, chosen, &command, &docker)
 		},
 	}
 	s.addFlags(cmd)
 	command.AddFlags(cmd.Flags())
+	docker.addFlags(cmd.Flags())
 	cmd.Flags().SetInterspersed(false)
 	return cmd
 }
 
-func execute(ctx context.Context, a *cli.App, s *session.Session, command *intercept.Command) error {
+func execute(ctx context.Context, a *cli.App, s *session.Session, command *intercept.Command, docker *dockerOptions) error {
 	warn := conngroup.Throttle(func(err error) { intercept.PrintWarning(a, err) })
 	signals, stopSignals := intercept.CatchSignals()
 	defer stopSignals()
@@ -79,6 +88,9 @@ func execute(ctx context.Context, a *cli.App, s *session.Session, command *inter
 		return err
 	}
 	defer member.Close()
+	if err := docker.prepare(a, s, member.Setup, command); err != nil {
+		return err
+	}
 	p, err := command.Start(a, member.Setup)
 	if err != nil {
 		return err

@@ -22,6 +22,7 @@ import (
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/sys/sockerr"
 	"trivet/local/conngroup"
+	"trivet/local/netstack"
 	"trivet/local/outbound"
 	"trivet/local/podlocal"
 	"trivet/local/proxyserver"
@@ -44,6 +45,7 @@ type runner struct {
 	options intercept.Options
 	proxied proxyOptions
 	network string
+	docker  dockerRunner
 
 	// checkSandbox returns the result of sandbox.Check, which checking runs early.
 	checkSandbox func() error
@@ -65,6 +67,9 @@ as with "trivet intercept create". Without it, nothing is intercepted.
 On Linux, the command gets its own network and mount namespaces, which needs no
 root. Where that is impossible, it gets the proxy of "trivet connect" instead.
 
+With --docker, a container gets all of this instead, on every system. The
+arguments after -- are then those of "docker run", or a "docker compose up".
+
 All of this is a session, which ends with the command and has its exit code.
 Without a command, it lasts until it is interrupted or "trivet stop" ends it.
 "trivet exec" starts further commands in a session, so with --detach a restart of
@@ -72,6 +77,7 @@ your program costs nothing.`,
 		Example: `  trivet run -w checkout -- psql -h postgres
   trivet run -w checkout -p 8080 --http-header x-dev=me -- go run .
   trivet run -w checkout -p 8080 --http-header x-dev=me --detach
+  trivet run -w checkout -p 8080 --docker -- -v ./src:/app/src checkout:dev
   trivet run -w checkout --also-proxy api.partner.example -- ./sync`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// Either there is nothing, or a command follows the dash.
@@ -82,11 +88,12 @@ your program costs nothing.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			defer r.checking.Wait()
-			return r.options.Run(a, cmd, intercept.Job{Command: args, PortOptional: true, Validate: r.validate, Dial: r.dialCommand, Launch: r.launch})
+			return r.runJob(cmd, intercept.Job{Command: args, PortOptional: true, Validate: r.validate, Dial: r.dialCommand, Launch: r.launch})
 		},
 	}
 	r.options.AddFlags(a, cmd)
 	r.proxied.addFlags(cmd.Flags())
+	r.docker.addFlags(cmd.Flags())
 	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, proxy, or auto to fall back to the proxy")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
@@ -145,7 +152,8 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		return setup, err
 	}
 	rt.Defer(pod.Close)
-	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.usesSandbox()
+	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
+	cfg.InContainer = r.docker.enabled
 	local, err := podlocal.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
@@ -157,6 +165,10 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	conns, router := conngroup.New(warn), outbound.NewRouter(func() outbound.Pod { return pod }, r.proxied.rules, warn)
 	rt.Defer(conns.Close)
 	router.AddEnvironment(setup.Env.Defaults)
+	if r.docker.enabled {
+		err = r.attachSidecar(ctx, rt, &setup, pod, local, netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn})
+		return setup, err
+	}
 	if r.usesSandbox() {
 		err = r.attachSandbox(rt, &setup, sandbox.Config{
 			Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),

@@ -1,0 +1,211 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/cmd/trivet/internal/cli"
+	"trivet/cmd/trivet/internal/cli/intercept"
+	"trivet/internal/errs"
+	"trivet/internal/render"
+	"trivet/internal/sys/sockerr"
+	"trivet/local/detach"
+	"trivet/local/dockercmd"
+	"trivet/local/mirror"
+	"trivet/local/netstack"
+	"trivet/local/podlocal"
+	"trivet/local/project"
+	"trivet/local/session"
+	"trivet/local/sidecar"
+)
+
+const (
+	// networkDocker is the mode that --docker selects in place of --network.
+	networkDocker = "docker"
+	// janitorVariable makes "trivet run --docker" the janitor of the sidecar that it names.
+	janitorVariable = "TRIVET_JANITOR"
+)
+
+// dockerOptions holds the flags for containers that "run" and "exec" share.
+type dockerOptions struct {
+	enabled  bool
+	services []string
+}
+
+func (o *dockerOptions) addFlags(f *pflag.FlagSet) {
+	f.BoolVar(&o.enabled, "docker", false, "Run a container: the arguments after -- are those of docker run, or a docker compose command")
+	f.StringSliceVar(&o.services, "compose-service", nil, "The Compose `services` that join the session (default: the one named like the workload)")
+	project.MarkCommandLineOnly(f, "docker", "compose-service") // a file must not turn a program's name into an image's
+}
+
+// checkNative refuses what needs --docker. run is the "trivet run" command of the session.
+func (o *dockerOptions) checkNative(a *cli.App, args, run []string) error {
+	if err := dockercmd.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) }); err != nil {
+		return err
+	}
+	if len(o.services) > 0 {
+		return render.Usagef("--compose-service requires a session with --docker")
+	}
+	return nil
+}
+
+// prepare adapts the command of "trivet exec" to the kind of its session.
+func (o *dockerOptions) prepare(a *cli.App, s *session.Session, setup session.Setup, command *intercept.Command) (err error) {
+	if setup.Containers == nil {
+		return o.checkNative(a, command.Args, slices.Concat([]string{"trivet", "run"}, a.ClusterArgs(), []string{"-n", s.Namespace, "-w", s.Workloads[0]}))
+	}
+	command.Container, err = dockercmd.Parse(command.Args, o.services, false)
+	return err
+}
+
+// withoutMode returns the command line of "trivet run" before its dash, without --network.
+func withoutMode(args []string) []string {
+	kept := []string{"trivet"}
+	for i := 0; i < len(args) && args[i] != "--"; i++ {
+		if args[i] == "--network" {
+			i++
+		} else if !strings.HasPrefix(args[i], "--network=") {
+			kept = append(kept, args[i])
+		}
+	}
+	return kept
+}
+
+// A dockerRunner holds the state of one "trivet run --docker".
+type dockerRunner struct {
+	dockerOptions
+	hostname string
+	engine   *sidecar.Engine
+	sidecar  atomic.Pointer[sidecar.Sidecar]
+}
+
+// runJob runs job in the mode that the flags select.
+func (r *runner) runJob(cmd *cobra.Command, job intercept.Job) (err error) {
+	d := &r.docker
+	if !d.enabled {
+		if err := d.checkNative(r.app, job.Command, withoutMode(r.app.Args)); err != nil {
+			return err
+		}
+		return r.options.Run(r.app, cmd, job)
+	}
+	if name := os.Getenv(janitorVariable); name != "" {
+		return r.runJanitor(cmd, job, name)
+	}
+	switch {
+	case cmd.Flags().Changed("network"):
+		return render.Usagef("--network cannot be used with --docker").WithHint("omit it; containers get the pod's network on every system")
+	case len(job.Command) > 0:
+		job.Command = dockercmd.Expand(job.Command)
+		job.Container, err = dockercmd.Parse(job.Command, d.services, true)
+		if err != nil {
+			return err
+		}
+		d.hostname = job.Container.Hostname()
+	case len(d.services) > 0:
+		return render.Usagef("--compose-service requires a command of Compose").WithHint("pass it to trivet exec")
+	}
+	ctx, cancel := r.app.LocalTimeout(cmd.Context(), cli.DefaultTimeout)
+	defer cancel()
+	d.engine, err = sidecar.FindEngine(ctx)
+	if err != nil {
+		return err
+	}
+	r.network = networkDocker
+	job.Validate, job.Dial = r.proxied.validate, d.dial
+	return r.options.Run(r.app, cmd, job)
+}
+
+// dial makes an intercepted connection to a container.
+func (d *dockerRunner) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(strings.Replace(address, "localhost", "127.0.0.1", 1))
+	if err != nil {
+		return nil, err
+	}
+	s := d.sidecar.Load()
+	if s == nil {
+		return nil, sockerr.ConnRefused
+	}
+	conn, err := s.Dial(ctx, network, to)
+	if errors.Is(err, sockerr.ConnRefused) {
+		return nil, errs.New(codes.FailedPrecondition, client.ReasonNoListener, "no container of the session is listening on port %d: %w", to.Port(), err).
+			WithHint("--port names the port inside the container, whether or not it is published")
+	}
+	return conn, err
+}
+
+// attachSidecar starts the sidecar of the session.
+func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup *session.Setup, pod *client.Pod, local *podlocal.Local, network netstack.Config) error {
+	name := sidecar.NewName()
+	dismiss, err := startJanitor(r.app.Args, name)
+	if err != nil {
+		return fmt.Errorf("start the process that cleans up after a crash: %w", err)
+	}
+	rt.DeferLast(dismiss)
+	workload := intercept.WorkloadName(rt.Pod.Workload)
+	s, err := r.docker.engine.Start(ctx, sidecar.Config{
+		Name: name, Hostname: cmp.Or(r.docker.hostname, pod.Name(), workload), Network: network,
+		Addresses: pod.Addresses(), Binds: local.Binds(), Shared: rt.ListServedPorts(),
+	})
+	if err != nil {
+		return err
+	}
+	rt.Defer(s.Close)
+	r.docker.sidecar.Store(s)
+	go func() { rt.Fail(s.Wait()) }() // ends with Close, when the job's result is settled
+	setup.Containers = &dockercmd.Session{Info: s.Info, Workload: workload, Update: s.Update}
+	rt.Origin.HasNetwork = false // for the programs of this machine
+	rt.DrainAtExit(network.Conns, pod)
+	rt.Defer(s.EndContainers) // their open connections would never drain
+	return nil
+}
+
+// startJanitor starts a copy of this command that waits for this process to die, unless
+// dismiss is called. The engine then removes the sidecar and the containers of "docker run"
+// by itself, but not those of Compose, and the cluster would keep the intercepts for a day.
+func startJanitor(args []string, name string) (dismiss func(), err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.Command(self, args...)
+	cmd.Env, cmd.SysProcAttr = append(os.Environ(), janitorVariable+"="+name), detach.ProcAttr()
+	// cmd holds the pipe open until Wait.
+	if _, err := cmd.StdinPipe(); err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	return func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}, nil
+}
+
+func (r *runner) runJanitor(cmd *cobra.Command, job intercept.Job, name string) error {
+	removed := make(chan error, 1)
+	err := r.options.EndAbandoned(r.app, cmd, job, func() {
+		_, _ = io.Copy(io.Discard, r.app.In)
+		go func() {
+			err := sidecar.Remove(name)
+			mirror.RemoveAbandoned()
+			removed <- err
+		}()
+	})
+	return errors.Join(err, <-removed)
+}
