@@ -8,6 +8,7 @@ import (
 	"trivet/local/proctree"
 	"trivet/local/proxyserver"
 	"trivet/local/sandbox"
+	"trivet/local/sidecar"
 )
 
 // modes lists the ways in which a command can get a pod's network. Each check connects its
@@ -19,6 +20,12 @@ var modes = []check{
 		claim:  "a command in its own namespaces resolves a name and connects",
 		effect: "trivet run cannot use namespaces",
 		hint:   "choose another mode with --network",
+	},
+	{
+		name: "docker", run: checkDocker,
+		claim:  "a container reads a volume, connects out and is reached on its loopback interface",
+		effect: "trivet run --docker does not work",
+		hint:   "the engine must let containers share namespaces and volumes, and bind a file of a volume",
 	},
 	{
 		name: "proxy", run: withStandIn(checkProxy),
@@ -43,6 +50,17 @@ func checkNamespace(ctx context.Context, _ Config, pod *standIn) error {
 	}
 	defer s.Close()
 	return pod.fetch(ctx, proctree.Options{Sandbox: s.Dir()}, probeFetch, serviceURL)
+}
+
+// checkDocker brings its own stand-in, because the engine may not be able to run this program.
+func checkDocker(ctx context.Context, _ Config) error {
+	findCtx, cancel := context.WithTimeout(ctx, timeout/4) // an engine that is starting does not answer
+	defer cancel()
+	engine, err := sidecar.FindEngine(findCtx)
+	if err != nil {
+		return absentError{err}
+	}
+	return engine.Check(ctx)
 }
 
 func checkProxy(ctx context.Context, _ Config, pod *standIn) error {

@@ -2,7 +2,7 @@
 //
 // Each check uses the real mechanism with real processes and sockets. Only the pod is a
 // stand-in, so the checks need no cluster and no grant. They ask for no password and
-// leave nothing behind. The program must call [RunProbe].
+// leave nothing behind but the sidecar's image. The program must call [RunProbe].
 package selfcheck
 
 import (
