@@ -60,7 +60,7 @@ func (s *Service) restoreClient(ctx context.Context, req *manager.ReconnectClien
 	for _, spec := range claimedSpecs(id, req.GetIntercepts()) {
 		if err := s.restoreIntercept(ctx, res.GetSession(), spec); err != nil {
 			// The client sees in its watch that the intercept is missing.
-			s.cfg.Logger.Info("failed to restore intercept", "session", id, "intercept", spec.GetName(), "err", err)
+			s.cfg.Logger.Debug("failed to restore intercept", "session", id, "intercept", spec.GetName(), "err", err)
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
@@ -69,7 +69,7 @@ func (s *Service) restoreClient(ctx context.Context, req *manager.ReconnectClien
 	for _, key := range claimedWorkloads(req.GetAgents(), info.GetNamespace()) {
 		if err := s.restoreAgents(ctx, res.GetSession(), key); err != nil {
 			// The client sees in its watch that the agents are missing.
-			s.cfg.Logger.Info("failed to restore agents", "session", id, "workload", key, "err", err)
+			s.cfg.Logger.Debug("failed to restore agents", "session", id, "workload", key, "err", err)
 		}
 	}
 	return new(emptypb.Empty), ctx.Err()

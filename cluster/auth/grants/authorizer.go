@@ -11,6 +11,8 @@ import (
 
 	"k8s.io/utils/lru"
 
+	"google.golang.org/grpc/codes"
+
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
@@ -19,6 +21,9 @@ import (
 	"trivet/internal/kube"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
+
+// maxNameBytes is more than any valid name has.
+const maxNameBytes = 512
 
 // Core is the part of the engine that this package uses.
 type Core interface {
@@ -99,6 +104,10 @@ var errNeedsRBAC = errors.New("RBAC decides")
 func (a *Authorizer) checkLocal(root *fsm.Root, sub Subject, req Request) error {
 	if err := checkDenyList(root, sub); err != nil {
 		return err
+	}
+	// The names would otherwise reach the API server and the logs.
+	if len(req.Namespace) > maxNameBytes || len(req.Workload) > maxNameBytes {
+		return errs.Errorf(codes.InvalidArgument, "the name of a namespace or workload may have at most %d bytes", maxNameBytes)
 	}
 	if sub.Compat && !a.manages(sub, req.Namespace) {
 		return NotManaged(req.Namespace)

@@ -54,9 +54,10 @@ type call struct {
 
 	open, running bool
 	// isTunnel is set once a Tunnel has answered. A tunnel may stall, and its bytes are cheap.
-	isTunnel bool
-	method   string
-	maxBytes int // of one message
+	isTunnel  bool
+	sendDelay time.Duration // what the last message of a tunnel left to pay
+	method    string
+	maxBytes  int // of one message
 
 	charged int // the sum that the holding includes
 
@@ -258,7 +259,7 @@ func (c *call) take(n, decoded int) error {
 	if a := c.conn.account; a != nil && float64(decoded) > a.pool.accountBytes*fullShare {
 		return c.refuse("size", errs.New(codes.ResourceExhausted, reasonTooLarge, "the request would take %d bytes once decoded, more than %s may use", decoded, a.party))
 	}
-	c.conn.spend(c.price(decoded))
+	c.conn.spend(messageCost + c.price(decoded))
 	c.working = max(c.working, decoded)
 	return nil
 }
@@ -268,7 +269,8 @@ func (c *call) send(ctx context.Context, f func() error) error {
 	l := c.conn.limiter
 	l.mu.Lock()
 	c.sending = true
-	var debt time.Duration
+	// A tunnel waits only for the cost of frames, so that the tenant's lists do not stall it.
+	debt := c.sendDelay
 	if a := c.conn.account; a != nil && !c.isTunnel {
 		debt = time.Until(a.workPaidAt)
 	}
@@ -292,9 +294,9 @@ func (c *call) queue(n int) {
 	defer c.conn.limiter.mu.Unlock()
 	c.isTunnel = path.Base(c.method) == "Tunnel"
 	if a := c.conn.account; a != nil && c.sending && !c.isTunnel {
-		a.spendWork(time.Now(), c.price(n)) // a watch's caller need send nothing that could be delayed
+		a.spendWork(time.Now(), messageCost+c.price(n)) // a watch's caller need send nothing that could be delayed
 	} else {
-		c.conn.spend(c.price(n))
+		c.sendDelay = c.conn.spend(messageCost + c.price(n))
 	}
 	c.unsent += prefixBytes + n
 	c.working = max(c.working, n)

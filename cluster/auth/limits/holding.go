@@ -27,7 +27,9 @@ const (
 const (
 	connCost  = 5.
 	frameCost = 1. / 100
-	byteCost  = 1. / (16 << 10)
+	// One frame can hold thousands of a stream's messages.
+	messageCost = 1. / 50
+	byteCost    = 1. / (16 << 10)
 	// A byte of headers can expand to a whole field.
 	headerByteCost = 1. / 256
 	// A tunnel's payload is never decoded.

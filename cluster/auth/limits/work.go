@@ -25,6 +25,8 @@ const (
 	callTime = 250 * time.Microsecond
 	// socketBytes is the buffer of each direction of a kept socket. It allows 40 Mbit/s at 50 ms.
 	socketBytes = 256 << 10
+	// datagramBytes holds the largest datagram.
+	datagramBytes = 64 << 10
 )
 
 // Work runs f for the caller of an RPC, and charges the CPU time that it takes. It first waits
@@ -230,6 +232,14 @@ func KeepSocket(ctx context.Context, conn net.Conn) net.Conn {
 		_ = tcp.SetReadBuffer(socketBytes)
 		_ = tcp.SetWriteBuffer(socketBytes)
 		conn = keptConn{tcp, c.conn.Holding}
+	}
+	if udp, ok := conn.(*net.UDPConn); ok {
+		// The kernel reports only the first datagram of a queue, so the whole is charged at once.
+		_ = udp.SetReadBuffer(datagramBytes)
+		c.conn.limiter.mu.Lock()
+		c.partBytes += (queuedFactor + 1) * datagramBytes // the handler has a buffer too
+		c.recharge()
+		c.conn.limiter.mu.Unlock()
 	}
 	c.conn.limiter.mu.Lock()
 	defer c.conn.limiter.mu.Unlock()

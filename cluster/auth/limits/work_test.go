@@ -211,6 +211,26 @@ func TestDialedSocketsAreCharged(t *testing.T) {
 	wait.Until(t, "the charge ends with the delivery", func() bool { return closedBytes() == 0 })
 }
 
+func TestTinyTunnelMessagesArePaidFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const rate = 10
+		ctx := newCallOf(t, New(Config{CallsPerSecond: rate}, Callers{}), "a")
+		c := callOf(ctx)
+		c.method = tunnel
+		limit := int(2 * rate * (burst + time.Second).Seconds() / messageCost)
+		var sent int
+		for start := time.Now(); time.Since(start) < time.Second && sent <= limit; sent++ {
+			_ = c.send(ctx, func() error {
+				c.queue(1)
+				return nil
+			})
+		}
+		if sent > limit {
+			t.Errorf("a tunnel sent more than %d messages in a second", limit)
+		}
+	})
+}
+
 func TestDisconnectingForgivesNothing(t *testing.T) {
 	for name, owe := range map[string]func(*account){
 		"a running handler": func(a *account) { a.handlers <- struct{}{} },
