@@ -12,7 +12,8 @@
 //
 // A probe replaces the first byte of an instruction, so a wrong offset corrupts the traced
 // program. Code is therefore decoded strictly, and a lease on each file holds back a
-// writer until the probes are gone.
+// writer until the probes are gone. As other containers may share the inode, offsets come only
+// from its own bytes or from a debug file of the host.
 //
 // Containers control these files. Paths cannot leave the container's root, only
 // regular files are opened, reads are limited in size and rate, and each pod or service

@@ -66,6 +66,10 @@ type file struct {
 	binary string
 	source *os.File
 	stamp  stamp
+	// name is the path at which it was found.
+	name string
+	// hostRoot is set if a module names the file and the host has it. It is open during acquire.
+	hostRoot *os.File
 	// owner is the result of ownerOf for the first process that had the file.
 	owner string
 	// sites and results hold the places of each probe and the outcome of attaching it.
@@ -77,10 +81,10 @@ type file struct {
 }
 
 // locate finds the functions of the probes, which must be those of f.binary.
-func (f *file) locate(ctx context.Context, reads *rate.Limiter, openDebug func(path string) (*os.File, error), probes []*Probe) {
+func (f *file) locate(ctx context.Context, reads *rate.Limiter, probes []*Probe) {
 	meter := func(source *os.File) io.ReaderAt { return &meteredReader{ctx: ctx, file: source, shared: reads} }
 	f.sites, f.results = locate(meter(f.source), func(path string, use func(io.ReaderAt, int64)) {
-		debug, err := openDebug(path)
+		debug, err := f.openDebug(path)
 		if err != nil {
 			return // most files have none
 		}
@@ -110,7 +114,13 @@ func (f *file) lease() error {
 	if errors.Is(err, unix.EAGAIN) && !remote {
 		return errWriting
 	}
-	if now, err := readStamp(f.source); err != nil || now.version != f.stamp.version {
+	return f.checkUnchanged()
+}
+
+// checkUnchanged returns an error if f may not be the file that was searched. After an overlay has
+// copied it up, its descriptor leads to another inode, of which only the change time must differ.
+func (f *file) checkUnchanged() error {
+	if now, err := readStamp(f.source); err != nil || now != f.stamp {
 		return errWriting
 	}
 	return nil
@@ -216,9 +226,9 @@ func (f *file) stale() bool {
 
 // sameInode reports whether the kernel would probe the same inode for both files.
 // stat cannot tell through overlay mounts, but only one inode owns a page of the page
-// cache.
+// cache. With the option metacopy, a container can even give a shared inode its own times.
 func sameInode(a, b *file) (bool, error) {
-	if a.stamp == b.stamp || a.stamp.version != b.stamp.version {
+	if a.stamp == b.stamp || a.stamp.size != b.stamp.size {
 		return a.stamp == b.stamp, nil
 	}
 	for range 5 {

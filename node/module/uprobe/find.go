@@ -26,6 +26,9 @@ var (
 	}
 )
 
+// hostRoot leads to the root directory of the machine. Tests override it.
+var hostRoot = "/proc/1/root"
+
 // maxDirEntries limits the entries read from a library directory, and maxVersions those that
 // are opened.
 const maxDirEntries, maxVersions = 20_000, 8 * maxMatches
@@ -170,6 +173,36 @@ func openRegular(root *os.File, name string) (*os.File, error) {
 	}
 	// Without O_NONBLOCK, the open would wait for the holder of a lease.
 	return os.OpenFile(descriptorPath(handle), os.O_RDONLY|unix.O_NONBLOCK, 0)
+}
+
+// openDebug opens a possible debug file of f, given by [symbols.Binary.DebugPaths].
+//
+// Its symbols decide where breakpoints go in every process that shares the inode, and anyone can
+// copy a build ID. So it never comes from a container, or from a directory that a process chose.
+func (f *file) openDebug(name string) (*os.File, error) {
+	root := f.hostRoot
+	if root == nil {
+		if strings.HasPrefix(name, symbols.Origin) {
+			return nil, fs.ErrNotExist
+		}
+		var err error
+		if root, err = os.OpenFile(hostRoot, unix.O_PATH, 0); err != nil {
+			return nil, err
+		}
+		defer root.Close()
+	}
+	debug, err := openRegular(root, strings.Replace(name, symbols.Origin, path.Dir(path.Clean("/"+f.name)), 1))
+	if err != nil {
+		return nil, err
+	}
+	// A user of the host can link to another's program.
+	var program, st unix.Stat_t
+	err = errors.Join(unix.Fstat(int(f.source.Fd()), &program), unix.Fstat(int(debug.Fd()), &st))
+	if err != nil || (st.Uid != 0 && st.Uid != program.Uid) {
+		debug.Close()
+		return nil, fs.ErrPermission
+	}
+	return debug, nil
 }
 
 func descriptorPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }

@@ -216,7 +216,7 @@ func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
 	defer close(slow.closing)
 	attachment.Go(func() {
 		hostile := &file{binary: Running, owner: "hostile", source: source, stamp: st, links: []link.Link{slow}}
-		_, _ = s.acquire(t.Context(), hostile, func(string) (*os.File, error) { return nil, os.ErrNotExist })
+		_, _ = s.acquire(t.Context(), hostile)
 	})
 	slow.closing <- struct{}{}
 	check(t, os.Rename(dir+"/built", dir+"/later"))

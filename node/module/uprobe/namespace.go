@@ -9,7 +9,6 @@ import (
 	"os"
 	"path"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -204,9 +203,11 @@ func (n *namespace) hold(ctx context.Context, owner string, root *os.File, name,
 		source.Close()
 		f = n.held[k]
 	default:
-		f, err = n.set.acquire(ctx, &file{binary: binary, source: source, stamp: st, owner: owner}, func(debug string) (*os.File, error) {
-			return openRegular(root, strings.Replace(debug, symbols.Origin, path.Dir(name), 1))
-		})
+		candidate := &file{binary: binary, source: source, stamp: st, name: name, owner: owner}
+		if n.host {
+			candidate.hostRoot = root
+		}
+		f, err = n.set.acquire(ctx, candidate)
 	}
 	if f != nil {
 		found[k] = f

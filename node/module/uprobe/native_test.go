@@ -110,12 +110,23 @@ func TestParseMarkerArguments(t *testing.T) {
 	}
 }
 
-func TestDebugLink(t *testing.T) {
+// compileSplitEcho is compileEcho with the symbols in path.debug.
+func compileSplitEcho(t *testing.T, path string) {
+	t.Helper()
 	needs.Programs(t, "objcopy")
-	path := t.TempDir() + "/app"
 	compileEcho(t, path)
 	check(t, exec.Command("objcopy", "--only-keep-debug", path, path+".debug").Run(),
 		exec.Command("objcopy", "--strip-all", "--add-gnu-debuglink", path+".debug", path).Run())
+}
+
+func TestDebugLink(t *testing.T) {
+	dir := t.TempDir()
+	path := dir + "/app"
+	compileSplitEcho(t, path)
+	defer func(original string) { hostRoot = original }(hostRoot)
+	hostRoot = t.TempDir()
+	installed := hostRoot + "/usr/lib/debug" + dir
+	check(t, os.MkdirAll(installed, 0o755), os.Link(path+".debug", installed+"/app.debug"))
 	call := startEcho(t, exec.Command(path))
 	for _, binary := range []string{path, Running} {
 		prog, takeCount := newCounter(t)
@@ -125,6 +136,26 @@ func TestDebugLink(t *testing.T) {
 		call()
 		if got := takeCount(); got != 1 {
 			t.Errorf("with binary %s, one call was counted %d times", binary, got)
+		}
+		s.Close()
+	}
+}
+
+// A debug file can put a function at any offset of an inode that others share.
+func TestUntrustedDebugFile(t *testing.T) {
+	needs.Root(t)
+	needs.Programs(t, "unshare")
+	layer, dir := t.TempDir(), t.TempDir()
+	compileSplitEcho(t, layer+"/app")
+	startEcho(t, exec.Command("unshare", "--mount", "sh", "-c", `mount --bind "$0" "$1" && exec "$1/app"`, layer, dir))()
+	linked := t.TempDir()
+	check(t, os.Symlink(layer+"/app", linked+"/app"), exec.Command("install", "-o", "12345", layer+"/app.debug", linked).Run())
+	for whose, binary := range map[string]string{"a container": dir + "/app", "a running container": Running, "a user": linked + "/app"} {
+		prog, _ := newCounter(t)
+		s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: binary, Symbol: uniqueName(t), Optional: true, Program: prog}})
+		check(t, err)
+		if s.Files() != 0 {
+			t.Errorf("the debug file of %s has placed a probe", whose)
 		}
 		s.Close()
 	}

@@ -222,12 +222,12 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 				known.link, known.pid, known.idle = link, pid, 0
 				continue
 			}
-			if st == n.set.self || n.set.ignored.has(k) {
+			if st == n.set.self.stamp || n.set.ignored.has(k) {
 				continue
 			}
 			u := &use{name: strings.TrimSpace(fields[5]), link: link, pid: pid, err: err}
 			if err == nil {
-				u.file, u.err = n.holdMapped(ctx, owner, k, r)
+				u.file, u.err = n.holdMapped(ctx, owner, u.name, k, r)
 			}
 			n.remember(k, u)
 		}
@@ -235,7 +235,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 }
 
 // holdMapped returns a reference to a mapped file, which must have the stamp in k.
-func (n *namespace) holdMapped(ctx context.Context, owner string, k key, r symbols.Request) (*file, error) {
+func (n *namespace) holdMapped(ctx context.Context, owner, name string, k key, r symbols.Request) (*file, error) {
 	source, err := n.set.opener.Open(r)
 	if errors.Is(err, symbols.ErrNotELF) {
 		n.set.ignored.add(k)
@@ -248,10 +248,7 @@ func (n *namespace) holdMapped(ctx context.Context, owner string, k key, r symbo
 		source.Close()
 		return nil, fs.ErrNotExist // the process has replaced the mapping, and is announced again
 	}
-	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, owner: owner}, func(path string) (*os.File, error) {
-		r.Kind, r.Path = symbols.KindDebug, path
-		return n.set.opener.Open(r)
-	})
+	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, name: name, owner: owner})
 }
 
 // remember keeps u if it holds a file, or a problem that there is room for.

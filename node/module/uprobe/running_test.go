@@ -2,6 +2,7 @@ package uprobe
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -113,6 +115,49 @@ func TestRunning(t *testing.T) {
 	wantOneCall("the remaining process", early)
 	if warnings := fmt.Sprint(s.Warnings()); strings.Contains(warnings, dir) || strings.Contains(warnings, "symbol") || strings.Contains(warnings, "no file") {
 		t.Errorf("warnings: %s", warnings)
+	}
+}
+
+// A container of trivet's own image has this program on another device.
+func TestOwnProgramIsNotProbedThroughAnOverlay(t *testing.T) {
+	needs.Root(t)
+	self, err := os.Executable()
+	check(t, err)
+	const symbol = "trivet/node/module/uprobe.TestOwnProgramIsNotProbedThroughAnOverlay"
+	source, err := os.Open(filepath.Join(mountOverlay(t, filepath.Dir(self)), filepath.Base(self)))
+	check(t, err)
+	code, err := unix.Mmap(int(source.Fd()), 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_EXEC, unix.MAP_PRIVATE)
+	check(t, err, source.Close())
+	defer func() { check(t, unix.Munmap(code)) }()
+	prog, _ := newCounter(t)
+	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: Running, Symbol: symbol, Program: prog}})
+	check(t, err)
+	defer s.Close()
+	if s.Files() != 0 {
+		t.Error("this program is probed")
+	}
+}
+
+// The probes would go to the container's copy, while the others of its image count on them.
+func TestCopyUpDuringSearchIsNoticed(t *testing.T) {
+	needs.Root(t)
+	layer := t.TempDir()
+	old := time.Unix(1e9, 0)
+	check(t, os.WriteFile(layer+"/app", []byte("code"), 0o755), os.Chtimes(layer+"/app", old, old))
+	path := mountOverlay(t, layer) + "/app"
+	source, err := os.Open(path)
+	check(t, err)
+	f := &file{source: source}
+	defer f.close()
+	f.stamp, err = readStamp(source)
+	check(t, err)
+	wait.Until(t, "the change time moves", func() bool {
+		check(t, os.WriteFile(path, []byte("else"), 0), os.Chtimes(path, old, old))
+		now, _ := readStamp(source)
+		return now.changed != f.stamp.changed
+	})
+	if err := f.lease(); !errors.Is(err, errWriting) {
+		t.Errorf("lease() = %v, want %v", err, errWriting)
 	}
 }
 

@@ -83,16 +83,16 @@ type Set struct {
 	binaries map[string][]*Probe
 	// wildcards lists the binaries that include Running.
 	wildcards []string
-	self      stamp // this program's file
+	self      *file // this program
 	ignored   ignoreList
 	opener    symbols.Opener
 	reads     *rate.Limiter
 	cancel    context.CancelFunc
 	watchers  sync.WaitGroup
 	done      chan struct{}
-	// changing serializes the comparison, attachment and removal of the files of one version,
+	// changing serializes the comparison, attachment and removal of the files of one size,
 	// which alone can have the same inode. Unlike mu, it is held during I/O.
-	changing keyedLock[version]
+	changing keyedLock[uint64]
 	specs    specTable
 	// An owner reads one process or root at a time, and detaches one file at a time.
 	reading, detaching keyedLock[string]
@@ -112,9 +112,16 @@ type Set struct {
 // Attach fails if the host has an unsuitable file for a probe and no container has a
 // suitable one. A missing file is a warning, because its container may start later.
 func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
+	self, err := openSelf()
+	if err != nil {
+		for _, p := range probes {
+			_ = p.Program.Close()
+		}
+		return nil, err
+	}
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Set{
-		probes: probes, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
+		probes: probes, self: self, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
 		cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int),
 		readers: make(chan struct{}, maxReaders), charged: make(map[string]int),
 	}
@@ -125,7 +132,6 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 			s.wildcards = append(s.wildcards, p.Binary)
 		}
 	}
-	s.self, _ = statLink("/proc/self/exe") // without /proc, the scan fails
 	if len(s.wildcards) > 0 {
 		// The watcher starts first, so that no process falls between it and the scan.
 		var w *kernel.MappingWatcher
@@ -152,6 +158,16 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	}
 	return s, nil
 }
+
+// openSelf returns the file of this program, which stays open.
+var openSelf = sync.OnceValues(func() (*file, error) {
+	source, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return nil, err
+	}
+	st, err := readStamp(source)
+	return &file{source: source, stamp: st}, err
+})
 
 // Close detaches all probes. It waits for a limited time: a container's file system can block
 // a goroutine, and kernels before 6.6 remove only about ten probes a second.
@@ -258,13 +274,19 @@ func (s *Set) listFiles() []*file {
 // acquire returns a reference to the file that has the inode of candidate. If there
 // is none, it attaches and returns candidate, or nil if that is not meant. It takes
 // ownership of candidate.source.
-func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path string) (*os.File, error)) (f *file, err error) {
+func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error) {
 	defer func() {
 		if f != candidate {
 			candidate.close()
 		}
 	}()
-	unlock := s.changing.lock(candidate.stamp.version)
+	// A pod that runs trivet's image shares its inode with the node daemon.
+	if candidate.hostRoot == nil {
+		if isSelf, err := sameInode(s.self, candidate); isSelf || err != nil {
+			return nil, err
+		}
+	}
+	unlock := s.changing.lock(candidate.stamp.size)
 	f, err = s.shareFile(candidate)
 	unlock()
 	if f != nil || err != nil {
@@ -273,13 +295,13 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 
 	// A large file must not hold up other containers.
 	probes := s.binaries[candidate.binary]
-	candidate.locate(ctx, s.reads, openDebug, probes)
+	candidate.locate(ctx, s.reads, probes)
 	if len(candidate.results) == 0 {
 		s.ignored.add(key{candidate.binary, candidate.stamp})
 		return nil, nil
 	}
 
-	unlock = s.changing.lock(candidate.stamp.version)
+	unlock = s.changing.lock(candidate.stamp.size)
 	defer unlock()
 	f, err = s.shareFile(candidate)
 	if f != nil || err != nil {
@@ -292,6 +314,10 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 		return nil, err
 	}
 	candidate.attach(probes, &s.specs)
+	// Other containers must not count on probes that went to a private copy.
+	if err := candidate.checkUnchanged(); err != nil {
+		return nil, err
+	}
 	s.addReferences(candidate, 1)
 	if candidate.awaited() {
 		// The signal came before the file was listed.
@@ -301,7 +327,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file, openDebug func(path 
 }
 
 // shareFile returns a reference to the file that has the inode of candidate, or nil. The
-// caller must hold s.changing for its version.
+// caller must hold s.changing for its size.
 func (s *Set) shareFile(candidate *file) (*file, error) {
 	for _, f := range s.listFiles() {
 		if f.binary != candidate.binary {
@@ -362,7 +388,7 @@ func (s *Set) discard(f *file) {
 	unlock := s.detaching.lock(f.owner)
 	f.close()
 	unlock()
-	unlock = s.changing.lock(f.stamp.version)
+	unlock = s.changing.lock(f.stamp.size)
 	defer unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
