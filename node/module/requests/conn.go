@@ -3,7 +3,9 @@ package requests
 import (
 	"bytes"
 	"container/list"
+	"slices"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -66,8 +68,14 @@ type conn struct {
 	decoder decoder   // nil while the protocol is unknown
 	opaque  opaque
 
-	early     []input
+	early     []heldInput
 	earlySize int
+}
+
+// A heldInput is an early response. Its size stays the same while it is consumed.
+type heldInput struct {
+	input
+	size int
 }
 
 // A position is the offset that the next event of a direction should have.
@@ -77,7 +85,7 @@ type position struct {
 }
 
 func (c *conn) size() int {
-	size := 3*entrySize + c.earlySize
+	size := 3*entrySize + c.earlySize + cap(c.early)*int(unsafe.Sizeof(heldInput{}))
 	if c.decoder != nil {
 		size += c.decoder.size()
 	}
@@ -170,12 +178,27 @@ func (c *conn) addRequest(in *input) {
 		}
 	}
 	c.decoder.decode(toServer, in)
-
-	early := c.early
-	c.early, c.earlySize = nil, 0
-	for i := 0; i < len(early) && c.decoder != nil; i++ {
-		c.addResponse(&early[i])
+	if len(c.early) > 0 {
+		c.replayEarly()
 	}
+}
+
+// replayEarly decodes the held responses up to the first that is still early.
+func (c *conn) replayEarly() {
+	done := 0
+	for ; done < len(c.early); done++ {
+		held := &c.early[done]
+		c.decoder.decode(toClient, &held.input)
+		if c.decoder == nil {
+			return // leaveProtocol has dropped the rest
+		}
+		if held.len() > 0 {
+			c.early = slices.Delete(c.early, 0, done)
+			return
+		}
+		c.earlySize -= held.size
+	}
+	c.early = nil
 }
 
 func (c *conn) addResponse(in *input) {
@@ -186,8 +209,9 @@ func (c *conn) addResponse(in *input) {
 		c.decoder.decode(toClient, in)
 	}
 	if in.len() > 0 && c.decoder != nil {
-		c.early = append(c.early, input{bytes.Clone(in.data), in.unseen, in.time})
-		c.earlySize += len(in.data) + entrySize
+		data := bytes.Clone(in.data)
+		held := heldInput{input{data, in.unseen, in.time}, cap(data) + entrySize}
+		c.early, c.earlySize = append(c.early, held), c.earlySize+held.size
 	}
 }
 

@@ -126,7 +126,7 @@ func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 
 func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 	g := t.group(e.owner())
-	l := findRetried(g.lookups[key], a, e.Time)
+	l := findRetried(g.lookups.entries[key], a, e.Time)
 	if l == nil {
 		o := origin{side: side}
 		o.update(t, e)
@@ -135,15 +135,13 @@ func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 		if l.Operation == "" {
 			l.Operation = "TYPE" + strconv.Itoa(int(key.kind))
 		}
-		full := g.lookupCount*lookupSize >= lookupLimit || len(g.lookups[key]) == maxSameLookups
+		full := g.lookupCount*lookupSize >= lookupLimit || len(g.lookups.entries[key]) == maxSameLookups
 		if full || !t.makeRoom(g, lookupSize) {
 			t.reportUndecoded(&l.exchange, StatusMemory)
 			return
 		}
-		if g.lookups == nil {
-			g.lookups = make(map[lookupKey][]*lookup)
-		}
-		g.lookups[key] = append(g.lookups[key], l)
+		g.lookups.put(key, append(g.lookups.entries[key], l))
+		t.resizeTables(g)
 		g.lookupCount++
 		t.charge(g, lookupSize)
 	}
@@ -196,7 +194,7 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 }
 
 func (t *Tracker) expireLookups(g *group, now time.Duration) {
-	for key := range g.lookups {
+	for key := range g.lookups.entries {
 		t.removeLookups(g, key, func(l *lookup) bool {
 			if now-l.Time >= Deadline {
 				t.reportUnanswered(&l.exchange, now)
@@ -208,13 +206,16 @@ func (t *Tracker) expireLookups(g *group, now time.Duration) {
 }
 
 func (t *Tracker) removeLookups(g *group, key lookupKey, done func(*lookup) bool) {
-	before := len(g.lookups[key])
-	rest := slices.DeleteFunc(g.lookups[key], done)
-	if len(rest) == 0 {
-		delete(g.lookups, key)
-	} else {
-		g.lookups[key] = rest
+	before := len(g.lookups.entries[key])
+	switch rest := slices.DeleteFunc(g.lookups.entries[key], done); {
+	case len(rest) == 0:
+		delete(g.lookups.entries, key)
+	case len(rest) < cap(rest)/4:
+		g.lookups.put(key, slices.Clone(rest)) // the spare room is not charged
+	default:
+		g.lookups.put(key, rest)
 	}
-	g.lookupCount -= before - len(rest)
-	t.charge(g, -(before-len(rest))*lookupSize)
+	removed := before - len(g.lookups.entries[key])
+	g.lookupCount -= removed
+	t.charge(g, -removed*lookupSize)
 }

@@ -156,7 +156,8 @@ type http2Half struct {
 
 	table *hpack.Decoder // nil until needed
 	// missed is set if the next table must start with placeholders.
-	missed    bool
+	missed bool
+	// tableSize is the largest size that the table has been allowed. Its array never shrinks.
 	tableSize int
 
 	// opening is the first frame of the header block that is being collected, or has no header.
@@ -170,7 +171,6 @@ type http2Half struct {
 func (half *http2Half) decodeBlock(h *headers) error {
 	if half.table == nil {
 		half.table, half.tableSize = hpack.NewDecoder(defaultTable, func(hpack.HeaderField) {}), defaultTable
-		half.table.SetAllowedMaxDynamicTableSize(maxTable)
 		if half.missed {
 			if _, err := half.table.DecodeFull(placeholders); err != nil {
 				return err
@@ -178,10 +178,9 @@ func (half *http2Half) decodeBlock(h *headers) error {
 		}
 		half.table.SetEmitFunc(h.add)
 	}
-	// A size update comes first. 0x3f 0xe1 0x1f sets the default, and 0x20 sets none.
-	if b := bytes.TrimLeft(half.block, "\x20"); len(b) > 0 && b[0]&0xe0 == 0x20 && !bytes.HasPrefix(b, []byte{0x3f, 0xe1, 0x1f}) {
-		half.tableSize = maxTable
-	}
+	// The decoder refuses any update beyond the size that is charged.
+	half.tableSize = max(half.tableSize, findTableSize(half.block))
+	half.table.SetAllowedMaxDynamicTableSize(uint32(half.tableSize))
 	_, err := half.table.Write(half.block)
 	if half.truncated {
 		half.table, half.missed, h.incomplete = nil, true, true
@@ -190,7 +189,30 @@ func (half *http2Half) decodeBlock(h *headers) error {
 	if err != nil {
 		return err
 	}
-	return half.table.Close()
+	if err := half.table.Close(); err != nil || cap(half.block) <= defaultTable {
+		return err
+	}
+	// The decoder keeps its latest input in memory.
+	_, err = half.table.DecodeFull(staticField)
+	return err
+}
+
+// staticField is a header block that leaves the table as it is.
+var staticField = []byte{0x82}
+
+// findTableSize returns the largest size, up to maxTable, that the updates at the start of a header
+// block set (RFC 7541, sections 5.1 and 6.3).
+func findTableSize(block []byte) (largest int) {
+	const update, prefix = 0x20, 0x1f
+	for len(block) > 0 && block[0]&^prefix == update {
+		size, n := uint64(0), 0
+		if block[0]&prefix == prefix {
+			size, n = binary.Uvarint(block[1:])
+		}
+		largest = max(largest, int(min(size, maxTable-prefix))+int(block[0]&prefix))
+		block = block[1+max(n, 0):]
+	}
+	return largest
 }
 
 // Steps of a stream.
@@ -207,7 +229,7 @@ type http2Decoder struct {
 	conn    *conn
 	halves  [2]http2Half
 	headers headers
-	streams map[uint32]*exchange
+	streams table[uint32, *exchange]
 	// lastStream is the highest ID that has been counted.
 	lastStream uint32
 	// lastAccepted is the highest ID that the server will process.
@@ -219,13 +241,13 @@ type http2Decoder struct {
 
 func newHTTP2(c *conn) decoder {
 	c.advice = CaptureAll
-	return &http2Decoder{conn: c, streams: make(map[uint32]*exchange), lastAccepted: math.MaxUint32}
+	return &http2Decoder{conn: c, lastAccepted: math.MaxUint32}
 }
 
 func (d *http2Decoder) acceptsEarly() bool { return true }
 
 func (d *http2Decoder) size() int {
-	size := 4*entrySize + len(d.streams)*exchangeSize
+	size := 4*entrySize + d.streams.size() + len(d.streams.entries)*exchangeSize
 	for i := range d.halves {
 		half := &d.halves[i]
 		size += cap(half.framer.body) + cap(half.block) + 4*half.tableSize
@@ -293,7 +315,7 @@ func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool 
 	if (h.kind() == http2.FrameContinuation) != (half.opening.header != nil) {
 		return false
 	}
-	x := d.streams[h.stream()]
+	x := d.streams.entries[h.stream()]
 	switch h.kind() {
 	case http2.FrameHeaders, http2.FramePushPromise:
 		half.opening = message{header: append(half.openingHeader[:0], h...), length: -frameHeaderSize, start: m.start}
@@ -314,14 +336,14 @@ func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool 
 	case http2.FrameRSTStream:
 		if x != nil && len(m.body) == 4 {
 			d.reset(x, dir, http2.ErrCode(binary.BigEndian.Uint32(m.body)), now)
-			delete(d.streams, h.stream())
+			delete(d.streams.entries, h.stream())
 		}
 	case http2.FrameGoAway:
 		if dir == toClient && len(m.body) == 8 && http2.ErrCode(binary.BigEndian.Uint32(m.body[4:])) == http2.ErrCodeNo {
 			// The server ignores later streams, and the client repeats them on another connection.
 			// nginx ends each connection so after 1,000 requests.
 			d.lastAccepted = binary.BigEndian.Uint32(m.body)
-			maps.DeleteFunc(d.streams, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
+			maps.DeleteFunc(d.streams.entries, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
 		}
 	}
 	return true
@@ -354,7 +376,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 		d.skips = true
 		d.countSkipped(id)
 	}
-	if x := d.streams[id]; x != nil {
+	if x := d.streams.entries[id]; x != nil {
 		if dir == toClient {
 			respond(x, &fields, h.has(http2.FlagHeadersEndStream))
 		}
@@ -399,11 +421,11 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 			x.step = streamMaybeGRPC
 		}
 	}
-	if len(d.streams) == maxPending {
+	if len(d.streams.entries) == maxPending {
 		t.reportUndecoded(x, StatusMemory)
 		return
 	}
-	d.streams[id] = x
+	d.streams.put(id, x)
 }
 
 // isGRPCPath matches /package.Service/Method.
@@ -468,7 +490,7 @@ func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.
 	x.ResponseBytes += m.size()
 	if last {
 		d.finish(x, now)
-		delete(d.streams, h.stream())
+		delete(d.streams.entries, h.stream())
 	}
 }
 
@@ -500,16 +522,16 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 }
 
 func (d *http2Decoder) expire(now time.Duration) {
-	for id, x := range d.streams {
+	for id, x := range d.streams.entries {
 		if x.wait == due && now-x.active >= Deadline {
 			d.conn.tracker.reportUnanswered(x, now)
-			delete(d.streams, id)
+			delete(d.streams.entries, id)
 		}
 	}
 }
 
 func (d *http2Decoder) close(now time.Duration) {
-	for _, x := range d.streams {
+	for _, x := range d.streams.entries {
 		if x.wait == streaming {
 			d.finish(x, now)
 		} else {
@@ -519,8 +541,8 @@ func (d *http2Decoder) close(now time.Duration) {
 }
 
 func (d *http2Decoder) abandon(why string) {
-	for _, x := range d.streams {
+	for _, x := range d.streams.entries {
 		d.conn.tracker.reportUndecoded(x, why)
 	}
-	clear(d.streams)
+	clear(d.streams.entries)
 }

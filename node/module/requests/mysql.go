@@ -142,7 +142,7 @@ func (c *mysqlCodec) startsRequest(data []byte) bool { return startsMySQL(data) 
 func (c *mysqlCodec) skim(*exchange, []byte) bool    { return false }
 
 func (c *mysqlCodec) size() int {
-	return entrySize + cap(c.requests.body) + cap(c.responses.body) + c.byID.size
+	return entrySize + cap(c.requests.body) + cap(c.responses.body) + c.byID.size()
 }
 
 func (c *mysqlCodec) reset(dir direction) {

@@ -137,20 +137,18 @@ func (c *conn) flushOpaque(now time.Duration) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes
 	}
-	if g.unread[key] == nil && (len(g.unread) >= maxUnread || t.size >= totalLimit) {
+	if g.unread.entries[key] == nil && (len(g.unread.entries) >= maxUnread || t.size >= totalLimit) {
 		key.peer = netip.AddrPort{}
 	}
-	r := g.unread[key]
+	r := g.unread.entries[key]
 	if r == nil {
 		r = new(c.newRequest("unknown", min(o.since, now)))
 		r.Side, r.Peer, r.Outcome, r.Status = key.side, key.peer, Undecoded, StatusUnknown
 		if o.encrypted {
 			r.Protocol, r.Status = "tls", StatusEncrypted
 		}
-		if g.unread == nil {
-			g.unread = make(map[unreadKey]*Request)
-		}
-		g.unread[key] = r
+		g.unread.put(key, r)
+		t.resizeTables(g)
 		t.charge(g, entrySize)
 	}
 	r.RequestBytes += requestBytes
@@ -158,10 +156,10 @@ func (c *conn) flushOpaque(now time.Duration) {
 }
 
 func (t *Tracker) expireUnread(g *group, now time.Duration) {
-	for key, r := range g.unread {
+	for key, r := range g.unread.entries {
 		if now-r.Time >= unreadInterval {
 			t.emit(r)
-			delete(g.unread, key)
+			delete(g.unread.entries, key)
 			t.charge(g, -entrySize)
 		}
 	}

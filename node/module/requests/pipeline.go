@@ -185,7 +185,7 @@ func (p *pipeline) begin(start time.Duration) *exchange {
 	x := &p.orphan
 	if p.paired {
 		if p.first > 0 && len(p.queue) == cap(p.queue) && p.first >= p.pending() {
-			p.queue, p.first = p.queue[:copy(p.queue, p.queue[p.first:])], 0
+			p.queue, p.first = slices.Delete(p.queue, 0, p.first), 0
 		}
 		p.queue = slices.Grow(p.queue, 1)[:len(p.queue)+1]
 		x = &p.queue[len(p.queue)-1]
@@ -225,7 +225,9 @@ func (p *pipeline) finish(end time.Duration) {
 }
 
 func (p *pipeline) pop() {
-	p.statements -= p.head().statementSize
+	x := p.head()
+	p.statements -= x.statementSize
+	x.Statement = "" // the queue's array would keep it in memory
 	p.first++
 	if p.pending() > 0 {
 		return

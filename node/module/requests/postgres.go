@@ -111,7 +111,7 @@ func newPostgres(c *conn) decoder {
 func (p *postgresCodec) startsRequest(data []byte) bool { return startsPostgres(data) }
 
 func (p *postgresCodec) size() int {
-	return entrySize + cap(p.requests.body) + cap(p.responses.body) + p.named.size + p.portals.size
+	return entrySize + cap(p.requests.body) + cap(p.responses.body) + p.named.size() + p.portals.size()
 }
 
 func (p *postgresCodec) reset(dir direction) {

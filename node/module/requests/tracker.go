@@ -50,9 +50,11 @@ type Tracker struct {
 type group struct {
 	size        int
 	conns       list.List // of *conn, the most recently used first
-	lookups     map[lookupKey][]*lookup
+	lookups     table[lookupKey, []*lookup]
 	lookupCount int
-	unread      map[unreadKey]*Request
+	unread      table[unreadKey, *Request]
+	// tableSize is the part of size that is charged for lookups and unread themselves.
+	tableSize int
 }
 
 // NewTracker returns a Tracker that calls emit for each request, from within Add and Expire.
@@ -117,6 +119,7 @@ func (t *Tracker) Expire(now time.Duration) {
 		}
 		t.expireLookups(g, now)
 		t.expireUnread(g, now)
+		t.resizeTables(g)
 		if g.size == entrySize {
 			t.size -= entrySize
 			delete(t.groups, id)
@@ -203,6 +206,15 @@ func (t *Tracker) resize(c *conn) {
 	size := c.size()
 	t.charge(c.group, size-c.charged)
 	c.charged = size
+}
+
+// resizeTables charges g for its tables, and frees those that are empty.
+func (t *Tracker) resizeTables(g *group) {
+	g.lookups.freeIfEmpty()
+	g.unread.freeIfEmpty()
+	size := g.lookups.size() + g.unread.size()
+	t.charge(g, size-g.tableSize)
+	g.tableSize = size
 }
 
 // account enforces the limits after c has changed.
