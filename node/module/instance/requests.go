@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
+	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,6 +14,10 @@ import (
 	"trivet/node/module/requests"
 	"trivet/proto/trivet/row/v1/rowset"
 )
+
+// One event is timed for about every timingInterval bytes, of which each has eventOverhead
+// besides its data. Crafted data can take a thousand times as long to decode as other data.
+const timingInterval, eventOverhead = 32 << 10, 256
 
 // requestColumns lists the values that appendRow writes.
 var requestColumns = []struct {
@@ -58,6 +64,10 @@ type requestConverter struct {
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
+	// untimed is the number of bytes until the next event that is timed.
+	untimed int
+	// overdue is set when the sample must be adjusted before the next event.
+	overdue bool
 }
 
 // A cause tells why the tracker is running, and so whether to believe that a request is unanswered.
@@ -94,7 +104,7 @@ func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err er
 }
 
 func (c *requestConverter) put(raw []byte) bool {
-	if c.out.rows.full() {
+	if c.out.rows.full() || c.overdue {
 		return false
 	}
 	e := socketEvent(raw)
@@ -104,7 +114,7 @@ func (c *requestConverter) put(raw []byte) bool {
 	}
 	c.latest = max(c.latest, e.time())
 	if e.hasProcess() {
-		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
+		c.sampler.charge(e.cgroup(), e.connection()>>ownerShift, e.shift(), len(e.data()))
 	}
 	e.decode(&c.event)
 	switch e.kind() {
@@ -118,10 +128,34 @@ func (c *requestConverter) put(raw []byte) bool {
 	default:
 		c.cause = causeEvent
 	}
-	if c.tracker.Add(&c.event) == requests.CaptureNothing && !e.has(flagIgnored) {
+	var advice requests.Advice
+	c.untimed -= eventOverhead + e.captured()
+	if c.untimed > 0 {
+		advice = c.tracker.Add(&c.event)
+	} else {
+		advice = c.addTimed(e)
+	}
+	if advice == requests.CaptureNothing && !e.has(flagIgnored) {
 		c.ignore(e)
 	}
 	return true
+}
+
+// addTimed adds c.event, which is e. While the worker is behind, it charges the time for that and
+// for the like events that were not timed.
+func (c *requestConverter) addTimed(e socketEvent) requests.Advice {
+	c.untimed = timingInterval/2 + rand.IntN(timingInterval)
+	c.overdue = time.Since(c.usage.time) >= sampleInterval
+	if !c.sampler.isBehind() || !e.hasProcess() {
+		return c.tracker.Add(&c.event)
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	start := readClock(unix.CLOCK_THREAD_CPUTIME_ID)
+	advice := c.tracker.Add(&c.event)
+	spent := readClock(unix.CLOCK_THREAD_CPUTIME_ID) - start
+	c.sampler.chargeTime(e.cgroup(), e.shift(), spent*timingInterval/time.Duration(eventOverhead+e.captured()))
+	return advice
 }
 
 // ignore makes the programs report only the amount of the connection's traffic.
@@ -200,7 +234,7 @@ func appendText(data []byte, text string) []byte {
 }
 
 func (c *requestConverter) flush() (lost int, err error) {
-	lost, c.malformed = c.malformed, 0
+	lost, c.malformed, c.overdue = c.malformed, 0, false
 	if lost > 0 {
 		err = fmt.Errorf("%d events do not have the layout of the built-in module requests", lost)
 	}
@@ -254,9 +288,11 @@ func (c *requestConverter) tick() error {
 }
 
 // readMonotonic reads the clock of the events.
-func readMonotonic() time.Duration {
+func readMonotonic() time.Duration { return readClock(unix.CLOCK_MONOTONIC) }
+
+func readClock(id int32) time.Duration {
 	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
+	_ = unix.ClockGettime(id, &t) // cannot fail
 	return time.Duration(t.Nano())
 }
 

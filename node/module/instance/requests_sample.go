@@ -1,6 +1,9 @@
 package instance
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 const (
 	// sampleInterval is the time between decisions of a connectionSampler.
@@ -13,7 +16,9 @@ const (
 	calmPeriod = 2 * time.Second
 	// An event costs as much as bytesPerEvent bytes of its data.
 	bytesPerEvent = 2048
-	// A cgroup with fewer events and rows a second than minSampledRate is not the cause of an overload.
+	// So does timePerEvent of decoding.
+	timePerEvent = time.Microsecond
+	// A pod that costs fewer events a second than minSampledRate is not the cause of an overload.
 	minSampledRate = 3000
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
@@ -27,23 +32,39 @@ type load struct {
 }
 
 // A connectionSampler decides which share of each cgroup's connections is reported. Under
-// overload, it halves the samples that cost most, so a quiet cgroup keeps all its rows.
+// overload, it halves the samples of the pods that cost most, so a quiet pod keeps all its rows.
 type connectionSampler struct {
-	// costs has the cost of each cgroup in the current interval, in events, as if it were not sampled.
-	costs map[uint64]*float64
+	costs map[uint64]*cost // by cgroup
 	// latestCost is the element for latestCgroup, or nil. Events tend to come in runs.
 	latestCgroup uint64
-	latestCost   *float64
+	latestCost   *cost
 	// shifts has the cgroups of which one in 1<<shift connections is reported.
 	shifts       map[uint64]uint8
 	calm, excess time.Duration
 	backlog      float64 // at the previous decision
 }
 
-// charge records an event with the given bytes of data that was emitted at the given shift.
-func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
-	s.add(cgroup, (1+float64(bytes)/bytesPerEvent)*float64(int(1)<<shift))
+// A cost is that of a cgroup in the current interval.
+type cost struct {
+	// events are counted as if the cgroup were not sampled.
+	events float64
+	// pod is the same for the containers of a pod. It is 0 if it is unknown.
+	pod uint64
 }
+
+// charge records an event with the given bytes of data that was emitted at the given shift.
+func (s *connectionSampler) charge(cgroup, pod uint64, shift uint8, bytes int) {
+	s.add(cgroup, (1+float64(bytes)/bytesPerEvent)*float64(int(1)<<shift))
+	s.latestCost.pod = pod
+}
+
+// chargeTime records the CPU time for decoding events that were emitted at the given shift.
+func (s *connectionSampler) chargeTime(cgroup uint64, shift uint8, d time.Duration) {
+	s.add(cgroup, float64(d<<shift)/float64(timePerEvent))
+}
+
+// isBehind reports whether the backlog may soon call for a smaller sample.
+func (s *connectionSampler) isBehind() bool { return s.backlog > 0.1 }
 
 // chargeRow records a row, which costs as much as an event. One event can yield thousands.
 func (s *connectionSampler) chargeRow(cgroup, weight uint64) { s.add(cgroup, float64(weight)) }
@@ -52,19 +73,19 @@ func (s *connectionSampler) add(cgroup uint64, events float64) {
 	if s.latestCost == nil || s.latestCgroup != cgroup {
 		s.latestCgroup, s.latestCost = cgroup, s.findCost(cgroup)
 	}
-	*s.latestCost += events
+	s.latestCost.events += events
 }
 
-func (s *connectionSampler) findCost(cgroup uint64) *float64 {
-	cost := s.costs[cgroup]
-	if cost == nil {
+func (s *connectionSampler) findCost(cgroup uint64) *cost {
+	c := s.costs[cgroup]
+	if c == nil {
 		if s.costs == nil {
-			s.costs, s.shifts = make(map[uint64]*float64), make(map[uint64]uint8)
+			s.costs, s.shifts = make(map[uint64]*cost), make(map[uint64]uint8)
 		}
-		cost = new(float64)
-		s.costs[cgroup] = cost
+		c = new(cost)
+		s.costs[cgroup] = c
 	}
-	return cost
+	return c
 }
 
 func (s *connectionSampler) shift(cgroup uint64) uint8 { return s.shifts[cgroup] }
@@ -84,7 +105,7 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	case s.excess > maxExcess && l.budget > targetBudget:
 		s.calm = 0
 		return s.shrink(l.elapsed, targetBudget/l.budget)
-	case s.excess > 0 || l.backlog > 0.1 || l.budget > highBudget/2:
+	case s.excess > 0 || s.isBehind() || l.budget > highBudget/2:
 		s.calm = 0 // twice the load would be too much
 		return nil
 	}
@@ -103,30 +124,39 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	return changed
 }
 
-// shrink halves the costliest sample until the total cost has fallen to the given share.
+// shrink halves the costliest sample of the costliest pod until the total cost has fallen to the
+// given share.
 func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (changed []uint64) {
 	var total float64
-	for cgroup, cost := range s.costs {
+	pods := make(map[uint64]float64)
+	for cgroup, c := range s.costs {
 		// The ring may still have held events from before the last decision.
-		*cost /= float64(int(1) << s.shifts[cgroup])
-		total += *cost
+		c.events /= float64(int(1) << s.shifts[cgroup])
+		c.pod = cmp.Or(c.pod, ^cgroup)
+		pods[c.pod] += c.events
+		total += c.events
 	}
 	for goal := share * total; total > goal; {
-		largest, cost := uint64(0), minSampledRate*elapsed.Seconds()
-		for cgroup, c := range s.costs {
-			shift := s.shifts[cgroup]
+		var cgroup uint64
+		var largest *cost
+		for other, c := range s.costs {
+			shift := s.shifts[other]
 			hasRoom := shift > 0 || len(s.shifts) < maxSampled
-			if *c > cost && shift < maxShift && hasRoom {
-				largest, cost = cgroup, *c
+			if pods[c.pod] <= minSampledRate*elapsed.Seconds() || shift == maxShift || !hasRoom {
+				continue
+			}
+			if largest == nil || cmp.Or(cmp.Compare(pods[c.pod], pods[largest.pod]), cmp.Compare(c.events, largest.events)) > 0 {
+				cgroup, largest = other, c
 			}
 		}
-		if largest == 0 {
+		if largest == nil {
 			break
 		}
-		s.shifts[largest]++
-		*s.costs[largest] /= 2
-		total -= cost / 2
-		changed = append(changed, largest)
+		s.shifts[cgroup]++
+		largest.events /= 2
+		pods[largest.pod] -= largest.events
+		total -= largest.events
+		changed = append(changed, cgroup)
 	}
 	return changed
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2"
+
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/requests"
@@ -23,7 +25,7 @@ func TestConnectionSampler(t *testing.T) {
 			total := 0
 			for cgroup, rate := range rates {
 				for range rate >> s.shift(cgroup) {
-					s.charge(cgroup, s.shift(cgroup), 0)
+					s.charge(cgroup, 0, s.shift(cgroup), 0)
 					total++
 				}
 			}
@@ -47,26 +49,43 @@ func TestConnectionSampler(t *testing.T) {
 
 	for _, backlog := range []float64{0.6, 0.3, 0.5, 0.4} {
 		for range 10_000 {
-			s.charge(busy, 0, 0)
+			s.charge(busy, 0, 0, 0)
 		}
-		s.charge(quiet, 0, 0)
+		s.charge(quiet, 0, 0, 0)
 		s.adjust(load{elapsed: time.Second, backlog: backlog})
 	}
 	want("after a backlog has grown once", map[uint64]uint8{busy: 1})
-	s.charge(quiet, 0, 0)
+	s.charge(quiet, 0, 0, 0)
 	s.adjust(load{elapsed: time.Second, backlog: 1})
 	want("when a quiet cgroup is the largest", map[uint64]uint8{busy: 1})
 }
 
-// A few events with many pipelined requests cost more than many events with one each.
-func TestSamplerChargesRows(t *testing.T) {
+func TestSamplerChargesPods(t *testing.T) {
 	t.Parallel()
+	const containers, innocent = 20, 100
+	var s connectionSampler
+	for cgroup := range uint64(containers) {
+		for range minSampledRate - 1 {
+			s.charge(1+cgroup, 1, 0, 0)
+		}
+	}
+	for range 2 * minSampledRate {
+		s.charge(innocent, 2, 0, 0)
+	}
+	s.adjust(load{elapsed: time.Second, backlog: 1})
+	if s.shift(innocent) != 0 || len(s.shifts) < containers/2 {
+		t.Errorf("the shifts are %v, want them for the pod with many containers", s.shifts)
+	}
+}
+
+// newTestConverter returns a converter, and a function that passes it an event of a cgroup's only connection.
+func newTestConverter() (*requestConverter, func(cgroup uint64, kind uint8, data string)) {
 	i := &Instance{cfg: Config{Sink: func(int, rowset.Block) {}}}
 	o := i.addOutput(&ebpf.Output{Table: new(modbundle.Manifest)})
 	c := &requestConverter{instance: i, out: o}
 	c.tracker = requests.NewTracker(c.appendRow)
 	offsets := make(map[[2]uint64]uint64)
-	put := func(cgroup uint64, kind uint8, data string) {
+	return c, func(cgroup uint64, kind uint8, data string) {
 		e := append(make([]byte, socketEventSize), data...)
 		stream := [2]uint64{cgroup, uint64(kind)}
 		binary.LittleEndian.PutUint64(e[8:], cgroup) // each has one connection
@@ -76,9 +95,44 @@ func TestSamplerChargesRows(t *testing.T) {
 		binary.LittleEndian.PutUint16(e[80:], uint16(len(data)))
 		e[84] = kind
 		offsets[stream] += uint64(len(data))
+		c.overdue = false
 		c.put(e)
 		o.rows.send()
 	}
+}
+
+// Each of these fields moves all entries of a large header table, and none yields a row.
+func TestSamplerChargesDecoding(t *testing.T) {
+	t.Parallel()
+	const crafted, ordinary = 1, 2
+	c, put := newTestConverter()
+	c.sampler.backlog = 0.5
+	headers := func(block string) string {
+		return string([]byte{0, byte(len(block) >> 8), byte(len(block)), 1, 4, 0, 0, 0, 2}) + block
+	}
+	put(crafted, eventSent, http2.ClientPreface+headers("\x3f\xe1\xff\x03"))
+	overdue := false
+	for range 40 {
+		put(crafted, eventSent, headers(strings.Repeat("\x41\x00", 8000)))
+		overdue = overdue || c.overdue
+	}
+	if !overdue {
+		t.Error("the sample would not be adjusted before the ring is empty")
+	}
+	for range 2000 {
+		put(ordinary, eventSent, "*1\r\n$4\r\nPING\r\n")
+		put(ordinary, eventReceived, "+PONG\r\n")
+	}
+	c.sampler.adjust(load{elapsed: time.Second, backlog: 1})
+	if want := map[uint64]uint8{crafted: 1}; !maps.Equal(c.sampler.shifts, want) {
+		t.Errorf("the shifts are %v, want %v", c.sampler.shifts, want)
+	}
+}
+
+// A few events with many pipelined requests cost more than many events with one each.
+func TestSamplerChargesRows(t *testing.T) {
+	t.Parallel()
+	c, put := newTestConverter()
 	ping := func(cgroup uint64, turns, depth int) {
 		for range turns {
 			put(cgroup, eventSent, strings.Repeat("*1\r\n$4\r\nPING\r\n", depth))
