@@ -116,8 +116,8 @@ struct connection {
 	bool tls;       /* the plaintext is reported instead of the socket's data */
 	bool records;   /* a TLS record was seen */
 	bool hello;     /* its ClientHello was seen */
-	u32 session_pid; /* the process whose TLS session is known to use the socket, or 0 */
-	u64 session;     /* the address of that session */
+	u64 session_process; /* the process whose TLS session is known to use the socket, or 0 */
+	u64 session;         /* the address of that session */
 };
 
 /* connections has the address of a struct sock as its key, because neither uprobes nor on_return
@@ -132,7 +132,7 @@ struct {
 
 /* A local is an address in one process. */
 struct local {
-	u64 pid, id;
+	u64 process, id;
 };
 
 /* A socket_ref refers to a connection, and not to a later one at the same address. */
@@ -515,9 +515,9 @@ __noinline int remove_session(struct connection *c, u64 sk)
 	struct local key;
 	struct session *s;
 
-	if (!c || !c->session_pid)
+	if (!c || !c->session_process)
 		return 0;
-	key = (struct local){c->session_pid, c->session};
+	key = (struct local){c->session_process, c->session};
 	s = bpf_map_lookup_elem(&sessions, &key);
 	if (s && (s->socket.sk == sk || !s->socket.sk))
 		bpf_map_delete_elem(&sessions, &key);

@@ -65,10 +65,26 @@ struct pt_regs___user_aarch64 {
 #define GO_ARG3 REGISTER(cx, regs[2])
 #define GOROUTINE REGISTER(r14, regs[28])
 
-#define LOCAL(id) (&(struct local){current_pid(), id})
+struct task_struct___start {
+	u64 start_time;
+} KERNEL;
+
+/* identify_process adds the start time to a PID, which has 22 bits. A connection can outlive
+ * the process that had its session, and any pod may get that PID next. */
+static __always_inline u64 identify_process(struct task_struct *task)
+{
+	return ((struct task_struct___start *)task->group_leader)->start_time << 22 | task->tgid;
+}
+
+static __always_inline u64 current_process(void)
+{
+	return identify_process(bpf_get_current_task_btf());
+}
+
+#define LOCAL(id) (&(struct local){current_process(), id})
 
 struct hello {
-	u32 pid;
+	u64 process;
 	u32 random[8];
 };
 
@@ -197,7 +213,7 @@ static __always_inline bool is_vacant(struct socket_ref *s)
 {
 	struct connection *c = follow(s);
 
-	return c && c->session_pid != current_pid();
+	return c && c->session_process != current_process();
 }
 
 /* find_session returns the session at an address if its socket is known. */
@@ -225,7 +241,7 @@ static __always_inline bool is_fresh(u64 address)
 
 	if (bpf_map_lookup_elem(&fresh, &key))
 		return true;
-	key.pid = bpf_get_current_task_btf()->real_parent->tgid;
+	key.process = identify_process(bpf_get_current_task_btf()->real_parent);
 	return bpf_map_lookup_elem(&fresh, &key);
 }
 
@@ -236,13 +252,13 @@ __noinline int pair(u64 address, u64 sk, u32 id)
 	struct connection *c = follow(&s.socket);
 	struct event e = {.kind = SENT, .flags = PLAINTEXT};
 
-	if (!c || c->session_pid == current_pid() || bpf_map_update_elem(&sessions, LOCAL(address), &s, BPF_ANY))
+	if (!c || c->session_process == current_process() || bpf_map_update_elem(&sessions, LOCAL(address), &s, BPF_ANY))
 		return 0;
 	remove_session(c, sk); /* of another process */
-	if (!c->session_pid && !is_fresh(address))
+	if (!c->session_process && !is_fresh(address))
 		c->plaintext_offset[SENT] = c->plaintext_offset[RECEIVED] = MIDSTREAM;
 	c->session = address;
-	c->session_pid = current_pid();
+	c->session_process = current_process();
 	/* An empty event keeps the handshake of an idle connection from counting as undecoded. */
 	e.offset = c->plaintext_offset[SENT];
 	if (admit(&e, c, 0))
@@ -253,7 +269,7 @@ __noinline int pair(u64 address, u64 sk, u32 id)
 /* note_hello records the random number of the ClientHello at data. */
 __noinline int note_hello(u64 data, u64 sk, u32 id, bool received)
 {
-	struct hello key = {current_pid()};
+	struct hello key = {current_process()};
 	struct hello_sockets none = {}, *sockets;
 	struct socket_ref *s;
 
@@ -276,7 +292,7 @@ __noinline int note_hello(u64 data, u64 sk, u32 id, bool received)
  * it pairs ssl with the socket. */
 __noinline int pair_by_hello(u64 ssl, u64 address)
 {
-	struct hello key = {current_pid()};
+	struct hello key = {current_process()};
 	struct hello_sockets *sockets;
 	struct socket_ref *s;
 
@@ -311,7 +327,7 @@ static __always_inline bool fits_record(u64 size, u64 plaintext)
  * It returns as one that is older than the module. */
 __noinline int drop_orphan(struct connection *c, u64 sk)
 {
-	if (!c || !c->session_pid || bpf_map_lookup_elem(&sessions, (&(struct local){c->session_pid, c->session})))
+	if (!c || !c->session_process || bpf_map_lookup_elem(&sessions, (&(struct local){c->session_process, c->session})))
 		return false;
 	if (c->last_event)
 		trivet_lost();
@@ -364,7 +380,7 @@ __noinline int note_record(struct call *call)
 		remove_clue(g, last);
 		last = NULL;
 	}
-	if (c->session_pid == current_pid())
+	if (c->session_process == current_process())
 		return 0;
 
 	if (!c->hello && head[0] == HANDSHAKE && head[5] == CLIENT_HELLO && min(call->size, first.length) >= HELLO_RANDOM + 32) {

@@ -364,3 +364,22 @@ func TestTLSPostgres(t *testing.T) {
 	awaitRows(t, queries, 2*clients)
 	wantRows(t, queries(), "side protocol status", slices.Repeat([]string{"client postgres 42703", "server postgres 42703"}, clients)...)
 }
+
+// A connection can outlive the process that had its session, whose PID any pod may get next.
+func TestTLSReusedPID(t *testing.T) {
+	needs.Programs(t, "cc")
+	s := newSandbox(t)
+	must(t, exec.Command("cc", "-o", s.dir+"/reuse", "testdata/reuse.c").Run())
+	cmd := exec.Command(s.dir + "/reuse")
+	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(s.cgroup.Fd())}
+	in, err := cmd.StdinPipe()
+	must(t, err)
+	defer in.Close()
+	must(t, s.net.NS.Do(cmd.Start))
+	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module.attachUprobes()
+	_, err = fmt.Fprintln(in)
+	must(t, err)
+	must(t, cmd.Wait())
+	wantRows(t, where(module.stop(), "protocol", "http"), "route", "/real")
+}
