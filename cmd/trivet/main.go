@@ -5,6 +5,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cmdtree"
+	"trivet/local/hostshelper"
 	"trivet/local/sandbox"
 	"trivet/local/selfcheck"
 )
@@ -14,5 +15,6 @@ var commands = cmdtree.Commands
 func main() {
 	sandbox.RunHelper()
 	selfcheck.RunProbe()
+	hostshelper.Run()
 	os.Exit(cli.Main(commands...))
 }

@@ -1,0 +1,140 @@
+package hostshelper
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/windows"
+
+	"trivet/internal/sys/sockerr"
+	"trivet/local/hostsfile"
+)
+
+// lockDir is beside the hosts file, where only administrators can create it.
+func lockDir() string { return filepath.Join(filepath.Dir(hostsfile.Path()), "trivet-hosts") }
+
+// Share does nothing, because the prompt of User Account Control needs no console.
+func Share(context.Context, *exec.Cmd, hostsfile.Policy, io.Writer) (release func(), err error) {
+	return func() {}, nil
+}
+
+// launch returns the connection to a new helper. An elevated process inherits no handles, so
+// it connects to a port of localhost, and each side proves itself with a secret from its arguments.
+func launch(ctx context.Context, policy hostsfile.Policy, _ io.Writer) (net.Conn, error) {
+	ln, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		return nil, err
+	}
+	defer ln.Close()
+	helperSecret, sessionSecret := rand.Text(), rand.Text()
+	contact := strings.Join([]string{ln.Addr().String(), helperSecret, sessionSecret}, ",")
+	if err := startElevated(append([]string{command, contact}, encodePolicy(policy)...)); err != nil {
+		return nil, fmt.Errorf("editing %s needs an administrator: %w", hostsfile.Path(), err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = ln.Close() })
+	for {
+		conn, err := ln.Accept()
+		if err != nil {
+			return nil, fmt.Errorf("wait for the helper that edits the hosts file: %w", errors.Join(ctx.Err(), err))
+		}
+		if receivesSecret(conn, helperSecret) {
+			_, _ = io.WriteString(conn, sessionSecret) // the first reply is missing if this fails
+			return conn, nil
+		}
+		_ = conn.Close()
+	}
+}
+
+func receivesSecret(conn net.Conn, want string) bool {
+	_ = conn.SetReadDeadline(time.Now().Add(connectTimeout / 3))
+	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
+	got := make([]byte, len(want))
+	_, err := io.ReadFull(conn, got)
+	return err == nil && subtle.ConstantTimeCompare(got, []byte(want)) == 1
+}
+
+// startElevated returns when the user has answered the prompt, if there is one.
+func startElevated(args []string) error {
+	exe, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if !windows.GetCurrentProcessToken().IsElevated() {
+		return windows.ShellExecute(0, windows.StringToUTF16Ptr("runas"), windows.StringToUTF16Ptr(exe),
+			windows.StringToUTF16Ptr(windows.ComposeCommandLine(args)), nil, windows.SW_HIDE)
+	}
+	cmd := exec.Command(exe, args...)
+	// Without a console, it outlasts Ctrl-C and the window.
+	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP | windows.DETACHED_PROCESS}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	return cmd.Process.Release()
+}
+
+// connect returns the helper's connection to its session.
+func connect(contact string, _ []string) (net.Conn, error) {
+	parts := strings.Split(contact, ",")
+	if len(parts) != 3 || !strings.HasPrefix(parts[0], "127.0.0.1:") {
+		return nil, errors.New("invalid arguments")
+	}
+	conn, err := net.Dial("tcp4", parts[0])
+	if err != nil {
+		return nil, err
+	}
+	if _, err := io.WriteString(conn, parts[1]); err != nil || !receivesSecret(conn, parts[2]) {
+		return nil, errors.New("the session has ended")
+	}
+	return conn, nil
+}
+
+// bind returns a socket at p. No port needs a privilege.
+func (*Helper) bind(p Port) (s Socket, err error) {
+	if p.Network == "udp" {
+		s.PacketConn, err = net.ListenPacket("udp4", p.Addr.String())
+	} else {
+		s.Listener, err = net.Listen("tcp4", p.Addr.String())
+	}
+	// That is the error if the other socket has SO_EXCLUSIVEADDRUSE.
+	if errors.Is(err, windows.WSAEACCES) {
+		err = sockerr.AddrInUse
+	}
+	return s, err
+}
+
+// A socketReader reads requests, with which no sockets come on Windows.
+type socketReader struct{ io.Reader }
+
+func newSocketReader(conn net.Conn) *socketReader { return &socketReader{conn} }
+
+func (*socketReader) bind(netip.AddrPort) error { return errors.ErrUnsupported }
+
+// A systemNetwork has nothing to change, because all of 127.0.0.0/8 is local.
+type systemNetwork struct{}
+
+func (*systemNetwork) open(string, map[string]bool) string        { return "" }
+func (*systemNetwork) prepare([]netip.Addr) error                 { return nil }
+func (*systemNetwork) apply([]Redirect, []hostsfile.Record) error { return nil }
+func (*systemNetwork) isIntact() bool                             { return true }
+func (*systemNetwork) close() error                               { return nil }
+
+// flushCache does what "ipconfig /flushdns" does. The resolver also notices a change by itself.
+func (*systemNetwork) flushCache() {
+	if flush := windows.NewLazySystemDLL("dnsapi.dll").NewProc("DnsFlushResolverCache"); flush.Find() == nil {
+		_, _, _ = flush.Call()
+	}
+}
