@@ -55,13 +55,7 @@ func Check() error {
 	if e, ok := errors.AsType[*os.PathError](err); ok {
 		err = fmt.Errorf("create namespaces: %w", e.Err)
 	}
-	hint := "allow unprivileged user namespaces (sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, or the container's seccomp profile)"
-	if restricted, _ := os.ReadFile("/proc/sys/kernel/apparmor_restrict_unprivileged_userns"); strings.HasPrefix(string(restricted), "1") {
-		hint = "AppArmor restricts user namespaces; install the profile deploy/apparmor/trivet as described in docs/guides/intercept/run.md"
-	} else if strings.Contains(err.Error(), tunPath) {
-		hint = tunPath + " must exist with mode 0666; for a container, pass --device " + tunPath
-	}
-	return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("%s", hint)
+	return errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("%s", suggestRemedy(os.DirFS("/"), err))
 }
 
 // New returns a sandbox whose network works. The program must have called [RunHelper].
