@@ -56,22 +56,26 @@ type Warning struct {
 	Hint    string `json:"hint,omitempty"`
 }
 
-// Start runs this executable with args, which must make it print events as JSON lines. It
-// returns when the process is ready, or with its error. If ctx ends first, it stops the
-// process. stateDir may be empty.
-func Start(ctx context.Context, stateDir, name string, args []string) (*Process, error) {
+// Command returns the command that runs this executable with args, which must make it print
+// events as JSON lines.
+func Command(args []string) (*exec.Cmd, error) {
+	exe, err := os.Executable()
+	if err != nil {
+		return nil, fmt.Errorf("locate trivet executable: %w", err)
+	}
+	return exec.Command(exe, args...), nil
+}
+
+// Start starts a result of [Command]. It returns when the process is ready, or with its error.
+// If ctx ends first, it stops the process. stateDir may be empty.
+func Start(ctx context.Context, stateDir, name string, child *exec.Cmd) (*Process, error) {
 	log, err := createLog(stateDir, name)
 	if err != nil {
 		return nil, fmt.Errorf("create intercept log: %w", err)
 	}
 	defer log.Close()
-	exe, err := os.Executable()
-	if err != nil {
-		return nil, fmt.Errorf("locate trivet executable: %w", err)
-	}
-	child := exec.Command(exe, args...)
 	child.Stdout, child.Stderr = log, log
-	child.Env = append(os.Environ(), logVariable+"="+log.Name())
+	child.Env = append(child.Environ(), logVariable+"="+log.Name())
 	child.SysProcAttr = ProcAttr()
 	if err := child.Start(); err != nil {
 		return nil, fmt.Errorf("start background process: %w", err)

@@ -287,7 +287,7 @@ func (r *Router) DialName(ctx context.Context, address string) (net.Conn, error)
 	if err != nil {
 		return nil, fmt.Errorf("invalid port %q", portText)
 	}
-	ips, firstErr := r.resolveHost(ctx, host)
+	ips, firstErr := r.LookupHost(ctx, host)
 	known := slices.ContainsFunc(ips, func(ip netip.Addr) bool {
 		p := r.choosePath(ip)
 		return p != pathLocal && p != pathLink
@@ -314,8 +314,8 @@ func (r *Router) DialName(ctx context.Context, address string) (net.Conn, error)
 	return nil, firstErr
 }
 
-// resolveHost returns at least one address, IPv4 first, or an error.
-func (r *Router) resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
+// LookupHost returns at least one address, IPv4 first, or an error.
+func (r *Router) LookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{ip.Unmap()}, nil
 	}

@@ -45,3 +45,6 @@ func (d Destinations) hasName(name string) bool {
 func (d Destinations) has(ip netip.Addr, names []string) bool {
 	return slices.ContainsFunc(d.subnets, func(p netip.Prefix) bool { return p.Contains(ip) }) || slices.ContainsFunc(names, d.hasName)
 }
+
+// KeepsLocal reports whether a name, without a trailing dot, is always resolved on this machine.
+func (r Rules) KeepsLocal(name string) bool { return r.Never.hasName(dns.Fqdn(name)) }

@@ -62,7 +62,11 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 		}
 		switch judge(name, workload[name], l.opts.allow) {
 		case passed:
-			env = append(env, name+"="+workload[name])
+			value := workload[name]
+			if l.cfg.Rewrite != nil {
+				value = l.cfg.Rewrite(value)
+			}
+			env = append(env, name+"="+value)
 		case ignored:
 			ignoredNames = append(ignoredNames, name)
 		case withheld:

@@ -49,6 +49,8 @@ type Config struct {
 	FetchEnv bool
 	// Variables override those of the container.
 	Variables map[string]string
+	// Rewrite, if set, changes the value of each of the container's variables.
+	Rewrite func(value string) string
 	// Command enables [Local.Environment], and RealPaths enables [Local.Binds].
 	Command, RealPaths bool
 	// InContainer says that the command has neither the variables nor the files of this machine.

@@ -3,7 +3,6 @@ package kubernetes
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -54,8 +53,13 @@ containers: [{name: app, image: $IMAGE, command: [sample], volumeMounts: [{name:
 
 // startRun starts "trivet run -w web" with a shell script. finish checks its output.
 func (u *user) startRun(t *testing.T, tun bool, script string, flags ...string) (p *harness.Process, finish func(stdout string, stderr ...string)) {
+	return u.startScript(t, tun, script, slices.Concat([]string{"trivet", "run", "-w", "web"}, flags, []string{"--"})...)
+}
+
+// startScript is like startRun for a shell whose command line follows prefix.
+func (u *user) startScript(t *testing.T, tun bool, script string, prefix ...string) (p *harness.Process, finish func(stdout string, stderr ...string)) {
 	var out bytes.Buffer
-	cmd := u.command(t, slices.Concat([]string{"trivet", "run", "-w", "web"}, flags, []string{"--", "sh", "-ec", script})...)
+	cmd := u.command(t, append(prefix, "sh", "-ec", script)...)
 	cmd.Args, cmd.Stdout = slices.Insert(cmd.Args, slices.Index(cmd.Args, "setpriv"), nonroot.WithTUN(tun)...), &out
 	p = harness.Launch(t, cmd)
 	return p, func(stdout string, stderr ...string) {
@@ -71,13 +75,14 @@ func (u *user) startRun(t *testing.T, tun bool, script string, flags ...string) 
 // TestRun is not parallel because it kills a server.
 func TestRun(t *testing.T) {
 	needs.Long(t)
+	needs.Programs(t, "sudo", "java", "node")
 	ns, foreign := newNamespace(t), newNamespace(t)
 	dirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(dirs) == 0 {
 		t.Skip("PostgreSQL is not installed")
 	}
 	ns.kubectl(t, "create", "secret", "generic", "key", "--from-literal=key=s3cret")
-	ns.apply(t, deployment("web", 1, runPodSpec)+fmt.Sprintf(postgresManifest, dirs[0]))
+	ns.apply(t, deployment("web", 1, runPodSpec)+fmt.Sprintf(postgresManifest, dirs[0])+namesManifest)
 	u, foreignURL, url := ns.newDeveloper(t, "alice"), foreign.deploySample(t, "api", 1), "http://"+ns.serviceAddress(t, "web", 80)
 	ns.deploySample(t, "api", 1)
 	ns.kubectl(t, "wait", "--for=condition=Ready", "pods", "--all", "--timeout", timeout.String())
@@ -97,34 +102,24 @@ func TestRun(t *testing.T) {
 			finish(tc.want, tc.warning)
 		})
 	}
-	t.Run("proxy without TUN", func(t *testing.T) {
-		_, finish := u.startRun(t, false, "curl -fsS api; "+cluster.Sample()+" -get http://api")
-		finish("appapp", "using the proxy", "/dev/net/tun", "volumes are not at their real paths")
+	t.Run("proxy", func(t *testing.T) {
+		_, finish := u.startRun(t, false, "curl -fsS api; "+cluster.Sample()+" -get http://api", "--network", "proxy")
+		finish("appapp", "only programs that honor http_proxy")
 	})
+	run(t, kubetest.Laptop, "sh", "-ec", nonroot.AllowSudo(unprivilegedID, cluster.Binary()))
+	t.Run("hosts without TUN", func(t *testing.T) { u.testHosts(t, ns, foreign) })
 	t.Run("inbound on port 80", func(t *testing.T) {
 		p, _ := u.startRun(t, true, cluster.Sample()+" -name laptop -listen :80", "-p", "80")
 		awaitBody(t, url, "laptop")
 		must(t, p.Signal(syscall.SIGTERM))
 		awaitBody(t, url, "app")
 	})
-	t.Run("transaction survives the relay", func(t *testing.T) {
-		p, finish := u.startRun(t, true, `until pg_isready -qh postgres; do sleep 0.1; done
-			psql -qtA -v ON_ERROR_STOP=1 "$DATABASE_URL" -c BEGIN -c 'CREATE TABLE orders AS SELECT 42' \
-				-c '\! echo in transaction >&2; until [ -e resume ]; do sleep 0.1; done' -c 'INSERT INTO orders VALUES (43)' -c COMMIT
-			psql -qtA "$DATABASE_URL" -c 'TABLE orders'`, "--route", "relay")
-		wait.For(t, timeout, "the transaction is open", func() error {
-			if !strings.Contains(p.Stderr(), "in transaction") {
-				return fmt.Errorf("output so far: %s", p.Stderr())
-			}
-			return nil
+	for _, mode := range networkModes {
+		t.Run(mode.name, func(t *testing.T) {
+			t.Run("ten clients", func(t *testing.T) { u.testClients(t, mode) })
+			t.Run("transaction survives the relay", func(t *testing.T) { u.testTransaction(t, mode) })
 		})
-		pid, err := cluster.ServerPID(t.Context(), findRelay(t))
-		must(t, err)
-		must(t, syscall.Kill(pid, syscall.SIGKILL))
-		must(t, os.WriteFile(filepath.Join(u.home, "resume"), nil, 0o644))
-		finish("42\n43")
-	})
-	awaitTrivet(t)
+	}
 }
 
 // findRelay returns the only server that relays a carrier.

@@ -31,11 +31,15 @@ func main() {
 	plain := flag.String("listen", ":8080", "plaintext address")
 	secure := flag.String("tls", "", "TLS address, if any")
 	url := flag.String("get", "", "print the response to this URL instead of serving")
+	raw := flag.Bool("dial", false, "for -get, use a plain net.Dialer, which knows no proxy")
 	verbose := flag.Bool("log", false, "print a line for each request")
 	busy := flag.Bool("spin", false, "also keep a CPU busy")
 	flag.Parse()
 	if *busy {
 		go spin()
+	}
+	if *raw {
+		http.DefaultTransport = &http.Transport{DialContext: new(net.Dialer).DialContext}
 	}
 	if *url != "" {
 		if err := printResponse(*url); err != nil {

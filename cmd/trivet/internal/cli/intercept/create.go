@@ -99,7 +99,7 @@ func splitAtDash(cmd *cobra.Command, args []string) (before, after []string) {
 // runDetached reruns the command in the background without --detach and returns once the
 // intercepts are active. The process exits when they are deleted. settings is empty unless
 // the command is "trivet run".
-func runDetached(ctx context.Context, a *cli.App, specs []client.InterceptSpec, settings string, quiet bool) error {
+func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.InterceptSpec, settings string, quiet bool) error {
 	stateDir, _ := a.StateDir() // without one, the log is a temporary file
 	// An IDE repeats its task before every launch.
 	if s := findSession(ctx, a, stateDir, settings); s != nil {
@@ -115,7 +115,19 @@ func runDetached(ctx context.Context, a *cli.App, specs []client.InterceptSpec, 
 		return arg == "--detach" || strings.HasPrefix(arg, "--detach=")
 	})
 	args = append(args, "--output", "jsonl", "--timeout", cmp.Or(a.Flags.Timeout, activeTimeout).String())
-	p, err := detach.Start(ctx, stateDir, specs[0].Name, args)
+	child, err := detach.Command(args)
+	if err != nil {
+		return err
+	}
+	// The background process reports a context that cannot be loaded.
+	if c, err := a.Context(); err == nil && job.Elevate != nil {
+		release, err := job.Elevate(ctx, cmp.Or(specs[0].Namespace, c.Namespace), child)
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+	p, err := detach.Start(ctx, stateDir, specs[0].Name, child)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"slices"
 	"sync"
 	"syscall"
@@ -48,6 +49,10 @@ type Job struct {
 	PortOptional bool
 	// Validate checks further flags after the project file has been applied.
 	Validate func() error
+	// Elevate asks for the privileges that the job needs in a namespace, before anything is
+	// intercepted. If background is not nil, that process will run the job instead, without a
+	// terminal. release is called when the job has ended or background is ready.
+	Elevate func(ctx context.Context, namespace string, background *exec.Cmd) (release func(), err error)
 	// Dial is [client.InterceptSpec.Dial] for loopback addresses.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Launch, if set, makes the job a session that other commands can join, and prepares
@@ -68,6 +73,8 @@ type Runtime struct {
 	Pod podlocal.Config
 	// Origin is where the command's environment and network come from. [Job.Launch] sets it.
 	Origin Origin
+	// Summary has further lines for the description of what has started.
+	Summary []string
 
 	app      *cli.App
 	options  *Options
@@ -154,7 +161,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 		settings = hashSettings(a, cmd.Flags(), job, notice)
 	}
 	if o.detach {
-		return runDetached(cmd.Context(), a, specs, settings, o.quiet)
+		return runDetached(cmd.Context(), a, job, specs, settings, o.quiet)
 	}
 	if format := a.Printer().Format; format == render.JSON || format == render.YAML {
 		return render.Usagef("%s streams its output and does not support -o %s", cmd.CommandPath(), format).WithHint("use -o jsonl")
@@ -165,7 +172,7 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 		rt.openToCommands(specs, settings)
 	}
 	ctx := rt.watchSignals(cmd.Context())
-	if err = rt.start(ctx, specs); err == nil {
+	if err = rt.start(ctx, job, specs); err == nil {
 		return rt.runJob(ctx, job)
 	}
 	// If a signal has interrupted the start, its exit status replaces the error that it caused.
@@ -195,7 +202,7 @@ func (rt *Runtime) watchSignals(ctx context.Context) context.Context {
 }
 
 // start returns once the intercepts are active.
-func (rt *Runtime) start(ctx context.Context, specs []client.InterceptSpec) error {
+func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptSpec) error {
 	a := rt.app
 	startCtx, cancel := a.TimeoutOr(ctx, activeTimeout)
 	defer cancel()
@@ -212,6 +219,16 @@ func (rt *Runtime) start(ctx context.Context, specs []client.InterceptSpec) erro
 	rt.Pod = podlocal.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
 		Route: rt.options.route, Command: first.Starting, Warn: rt.Warn, Note: rt.Note,
+	}
+	if job.Elevate != nil {
+		release, err := job.Elevate(ctx, rt.Pod.Namespace, nil)
+		if err != nil {
+			return err
+		}
+		rt.Defer(release)
+		// The time at a password prompt does not count.
+		startCtx, cancel = a.TimeoutOr(ctx, activeTimeout)
+		defer cancel()
 	}
 	if err := rt.forwardPodPorts(startCtx); err != nil {
 		return err

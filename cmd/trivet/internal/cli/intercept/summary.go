@@ -33,7 +33,7 @@ func (rt *Runtime) printSummary() {
 		spec, status := rt.Intercepts[0].Spec(), rt.Intercepts[0].Status()
 		lines = append(lines, describeOrigin(rt.Origin, status), suggestRequest(rt.Origin, spec.Filter, status))
 	}
-	for _, line := range lines {
+	for _, line := range append(lines, rt.Summary...) {
 		if line != "" {
 			rt.report.event(client.Event{Kind: eventSummary, Message: line})
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,11 +19,20 @@ import (
 	"trivet/local/project"
 )
 
+// mayHavePort reports whether a destination may be HOST:PORT, whose name is put into the hosts file.
+func mayHavePort(destination string) bool {
+	_, addrErr := netip.ParseAddr(destination)
+	_, prefixErr := netip.ParsePrefix(destination)
+	isSubnet := (addrErr == nil || prefixErr == nil) && !strings.Contains(destination, ",")
+	return strings.Contains(destination, ":") && !isSubnet
+}
+
 // listSensitive returns the settings of file that need the user's trust.
 func listSensitive(file *project.File, root *cobra.Command) []string {
 	return file.ListSensitive(projectFlags(root), func(flag, value string) bool {
 		name, text, _ := strings.Cut(value, "=")
-		return (flag == "address" && !isLoopback(value)) || (flag == "env" && !podlocal.IsSafe(name, text))
+		takesName := flag == "also-proxy" && mayHavePort(value)
+		return takesName || (flag == "address" && !isLoopback(value)) || (flag == "env" && !podlocal.IsSafe(name, text))
 	})
 }
 

@@ -21,6 +21,7 @@ import (
 	"trivet/internal/rpc/listing"
 	"trivet/internal/shell"
 	"trivet/local/conngroup"
+	"trivet/local/hosts"
 	"trivet/local/outbound"
 	"trivet/local/proxyserver"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -41,6 +42,7 @@ type connector struct {
 	namespace, workload string
 	route               client.Route
 	port                uint16
+	hosts               bool
 
 	pool *client.Pool
 	pod  atomic.Pointer[client.Pod]
@@ -53,18 +55,28 @@ func NewConnectCommand(a *cli.App) *cobra.Command {
 	c := &connector{app: a}
 	cmd := &cobra.Command{
 		Use:   "connect",
-		Short: "Run a SOCKS5 and HTTP proxy into the cluster",
+		Short: "Reach the cluster's Services by name, or through a proxy",
 		Long: `Serve SOCKS5, HTTP CONNECT and plain HTTP proxy requests on one port of 127.0.0.1
 until interrupted. Cluster names and addresses are resolved and dialed from a pod,
 and all others from this machine. Open connections survive the loss of a server.
 
-Every user of this machine can use the proxy with your permissions.`,
-		Example: `  trivet connect -n shop
+With --hosts, any program reaches Services and the pods of StatefulSets by their
+usual names instead, and there is a proxy only with --port. The names are kept in
+the hosts file, for which trivet asks once for an administrator's permission.
+
+Every user of this machine can use the proxy or the names with your permissions.`,
+		Example: `  trivet connect -n shop --hosts
+  psql -h postgres
+
+  trivet connect -n shop
   curl --proxy socks5h://127.0.0.1:1080 http://checkout`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := c.validate(); err != nil {
 				return err
+			}
+			if c.hosts && !cmd.Flags().Changed("port") {
+				return c.run(cmd.Context(), nil)
 			}
 			ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", c.port))
 			if err != nil {
@@ -77,6 +89,7 @@ Every user of this machine can use the proxy with your permissions.`,
 	f := cmd.Flags()
 	f.StringVarP(&c.workload, "workload", "w", "", "Connect from a pod of the workload with this `name` (default: any in the namespace)")
 	f.Uint16VarP(&c.port, "port", "p", defaultPort, "Listen on port `LOCAL`; 0 picks a free one")
+	f.BoolVar(&c.hosts, "hosts", false, "Add the names of Services to the hosts file, for every program")
 	cli.AddRouteFlag(cmd, &c.route)
 	c.proxied.addFlags(f)
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
@@ -87,9 +100,13 @@ func (c *connector) validate() error {
 	if format := c.app.Printer().Format; format.Structured() && format != render.JSONL {
 		return render.Usagef("connect does not support -o %s", format).WithHint("use -o jsonl")
 	}
+	if len(c.proxied.hosts.namespaces) > 0 && !c.hosts {
+		return render.Usagef("--hosts-namespaces requires --hosts")
+	}
 	return c.proxied.validate()
 }
 
+// run serves until ctx is done. ln is nil if there is no proxy.
 func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	current, err := c.app.Context()
 	if err != nil {
@@ -111,18 +128,39 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	defer func() { c.pod.Load().Close() }()
 	conns := conngroup.New(c.warn)
 	defer conns.Close()
-	defer proxyserver.Start(ln, conns, outbound.NewRouter(func() outbound.Pod { return c.pod.Load() }, c.proxied.rules, c.warn).DialName)()
+	router := outbound.NewRouter(func() outbound.Pod { return c.pod.Load() }, c.proxied.rules, c.warn)
+	if ln != nil {
+		defer proxyserver.Start(ln, conns, router.DialName)()
+		c.printProxy(ln, pod)
+	}
+	if !c.hosts {
+		return c.followPods(ctx, nil)
+	}
+	release, err := c.proxied.hosts.elevate(ctx, c.app, c.namespace, nil)
+	if err != nil {
+		return errs.Errorf(codes.FailedPrecondition, "%w", err).
+			WithHint("without an administrator, omit --hosts for a proxy, or use trivet run --docker or trivet port-forward")
+	}
+	defer release()
+	names, err := c.serveHosts(ctx, hosts.Config{Router: router, Conns: conns, Warn: c.warn})
+	if err != nil {
+		return err
+	}
+	defer names.Close()
+	return cmp.Or(c.followPods(ctx, names.Done()), names.Err())
+}
+
+func (c *connector) printProxy(ln net.Listener, pod *client.Pod) {
 	c.print(event{
 		Event: "listening", Address: ln.Addr().String(), Pod: pod.Name(),
 		Message: fmt.Sprintf("SOCKS5 and HTTP proxy listening on %s (from pod %s/%s)", ln.Addr(), c.namespace, pod.Name()),
 		Hint:    shell.Current().Export(proxyserver.Variables(ln.Addr())...),
 	})
-	return c.followPods(ctx)
 }
 
-// followPods returns when ctx is done or access is revoked. Unless the user has named the
-// workload, it replaces one that has no reachable pod.
-func (c *connector) followPods(ctx context.Context) error {
+// followPods returns an error when ctx is done or access is revoked, and nil when stop is closed.
+// Unless the user has named the workload, it replaces one that has no reachable pod.
+func (c *connector) followPods(ctx context.Context, stop <-chan struct{}) error {
 	for last := ""; ; {
 		old := c.pod.Load()
 		last = cmp.Or(old.Name(), last)
@@ -131,6 +169,8 @@ func (c *connector) followPods(ctx context.Context) error {
 			return cli.ExitStatus(render.ExitCode(context.Cause(ctx)))
 		case <-old.Done():
 			return old.Err()
+		case <-stop:
+			return nil
 		case <-time.After(reselectInterval):
 		}
 		if c.workload != "" || old.Name() != "" {
@@ -190,7 +230,7 @@ func (c *connector) listCandidates(ctx context.Context) ([]string, error) {
 
 // event is one line of -o jsonl output. Scripts depend on its field names.
 type event struct {
-	Event   string    `json:"event"` // listening or warning
+	Event   string    `json:"event"` // listening, hosts or warning
 	Time    time.Time `json:"time"`
 	Address string    `json:"address,omitempty"`
 	Pod     string    `json:"pod,omitempty"`

@@ -3,11 +3,15 @@ package run
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/spf13/pflag"
+	"google.golang.org/grpc/codes"
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/outbound"
 )
@@ -16,22 +20,35 @@ import (
 type proxyOptions struct {
 	also, never []string
 	rules       outbound.Rules // set by validate
+	hosts       hostsMode
 }
 
 func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
-	f.StringSliceVar(&o.also, "also-proxy", nil, "Also reach these `destinations` through the pod: addresses, subnets or domains")
+	f.StringSliceVar(&o.also, "also-proxy", nil, "Also reach these `destinations` through the pod: addresses, subnets, domains or HOST:PORT")
 	f.StringSliceVar(&o.never, "never-proxy", nil, "Always reach these `destinations` from this machine")
+	o.hosts.addFlags(f)
 }
 
 func (o *proxyOptions) validate() (err error) {
-	const hint = "use values such as 10.20.0.0/16 or db.example.com, without a port"
-	o.rules.Also, err = outbound.ParseDestinations(o.also)
+	const hint = "use values such as 10.20.0.0/16 or db.example.com; only a name in --also-proxy may have a port"
+	o.rules.Also, err = outbound.ParseDestinations(o.hosts.takePorts(o.also))
 	if err != nil {
 		return render.Usagef("invalid --also-proxy: %w", err).WithHint(hint)
 	}
 	o.rules.Never, err = outbound.ParseDestinations(o.never)
 	if err != nil {
 		return render.Usagef("invalid --never-proxy: %w", err).WithHint(hint)
+	}
+	return nil
+}
+
+// checkProxyVariables returns a warning if environ names a proxy. fix is a format for the variable's name.
+func checkProxyVariables(environ []string, fix string) error {
+	for _, entry := range environ {
+		if name, value, _ := strings.Cut(entry, "="); value != "" && slices.Contains([]string{"http_proxy", "all_proxy"}, strings.ToLower(name)) {
+			return errs.Errorf(codes.FailedPrecondition, "%s is set, so programs may send requests for Services to that proxy", name).
+				WithHint("list them in no_proxy, or "+fix, name)
+		}
 	}
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +21,7 @@ import (
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/sys/sockerr"
 	"trivet/local/conngroup"
+	"trivet/local/hosts"
 	"trivet/local/netstack"
 	"trivet/local/outbound"
 	"trivet/local/podlocal"
@@ -34,10 +34,11 @@ import (
 const (
 	networkAuto      = "auto"
 	networkNamespace = "namespace"
+	networkHosts     = "hosts"
 	networkProxy     = "proxy"
 )
 
-var networks = []string{networkAuto, networkNamespace, networkProxy}
+var networks = []string{networkAuto, networkNamespace, networkHosts, networkProxy}
 
 // A runner holds the state of one "trivet run".
 type runner struct {
@@ -65,7 +66,9 @@ from this machine. With --port, the command also receives the workload's traffic
 as with "trivet intercept create". Without it, nothing is intercepted.
 
 On Linux, the command gets its own network and mount namespaces, which needs no
-root. Where that is impossible, it gets the proxy of "trivet connect" instead.
+root. Where that is impossible, as on macOS and Windows, the names of Services are
+added to the hosts file, as by "trivet connect --hosts". That needs an
+administrator, for which trivet asks once.
 
 With --docker, a container gets all of this instead, on every system. The
 arguments after -- are then those of "docker run", or a "docker compose up".
@@ -88,13 +91,15 @@ your program costs nothing.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			defer r.checking.Wait()
-			return r.runJob(cmd, intercept.Job{Command: args, PortOptional: true, Validate: r.validate, Dial: r.dialCommand, Launch: r.launch})
+			return r.runJob(cmd, intercept.Job{
+				Command: args, PortOptional: true, Validate: r.validate, Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
+			})
 		},
 	}
 	r.options.AddFlags(a, cmd)
 	r.proxied.addFlags(cmd.Flags())
 	r.docker.addFlags(cmd.Flags())
-	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, proxy, or auto to fall back to the proxy")
+	cmd.Flags().StringVar(&r.network, "network", networkAuto, "Network `mode`: namespace, hosts, proxy, or auto for the first two in turn")
 	cli.CompleteFlag(cmd, "network", cli.CompleteValues(networks...))
 	return cmd
 }
@@ -108,14 +113,16 @@ func (r *runner) validate() error {
 		r.checking.Go(func() { _ = r.checkSandbox() }) // while the cluster is dialed
 	case networkNamespace:
 		return r.checkSandbox()
-	case networkProxy:
+	case networkHosts, networkProxy:
 	default:
 		return render.Usagef("invalid --network %s: must be one of %s", r.network, strings.Join(networks, ", "))
 	}
 	return nil
 }
 
-func (r *runner) usesSandbox() bool { return r.network != networkProxy && r.checkSandbox() == nil }
+func (r *runner) usesSandbox() bool {
+	return (r.network == networkAuto || r.network == networkNamespace) && r.checkSandbox() == nil
+}
 
 // dialCommand makes an intercepted connection to the command.
 func (r *runner) dialCommand(ctx context.Context, network, address string) (net.Conn, error) {
@@ -154,6 +161,15 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	rt.Defer(pod.Close)
 	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
 	cfg.InContainer = r.docker.enabled
+	conns, router := conngroup.New(warn), outbound.NewRouter(func() outbound.Pod { return pod }, r.proxied.rules, warn)
+	rt.Defer(conns.Close)
+	if r.usesHosts() {
+		p, err := r.attachHosts(ctx, rt, hosts.Config{Router: router, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts)})
+		if err != nil {
+			return setup, err
+		}
+		cfg.Rewrite = p.Rewrite
+	}
 	local, err := podlocal.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
@@ -162,8 +178,6 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	rt.Origin = intercept.Origin{Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()), Lender: pod.Lender(), HasNetwork: true}
 
 	setup.Env = local.Environment()
-	conns, router := conngroup.New(warn), outbound.NewRouter(func() outbound.Pod { return pod }, r.proxied.rules, warn)
-	rt.Defer(conns.Close)
 	router.AddEnvironment(setup.Env.Defaults)
 	if r.docker.enabled {
 		err = r.attachSidecar(ctx, rt, &setup, pod, local, netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn})
@@ -174,8 +188,11 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 			Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
 			Binds: render.Map(local.Binds(), func(b podlocal.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
-	} else {
+	} else if r.network == networkProxy {
 		err = r.attachProxy(rt, &setup, conns, router)
+	}
+	if warning := checkProxyVariables(setup.Env.Environ(), "pass --env %s="); warning != nil && r.network != networkProxy {
+		rt.Warn(warning)
 	}
 	rt.DrainAtExit(conns, pod)
 	if s := r.sandbox.Load(); s != nil {
@@ -204,13 +221,6 @@ func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, cfg 
 	rt.Defer(s.Close)
 	r.sandbox.Store(s)
 	setup.Sandbox = s.Dir()
-	for _, entry := range setup.Env.Environ() {
-		if name, value, _ := strings.Cut(entry, "="); value != "" && slices.Contains([]string{"http_proxy", "all_proxy"}, strings.ToLower(name)) {
-			rt.Warn(errs.Errorf(codes.FailedPrecondition, "%s is set, so the command may send requests for Services to that proxy", name).
-				WithHint("list them in no_proxy, or pass --env %s=", name))
-			break
-		}
-	}
 	return nil
 }
 
@@ -226,11 +236,6 @@ func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns 
 		name, value, _ := strings.Cut(entry, "=")
 		setup.Env.Overrides = append(setup.Env.Overrides, entry, strings.ToUpper(name)+"="+value)
 	}
-	if r.network == networkAuto {
-		rt.Warn(outbound.Explain(r.checkSandbox(), "using the proxy of trivet connect on %s", ln.Addr()))
-		rt.Warn(errs.Errorf(codes.FailedPrecondition,
-			"only programs that honor http_proxy or all_proxy reach the cluster; there is no cluster DNS or UDP, and volumes are not at their real paths").
-			WithHint("use trivet port-forward for other programs, --mount DIR for volumes, and --network proxy to omit this warning"))
-	}
+	rt.Summary = append(rt.Summary, "only programs that honor http_proxy or all_proxy reach the cluster, which excludes Java, Node and psql")
 	return nil
 }

@@ -1,0 +1,328 @@
+package hosts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"trivet/client"
+	"trivet/internal/sys/sockerr"
+	"trivet/local/conngroup"
+	"trivet/local/hostsfile"
+	"trivet/local/hostshelper"
+)
+
+// repairInterval is the time between attempts to get the ports and names that others hold, and
+// to restore what another program has removed.
+const repairInterval = 500 * time.Millisecond
+
+// Router is the part of [trivet/local/outbound.Router] that a Publisher uses.
+type Router interface {
+	LookupHost(ctx context.Context, host string) ([]netip.Addr, error)
+	Dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error)
+}
+
+// Helper is the part of [hostshelper.Helper] that a Publisher uses.
+type Helper interface {
+	CheckSharing() error
+	Prepare(addrs []netip.Addr) error
+	Listen(hostshelper.Port) (hostshelper.Socket, error)
+	Publish(hostshelper.State) (map[string]hostshelper.Cause, error)
+	Repair() (map[string]hostshelper.Cause, error)
+}
+
+// Config configures a [Publisher].
+type Config struct {
+	// Helper is used until Close returns. Policy is the one that it was started with.
+	Helper Helper
+	Policy hostsfile.Policy
+	// Cluster is equal for sessions in which a name means the same.
+	Cluster string
+	// Watch is [client.Pool.WatchHosts] for the namespace of Policy.
+	Watch func(ctx context.Context, update func(client.Hosts)) error
+	// Extra adds names, or ports of names that exist.
+	Extra []Endpoint
+	// Skip, if not nil, selects names to leave out.
+	Skip func(name string) bool
+	// OwnPorts stay free for local servers where they cannot be shared.
+	OwnPorts []uint16
+	Router   Router
+	// Conns owns the connections. Close it after the Publisher.
+	Conns *conngroup.Group
+	// Warn receives each omission. It is called concurrently.
+	Warn func(error)
+}
+
+// A Publisher keeps the names and ports of a cluster available on this machine.
+type Publisher struct {
+	cfg  Config
+	path string // of the hosts file
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	// workers are the watch and the loop, and servers the goroutines of sockets.
+	workers, servers sync.WaitGroup
+	// first has the hosts as of Start.
+	first []*host
+
+	// The loop owns the remaining fields.
+	cluster  client.Hosts
+	hosts    []*host
+	records  []hostsfile.Record
+	registry registry
+	sockets  map[hostshelper.Port]hostshelper.Socket
+	// blocked has the ports without a socket.
+	blocked map[hostshelper.Port]blockedPort
+	// withheld has the names that were not passed to the helper, and portless those without a port.
+	withheld, portless []string
+	// reported has the omissions that the user knows of.
+	reported map[omission]map[string]bool
+}
+
+type blockedPort struct {
+	name string
+	err  error
+}
+
+// Start returns once the names resolve. ctx applies only until then. The caller must close the result.
+func Start(ctx context.Context, cfg Config) (*Publisher, error) {
+	return start(ctx, cfg, hostsfile.Path(), net.DefaultResolver.LookupNS)
+}
+
+func start(ctx context.Context, cfg Config, path string, lookup func(context.Context, string) ([]*net.NS, error)) (*Publisher, error) {
+	p := &Publisher{cfg: cfg, path: path, registry: registry{lookup: lookup}, sockets: make(map[hostshelper.Port]hostshelper.Socket)}
+	p.ctx, p.stop = context.WithCancelCause(context.WithoutCancel(ctx))
+	latest := make(chan client.Hosts, 1)
+	p.workers.Go(func() {
+		p.stop(cfg.Watch(p.ctx, func(hosts client.Hosts) {
+			select {
+			case <-latest:
+			default:
+			}
+			latest <- hosts
+		}))
+	})
+	var err error
+	select {
+	case p.cluster = <-latest:
+		err = p.update()
+	case <-p.ctx.Done():
+		err = p.Err()
+	case <-ctx.Done():
+		err = fmt.Errorf("list the cluster's Services: %w", context.Cause(ctx))
+	}
+	if err != nil {
+		p.Close()
+		return nil, err
+	}
+	p.first = p.hosts
+	p.workers.Go(func() { p.follow(latest) })
+	return p, nil
+}
+
+// follow applies changes until the Publisher ends.
+func (p *Publisher) follow(latest <-chan client.Hosts) {
+	tick := time.Tick(repairInterval)
+	for {
+		var err error
+		select {
+		case p.cluster = <-latest:
+			err = p.update()
+		case <-tick:
+			err = p.repair()
+		case <-p.ctx.Done():
+			return
+		}
+		if errors.Is(err, hostshelper.ErrGone) {
+			p.stop(err)
+		} else if err != nil {
+			p.cfg.Warn(fmt.Errorf("the cluster's names may be out of date: %w", err)) // the next repair tries again
+		}
+	}
+}
+
+// update makes the machine agree with p.cluster.
+func (p *Publisher) update() error {
+	previous := make(map[string]netip.Addr)
+	for _, h := range p.hosts {
+		previous[h.name] = h.addr
+	}
+	p.hosts = p.selectHosts()
+	assignAddresses(p.hosts, p.cfg.Cluster, previous, p.readRecords())
+	var addrs []netip.Addr
+	p.records, p.blocked = nil, make(map[hostshelper.Port]blockedPort)
+	for _, h := range p.hosts {
+		addrs = append(addrs, h.addr)
+		for _, name := range h.names {
+			p.records = append(p.records, hostsfile.Record{Addr: h.addr, Name: name})
+		}
+		for network, numbers := range map[string][]uint16{"tcp": h.TCP, "udp": h.UDP} {
+			for _, n := range numbers {
+				p.blocked[hostshelper.Port{Network: network, Addr: netip.AddrPortFrom(h.addr, n)}] = blockedPort{name: h.name}
+			}
+		}
+	}
+	for port, s := range p.sockets {
+		if _, stays := p.blocked[port]; !stays {
+			s.Close()
+			delete(p.sockets, port)
+		}
+		delete(p.blocked, port)
+	}
+	err := p.cfg.Helper.Prepare(addrs)
+	p.listen()
+	return errors.Join(err, p.publish())
+}
+
+// selectHosts returns the hosts that have a port, with the names that they may have.
+func (p *Publisher) selectHosts() []*host {
+	policy := p.cfg.Policy
+	p.withheld, p.portless = nil, nil
+	hosts := slices.DeleteFunc(listHosts(p.cluster, policy.Namespace, p.cfg.Extra), func(h *host) bool {
+		if p.cfg.Skip != nil && slices.ContainsFunc(h.names, p.cfg.Skip) {
+			return true
+		}
+		// Its name would lead to whatever listens on all of this machine's addresses.
+		isPortless := len(h.TCP)+len(h.UDP) == 0
+		if isPortless && h.Namespace == policy.Namespace && h.Hostname == "" {
+			p.portless = append(p.portless, h.Service)
+		}
+		return isPortless
+	})
+	var domains []string
+	for _, h := range hosts {
+		for _, name := range h.names {
+			if domain := policy.PublicDomain(name); domain != "" && policy.Check(name) == nil {
+				domains = append(domains, domain)
+			}
+		}
+	}
+	registered := p.registry.findRegistered(p.ctx, domains)
+	for _, h := range hosts {
+		h.names = slices.DeleteFunc(h.names, func(name string) bool {
+			withheld := registered[policy.PublicDomain(name)]
+			if withheld {
+				p.withheld = append(p.withheld, name)
+			}
+			return withheld
+		})
+	}
+	return hosts
+}
+
+// readRecords returns those of all sessions. The helper reports a file that cannot be read.
+func (p *Publisher) readRecords() []hostsfile.Record {
+	f, err := hostsfile.Read(p.path)
+	if err != nil {
+		return nil
+	}
+	return f.Records
+}
+
+// listen tries the blocked ports, and reports whether it has got any.
+func (p *Publisher) listen() (progress bool) {
+	for port, b := range p.blocked {
+		var s hostshelper.Socket
+		if p.cfg.Helper.CheckSharing() != nil && slices.Contains(p.cfg.OwnPorts, port.Addr.Port()) {
+			b.err = sockerr.AddrInUse
+		} else {
+			s, b.err = p.cfg.Helper.Listen(port)
+		}
+		if b.err != nil {
+			p.blocked[port] = b
+			continue
+		}
+		delete(p.blocked, port)
+		p.sockets[port], progress = s, true
+		p.servers.Go(func() { p.serve(s, b.name, port.Addr.Port()) })
+	}
+	return progress
+}
+
+func (p *Publisher) publish() error {
+	state := hostshelper.State{Records: p.records}
+	for s := range maps.Values(p.sockets) {
+		if s.Redirect != nil {
+			state.Redirects = append(state.Redirects, *s.Redirect)
+		}
+	}
+	refused, err := p.cfg.Helper.Publish(state)
+	if err == nil {
+		p.report(refused)
+	}
+	return err
+}
+
+func (p *Publisher) repair() error {
+	if p.registry.isDue() {
+		return p.update()
+	}
+	if p.listen() {
+		return p.publish()
+	}
+	refused, err := p.cfg.Helper.Repair()
+	if err == nil {
+		p.report(refused)
+	}
+	return err
+}
+
+// Done returns a channel that is closed by Close, or when the names no longer follow the cluster.
+func (p *Publisher) Done() <-chan struct{} { return p.ctx.Done() }
+
+// Err returns why Done is closed, or nil if it is not.
+func (p *Publisher) Err() error { return context.Cause(p.ctx) }
+
+// Close closes the ports. The names may stay until the helper is closed.
+func (p *Publisher) Close() {
+	p.stop(net.ErrClosed)
+	p.workers.Wait()
+	// While a redirect lasts, another session that has the same Service does not get its connections.
+	if slices.ContainsFunc(slices.Collect(maps.Values(p.sockets)), func(s hostshelper.Socket) bool { return s.Redirect != nil }) {
+		_, _ = p.cfg.Helper.Publish(hostshelper.State{}) // closing the helper tries again
+	}
+	for s := range maps.Values(p.sockets) {
+		s.Close()
+	}
+	p.servers.Wait()
+}
+
+// Summary says what Start has made reachable.
+func (p *Publisher) Summary() string {
+	if len(p.first) == 1 {
+		return fmt.Sprintf("%s has 1 host of the cluster, for every program on this machine", p.path)
+	}
+	return fmt.Sprintf("%s has %d hosts of the cluster, for every program on this machine", p.path, len(p.first))
+}
+
+// Limits says what a Publisher cannot make reachable.
+const Limits = "not reachable: pod addresses, undeclared ports, and SRV or wildcard names; " +
+	"a database outside the cluster is dialed from this machine, unless --also-proxy HOST:PORT names it"
+
+// addressPattern matches what may be an IPv4 address, or an IPv6 address with or without brackets.
+var addressPattern = regexp.MustCompile(`\b\d+(\.\d+){3}\b|\[[0-9a-f:]+\]|^[0-9a-f:]+$`)
+
+// Rewrite replaces the cluster IPs in the value of a variable, such as DB_SERVICE_HOST, with
+// addresses of this machine.
+func (p *Publisher) Rewrite(value string) string {
+	return addressPattern.ReplaceAllStringFunc(value, func(text string) string {
+		ip, err := netip.ParseAddr(strings.Trim(text, "[]"))
+		i := slices.IndexFunc(p.first, func(h *host) bool { return err == nil && slices.Contains(h.Addresses, ip) })
+		switch {
+		case i < 0:
+			return text
+		case p.first[i].name == apiServer:
+			return apiServer // which is in its certificate
+		}
+		return p.first[i].addr.String()
+	})
+}
+
+const apiServer = "kubernetes.default.svc"
