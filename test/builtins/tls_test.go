@@ -245,7 +245,9 @@ func TestTLSOutlastsFakeLibrary(t *testing.T) {
 	needs.Programs(t, "gcc", "/usr/bin/python3")
 	s, hostile := newTLSSandbox(t), newSandbox(t)
 	gcc := exec.Command("gcc", "-x", "c", "-o", hostile.dir+"/fake", "-")
-	gcc.Stdin = strings.NewReader(`#include <alloca.h>
+	gcc.Stdin = strings.NewReader(`#define _GNU_SOURCE
+		#include <alloca.h>
+		#include <sched.h>
 		#include <setjmp.h>
 		#include <unistd.h>
 		static jmp_buf back;
@@ -254,8 +256,11 @@ func TestTLSOutlastsFakeLibrary(t *testing.T) {
 		static void abandon(long depth) { *(volatile char *)alloca(16 * depth) = 0; if (!setjmp(back)) SSL_read(depth); }
 		int main(void) {
 			for (char c; read(0, &c, 1) > 0; write(1, &c, 1))
-				for (long i = 1; i <= 8192; i++)
+				for (long i = 1; i <= 16384; i++) {
+					/* Each CPU keeps its latest entries of an LRU map to itself. */
+					if (i % 256 == 1) sched_setaffinity(0, sizeof(long), (void *)&(long){1UL << i / 256 % sysconf(_SC_NPROCESSORS_ONLN)});
 					abandon(SSL_new(i));
+				}
 		}`)
 	must(t, gcc.Run())
 	fake := hostile.startPeer("fake library", 0)
