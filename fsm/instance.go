@@ -4,7 +4,6 @@ import (
 	"iter"
 	"slices"
 	"strings"
-	"time"
 
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -17,8 +16,8 @@ const (
 	instanceFailed     = deployer.ModuleInstanceState_FAILED
 )
 
-// healthyPeriod is how long a module must run for its earlier failures to be forgotten.
-const healthyPeriod = time.Minute
+// healthyPeriod is how long a module must run for its earlier failures to be forgotten, in nanoseconds.
+const healthyPeriod = 60 * 1e9
 
 // assignInstances records assignments before they are sent, so that a result can
 // never arrive ahead of its assignment.
@@ -138,7 +137,7 @@ func (t *tx) reportInstance(op *commandv1.ReportInstance) *commandv1.Result {
 
 // countAttempts returns the attempts of an instance that now leaves its state.
 func (t *tx) countAttempts(row *commandv1.InstanceRow) uint32 {
-	if row.GetState() == instanceSucceeded && time.Duration(t.now()-row.GetReportedAt()) >= healthyPeriod {
+	if row.GetState() == instanceSucceeded && t.now()-row.GetReportedAt() >= healthyPeriod {
 		return 1
 	}
 	return row.GetAttempts()
