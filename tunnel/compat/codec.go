@@ -36,6 +36,9 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.data, nil
 }
 
+// minFrameBytes is the average payload of a message's frames below which it is copied.
+const minFrameBytes = 8 << 10
+
 // Unmarshal decodes data into v.
 func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
@@ -44,6 +47,10 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	m.usedCodec = true
 	if skip, ok := payloadOffset(data); ok {
+		// A message can wait for a slow destination, and would keep the whole buffer of each frame.
+		if isFragmented := len(data) > 2+data.Len()/minFrameBytes; isFragmented {
+			data = mem.BufferSlice{mem.SliceBuffer(data.Materialize())}
+		}
 		data.Ref()
 		m.data, m.skip = data, skip
 		return nil

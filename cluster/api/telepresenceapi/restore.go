@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/auth/grants"
@@ -17,6 +18,9 @@ import (
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
+
+// maxClaimedBytes is twice the size of the largest intercept that can be stored.
+const maxClaimedBytes = 128 << 10
 
 // maxRestored limits the intercepts, and the workloads with agents, restored for one client.
 const maxRestored = 64
@@ -111,7 +115,12 @@ func claimedSpecs(session string, claimed []*manager.InterceptInfo) []*commandv1
 		if i.GetSpec() == nil || i.GetDisposition() == manager.InterceptDispositionType_REMOVED || i.GetId() != session+":"+i.GetSpec().GetName() {
 			continue
 		}
-		if out = append(out, fromSpec(i.GetSpec())); len(out) == maxRestored {
+		// No such spec was ever stored, and its filters could take 100 times its size.
+		if proto.Size(i.GetSpec()) > maxClaimedBytes {
+			continue
+		}
+		out = append(out, fromSpec(i.GetSpec()))
+		if len(out) == maxRestored {
 			break
 		}
 	}
