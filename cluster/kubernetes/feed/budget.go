@@ -170,7 +170,7 @@ func (a *account) canRestore() bool {
 }
 
 // sizeOf estimates the memory of what o points to. A part counts once for each reference to it,
-// so o must have no cycles.
+// so o must have no cycles. A string counts by its length, so it must not be part of a larger one.
 func sizeOf(o any) int64 { return indirectSize(reflect.ValueOf(o)) }
 
 // indirectSize returns the bytes that v refers to, without those of v itself.
@@ -184,6 +184,7 @@ func indirectSize(v reflect.Value) (n int64) {
 		}
 	case reflect.Slice:
 		n = int64(v.Cap()) * int64(v.Type().Elem().Size())
+		v = v.Slice(0, v.Cap()) // elements that were cut off stay in memory
 		for i := 0; i < v.Len() && v.Type().Elem().Kind() != reflect.Uint8; i++ {
 			n += indirectSize(v.Index(i))
 		}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	goruntime "runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -195,6 +196,27 @@ func TestInvalidTextIsRepaired(t *testing.T) {
 	}
 	s := &store[string]{feed: Feed[string]{Trim: trim}, account: newBudget(4 << 20).open()}
 	s.admit(pod)
+}
+
+func TestShortTextKeepsNoLargeBuffer(t *testing.T) {
+	const count, size = 64, 1 << 20
+	heap := func() int64 {
+		var stats goruntime.MemStats
+		goruntime.GC()
+		goruntime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	before, texts := heap(), make([]string, count)
+	for i := range texts {
+		texts[i] = repair(strings.Repeat("\xff", size))
+	}
+	if held := heap() - before; held > count*size/2 {
+		t.Errorf("%d repaired texts of %d bytes hold %d bytes", len(texts), len(texts[0]), held)
+	}
+	goruntime.KeepAlive(texts)
+	if n := sizeOf([]string{"a", strings.Repeat("b", size)}[:1]); n < size {
+		t.Errorf("a slice that hides %d bytes is charged %d", size, n)
+	}
 }
 
 func TestNoObjectEscapesTheBudget(t *testing.T) {

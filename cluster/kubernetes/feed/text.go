@@ -37,4 +37,10 @@ func repairText(v reflect.Value) {
 	}
 }
 
-func repair(s string) string { return strings.ToValidUTF8(s, string(utf8.RuneError)) }
+func repair(s string) string {
+	if utf8.ValidString(s) {
+		return s
+	}
+	// The result can be far shorter than its buffer, and only its length is charged.
+	return strings.Clone(strings.ToValidUTF8(s, string(utf8.RuneError)))
+}

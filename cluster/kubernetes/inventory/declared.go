@@ -3,7 +3,6 @@ package inventory
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -140,7 +139,7 @@ func (d *declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 		out.Variables = d.add(out.Variables, v)
 	}
 	for _, m := range c.VolumeMounts {
-		out.Volumes = append(out.Volumes, &carrierv1.DeclaredVolume{Path: path.Join("/", m.MountPath), SubPath: m.SubPath, Files: d.mount(m)})
+		out.Volumes = append(out.Volumes, &carrierv1.DeclaredVolume{Path: mountPath(m), SubPath: m.SubPath, Files: d.mount(m)})
 	}
 	return out
 }

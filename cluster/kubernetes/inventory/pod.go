@@ -200,7 +200,7 @@ func indexVolumes(spec *corev1.PodSpec) map[string]*corev1.Volume {
 }
 
 func toVolumeMount(m corev1.VolumeMount, v *corev1.Volume) *nodev1.VolumeMount {
-	out := &nodev1.VolumeMount{Path: path.Join("/", m.MountPath)}
+	out := &nodev1.VolumeMount{Path: mountPath(m)}
 	var plugin string
 	switch {
 	case v == nil:
@@ -265,3 +265,7 @@ func portNumber(port intstr.IntOrString, ports []corev1.ContainerPort) int32 {
 	}
 	return port.IntVal
 }
+
+// mountPath returns the clean, absolute path of m. It is a copy, because it can be a small part
+// of a large buffer.
+func mountPath(m corev1.VolumeMount) string { return strings.Clone(path.Join("/", m.MountPath)) }

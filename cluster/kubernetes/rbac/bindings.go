@@ -241,7 +241,7 @@ func trimNames(names []string) []string {
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	return names[:min(len(names), maxNames)]
+	return slices.Clone(names[:min(len(names), maxNames)])
 }
 
 // listFor returns the bindings that name user or one of its groups.
