@@ -18,7 +18,7 @@ func Check(ctx context.Context, stateDir string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _, _ = os.RemoveAll(socketDir(dir)), os.RemoveAll(dir) }()
+	defer func() { _, _ = os.Remove(socketDir(dir)), os.Remove(dir) }()
 	const ping Method[struct{}, struct{}] = "/ping"
 	mux := http.NewServeMux()
 	ping.Handle(mux, func(_ context.Context, in struct{}) (struct{}, error) { return in, nil })

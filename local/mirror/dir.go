@@ -101,7 +101,7 @@ func RemoveAbandoned() {
 		}
 		if lock, err := fsutil.TryLock(filepath.Join(dir, lockFile)); err == nil {
 			_ = lock.Close()
-			_ = os.RemoveAll(dir) // it may be another user's
+			_ = removeAll(dir) // it may be another user's
 		}
 	}
 }
@@ -116,7 +116,7 @@ func OpenTemp() (*Dir, error) {
 	}
 	d, err := Open(dir)
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir))
+		return nil, errors.Join(err, removeAll(dir))
 	}
 	d.temporary = true
 	return d, nil
@@ -130,12 +130,12 @@ func (d *Dir) Path() string { return d.root.Name() }
 func (d *Dir) Close() (kept bool, err error) {
 	err = errors.Join(d.prune(func(record) bool { return true }), d.journal.Close(), d.root.Close(), d.lock.Close())
 	if d.temporary {
-		return false, os.RemoveAll(d.Path())
+		return false, removeAll(d.Path())
 	}
 	if entries, _ := os.ReadDir(d.Path()); len(entries) > 1 {
 		return true, err // stateDir stays, so that Check accepts the directory again
 	}
-	err = errors.Join(err, os.RemoveAll(filepath.Join(d.Path(), stateDir)))
+	err = errors.Join(err, removeAll(filepath.Join(d.Path(), stateDir)))
 	if d.created {
 		_ = os.Remove(d.Path()) // it is empty or gone
 	}
@@ -167,7 +167,7 @@ func (d *Dir) removeCopy(r record) error {
 	if !d.isIntact(r) {
 		return nil
 	}
-	return d.root.Remove(r.name)
+	return d.remove(r.name)
 }
 
 // isIntact reports whether the file of r exists as it was written.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 )
@@ -54,7 +55,11 @@ func (d *Dir) resetState() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(d.root.RemoveAll(stagingDir), d.root.Mkdir(stagingDir, 0o700)); err != nil {
+	err = d.root.RemoveAll(stagingDir)
+	if needsPath(err) {
+		err = removeAll(filepath.Join(d.Path(), stagingDir))
+	}
+	if err := errors.Join(err, d.root.Mkdir(stagingDir, 0o700)); err != nil {
 		return err
 	}
 	return d.compactLocked()

@@ -257,7 +257,7 @@ func (p *pass) copyFile(e entry) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = p.dir.root.Remove(staged) }()
+	defer func() { _ = p.dir.remove(staged) }()
 	digest := sha256.New()
 	if err := cmp.Or(p.download(io.MultiWriter(dst, digest), src, e.Size()), dst.Close()); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 
 func TestWriteFileWaitsForReader(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
+	t.Cleanup(func() { _, _ = os.Remove(path), os.Remove(filepath.Dir(path)) }) // os.RemoveAll fails under Wine 8
 	if err := WriteFile(path, []byte("old"), 0o600); err != nil {
 		t.Fatal(err)
 	}
