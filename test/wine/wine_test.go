@@ -1,0 +1,299 @@
+package wine
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf16"
+
+	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
+	"trivet/test/kit/winetest"
+)
+
+// timeout bounds every wait. Only a failing test reaches it.
+const timeout = time.Minute
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+
+// A laptop is a Windows machine whose user is an operator of the cluster.
+type laptop struct {
+	*winetest.Machine
+	cluster *harness.Cluster
+}
+
+// TestWindowsCLI is one test because a Machine is slow to install.
+func TestWindowsCLI(t *testing.T) {
+	needs.Long(t)
+	harness.Require(t, harness.NGINX)
+	l := laptop{winetest.Start(t), nil}
+	t.Run("unit tests", l.testUnits)
+	l.cluster = harness.StartServers(t)
+	l.cluster.Modules = true
+	l.cluster.StartAppAndNode(t)
+	l.logIn(t)
+	t.Run("doctor", l.testDoctor)
+	t.Run("filtered intercept", l.testFilteredIntercept)
+	t.Run("environment and volumes", l.testEnvironmentAndVolumes)
+	t.Run("session", l.testSession)
+	t.Run("project file", l.testProjectFile)
+	t.Run("query", l.testQuery)
+	t.Run("leader dies", l.testLeaderDeath)
+	t.Run("connect", l.testConnect) // last, because ending cmd.exe leaves its child running
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantText(t *testing.T, what, got string, want ...string) {
+	t.Helper()
+	for _, text := range want {
+		if !strings.Contains(got, text) {
+			t.Errorf("%s lacks %q:\n%s", what, text, got)
+		}
+	}
+}
+
+// wantPrivate checks the mode that Wine has derived from a file's access control list.
+func (l laptop) wantPrivate(t *testing.T, name string) {
+	t.Helper()
+	info, err := os.Stat(l.Path(name))
+	must(t, err)
+	if info.Mode()&0o077 != 0 {
+		t.Errorf("%s has mode %v", name, info.Mode())
+	}
+}
+
+// redirected returns text as ">" writes it in Windows PowerShell 5.
+func redirected(text string) string {
+	data, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune("\ufeff"+strings.ReplaceAll(text, "\n", "\r\n"))))
+	return string(data)
+}
+
+// start runs trivet until the test ends.
+func (l laptop) start(t *testing.T, args ...string) *harness.Intercept {
+	return harness.LaunchIntercept(t, "windows", l.Command(slices.Insert(args, 0, "trivet", "-o", "jsonl")...))
+}
+
+// call returns the body of the workload's response to a request with the header x-dev.
+func (l laptop) call(t *testing.T, developer string) (string, error) {
+	conn, err := l.cluster.V4.Dial(t.Context())
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	fmt.Fprintf(conn, "GET / HTTP/1.0\r\nX-Dev: %s\r\n\r\n", developer)
+	response, err := io.ReadAll(conn.Conn)
+	_, body, _ := strings.Cut(string(response), "\r\n\r\n")
+	return strings.TrimSpace(body), err
+}
+
+func (l laptop) awaitBody(t *testing.T, developer, want string) {
+	t.Helper()
+	wait.For(t, timeout, "the right program responds", func() error {
+		if got, err := l.call(t, developer); got != want {
+			return fmt.Errorf("body = %q, %v; want %q", got, err, want)
+		}
+		return nil
+	})
+}
+
+// testUnits runs the tests of the code that has an implementation for Windows.
+func (l laptop) testUnits(t *testing.T) {
+	for pkg, name := range map[string]string{
+		"internal/sys/fsutil": "TestWriteFileWaitsForReader", "internal/sys/socktable": "TestListeners", "local/localapi": "TestForeignPipe",
+	} {
+		winetest.Build(t, "test", "-c", "-vet=off", "-o", l.Path("unit.exe"), "trivet/"+pkg)
+		wantText(t, pkg, l.MustRun(t, "unit", "-test.v", "-test.run", name), "--- PASS: "+name)
+	}
+}
+
+func (l laptop) logIn(t *testing.T) {
+	l.WriteFile(t, "token.txt", redirected(l.cluster.MustRun(t, "token", "create", "--role", "operator", "--name", "wendy").Out))
+	l.MustRun(t, "trivet", "login", "--server", l.cluster.Dev.Addresses[0], "--token", "@token.txt", "--name", "wendy")
+	l.wantPrivate(t, `C:\users\root\.config\trivet\config.yaml`)
+}
+
+func (l laptop) testDoctor(t *testing.T) {
+	levels := map[string]string{}
+	// The cluster's findings, and so the exit code, depend on the machine's load.
+	r := l.Run(t, "trivet", "doctor", "-o", "json")
+	r.Code = 0
+	for _, f := range harness.JSON[struct {
+		Items []struct{ Kind, Check, Level string }
+	}](t, r).Items {
+		levels[f.Kind+" "+f.Check] = f.Level
+	}
+	for _, check := range []string{"proxy", "processes", "socket", "volumes", "ports", "sql"} {
+		if levels["local "+check] != "ok" {
+			t.Errorf("the check %s did not pass", check)
+		}
+	}
+	if levels["local namespace"] != "skipped" || levels["context certificate"] != "ok" || levels["cluster leader"] != "ok" || t.Failed() {
+		t.Errorf("findings:\n%s%s", r.Out, r.Err)
+	}
+	for _, pattern := range []string{`C:\users\root\Temp\*`, `C:\users\root\.config\trivet\.check*`} {
+		if left, _ := filepath.Glob(l.Path(pattern)); len(left) > 0 {
+			t.Errorf("doctor left %s", left)
+		}
+	}
+}
+
+func (l laptop) testFilteredIntercept(t *testing.T) {
+	port := fmt.Sprint(harness.FreePort(t))
+	i := l.start(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--http-header", "x-dev=wendy")
+	i.Await(t, timeout, "active", 0)
+	wantText(t, "the first warning", i.Await(t, timeout, "warning", 0).Message, "listening", port)
+	harness.Launch(t, l.Command("app", "serve", port))
+	l.awaitBody(t, "wendy", "windows")
+	if got, err := l.call(t, "other"); got != harness.App {
+		t.Errorf("another developer got %q, %v", got, err)
+	}
+	wantText(t, "the list", l.MustRun(t, "trivet", "intercept", "list"), " root@")
+	wantText(t, "the requests", l.MustRun(t, "trivet", "requests", "list"), "GET", "200")
+	wantText(t, "the replay", l.MustRun(t, "trivet", "requests", "replay", "last"), "windows")
+	i.Interrupt(t)
+	l.awaitBody(t, "wendy", harness.App)
+}
+
+func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
+	volume := t.TempDir()
+	for _, name := range []string{"config", "Key", "key", "nul", "a:b", "dot.", `..\up`, "desktop.ini"} {
+		must(t, os.WriteFile(filepath.Join(volume, name), []byte(name), 0o644))
+	}
+	must(t, os.Symlink("config", filepath.Join(volume, "link")))
+	l.cluster.AddNode(t, "node-2", fmt.Appendf(nil, `workloads: [{namespace: %s, name: files, pods: [{name: files-0, ip: 127.0.0.1, containers: [
+  {name: app, pid: %d, env: {X_COLOR: blü, x_color: red, Path: /pod}, volumes: [%q], ports: [{port: 80, listen: "127.0.0.1:%d", app: "127.0.0.1:9"}]}]}]}]`,
+		harness.Namespace, os.Getpid(), volume, harness.FreePort(t)))
+	wait.Until(t, "the workload is listed", func() bool { return strings.Contains(l.cluster.MustRun(t, "workload", "list").Out, "files") })
+	i := l.start(t, "run", "-w", "files", "--network", "proxy", "--env-file", "pod.env", "--allow-env", "*", "--mount", "volumes")
+	i.Await(t, timeout, "ready", 0)
+
+	wantText(t, "the environment file", l.ReadFile(t, "pod.env"), "X_COLOR='blü'\n", `TRIVET_ROOT='C:\work\volumes'`)
+	l.wantPrivate(t, "pod.env")
+	wantText(t, "the environment", l.MustRun(t, "trivet", "exec", "--", "app", "env", "X_COLOR", "PATH"), "blü\n", `C:\bin`)
+
+	copies := "volumes" + volume
+	l.wantPrivate(t, "volumes")
+	var got []string
+	entries, _ := os.ReadDir(l.Path(copies))
+	for _, e := range entries {
+		got = append(got, e.Name()+"="+l.ReadFile(t, copies+"/"+e.Name()))
+	}
+	if want := "[Key=Key config=config link=config]"; fmt.Sprint(got) != want {
+		t.Errorf("copies = %v, want %s", got, want)
+	}
+	wantText(t, "the warnings", fmt.Sprint(i.Events("warning", 0)), "case: x_color", "/key", "/nul", "/a:b", "/dot.", `/..\up`, "/desktop.ini")
+	must(t, os.WriteFile(filepath.Join(volume, "config"), []byte("changed"), 0o644))
+	wait.For(t, timeout, "the copy follows the pod", func() error {
+		if got := l.ReadFile(t, copies+"/config"); got != "changed" {
+			return fmt.Errorf("content = %q", got)
+		}
+		return nil
+	})
+
+	l.MustRun(t, "trivet", "stop")
+	<-i.Done()
+	if _, err := os.Stat(l.Path("volumes")); err == nil {
+		t.Errorf("the copies remain: %v", i.Events("warning", 0))
+	}
+}
+
+func (l laptop) testSession(t *testing.T) {
+	port := fmt.Sprint(harness.FreePort(t))
+	l.MustRun(t, "trivet", "run", "-w", harness.Workload, "-p", port+":http", "--env", "X_COLOR=-session", "--network", "proxy", "--detach")
+	if r := l.Run(t, "trivet", "exec", "--", "cmd", "/c", "exit 42"); r.Code != 42 {
+		t.Errorf("exit code = %d, want 42: %s", r.Code, r.Err)
+	}
+	// The working directory is searched, but after PATH.
+	l.WriteFile(t, "app.cmd", "@exit 1\r\n")
+	l.WriteFile(t, "server.cmd", `@C:\bin\app serve %1`+"\r\n")
+	defer os.Remove(l.Path("app.cmd"))
+	wantText(t, "the variable", l.MustRun(t, "trivet", "exec", "--", "app", "env", "X_COLOR"), "-session")
+	server := harness.Launch(t, l.Command("trivet", "exec", "--", "server", port))
+	l.awaitBody(t, "", "windows-session")
+
+	l.MustRun(t, "trivet", "stop")
+	<-server.Done()
+	l.awaitBody(t, "", harness.App)
+	wait.Until(t, "the script's child has ended", func() bool {
+		resp, err := http.Get("http://127.0.0.1:" + port)
+		if err == nil {
+			resp.Body.Close()
+		}
+		return err != nil
+	})
+	if r := l.Run(t, "trivet", "exec", "--", "app", "env"); !strings.Contains(r.Err, "no session is running") {
+		t.Errorf("exec after stop: %+v", r)
+	}
+}
+
+// testConnect pastes the hint of the proxy into the shell that has started it.
+func (l laptop) testConnect(t *testing.T) {
+	hint := l.start(t, "connect", "-w", harness.Workload, "-p", "0").Await(t, timeout, "listening", 0).Hint
+	wantText(t, "the hint outside cmd.exe", hint, "$env:http_proxy = 'http://127.0.0.1:")
+	proxy := harness.LaunchIntercept(t, "cmd", l.Command("cmd", "/c", "trivet", "connect", "-w", harness.Workload, "-p", "0", "-o", "jsonl"))
+	l.WriteFile(t, "pasted.cmd", "@echo off\r\n"+proxy.Await(t, timeout, "listening", 0).Hint+"\r\napp get http://web:8080\r\n")
+	if got := l.MustRun(t, "cmd", "/c", "pasted.cmd"); got != harness.App {
+		t.Errorf("body = %q, want %q", got, harness.App)
+	}
+}
+
+func (l laptop) testProjectFile(t *testing.T) {
+	l.WriteFile(t, "trivet.yaml", redirected("workload: web\nnetwork: proxy\n"))
+	defer os.Remove(l.Path("trivet.yaml"))
+	if got := l.MustRun(t, "trivet", "run", "--", "app", "get", "http://web:8080"); got != harness.App {
+		t.Errorf("body = %q, want %q", got, harness.App)
+	}
+	must(t, os.Chown(l.Path("trivet.yaml"), 65534, 65534))
+	wantText(t, "the error", l.Run(t, "trivet", "run", "--", "app", "env").Err, `belongs to another user`, `--project C:\work\trivet.yaml`)
+}
+
+func (l laptop) testQuery(t *testing.T) {
+	l.MustRun(t, "trivet", "module", "deploy", "exec-snoop")
+	defer l.cluster.MustRun(t, "module", "undeploy", "exec-snoop")
+	marker := rand.Text()
+	must(t, exec.Command("/bin/true", marker).Run())
+	query := fmt.Sprintf(`SELECT count(*) AS n FROM "exec-snoop" WHERE arguments = '/bin/true %s'`, marker)
+	wait.For(t, timeout, "the query finds the row", func() error {
+		if got := l.MustRun(t, "trivet", "module", "query", query, "-o", "jsonl"); got != `{"n":1}` {
+			return fmt.Errorf("result = %s", got)
+		}
+		return nil
+	})
+}
+
+// testLeaderDeath kills the server that relays a download, which is larger than all buffers on its way.
+func (l laptop) testLeaderDeath(t *testing.T) {
+	c, content := l.cluster, make([]byte, 64<<20)
+	_, _ = rand.Read(content)
+	c.Nginx.WriteFile(t, "large", content)
+	leader := c.Leader(t)
+	download := harness.LaunchIntercept(t, "download", l.Command("trivet", "run", "-w", harness.Workload, "--network", "proxy",
+		"--route", "relay", "--attach", c.Dev.Addresses[leader], "--", "app", "download", "http://web:8080/large"))
+	download.Await(t, timeout, "started", 0)
+	c.AwaitCarriers(t, leader)
+	must(t, c.Dev.Servers[leader].Kill())
+	l.WriteFile(t, "resume", "")
+	if got, want := download.Await(t, timeout, "downloaded", 0).Message, fmt.Sprintf("%x", sha256.Sum256(content)); got != want {
+		t.Errorf("SHA-256 = %s, want %s", got, want)
+	}
+	if code, err := download.Wait(harness.Deadline(t, timeout)); code != 0 || err != nil {
+		t.Errorf("exit %d, %v: %s", code, err, download.Stderr())
+	}
+}
