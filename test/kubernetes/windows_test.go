@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
@@ -11,6 +12,7 @@ import (
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
 	"trivet/test/kit/winetest"
 )
 
@@ -48,6 +50,13 @@ func TestWindows(t *testing.T) {
 
 	port := laptopPort()
 	m.MustRun(t, "trivet", "run", "-w", "web", "-p", port, "--detach")
+	ns.deploySample(t, "api", 1)
+	wait.For(t, timeout, "a new Service gets a name", func() error {
+		if r := m.Run(t, "app", "get", "http://api."+ns.name+".svc.cluster.local"); r.Code != 0 || !strings.HasPrefix(r.Out, "app") {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
 	harness.Launch(t, m.Command("trivet", "exec", "--", "app", "serve", port))
 	awaitBody(t, url, "windows")
 	m.MustRun(t, "trivet", "stop")

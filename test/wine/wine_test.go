@@ -45,10 +45,11 @@ func TestWindowsCLI(t *testing.T) {
 	l.logIn(t)
 	t.Run("doctor", l.testDoctor)
 	t.Run("filtered intercept", l.testFilteredIntercept)
+	t.Run("hosts", l.testHosts)
+	t.Run("query", l.testQuery) // while all nodes are running
 	t.Run("environment and volumes", l.testEnvironmentAndVolumes)
 	t.Run("session", l.testSession)
 	t.Run("project file", l.testProjectFile)
-	t.Run("query", l.testQuery)
 	t.Run("leader dies", l.testLeaderDeath)
 	t.Run("connect", l.testConnect) // last, because ending cmd.exe leaves its child running
 }
@@ -69,12 +70,13 @@ func wantText(t *testing.T, what, got string, want ...string) {
 	}
 }
 
-// wantPrivate checks the mode that Wine has derived from a file's access control list.
+// wantPrivate checks the mode that Wine has derived from a file's access control list. It gives
+// the group the rights of the user.
 func (l laptop) wantPrivate(t *testing.T, name string) {
 	t.Helper()
 	info, err := os.Stat(l.Path(name))
 	must(t, err)
-	if info.Mode()&0o077 != 0 {
+	if info.Mode()&0o007 != 0 {
 		t.Errorf("%s has mode %v", name, info.Mode())
 	}
 }
@@ -88,6 +90,18 @@ func redirected(text string) string {
 // start runs trivet until the test ends.
 func (l laptop) start(t *testing.T, args ...string) *harness.Intercept {
 	return harness.LaunchIntercept(t, "windows", l.Command(slices.Insert(args, 0, "trivet", "-o", "jsonl")...))
+}
+
+// startInConsole is like start for a command that the test must end with Ctrl-C.
+func (l laptop) startInConsole(t *testing.T, args ...string) (_ *harness.Intercept, pressCtrlC func()) {
+	i := harness.LaunchIntercept(t, "console", l.Command(slices.Insert(args, 0, "app", "console", "trivet", "-o", "jsonl")...))
+	return i, func() {
+		t.Helper()
+		l.WriteFile(t, "ctrl-c", "")
+		if code, err := i.Wait(harness.Deadline(t, timeout)); code != 130 || err != nil {
+			t.Fatalf("after Ctrl-C: exit %d, %v; want 130: %s", code, err, i.Stderr())
+		}
+	}
 }
 
 // call returns the body of the workload's response to a request with the header x-dev.
@@ -156,7 +170,7 @@ func (l laptop) testDoctor(t *testing.T) {
 
 func (l laptop) testFilteredIntercept(t *testing.T) {
 	port := fmt.Sprint(harness.FreePort(t))
-	i := l.start(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--http-header", "x-dev=wendy")
+	i, pressCtrlC := l.startInConsole(t, "intercept", "create", "-w", harness.Workload, "-p", port+":http", "--http-header", "x-dev=wendy")
 	i.Await(t, timeout, "active", 0)
 	wantText(t, "the first warning", i.Await(t, timeout, "warning", 0).Message, "listening", port)
 	harness.Launch(t, l.Command("app", "serve", port))
@@ -167,8 +181,46 @@ func (l laptop) testFilteredIntercept(t *testing.T) {
 	wantText(t, "the list", l.MustRun(t, "trivet", "intercept", "list"), " root@")
 	wantText(t, "the requests", l.MustRun(t, "trivet", "requests", "list"), "GET", "200")
 	wantText(t, "the replay", l.MustRun(t, "trivet", "requests", "replay", "last"), "windows")
-	i.Interrupt(t)
+	pressCtrlC()
+	if left := l.cluster.Intercepts(t, l.cluster.Leader(t)); len(left) > 0 {
+		t.Errorf("Ctrl-C left %v", left)
+	}
 	l.awaitBody(t, "wendy", harness.App)
+}
+
+func (l laptop) testHosts(t *testing.T) {
+	const original = "\ufeff# The user's own lines\r\n127.0.0.1 localhost\r\n192.0.2.1\tprinter"
+	l.WriteFile(t, winetest.HostsFile, original)
+	awaitOriginal := func() {
+		t.Helper()
+		wait.For(t, timeout, "the hosts file is restored", func() error {
+			if got := l.ReadFile(t, winetest.HostsFile); got != original {
+				return fmt.Errorf("content = %q", got)
+			}
+			return nil
+		})
+	}
+	if r := l.Run(t, "app", "get", "http://web:8080"); r.Code == 0 {
+		t.Fatal("the name works without trivet")
+	}
+	i, pressCtrlC := l.startInConsole(t, "connect", "--hosts", "-w", harness.Workload)
+	i.Await(t, timeout, "hosts", 0)
+	for _, name := range []string{"web", "web." + harness.Namespace} {
+		if got := l.MustRun(t, "app", "get", "http://"+name+":8080"); got != harness.App {
+			t.Errorf("%s responded %q, want %q", name, got, harness.App)
+		}
+	}
+	pressCtrlC()
+	awaitOriginal()
+
+	// It is also the default of "trivet run", and is undone after a crash.
+	session := l.start(t, "run", "-w", harness.Workload)
+	session.Await(t, timeout, "ready", 0)
+	if got := l.MustRun(t, "trivet", "exec", "--", "app", "get", "http://web:8080"); got != harness.App {
+		t.Errorf("body = %q, want %q", got, harness.App)
+	}
+	must(t, session.Kill())
+	awaitOriginal()
 }
 
 func (l laptop) testEnvironmentAndVolumes(t *testing.T) {

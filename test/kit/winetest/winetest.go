@@ -113,7 +113,8 @@ func (m *Machine) prefix() string { return filepath.Join(m.dir, "prefix") }
 
 func (m *Machine) makeEtc(t *testing.T) {
 	etc := filepath.Join(m.dir, "etc")
-	must(t, os.Mkdir(etc, 0o755))
+	must(t, os.MkdirAll(filepath.Join(etc, "fonts"), 0o755))
+	must(t, os.WriteFile(filepath.Join(etc, "fonts", "fonts.conf"), []byte("<fontconfig/>"), 0o644)) // or each program warns
 	run(t, exec.Command("cp", "/etc/passwd", "/etc/group", "/etc/ld.so.cache", etc))
 	must(t, os.WriteFile(filepath.Join(etc, "nsswitch.conf"), []byte("hosts: files\n"), 0o644))
 	must(t, os.Symlink(m.Path(HostsFile), filepath.Join(etc, "hosts")))

@@ -160,7 +160,7 @@ func (c *connector) serveHosts(ctx context.Context, cfg hosts.Config) (*hosts.Pu
 	}
 	pod := c.pod.Load().Name()
 	c.print(event{Event: "hosts", Pod: pod, Message: fmt.Sprintf("%s (from pod %s/%s)", p.Summary(), c.namespace, pod), Hint: hosts.Limits})
-	if err := checkProxyVariables(os.Environ(), "unset %s"); err != nil {
+	if err := checkProxyVariables(os.Environ(), "remove %s from the environment"); err != nil {
 		c.warn(err)
 	}
 	return p, nil
