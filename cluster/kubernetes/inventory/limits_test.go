@@ -212,6 +212,25 @@ func newService(namespace, name string, selector map[string]string, ports int) *
 	}}
 }
 
+func TestHostsDoNotMultiplyPortsWithPods(t *testing.T) {
+	const ports, pods = 20_000, 100
+	fx, service := newFixture(t), newService("shop", "db", nil, ports)
+	for i := range service.Spec.Ports {
+		service.Spec.Ports[i].Protocol = corev1.ProtocolSCTP // these count toward no other limit
+	}
+	fx.store(catalog.Service, service)
+	for i := range pods {
+		pod := newPod(fmt.Sprint("db-", i))
+		pod.Spec.Hostname, pod.Spec.Subdomain = pod.Name, "db"
+		fx.store(catalog.Pod, pod)
+	}
+	var list catalog.HostList
+	fx.inv.AddHosts(&list, "shop")
+	if n := len(list.Hosts); n < 2 || n*ports*comparisonBytes > maxHostBytes || len(list.Incomplete) != 1 {
+		t.Errorf("listed %d hosts, and %q as incomplete", n, list.Incomplete)
+	}
+}
+
 func TestPartsOfAWorkloadAreBounded(t *testing.T) {
 	labels := newPod("").Labels
 	for cause, add := range map[string]func(fx *fixture, i int){
