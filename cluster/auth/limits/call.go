@@ -67,6 +67,8 @@ type call struct {
 	unread   int // DATA that the handler has not taken
 	buffers  int // the memory that holds unread
 	unsent   int // of the handler's messages
+	// unsentSizes divides unsent into messages, oldest first.
+	unsentSizes []int
 	// working is the memory of the largest message, or what [Keep] has charged. A handler keeps
 	// its request, and a watch what it has sent.
 	working int
@@ -100,7 +102,7 @@ func callOf(ctx context.Context) *call {
 func (c *call) recharge() {
 	var n int
 	if c.open || c.running {
-		n = callBytes + c.headers + c.buffers + c.unsent + c.working + c.partBytes
+		n = callBytes + c.headers + c.buffers + c.unsent + len(c.unsentSizes)*messageBytes + c.working + c.partBytes
 	}
 	c.conn.grow(n - c.charged)
 	c.charged = n
@@ -128,6 +130,20 @@ func (c *call) addData(n, memory int, start []byte) {
 	if c.requestSize() > maxUserBytes {
 		c.markArrived()
 	}
+}
+
+// markSent records that n bytes of the handler's messages have been written.
+func (c *call) markSent(n int) {
+	c.unsent -= n
+	c.moved += n
+	for len(c.unsentSizes) > 0 && n >= c.unsentSizes[0] {
+		n -= c.unsentSizes[0]
+		c.unsentSizes = c.unsentSizes[1:]
+	}
+	if len(c.unsentSizes) > 0 {
+		c.unsentSizes[0] -= n
+	}
+	c.recharge()
 }
 
 // requestSize returns a lower bound for the size of a call's only message.
@@ -299,6 +315,7 @@ func (c *call) queue(n int) {
 		c.sendDelay = c.conn.spend(messageCost + c.price(n))
 	}
 	c.unsent += prefixBytes + n
+	c.unsentSizes = append(c.unsentSizes, prefixBytes+n)
 	c.working = max(c.working, n)
 	c.recharge()
 }

@@ -263,9 +263,7 @@ func (c *conn) followFrames(p []byte) {
 		case f.Type == http2.FrameRSTStream, endsStream(f):
 			c.closeStream(f.StreamID)
 		case f.Type == http2.FrameData:
-			call.unsent -= c.outLeft
-			call.moved += c.outLeft
-			call.recharge()
+			call.markSent(c.outLeft)
 		}
 	}
 }

@@ -19,6 +19,8 @@ const (
 	connBytes = 96 << 10
 	// callBytes covers a stream and the stacks of its handler.
 	callBytes = 32 << 10
+	// messageBytes covers the entry of a message in gRPC's queue.
+	messageBytes = 256
 	// queuedFactor converts the payload in a socket's queues to the kernel's memory.
 	queuedFactor = 2
 )

@@ -157,10 +157,25 @@ func (m meteredCodec) Marshal(v any) (mem.BufferSlice, error) {
 		return m.CodecV2.Marshal(v)
 	}
 	data, err := m.CodecV2.Marshal(e.message)
-	if err == nil {
-		e.call.queue(data.Len())
+	if err != nil {
+		return nil, err
 	}
-	return data, err
+	e.call.queue(data.Len())
+	return compact(data), nil
+}
+
+// compact replaces data with a copy if its buffers are mostly empty. They stay in memory until
+// the peer reads, and only their content is charged.
+func compact(data mem.BufferSlice) mem.BufferSlice {
+	var capacity int
+	for _, b := range data {
+		capacity += cap(b.ReadOnlyData())
+	}
+	if 2*capacity <= 3*data.Len() {
+		return data
+	}
+	defer data.Free()
+	return mem.BufferSlice{mem.SliceBuffer(data.Materialize())}
 }
 
 func (m meteredCodec) Unmarshal(data mem.BufferSlice, v any) error {

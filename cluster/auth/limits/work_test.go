@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 
 	"trivet/internal/errs"
 	"trivet/test/kit/wait"
@@ -229,6 +231,35 @@ func TestTinyTunnelMessagesArePaidFor(t *testing.T) {
 			t.Errorf("a tunnel sent more than %d messages in a second", limit)
 		}
 	})
+}
+
+// sparseCodec encodes every message as one byte in a large buffer.
+type sparseCodec struct{ encoding.CodecV2 }
+
+func (sparseCodec) Marshal(any) (mem.BufferSlice, error) {
+	return mem.BufferSlice{mem.SliceBuffer(make([]byte, 1, 64<<10))}, nil
+}
+
+func TestUnreadSmallMessagesAreCharged(t *testing.T) {
+	const messages = 100
+	c := callOf(newCallOf(t, New(Config{}, Callers{}), "a"))
+	c.open = true
+	c.recharge()
+	before := c.charged
+	for range messages {
+		data, err := meteredCodec{sparseCodec{}}.Marshal(&envelope{call: c})
+		if err != nil || cap(data[0].ReadOnlyData()) > messageBytes {
+			t.Fatalf("Marshal keeps a large buffer, or fails: %v", err)
+		}
+	}
+	if got := c.charged - before; got < messages*messageBytes {
+		t.Errorf("%d queued messages are charged %d bytes", messages, got)
+	}
+	c.markSent(4)
+	c.markSent(messages*(prefixBytes+1) - 4)
+	if got := c.charged - before; got >= messageBytes {
+		t.Errorf("%d bytes are still charged after the last was written", got)
+	}
 }
 
 func TestDisconnectingForgivesNothing(t *testing.T) {
