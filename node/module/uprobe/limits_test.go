@@ -14,6 +14,7 @@ import (
 
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"trivet/internal/sys/cgroup"
 	"trivet/node/module/symbols"
@@ -235,5 +236,55 @@ func TestProbesOfOneFileAreLimited(t *testing.T) {
 	_, results := locate(bytes.NewReader(data), nil, probes)
 	if last, extra := results[probes[maxFileSites-1]], results[probes[maxFileSites]]; last != nil || extra == nil {
 		t.Errorf("the last probe within the limit got %v, and the next one %v", last, extra)
+	}
+}
+
+// A file gets a new stamp from chmod, and is attached anew after each writer.
+func TestChangingFilesAreNotKept(t *testing.T) {
+	needs.Root(t)
+	path := t.TempDir() + "/app"
+	compileEcho(t, path)
+	content, err := os.ReadFile(path)
+	check(t, err)
+	probe := &Probe{Binary: Running, Symbol: uniqueName(t), Offset: 1 << 20}
+	self, err := openSelf()
+	check(t, err)
+	s := &Set{
+		probes: []*Probe{probe}, binaries: map[string][]*Probe{Running: {probe}}, wildcards: []string{Running}, self: self,
+		reads: rate.NewLimiter(rate.Inf, 0), readers: make(chan struct{}, 1), files: make(map[*file]int),
+	}
+	n := &namespace{set: s, running: make(map[key]*use)}
+	defer n.releaseAll()
+	const files = 2 * maxMatches
+	var pids []int
+	for i := range files {
+		check(t, os.WriteFile(fmt.Sprint(path, i), content, 0o755))
+		cmd := exec.Command(fmt.Sprint(path, i))
+		startEcho(t, cmd)()
+		pids = append(pids, cmd.Process.Pid)
+	}
+	for round := range 6 {
+		for i := range files {
+			before, err := statLink(fmt.Sprint(path, i))
+			check(t, err)
+			wait.Until(t, "the change time moves", func() bool {
+				check(t, os.Chmod(fmt.Sprint(path, i), 0o755))
+				now, _ := statLink(fmt.Sprint(path, i))
+				return now != before
+			})
+		}
+		if round > 3 {
+			for _, f := range s.listFiles() {
+				s.discard(f) // as for a writer
+			}
+		}
+		n.readProcesses(t.Context(), pids)
+		references := 0
+		for _, count := range s.files {
+			references += count
+		}
+		if len(n.running) != files || references != files || len(n.runningProblems) != maxMatches {
+			t.Errorf("round %d: %d files have %d uses, %d references and %d problems", round, files, len(n.running), references, len(n.runningProblems))
+		}
 	}
 }

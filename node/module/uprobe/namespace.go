@@ -28,8 +28,11 @@ const (
 // A problem is the reason why a probe is not attached to a file.
 type problem struct {
 	probe *Probe
+	name  string // the path of the file
 	err   error
 }
+
+func (p problem) describe() error { return fmt.Errorf("%.200q: %w", p.name, p.err) }
 
 // A key identifies a match for a binary name within a namespace.
 type key struct {
@@ -54,6 +57,7 @@ type namespace struct {
 	listings listings
 	held     map[key]*file // found by name
 	running  map[key]*use
+	lostFile bool   // a discarded file has left running since the last scan
 	uncharge func() // nil until the namespace is admitted
 
 	// These are guarded by Set.mu.
@@ -159,16 +163,19 @@ func (n *namespace) search(ctx context.Context, owner string, root *os.File, bin
 	limit := len(found) + maxMatches
 	for _, name := range names {
 		f, err := n.hold(ctx, owner, root, name, binary, found, limit)
-		if !errors.Is(err, fs.ErrNotExist) && len(problems) < maxMatches*len(n.set.probes) {
-			problems = append(problems, n.set.explain(binary, name, f, err)...)
+		if !errors.Is(err, fs.ErrNotExist) {
+			problems = n.set.appendProblems(problems, binary, name, f, err)
 		}
 	}
 	return problems
 }
 
-// explain returns the problems of a file that binary resolves to. If f is nil, openErr may
-// say why.
-func (s *Set) explain(binary, name string, f *file, openErr error) (problems []problem) {
+// appendProblems adds the problems of a file that binary resolves to, unless the list is full.
+// If f is nil, openErr may say why.
+func (s *Set) appendProblems(problems []problem, binary, name string, f *file, openErr error) []problem {
+	if len(problems) >= maxMatches*len(s.probes) {
+		return problems
+	}
 	for _, p := range s.binaries[binary] {
 		err := openErr
 		if f != nil {
@@ -177,7 +184,7 @@ func (s *Set) explain(binary, name string, f *file, openErr error) (problems []p
 		// A name such as libc also matches linker scripts.
 		script := errors.Is(err, symbols.ErrNotELF) && !path.IsAbs(binary)
 		if err != nil && !script {
-			problems = append(problems, problem{p, fmt.Errorf("%.200q: %w", name, err)})
+			problems = append(problems, problem{p, name, err})
 		}
 	}
 	return problems

@@ -427,39 +427,44 @@ func (s *Set) checkHost() error {
 			case p.probe.USDT:
 				hint = "list the file's markers with readelf -n; if only containers have the marker, set optional: true"
 			}
-			return errs.New(codes.FailedPrecondition, reason, "attach %s to %w", p.probe.Name, p.err).WithHint("%s", hint)
+			return errs.New(codes.FailedPrecondition, reason, "attach %s to %w", p.probe.Name, p.describe()).WithHint("%s", hint)
 		}
 	}
 	return s.scanErr
 }
 
 // Warnings describes the files that are currently not traced.
-func (s *Set) Warnings() (warnings []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	skipped, stalled, refused := make(map[*Probe][]string), 0, 0
-	for _, n := range s.namespaces {
-		for _, p := range slices.Concat(n.problems, n.runningProblems) {
-			skipped[p.probe] = append(skipped[p.probe], p.err.Error())
-		}
-		if time.Since(n.lastScan) > stallTimeout {
-			stalled++
-		}
-		if n.refused {
-			refused++
+func (s *Set) Warnings() []string {
+	warnings, problems := s.readWarnings()
+	return append(s.summarize(problems), warnings...)
+}
+
+// summarize names the first file that each program skips, and counts the others.
+func (s *Set) summarize(lists [][]problem) (warnings []string) {
+	first, names := make(map[*Probe]problem), make(map[*Probe]map[string]bool)
+	for _, problems := range lists {
+		for _, p := range problems {
+			old, seen := first[p.probe]
+			if !seen {
+				names[p.probe] = make(map[string]bool)
+			}
+			names[p.probe][p.name] = true
+			if !seen || p.name < old.name || (p.name == old.name && p.err.Error() < old.err.Error()) {
+				first[p.probe] = p
+			}
 		}
 	}
 	programs := make(map[string][]string) // by the reason that they share
 	for _, p := range s.probes {
-		if !matchesRunning(p.Binary) && !s.attachedLocked(p) {
-			warnings = append(warnings, fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
+		if names[p] == nil {
+			continue
 		}
-		reasons := slices.Compact(slices.Sorted(slices.Values(skipped[p])))
-		if len(reasons) > 1 {
-			reasons[0] += fmt.Sprintf(" (and %d more)", len(reasons)-1)
+		reason := first[p].describe().Error()
+		if more := len(names[p]) - 1; more > 0 {
+			reason += fmt.Sprintf(" (and %d more)", more)
 		}
-		if len(reasons) > 0 && !slices.Contains(programs[reasons[0]], p.Name) {
-			programs[reasons[0]] = append(programs[reasons[0]], p.Name)
+		if !slices.Contains(programs[reason], p.Name) {
+			programs[reason] = append(programs[reason], p.Name)
 		}
 	}
 	for _, reason := range slices.Sorted(maps.Keys(programs)) {
@@ -468,6 +473,29 @@ func (s *Set) Warnings() (warnings []string) {
 			format = "programs %s skip %s"
 		}
 		warnings = append(warnings, fmt.Sprintf(format, strings.Join(programs[reason], ", "), reason))
+	}
+	return warnings
+}
+
+// readWarnings returns the warnings that concern no single file, and the problems of all
+// namespaces. Those lists are never changed, so they can be read without s.mu.
+func (s *Set) readWarnings() (warnings []string, problems [][]problem) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stalled, refused := 0, 0
+	for _, n := range s.namespaces {
+		problems = append(problems, n.problems, n.runningProblems)
+		if time.Since(n.lastScan) > stallTimeout {
+			stalled++
+		}
+		if n.refused {
+			refused++
+		}
+	}
+	for _, p := range s.probes {
+		if !matchesRunning(p.Binary) && !s.attachedLocked(p) {
+			warnings = append(warnings, fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
+		}
 	}
 	if refused > 0 {
 		warnings = append(warnings, fmt.Sprintf("uprobes skip %d mount namespaces because their pod or service has more than %d", refused, maxOwnedNamespaces))
@@ -480,5 +508,5 @@ func (s *Set) Warnings() (warnings []string) {
 	} else if stalled > 0 {
 		warnings = append(warnings, fmt.Sprintf("uprobes may miss %d containers because their files are slow to read or a file system does not respond", stalled))
 	}
-	return warnings
+	return warnings, problems
 }
