@@ -84,6 +84,13 @@ func newLink(w io.Writer) *link {
 	return l
 }
 
+// redirect replaces the writer of a link that has not written anything.
+func (l *link) redirect(w io.Writer) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.w.Reset(w)
+}
+
 // writeLocked buffers a frame. The next Flush reports any error.
 func (l *link) writeLocked(kind byte, parts ...[]byte) {
 	size := 0

@@ -96,7 +96,8 @@ type Sidecar struct {
 	cfg   Config
 	stack *netstack.Stack
 	link  *link
-	stdin io.Closer
+	// inputs lead to the helper. The link writes to the last.
+	inputs []io.Closer
 	// kill ends the docker command, and stop the goroutines of wg.
 	kill, stop context.CancelFunc
 	wg         sync.WaitGroup
@@ -184,7 +185,7 @@ func (s *Sidecar) runHelper(args []string) error {
 		kill()
 		return err
 	}
-	s.link, s.stdin, s.kill = newLink(stdin), stdin, kill
+	s.link, s.inputs, s.kill = newLink(stdin), []io.Closer{stdin}, kill
 	go func() {
 		defer close(s.exited)
 		defer kill()
@@ -203,29 +204,34 @@ func (s *Sidecar) prepare(ctx context.Context, volumes []*volume) error {
 	if err := os.Mkdir(s.Dir, 0o700); err != nil {
 		return err
 	}
-	if err := s.configureNetwork(ctx); err != nil {
+	socket := findSocket(ctx) // while the container starts
+	greeting, err := s.link.await(ctx, s.link.greeting)
+	if err != nil {
+		return err
+	}
+	// Nothing has been written yet. Without a socket, the docker command's input does the same.
+	if conn, err := attachInput(ctx, socket, s.Name); err == nil {
+		s.inputs = append(s.inputs, conn)
+		s.link.redirect(conn)
+	}
+	if err := s.configureNetwork(ctx, int(greeting.result)); err != nil {
 		return err
 	}
 	for _, v := range volumes {
 		v.update(ctx, s.link, s.cfg.Network.Warn)
 	}
-	var err error
 	s.Files, err = locateFiles(ctx, s.Name, volumes)
 	return cmp.Or(err, s.writeHosts(ctx), s.link.writeFile(ctx, "/etc/resolv.conf", fileMode, strings.NewReader(netstack.ResolvConf)))
 }
 
-func (s *Sidecar) configureNetwork(ctx context.Context) error {
-	greeting, err := s.link.await(ctx, s.link.greeting)
-	if err != nil {
-		return err
-	}
+func (s *Sidecar) configureNetwork(ctx context.Context, index int) (err error) {
 	network := s.cfg.Network
 	network.Dial = s.dialOut
 	s.stack, err = netstack.New(s.link.packets, network)
 	if err != nil {
 		return err
 	}
-	device := netstack.Device{Index: int(greeting.result), Exchange: func(request []byte) ([]byte, error) {
+	device := netstack.Device{Index: index, Exchange: func(request []byte) ([]byte, error) {
 		responses, err := s.link.call(ctx, frameRoute, request)
 		return slices.Concat(responses...), err
 	}}
@@ -277,7 +283,9 @@ func (s *Sidecar) EndContainers() {
 func (s *Sidecar) Close() {
 	defer time.AfterFunc(engineTimeout, s.kill).Stop()
 	s.stop()
-	_ = s.stdin.Close()
+	for _, input := range s.inputs {
+		_ = input.Close()
+	}
 	<-s.exited
 	s.mu.Lock()
 	s.closed = true
