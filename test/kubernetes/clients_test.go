@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
+	"trivet/test/kit/dockertest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -29,6 +31,20 @@ var networkModes = []networkMode{
 		u.connectHosts(t, flags...)
 		return u.startScript(t, false, script)
 	}},
+	{"--docker", startContainer},
+}
+
+// startContainer implements [networkMode.start] with an engine that has no route to the cluster.
+func startContainer(t *testing.T, u *user, script string, flags ...string) (*harness.Process, func(string, ...string)) {
+	engine := dockertest.Start(t, cluster.Dir)
+	must(t, engine.Admit(unprivilegedID))
+	args := slices.Concat([]string{"env"}, engine.Env, []string{"trivet", "run", "-w", "web"}, flags,
+		[]string{"--docker", "--", "--user", fmt.Sprint(unprivilegedID), "--workdir", u.home})
+	java, _ := filepath.Glob("/etc/java-*")
+	for _, path := range append(java, "/etc/passwd", "/etc/postgresql-common", u.home, cluster.Sample()) {
+		args = append(args, "--volume", path+":"+path+":ro")
+	}
+	return u.startScript(t, false, script, append(args, dockertest.RunArgs()...)...)
 }
 
 // connectHosts runs "trivet connect --hosts" until the test ends.

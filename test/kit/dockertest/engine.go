@@ -34,11 +34,14 @@ var Programs = []string{"docker", "dockerd", "unshare"}
 const startTimeout = time.Minute
 
 // script is the first process of the namespaces, whose end takes all containers and their
-// files with it. Only the directory $0, with the socket, is shared.
+// files with it. It keeps the directory $0, with the socket, and those in its arguments.
 const script = `set -e
-mount -t tmpfs none /run; mkdir /run/shared; mount --bind "$0" /run/shared; mount -t tmpfs none /tmp
+mount -t tmpfs none /run
+for dir in "$0" "$@"; do mount --mkdir --bind "$dir" "/run/kept$dir"; done
+mount -t tmpfs none /tmp
+for dir in "$0" "$@"; do mount --mkdir --bind "/run/kept$dir" "$dir"; done
 echo {} >/tmp/daemon.json
-TMPDIR=/tmp dockerd --host unix:///run/shared/docker.sock --config-file /tmp/daemon.json --data-root /tmp/data --bridge none --iptables=false &
+TMPDIR=/tmp dockerd --host "unix://$0/docker.sock" --config-file /tmp/daemon.json --data-root /tmp/data --bridge none --iptables=false &
 wait`
 
 // An Engine is a running Docker daemon that has [Image].
@@ -50,8 +53,8 @@ type Engine struct {
 	daemon *launch.Process
 }
 
-// Launch starts an engine. The caller must stop it.
-func Launch(ctx context.Context) (*Engine, error) {
+// Launch starts an engine that can also bind the given directories. The caller must stop it.
+func Launch(ctx context.Context, shared ...string) (*Engine, error) {
 	unshare, err := exec.LookPath("unshare")
 	if err != nil {
 		return nil, err
@@ -62,7 +65,7 @@ func Launch(ctx context.Context) (*Engine, error) {
 	}
 	e := &Engine{Env: []string{"DOCKER_HOST=unix://" + dir + "/docker.sock", "DOCKER_CONFIG=" + dir}, dir: dir, daemon: &launch.Process{
 		Name: "dockerd", Path: unshare, LogFile: filepath.Join(dir, "log"), DeathSignal: syscall.SIGKILL,
-		Args: []string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child", "sh", "-c", script, dir},
+		Args: append([]string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child", "sh", "-c", script, dir}, shared...),
 	}}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -81,12 +84,12 @@ func Launch(ctx context.Context) (*Engine, error) {
 	return e, nil
 }
 
-// Start returns an engine that stops when the test ends.
-func Start(t testing.TB) *Engine {
+// Start is like [Launch] for an engine that stops when the test ends.
+func Start(t testing.TB, shared ...string) *Engine {
 	t.Helper()
 	needs.Root(t)
 	needs.Programs(t, Programs...)
-	e, err := Launch(t.Context())
+	e, err := Launch(t.Context(), shared...)
 	if err != nil {
 		t.Skipf("a Docker engine cannot be started here: %v", err)
 	}
@@ -96,6 +99,11 @@ func Start(t testing.TB) *Engine {
 		}
 	})
 	return e
+}
+
+// Admit lets a user other than root use the engine.
+func (e *Engine) Admit(uid int) error {
+	return errors.Join(os.Chown(e.dir, uid, -1), os.Chown(e.dir+"/docker.sock", uid, -1))
 }
 
 // Stop ends the engine and its containers.
