@@ -34,7 +34,7 @@ func runSuites(mebibytes int) []tunnelSuite {
 			{"run, start", timeRunStart, []targetSpec{atMost(metricDuration, 0.5)}},
 			{"run, download", compareDownloads(mebibytes), []targetSpec{atLeast(metricRunRatio, 0.5)}},
 		},
-	}}
+	}, modesSuite(mebibytes)}
 }
 
 // runForNumber runs a CLI command on the sample and returns the number that its child

@@ -37,10 +37,11 @@ The third compares with kubectl port-forward, and must run in the source tree.
   loss        one stream at 50 ms RTT and 0.1% packet loss
   filter      node CPU for requests that match none of 50 filters, against proxies
   run         start of "trivet run", and a download against an inbound one
+  modes       a download with --docker and --hosts against one in namespaces
 
 Cases and baselines whose programs are not installed are skipped: nginx, wrk, curl,
-nft, sshd, chisel, frps and frpc. With five rounds or more, ratios have a 90%
-confidence interval.`,
+nft, sshd, chisel, frps, frpc and dockerd. With five rounds or more, ratios have a
+90% confidence interval.`,
 		Example: `  # Run a single case in under a minute
   trivet-bench tunnel --cases 'wrk, 64' --rounds 5
 
