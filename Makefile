@@ -12,8 +12,8 @@ LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
-build: trivet ## Build bin/trivet and bin/trivet-bench
-	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet-bench
+build: trivet ## Build bin/trivet and, for Linux, bin/trivet-bench
+	[ "$$(go env GOOS)" != linux ] || go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet-bench
 
 # Collecting garbage less often saves the compiler a seventh of its time on large packages.
 trivet: ## Build only bin/trivet
@@ -28,10 +28,11 @@ demo: trivet ## Find, catch and replay a failing request while servers fail
 demo-kubernetes: trivet deps ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root)
 	TRIVET_PROOF=1 TRIVET_BIN=$(CURDIR)/bin/trivet go -C test/kubernetes test -vet=off -timeout 20m -run TestLifecycle -demo
 
-image: trivet ## Build the trivet:dev image for Kubernetes and Docker Compose
-	DOCKER_BUILDKIT=0 docker build -q -t $${TRIVET_IMAGE:-trivet:dev} -f deploy/Dockerfile .
+# Without make: go run ./cmd/trivet-image
+image: trivet ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
+	GOOS=$$(go env GOHOSTOS) GOARCH=$$(go env GOHOSTARCH) go run ./cmd/trivet-image
 
-release: ## Build the archives, packages and chart for HEAD in dist/
+release: ## Build the archives, packages, images and chart for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 

@@ -1,6 +1,6 @@
 # Three servers, a node and a sample application.
 #
-#   make image
+#   make image TRIVET_ARCH=docker
 #   docker compose up -d
 #   docker compose run --rm cli status
 #

@@ -48,7 +48,7 @@ func startStack(t *testing.T) *stack {
 	c := &stack{docker: startDocker(t), project: fmt.Sprintf("trivet%d", os.Getpid()), dir: t.TempDir()}
 	c.command = append(c.findCompose(), "-p", c.project)
 	image := c.project + ":test"
-	c.env = append(c.env, "TRIVET_IMAGE="+image, "DOCKER_BUILDKIT=0", "COMPOSE="+strings.Join(c.command, " "))
+	c.env = append(c.env, "TRIVET_IMAGE="+image, "COMPOSE="+strings.Join(c.command, " "))
 	for _, name := range []string{"TRIVET_PORT_1", "TRIVET_PORT_2", "TRIVET_PORT_3", "TRIVET_SAMPLE_PORT", "TRIVET_PROXY_PORT"} {
 		c.env = append(c.env, name+"="+c.freePort())
 	}
@@ -62,15 +62,7 @@ func startStack(t *testing.T) *stack {
 // buildImage builds an image of the binary under test.
 func (c *stack) buildImage(name string) {
 	c.t.Helper()
-	for _, d := range []string{"bin", "deploy"} {
-		if err := os.MkdirAll(filepath.Join(c.dir, "image", d), 0o755); err != nil {
-			c.t.Fatal(err)
-		}
-	}
-	in := func(path string) string { return filepath.Join(c.dir, "image", path) }
-	c.run("cp", harness.Binary(c.t), in("bin/trivet"))
-	c.run("cp", "-r", "deploy/rootfs", "deploy/Dockerfile", in("deploy"))
-	c.run("docker", "build", "--quiet", "--tag", name, "--file", in("deploy/Dockerfile"), in(""))
+	c.run("go", "run", "./cmd/trivet-image", "-binary", harness.Binary(c.t), "-tag", name)
 }
 
 // tearDown removes the project and checks for leftovers.
