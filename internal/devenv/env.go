@@ -49,6 +49,9 @@ type Options struct {
 	Dir string
 	// Servers is 1, 3 or 5; Nodes is 0 or 1.
 	Servers, Nodes int
+	// Listen fixes the API addresses of new servers and of the node, by name. The
+	// default is a free loopback port.
+	Listen map[string]string
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
 	// Sinks configures the destinations of module rows. Its paths must be absolute.
@@ -152,7 +155,7 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 		return err
 	}
 	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
-	if err := e.startNode(ctx, o.Modules, o.Sinks); err != nil {
+	if err := e.startNode(ctx, o); err != nil {
 		return err
 	}
 	progress("node connected (steal backend: %s)", e.StealBackend)
@@ -186,6 +189,9 @@ func (e *Env) configureServers(o Options) error {
 		return err
 	}
 	_, err = e.NewServers(o.Servers, func(i int, s *launch.Server) error {
+		if address := o.Listen[s.Name]; address != "" {
+			s.Config.Listen, s.Config.Advertise = address, address
+		}
 		// A server from an earlier run keeps its address, which is part of the Raft state.
 		if old, err := config.Load[cluster.ConfigFile](e.ConfigPath(s.Name)); err == nil {
 			s.Config, s.AdminAddr = *old, old.Admin
@@ -311,20 +317,20 @@ func (e *Env) startSample(ctx context.Context) error {
 	return nil
 }
 
-func (e *Env) startNode(ctx context.Context, modules bool, sinks module.SinkSettings) error {
+func (e *Env) startNode(ctx context.Context, o Options) error {
 	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
-	if modules {
+	if o.Modules {
 		if err := probeModules(); err != nil {
 			e.ModulesReason = err.Error()
 		}
 	}
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
-	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
+	conf["listen"], conf["admin"], conf["steal"] = cmp.Or(o.Listen[nodeName], "127.0.0.1:0"), addrs[0], e.StealBackend
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
-	conf["modules"] = node.ModulesConfig{Enabled: modules, AllowUnsigned: modules, SinkSettings: sinks, Limits: modpolicy.Limits{AllowPrivileged: modules}}
+	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, SinkSettings: o.Sinks, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
 	_, err = e.Issue(provision.NodesDir, nodeName)
 	if err := errors.Join(err, e.SaveConfig(nodeName, conf)); err != nil {
 		return err

@@ -20,7 +20,7 @@ const root = "../../"
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // TestREADME is not parallel, because the demo needs the CPUs.
-func TestREADME(t *testing.T) { runPage(t, root+"README.md") }
+func TestREADME(t *testing.T) { runPage(t, newReader(t), doctest.Load(t, root+"README.md")) }
 
 func TestDemoWithoutRoot(t *testing.T) {
 	needs.Long(t)
@@ -46,14 +46,13 @@ func TestTutorials(t *testing.T) {
 	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/troubleshooting.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
-			runPage(t, page)
+			runPage(t, newReader(t), doctest.Load(t, page))
 		})
 	}
 }
 
-func runPage(t *testing.T, page string) {
-	s := newReader(t)
-	for _, b := range doctest.Load(t, page) {
+func runPage(t *testing.T, s *doctest.Session, blocks []doctest.Block) {
+	for _, b := range blocks {
 		switch {
 		case b.Skip != "":
 			t.Logf("%s is not run: %s", b.Position, b.Skip)
@@ -67,7 +66,7 @@ func runPage(t *testing.T, page string) {
 
 // newReader returns a session in a directory that has only the Makefile and the built
 // binary. Its network namespace is private, so that pages can use fixed ports.
-func newReader(t *testing.T) *doctest.Session {
+func newReader(t *testing.T, variables ...string) *doctest.Session {
 	harness.Require(t, harness.Curl)
 	dir, network := nonroot.Dir(t, root+"Makefile"), netnstest.New(t)
 	if err := os.Symlink(nonroot.Dir(t, harness.Binary(t)), filepath.Join(dir, "bin")); err != nil {
@@ -75,10 +74,10 @@ func newReader(t *testing.T) *doctest.Session {
 	}
 	env := []string{
 		"-i", "-C", dir, "HOME=" + dir, "PATH=" + os.Getenv("PATH"),
-		`BASH_FUNC_make%%=() { command make --assume-old=build --assume-old=trivet "$@"; }`,
+		`BASH_FUNC_make%%=() { command make --assume-old=trivet "$@"; }`,
 	}
 	return doctest.NewSession(func(args ...string) harness.Command {
-		return harness.Command{Name: "terminal", Path: "env", Args: slices.Concat(env, args), Net: network}
+		return harness.Command{Name: "terminal", Path: "env", Args: slices.Concat(env, variables, args), Net: network}
 	})
 }
 

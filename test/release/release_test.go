@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/test/kit/containerdtest"
+	"trivet/test/kit/dockertest"
 	"trivet/test/kit/needs"
 )
 
@@ -35,6 +37,9 @@ func TestRelease(t *testing.T) {
 		for _, arch := range []string{"amd64", "arm64"} {
 			t.Run(system+"_"+arch, func(t *testing.T) { r.checkArchive(t, system, arch) })
 		}
+	}
+	for _, arch := range []string{"amd64", "arm64"} {
+		t.Run("image_"+arch, func(t *testing.T) { r.checkImage(t, arch) })
 	}
 	t.Run("chart", r.checkChart)
 	t.Run("packages", func(t *testing.T) {
@@ -77,6 +82,30 @@ func (r release) checkArchive(t *testing.T, system, arch string) {
 			t.Errorf("invalid man pages:\n%s", warnings)
 		}
 	}
+}
+
+func (r release) checkImage(t *testing.T, arch string) {
+	tag := "trivet:" + r.version
+	archive := filepath.Join(r.dir, "trivet_"+r.version+"_image_"+arch+".tar")
+	run(t, t.TempDir(), `tar -xf "$1"; tar -xf layer.tar; test -s licenses/THIRD_PARTY_NOTICES; tar -xOf "$2" trivet | cmp - trivet`,
+		archive, filepath.Join(r.dir, "trivet_"+r.version+"_linux_"+arch+".tar.gz"))
+
+	// "kind load image-archive" runs this import on each node.
+	imported := run(t, ".", `export CONTAINERD_ADDRESS=$1; ctr images import --all-platforms --digests --no-unpack - <"$2"; ctr images list`,
+		containerdtest.Start(t).Address, archive)
+	expect(t, "containerd's list", imported, "/library/"+tag+" ", "linux/"+arch)
+
+	docker := dockertest.Start(t)
+	docker.Run(t, "load", "--input", archive)
+	expect(t, "Docker's image", docker.Run(t, "image", "inspect", "--format", "{{.Os}}/{{.Architecture}}", tag), "linux/"+arch)
+	if arch != runtime.GOARCH {
+		return
+	}
+	// The CLI of the release must recognize the image as its own.
+	dir := t.TempDir()
+	run(t, dir, `tar -xf "$1" trivet`, filepath.Join(r.dir, "trivet_"+r.version+"_linux_"+arch+".tar.gz"))
+	demo := run(t, dir, `env "$@" ./trivet demo --docker`, docker.Env...)
+	expect(t, "the demo", demo, "using the image "+tag+"\n", "Demo passed.")
 }
 
 func (r release) checkChart(t *testing.T) {

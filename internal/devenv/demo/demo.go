@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
 	"syscall"
 	"time"
 
@@ -25,8 +24,7 @@ const (
 
 // Options configures [Run].
 type Options struct {
-	// Dir is the working directory. If empty, a temporary directory is used and
-	// removed on success.
+	// Dir is the working directory.
 	Dir string
 	// Exe is the path of the trivet binary.
 	Exe string
@@ -49,28 +47,15 @@ type demo struct {
 
 var errSkipped = errors.New("skipped")
 
-// Run runs the demo. Failed steps are recorded in the report; the error covers only
-// the management of the working directory.
-func Run(ctx context.Context, o Options) (*Report, error) {
-	temporary := o.Dir == ""
-	if temporary {
-		dir, err := os.MkdirTemp("", "trivet-demo-")
-		if err != nil {
-			return nil, err
-		}
-		o.Dir = dir
-	}
+// Run runs the demo. Failed steps are recorded in the report.
+func Run(ctx context.Context, o Options) *Report {
 	d := &demo{opts: o, marker: fmt.Sprintf("demo-%06x", rand.N(1<<24))}
 	d.report.OK = true
 	d.run(ctx)
 	if err := d.close(); err != nil {
 		d.step("Shut down the cluster", func() (string, error) { return "", err })
 	}
-	if temporary && d.report.OK {
-		return &d.report, os.RemoveAll(o.Dir)
-	}
-	fmt.Fprintf(o.Out, "Logs are in %s\n", o.Dir)
-	return &d.report, nil
+	return &d.report
 }
 
 func (d *demo) run(ctx context.Context) {

@@ -43,7 +43,7 @@ var flagSections = []section{
 var usageTemplate = strings.NewReplacer(
 	"Flags:\n{{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}", "{{groupFlags .LocalFlags}}",
 	".InheritedFlags.FlagUsages", "formatFlags .InheritedFlags",
-	"{{if .Runnable}}", "{{if and .Runnable (not .HasSubCommands)}}",
+	"{{if .Runnable}}", "{{if and .Runnable (not .Annotations.group)}}",
 ).Replace(new(cobra.Command).UsageTemplate())
 
 // helpTemplate puts the root's description last, so that its help starts with the commands.

@@ -215,6 +215,9 @@ func flagError(cmd *cobra.Command, err error) error {
 
 // NoArgs rejects all positional arguments.
 func NoArgs(cmd *cobra.Command, args []string) error {
+	if len(args) > 0 && cmd.HasSubCommands() {
+		return unknownCommand(cmd, args[0])
+	}
 	if len(args) > 0 {
 		return render.Usagef("%s accepts no arguments, got %q", cmd.CommandPath(), args[0])
 	}

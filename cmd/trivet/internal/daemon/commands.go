@@ -8,9 +8,8 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 )
 
-// Commands returns the Linux-only commands.
-func Commands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
+func linuxCommands() []cli.Factory {
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newGuestCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
 }
 
 // newModuleCmd extends the portable module command.

@@ -10,8 +10,7 @@ import (
 	"trivet/internal/render"
 )
 
-// Commands returns placeholders for the Linux-only commands.
-func Commands() []cli.Factory { return render.Map(linuxOnly, newPlaceholder) }
+func linuxCommands() []cli.Factory { return render.Map(linuxOnly, newPlaceholder) }
 
 // CheckModule returns an error: loading eBPF programs requires Linux.
 func CheckModule(context.Context, *cli.App, *modbundle.Bundle) error {

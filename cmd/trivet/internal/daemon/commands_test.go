@@ -28,7 +28,7 @@ func TestEveryCommandHasAPlaceholder(t *testing.T) {
 			t.Errorf("%v: exit %d, %s; want an unsupported command", args, code, stderr)
 		}
 	}
-	for _, newCommand := range Commands() {
+	for _, newCommand := range linuxCommands() {
 		check(newCommand(f.NewApp(io.Discard, io.Discard)))
 	}
 }

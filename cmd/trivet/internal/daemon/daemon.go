@@ -1,6 +1,7 @@
 // Package daemon implements the commands that require Linux: the server and node
 // daemons, the development cluster, local module runs and the offline tools. On
-// other systems it provides placeholders that return an error.
+// other systems, the development cluster runs in a container, and the rest are
+// placeholders that return an error.
 package daemon
 
 import (
@@ -15,9 +16,12 @@ import (
 	"trivet/internal/errs"
 )
 
+// Commands returns the commands of this package.
+func Commands() []cli.Factory { return append(linuxCommands(), newDevCmd, newDemoCmd) }
+
 // linuxOnly lists the commands that have a placeholder on other systems.
 var linuxOnly = []string{
-	"config", "demo", "dev", "module run", "node run",
+	"config", "module run", "node run",
 	"operator recover", "operator snapshot cat", "operator snapshot inspect", "operator snapshot list", "operator state", "server",
 }
 
