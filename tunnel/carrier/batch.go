@@ -51,7 +51,7 @@ func (b *batchConn) Read(p []byte) (int, error) {
 
 func (b *batchConn) readBatched(p []byte) (int, error) {
 	if len(b.unread) == 0 {
-		buf, n, err := b.read(batchBuffers.get, batchBuffers.put)
+		buf, n, err := b.read(batchBuffers)
 		if err != nil {
 			return 0, err
 		}

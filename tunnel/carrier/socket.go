@@ -9,6 +9,12 @@ import (
 	"trivet/tunnel"
 )
 
+// A bufferSource lends buffers.
+type bufferSource interface {
+	get() *[]byte
+	put(*[]byte)
+}
+
 // A bufferPool recycles buffers of one size.
 type bufferPool struct {
 	size int
@@ -32,30 +38,35 @@ func (p *bufferPool) get() *[]byte {
 func (p *bufferPool) put(b *[]byte) { p.pool.Put(b) }
 
 // A socket adds non-blocking I/O to a connection where the platform allows it, and
-// falls back to the net.Conn methods otherwise.
+// falls back to the net.Conn methods otherwise. It allows one read and one tryWrite at a time.
 type socket struct {
 	net.Conn
 	raw   syscall.RawConn // nil if unavailable
 	guard tunnel.ResetGuard
+	rawCalls
 }
 
-func newSocket(conn net.Conn) *socket { return &socket{Conn: conn, raw: rawConn(conn)} }
+func newSocket(conn net.Conn) *socket {
+	s := &socket{Conn: conn, raw: rawConn(conn)}
+	s.bindRawCalls()
+	return s
+}
 
-// read waits for data and returns it in a buffer from get, which the caller must
-// put. Where possible it holds no buffer while waiting. On error there is no data.
-func (s *socket) read(get func() *[]byte, put func(*[]byte)) (*[]byte, int, error) {
+// read waits for data and returns it in one of buffers, which the caller must
+// put back. Where possible it holds no buffer while waiting. On error there is no data.
+func (s *socket) read(buffers bufferSource) (*[]byte, int, error) {
 	if s.raw != nil {
-		return s.readRaw(get, put)
+		return s.readRaw(buffers)
 	}
 	if w, ok := s.Conn.(interface{ Await() error }); ok {
 		if err := w.Await(); err != nil {
 			return nil, 0, err
 		}
 	}
-	buf := get()
+	buf := buffers.get()
 	n, err := io.ReadAtLeast(s.Conn, *buf, 1)
 	if err != nil {
-		put(buf)
+		buffers.put(buf)
 		return nil, 0, err
 	}
 	return buf, n, nil

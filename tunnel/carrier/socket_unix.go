@@ -35,18 +35,49 @@ func ignoringEINTR(call func() (int, error)) (int, error) {
 	}
 }
 
-func (s *socket) readRaw(get func() *[]byte, put func(*[]byte)) (buf *[]byte, n int, err error) {
-	waitErr := s.raw.Read(func(fd uintptr) bool {
-		buf = get()
-		if n, err = nonblock.Read(int(fd), *buf); n == 0 {
-			put(buf)
-		}
-		return !errors.Is(err, unix.EAGAIN)
-	})
-	if n == 0 {
-		return nil, 0, cmp.Or(waitErr, os.NewSyscallError("read", err), io.EOF)
+// rawCalls holds the callbacks of a socket's RawConn with their arguments and results.
+// Closures would cost several allocations for each message.
+type rawCalls struct {
+	in struct {
+		attempt func(fd uintptr) bool
+		buffers bufferSource
+		buf     *[]byte
+		n       int
+		err     error
 	}
-	return buf, n, nil
+	out struct {
+		attempt func(fd uintptr)
+		p       []byte
+		n       int
+	}
+}
+
+func (s *socket) bindRawCalls() {
+	in, out := &s.in, &s.out
+	in.attempt = func(fd uintptr) bool {
+		in.buf = in.buffers.get()
+		in.n, in.err = nonblock.Read(int(fd), *in.buf)
+		if in.n == 0 {
+			in.buffers.put(in.buf)
+			in.buf = nil
+		}
+		return !errors.Is(in.err, unix.EAGAIN)
+	}
+	out.attempt = func(fd uintptr) {
+		out.n, _ = s.writeOnce(func() (int, error) { return nonblock.Write(int(fd), out.p) })
+	}
+}
+
+func (s *socket) readRaw(buffers bufferSource) (*[]byte, int, error) {
+	in := &s.in
+	in.buffers = buffers
+	waitErr := s.raw.Read(in.attempt)
+	buf := in.buf
+	if buf == nil {
+		return nil, 0, cmp.Or(waitErr, os.NewSyscallError("read", in.err), io.EOF)
+	}
+	in.buf = nil
+	return buf, in.n, nil
 }
 
 // writeOnce makes one non-blocking write. It returns 0, nil if the socket is full.
@@ -69,13 +100,14 @@ func (s *socket) writeRaw(blocks [][]byte) (n int, err error) {
 }
 
 // tryWrite writes as much of p as fits without blocking. The next write reports any error.
-func (s *socket) tryWrite(p []byte) (n int) {
-	if s.raw != nil {
-		_ = s.raw.Control(func(fd uintptr) {
-			n, _ = s.writeOnce(func() (int, error) { return nonblock.Write(int(fd), p) })
-		})
+func (s *socket) tryWrite(p []byte) int {
+	if s.raw == nil {
+		return 0
 	}
-	return n
+	s.out.p, s.out.n = p, 0
+	_ = s.raw.Control(s.out.attempt)
+	s.out.p = nil
+	return s.out.n
 }
 
 // waitReadable blocks until conn has data or an error. It may return early.

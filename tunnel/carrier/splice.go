@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"trivet/tunnel"
+	"trivet/tunnel/flow"
 )
 
 // maxDeclinable is how much a node can repeat to the application after [Stream.Decline], in bytes.
@@ -105,21 +106,15 @@ func (sp *splicer) upload() {
 // copyToStream returns the error that ends reading. If the stream fails, it keeps
 // reading, so that a local peer that is blocked in a write gets to read its response.
 func (sp *splicer) copyToStream() error {
-	st, budget := sp.stream, sp.stream.session.budget
+	st, buffers := sp.stream, &uploadBuffers{budget: sp.stream.session.budget}
 	retain := !st.fromPeer && !st.session.client
-	bulk := false
 	for {
-		buf, n, err := sp.socket.read(func() *[]byte {
-			if bulk && budget.Reserve(largeBuffers.size) {
-				return largeBuffers.get()
-			}
-			return smallBuffers.get()
-		}, sp.releaseBuffer)
+		buf, n, err := sp.socket.read(buffers)
 		if err != nil {
 			return err
 		}
 		p := (*buf)[:n]
-		bulk = n >= smallBuffers.size
+		buffers.bulk = n >= smallBuffers.size
 		if retain {
 			retain = sp.retainEarly(p)
 		}
@@ -127,20 +122,33 @@ func (sp *splicer) copyToStream() error {
 			sp.observer.Output(p)
 		}
 		_, err = st.Write(p)
-		sp.releaseBuffer(buf)
+		buffers.put(buf)
 		if err != nil && retain && sp.retainEarly(nil) {
 			return err // undelivered: leave the rest in the socket
 		}
 	}
 }
 
-func (sp *splicer) releaseBuffer(buf *[]byte) {
+// uploadBuffers is a bufferSource that lends large buffers while bulk is set and the budget allows.
+type uploadBuffers struct {
+	budget *flow.Budget
+	bulk   bool
+}
+
+func (u *uploadBuffers) get() *[]byte {
+	if u.bulk && u.budget.Reserve(largeBuffers.size) {
+		return largeBuffers.get()
+	}
+	return smallBuffers.get()
+}
+
+func (u *uploadBuffers) put(buf *[]byte) {
 	if len(*buf) == smallBuffers.size {
 		smallBuffers.put(buf)
 		return
 	}
 	largeBuffers.put(buf)
-	sp.stream.session.budget.Release(largeBuffers.size)
+	u.budget.Release(largeBuffers.size)
 }
 
 // retainEarly keeps a copy of p if the stream can still be withdrawn or declined, and reports
