@@ -10,9 +10,9 @@
 //
 // # Streams
 //
-// An idle stream uses two file descriptors, two goroutines and no buffer. Data is
-// spliced through a pooled kernel pipe. There is no queue: a slow reader blocks
-// only its own sender. A half-close is propagated, and an error resets both sides.
+// An idle stream uses two file descriptors, two goroutines and no buffer. Bulk data is
+// spliced through a pooled kernel pipe, and small messages are copied. There is no queue: a slow
+// reader blocks only its own sender. A half-close is propagated, and an error resets both sides.
 //
 // # Limits
 //

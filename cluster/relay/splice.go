@@ -19,15 +19,17 @@ const (
 	maxPipes = 1024
 	// maxIdlePipes is the number of unused pipes kept for reuse.
 	maxIdlePipes = 32
-	// copyBytes is the size of a fallback buffer.
+	// copyBytes is the size of a buffer.
 	copyBytes = 16 << 10
+	// bulkBytes is the size of a read after which the next one uses a pipe. Copying a small
+	// message is cheaper than splicing it.
+	bulkBytes = 8 << 10
 )
 
-// A chunk holds data in transit, in a kernel pipe or, if none is available, a
-// buffer.
+// A chunk holds data in transit, in a kernel pipe or a buffer.
 type chunk struct {
 	r, w int    // pipe descriptors; unused if buf is set
-	buf  []byte // fallback buffer, or nil
+	buf  []byte // nil for a pipe
 	next int    // read offset in buf
 	left int    // bytes not yet written
 }
@@ -40,9 +42,12 @@ type chunkPool struct {
 	buffers sync.Pool
 }
 
-func (p *chunkPool) borrow() *chunk {
-	if c := p.borrowPipe(); c != nil {
-		return c
+// borrow returns a pipe for bulk data if one is available, and otherwise a buffer.
+func (p *chunkPool) borrow(bulk bool) *chunk {
+	if bulk {
+		if c := p.borrowPipe(); c != nil {
+			return c
+		}
 	}
 	if c, ok := p.buffers.Get().(*chunk); ok {
 		return c
@@ -111,20 +116,24 @@ func (p *chunkPool) close() {
 // chunk while it waits for input.
 func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error {
 	var c *chunk
-	defer func() {
+	release := func() {
 		if c != nil {
 			p.release(c)
+			c = nil
 		}
-	}()
-	var opErr error
+	}
+	defer release()
+	var (
+		bulk  bool
+		opErr error
+	)
 	read := func(fd uintptr) bool {
 		if c == nil {
-			c = p.borrow()
+			c = p.borrow(bulk)
 		}
 		if opErr = c.fill(int(fd)); errors.Is(opErr, unix.EAGAIN) {
 			// Returning false makes RawConn wait for input, which may take hours.
-			p.release(c)
-			c = nil
+			release()
 			return false
 		}
 		return true
@@ -147,11 +156,16 @@ func (p *chunkPool) copy(to, from syscall.RawConn, written *atomic.Uint64) error
 		case c.left == 0:
 			return nil // EOF
 		}
+		wasBulk := bulk
+		bulk = c.left >= bulkBytes
 		if err := to.Write(write); err != nil {
 			return err
 		}
 		if opErr != nil {
 			return opErr
+		}
+		if bulk != wasBulk {
+			release()
 		}
 	}
 }
