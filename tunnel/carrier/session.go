@@ -16,6 +16,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/fairshare"
+	"trivet/internal/gostack"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
@@ -375,7 +376,10 @@ func (s *session) handleOpen(fs *flow.Stream, metadata []byte) {
 	case e.cfg.Handle == nil:
 		err = errs.New(codes.Unimplemented, tunnel.ReasonRejected, "peer does not accept streams")
 	default:
-		e.wg.Go(func() { e.cfg.Handle(e.ctx, st) })
+		e.wg.Go(func() {
+			gostack.Grow8K()
+			e.cfg.Handle(e.ctx, st)
+		})
 		return
 	}
 	st.resetLocked(err)

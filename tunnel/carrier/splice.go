@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/gostack"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
 )
@@ -86,6 +87,7 @@ type splicer struct {
 
 // upload copies from the socket to the stream.
 func (sp *splicer) upload() {
+	gostack.Grow4K()
 	st := sp.stream
 	eof := errors.Is(sp.socket.guard.ReadError(sp.socket.Conn, sp.copyToStream()), io.EOF)
 

@@ -12,6 +12,7 @@ import (
 
 	"trivet/internal/actor"
 	"trivet/internal/fairshare"
+	"trivet/internal/gostack"
 	"trivet/internal/rpc/admission"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
@@ -248,6 +249,7 @@ func (a *forwarderActor) Start(*actor.Ctx[message]) error {
 func (a *forwarderActor) goResettable(ctx *actor.Ctx[message], name string, work func(context.Context) message) {
 	epoch := a.epoch
 	ctx.Go(name, func(ctx context.Context) message {
+		gostack.Grow8K()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(epoch, cancel)()
