@@ -2,6 +2,7 @@ package system
 
 import (
 	"bufio"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
@@ -207,7 +208,7 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 		p.wantExit(t, 5, "")
 	})
 	l.subtest(t, "session", func(t *testing.T) {
-		l.detach(t, intercept)
+		l.detach(t, intercept+" -p 53:53/UDP")
 		l.Trivet(t, harness.ClientContext, "exec", "--", "curl", "web").WantFailure(t, render.ExitUsage, "outside the session", "docker run IMAGE curl web")
 		// Like Delve, this server asks who owns the socket of its peer.
 		const owner = `[f[7] for t in ("tcp", "tcp6") for f in map(str.split, open("/proc/net/" + t)) if f[1].endswith(":%04X" % peer[1])]`
@@ -223,6 +224,19 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			}
 			_ = p.Signal(syscall.SIGTERM)
 			p.wantExit(t, 128+int(syscall.SIGTERM), "")
+		}
+		const echo = `exec python3 -c 'import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("127.0.0.1", 53)); print("bound", flush=True); s.sendto(*s.recvfrom(9))'`
+		p := l.start(t, l.args("exec -- docker run", echo)...)
+		p.await(t, "bound")
+		conn, err := l.DialUDP(t.Context(), l.V4)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		defer context.AfterFunc(harness.Deadline(t, waitTimeout), func() { _ = conn.Close() })()
+		_, _ = conn.Write([]byte("x"))
+		if _, err := conn.Read(make([]byte, 1)); err != nil {
+			t.Errorf("intercepted UDP: %v\n%s", err, p.Stderr())
 		}
 		local := harness.FreePort(t)
 		if r := l.Trivet(t, harness.ClientContext, l.args(fmt.Sprintf("exec --docker -- -dp %d:81", local), greeter(`("127.0.0.1", 81)`, `"published"`))...); r.Code != 0 {
@@ -267,9 +281,17 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			t.Errorf("after SIGINT: %v", err)
 		}
 	})
-	l.subtest(t, "killed", func(t *testing.T) {
-		p := l.start(t, l.args("run "+intercept+" --docker --", "trap '' TERM; echo ready; sleep 1000")...)
-		p.await(t, "ready\n")
+	l.subtest(t, "killed, with an engine behind SSH", func(t *testing.T) {
+		dir := t.TempDir()
+		ssh := fmt.Sprintf("#!/bin/sh\nexec env %s docker system dial-stdio\n", strings.Join(l.engine.Env, " "))
+		if err := os.WriteFile(dir+"/ssh", []byte(ssh), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		env := append(l.Env(harness.ClientContext), "DOCKER_HOST=ssh://engine", "PATH="+dir+":"+os.Getenv("PATH"))
+		p := startCLI(t, "trivet", env, l.args("run "+intercept+" --docker --", "trap '' TERM; "+greeter(`("127.0.0.1", 80)`, `"remote"`))...)
+		if got := l.greetCaller(t); got != "remote" {
+			t.Errorf("got %q\n%s", got, p.Stderr())
+		}
 		_ = p.Signal(syscall.SIGKILL)
 		wait.For(t, waitTimeout, "nothing remains", func() error { return l.checkClean(t) })
 	})
