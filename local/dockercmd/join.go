@@ -54,7 +54,8 @@ func Parse(args, services []string, first bool) (*Command, error) {
 	detach := l.verb == "up" && slices.ContainsFunc(l.rest, func(arg string) bool { return arg == "-d" || arg == "--detach" || arg == "--wait" })
 	if !l.isCompose() {
 		var err error
-		if c.run, err = parseRun(l.rest); err != nil {
+		c.run, err = parseRun(l.rest)
+		if err != nil {
 			return nil, err
 		}
 		detach = c.run.detach

@@ -277,7 +277,8 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 			t.Errorf("the debugger answered %+v, %v\n%s", version, err, output)
 		}
 		_ = cmd.Process.Signal(syscall.SIGINT)
-		if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 128+int(syscall.SIGINT) {
+		err = cmd.Wait()
+		if cmd.ProcessState.ExitCode() != 128+int(syscall.SIGINT) {
 			t.Errorf("after SIGINT: %v", err)
 		}
 	})
