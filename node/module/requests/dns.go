@@ -20,8 +20,8 @@ const (
 	// maxSameLookups limits the concurrent lookups of one name by one client.
 	maxSameLookups = 256
 	lookupSize     = 3 * entrySize
-	// lookupLimit is the part of its limit that an owner can fill with lookups, which cannot
-	// be evicted.
+	// lookupLimit is the part of its limit that an owner can fill with lookups, which are
+	// evicted only after its connections.
 	lookupLimit = 4 << 20
 )
 

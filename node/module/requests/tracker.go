@@ -2,6 +2,7 @@ package requests
 
 import (
 	"container/list"
+	"math"
 	"strings"
 	"time"
 )
@@ -32,7 +33,7 @@ const promotionInterval = 10 * time.Millisecond
 // A Tracker follows connections and reports their requests. It is not safe for concurrent use.
 //
 // It keeps about 100 MB at most. At that limit, the owner that holds the most gives up its
-// least recently used connections.
+// least recently used connections, and then whatever else it holds.
 type Tracker struct {
 	emit func(*Request)
 	// plain and secure hold the streams outside and inside of TLS, by Event.Conn.
@@ -226,24 +227,41 @@ func (t *Tracker) account(c *conn) {
 	t.makeRoom(c.group, 0)
 }
 
-// makeRoom drops connections until g can grow by n bytes, and reports whether it can.
+// makeRoom drops state until g can grow by n bytes, and reports whether it can.
 func (t *Tracker) makeRoom(g *group, n int) bool {
 	for g.size+n > groupLimit || t.size+n > totalLimit {
 		victim := g
 		if g.size+n <= groupLimit {
 			for _, other := range t.groups {
-				if other.size > victim.size && other.conns.Len() > 0 {
+				if other.size > victim.size {
 					victim = other
 				}
 			}
 		}
-		oldest := victim.conns.Back()
-		if oldest == nil {
+		before := victim.size
+		if oldest := victim.conns.Back(); oldest != nil {
+			t.evict(oldest.Value.(*conn))
+			continue
+		}
+		t.evictEntries(victim)
+		if victim.size == before {
 			return false
 		}
-		t.evict(oldest.Value.(*conn))
 	}
 	return true
+}
+
+// evictEntries drops the lookups of one name or, if g has none, reports its undecodable traffic early.
+func (t *Tracker) evictEntries(g *group) {
+	defer t.resizeTables(g)
+	for key := range g.lookups.entries {
+		t.removeLookups(g, key, func(l *lookup) bool {
+			t.reportUndecoded(&l.exchange, StatusMemory)
+			return true
+		})
+		return
+	}
+	t.expireUnread(g, math.MaxInt64)
 }
 
 func (t *Tracker) evict(c *conn) {

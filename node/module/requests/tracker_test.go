@@ -233,3 +233,29 @@ func TestTotalLimit(t *testing.T) {
 	tr.response(reply("200"))
 	tr.want("http GET /innocent -> ok 200")
 }
+
+// Each flooding owner holds only lookups, and more than the innocent one.
+func TestLookupsDisplaceNoSmallerOwner(t *testing.T) {
+	tr := newTrace(t, Client)
+	tr.request(get("/innocent"))
+	innocent, offsets := tr.event, tr.offsets
+	for owner := range uint64(totalLimit/lookupLimit + 2) {
+		tr.event.Cgroup = 100 + owner
+		for i := range lookupLimit / lookupSize {
+			tr.dns(100, 1, fmt.Sprint("name", i))
+		}
+	}
+	tr.event, tr.offsets, tr.rows = innocent, offsets, nil
+	tr.request(strings.Repeat(get("/more"), 20))
+	if len(tr.rows) == 0 || tr.tracker.size > totalLimit {
+		t.Errorf("the Tracker holds %d bytes, and has reported %d evictions", tr.tracker.size, len(tr.rows))
+	}
+	for _, r := range tr.rows {
+		if r.Protocol != "dns" || r.Status != StatusMemory {
+			t.Fatalf("making room gave the row %+v, want only evicted lookups", r)
+		}
+	}
+	tr.rows = nil
+	tr.response(reply("200"))
+	tr.want("http GET /innocent -> ok 200")
+}
