@@ -1,6 +1,7 @@
 package instance
 
 import (
+	cryptorand "crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -99,8 +100,22 @@ func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err er
 			return nil, err
 		}
 	}
+	if err := i.chooseSampleSecret(); err != nil {
+		return nil, err
+	}
 	c.usage, err = i.readUsage()
 	return c, err
+}
+
+// chooseSampleSecret sets sample_secret in modules/requests.
+func (i *Instance) chooseSampleSecret() error {
+	m, err := i.probe.Map(".data.secret")
+	if err != nil {
+		return err
+	}
+	secret := make([]byte, 8)
+	_, _ = cryptorand.Read(secret) // never fails
+	return m.Put(uint32(0), secret)
 }
 
 func (c *requestConverter) put(raw []byte) bool {

@@ -125,7 +125,7 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 }
 
 // shrink halves the costliest sample of the costliest pod until the total cost has fallen to the
-// given share.
+// given share, or that pod's samples cannot shrink. No cheaper pod is sampled in its place.
 func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (changed []uint64) {
 	var total float64
 	pods := make(map[uint64]float64)
@@ -139,13 +139,20 @@ func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (change
 	for goal := share * total; total > goal; {
 		var cgroup uint64
 		var largest *cost
+		var highest float64
+		for _, events := range pods {
+			highest = max(highest, events)
+		}
+		if highest <= minSampledRate*elapsed.Seconds() {
+			break
+		}
 		for other, c := range s.costs {
 			shift := s.shifts[other]
 			hasRoom := shift > 0 || len(s.shifts) < maxSampled
-			if pods[c.pod] <= minSampledRate*elapsed.Seconds() || shift == maxShift || !hasRoom {
+			if pods[c.pod] < highest || shift == maxShift || !hasRoom {
 				continue
 			}
-			if largest == nil || cmp.Or(cmp.Compare(pods[c.pod], pods[largest.pod]), cmp.Compare(c.events, largest.events)) > 0 {
+			if largest == nil || c.events > largest.events {
 				cgroup, largest = other, c
 			}
 		}
