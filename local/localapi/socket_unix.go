@@ -29,10 +29,13 @@ func SecureDir(dir string) error {
 	return nil
 }
 
+// SecureSocket ensures that only the current user can connect to a Unix socket.
+func SecureSocket(path string) error { return os.Chmod(path, 0o600) }
+
 func listen(socket string) (net.Listener, error) {
 	ln, err := net.Listen("unix", socket)
 	if err == nil {
-		_ = os.Chmod(socket, 0o600) // the directory already protects it
+		_ = SecureSocket(socket) // the directory already protects it
 	}
 	return ln, err
 }

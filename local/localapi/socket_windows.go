@@ -38,6 +38,9 @@ func SecureDir(dir string) error {
 	return os.NewSyscallError("restrict "+dir, windows.SetNamedSecurityInfo(dir, windows.SE_FILE_OBJECT, what, nil, nil, acl, nil))
 }
 
+// SecureSocket ensures that only the current user can connect to a Unix socket.
+func SecureSocket(path string) error { return SecureDir(path) }
+
 func pipeName(socket string) string { return `\\.\pipe\trivet-` + filepath.Base(socket) }
 
 // listen creates a pipe that only the current user can open, and an empty file at socket.

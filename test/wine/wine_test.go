@@ -50,6 +50,7 @@ func TestWindowsCLI(t *testing.T) {
 	t.Run("environment and volumes", l.testEnvironmentAndVolumes)
 	t.Run("session", l.testSession)
 	t.Run("project file", l.testProjectFile)
+	t.Run("saved files", l.testSavedFiles)
 	t.Run("leader dies", l.testLeaderDeath)
 	t.Run("connect", l.testConnect) // last, because ending cmd.exe leaves its child running
 }
@@ -316,12 +317,25 @@ func (l laptop) testProjectFile(t *testing.T) {
 	wantText(t, "the error", l.Run(t, "trivet", "run", "--", "app", "env").Err, `belongs to another user`, `--project C:\work\trivet.yaml`)
 }
 
+// testSavedFiles checks the files that an operator keeps, some of them as PowerShell would save them.
+func (l laptop) testSavedFiles(t *testing.T) {
+	l.MustRun(t, "trivet", "operator", "snapshot", "save", "backup")
+	l.wantPrivate(t, "backup")
+	l.MustRun(t, "trivet", "module", "key", "signing")
+	l.wantPrivate(t, "signing")
+	l.WriteFile(t, "signing", redirected(l.ReadFile(t, "signing")))
+	l.MustRun(t, "trivet", "module", "build", "exec-snoop", "--file", "snoop.trivet")
+	l.MustRun(t, "trivet", "module", "sign", "snoop.trivet", "--key-file", "signing")
+	l.WriteFile(t, "audit.jsonl", redirected(l.MustRun(t, "trivet", "audit", "export")))
+	l.MustRun(t, "trivet", "audit", "verify", "audit.jsonl")
+}
+
 func (l laptop) testQuery(t *testing.T) {
 	l.MustRun(t, "trivet", "module", "deploy", "exec-snoop")
 	defer l.cluster.MustRun(t, "module", "undeploy", "exec-snoop")
 	marker := rand.Text()
 	must(t, exec.Command("/bin/true", marker).Run())
-	query := fmt.Sprintf(`SELECT count(*) AS n FROM "exec-snoop" WHERE arguments = '/bin/true %s'`, marker)
+	query := fmt.Sprintf(`SELECT count(*) AS n FROM exec_snoop WHERE arguments = '/bin/true %s'`, marker)
 	wait.For(t, timeout, "the query finds the row", func() error {
 		if got := l.MustRun(t, "trivet", "module", "query", query, "-o", "jsonl"); got != `{"n":1}` {
 			return fmt.Errorf("result = %s", got)

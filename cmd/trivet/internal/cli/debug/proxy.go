@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"os"
 	"os/exec"
 
 	"github.com/spf13/cobra"
@@ -15,6 +14,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
+	"trivet/local/localapi"
 	"trivet/local/proctree"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
@@ -81,7 +81,7 @@ func runProxy(ctx context.Context, a *cli.App, conn *grpc.ClientConn, socket str
 		return err
 	}
 	defer ln.Close()
-	if err := os.Chmod(socket, 0o600); err != nil {
+	if err := localapi.SecureSocket(socket); err != nil {
 		return err
 	}
 	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, in grpc.ServerStream) error { return forwardRPC(in, conn) }))

@@ -22,7 +22,8 @@ import (
 
 func main() {
 	log.SetFlags(0)
-	switch args := os.Args[2:]; os.Args[1] {
+	args := os.Args[2:]
+	switch os.Args[1] {
 	case "serve":
 		log.Fatal(http.ListenAndServe("127.0.0.1:"+args[0], http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprint(w, "windows", os.Getenv("X_COLOR"))
