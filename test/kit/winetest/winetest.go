@@ -112,9 +112,10 @@ func must(t *testing.T, err error) {
 func (m *Machine) prefix() string { return filepath.Join(m.dir, "prefix") }
 
 func (m *Machine) makeEtc(t *testing.T) {
+	const noFonts = `<fontconfig><cachedir prefix="xdg">fonts</cachedir></fontconfig>` // without a file, programs warn
 	etc := filepath.Join(m.dir, "etc")
 	must(t, os.MkdirAll(filepath.Join(etc, "fonts"), 0o755))
-	must(t, os.WriteFile(filepath.Join(etc, "fonts", "fonts.conf"), []byte("<fontconfig/>"), 0o644)) // or each program warns
+	must(t, os.WriteFile(filepath.Join(etc, "fonts", "fonts.conf"), []byte(noFonts), 0o644))
 	run(t, exec.Command("cp", "/etc/passwd", "/etc/group", "/etc/ld.so.cache", etc))
 	must(t, os.WriteFile(filepath.Join(etc, "nsswitch.conf"), []byte("hosts: files\n"), 0o644))
 	must(t, os.Symlink(m.Path(HostsFile), filepath.Join(etc, "hosts")))
