@@ -86,10 +86,7 @@ func RunSupervisor(launch Launcher) {
 }
 
 func startCommand(req startRequest, launch Launcher) (int, error) {
-	sys, err := prepareParent()
-	if err != nil {
-		return 0, err
-	}
+	sys := prepareParent()
 	// Survive a SIGKILL to the caller's group. This fails only for a session leader.
 	defer func() { _ = syscall.Setpgid(0, 0) }()
 	if req.Options.Sandbox != "" {

@@ -11,7 +11,7 @@ const adoptsOrphans = false
 
 func executable() (string, error) { return os.Executable() }
 
-func prepareParent() (*syscall.SysProcAttr, error) { return new(syscall.SysProcAttr), nil }
+func prepareParent() *syscall.SysProcAttr { return new(syscall.SysProcAttr) }
 
 // listChildren returns all processes by the ID of their parent.
 func listChildren() map[int][]process {

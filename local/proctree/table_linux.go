@@ -11,14 +11,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const adoptsOrphans = true
+// adoptsOrphans is set by prepareParent.
+var adoptsOrphans bool
 
 // executable works even if the file has been replaced.
 func executable() (string, error) { return "/proc/self/exe", nil }
 
 // prepareParent makes this process a subreaper and returns the attributes for its child.
-func prepareParent() (*syscall.SysProcAttr, error) {
-	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+func prepareParent() *syscall.SysProcAttr {
+	// qemu-user, which runs the containers of another architecture, has no subreapers. The
+	// supervisor then finds descendants as it does on macOS.
+	adoptsOrphans = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == nil
+	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }
 
 // listChildren returns all processes by the ID of their parent.
