@@ -42,7 +42,7 @@ func buildImage(t *testing.T) string {
 	needs.Programs(t, "make", "tar")
 	dir := t.TempDir()
 	writeScript(t, dir+"/kubectl", "echo arm64 arm64")
-	writeScript(t, dir+"/docker", `case $1 in version) echo linux/amd64 ;; load) tar -xO layer.tar | tar -xzC "${0%/*}" trivet ;; *) echo {} ;; esac`)
+	writeScript(t, dir+"/docker", `case $1 in version) echo linux/amd64 ;; load) tar -xO layer.tar | tar -xC "${0%/*}" trivet ;; *) echo {} ;; esac`)
 	cmd := exec.CommandContext(t.Context(), "make", "-C", "../..", "--assume-old=trivet", "image")
 	cmd.Env = append(cmd.Environ(), "GOOS=darwin", "GOARCH=amd64", "TRIVET_ARCH=", "PATH="+dir+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
