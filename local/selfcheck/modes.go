@@ -22,6 +22,12 @@ var modes = []check{
 		hint:   "choose another mode with --network",
 	},
 	{
+		name: hostsCheck, run: checkHosts,
+		claim:  "any program finds a name in the hosts file, and reaches port 80 and the ports of local servers",
+		effect: "trivet connect --hosts may not work",
+		hint:   "allow trivet to edit the hosts file and to use 127.0.0.0/8 in your antivirus program, firewall or VPN client, or use --docker",
+	},
+	{
 		name: "docker", run: checkDocker,
 		claim:  "a container reads a volume, connects out and is reached on its loopback interface",
 		effect: "trivet run --docker does not work",

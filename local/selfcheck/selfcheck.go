@@ -1,8 +1,8 @@
 // Package selfcheck tries what the CLI needs from this machine, for "trivet doctor".
 //
 // Each check uses the real mechanism with real processes and sockets. Only the pod is a
-// stand-in, so the checks need no cluster and no grant. They ask for no password and
-// leave nothing behind but the sidecar's image. The program must call [RunProbe].
+// stand-in, so the checks need no cluster and no grant. They leave nothing behind, and
+// ask for a password only with [Config.EditHosts]. The program must call [RunProbe].
 package selfcheck
 
 import (
@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 	"sync"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
+	"trivet/local/hostshelper"
 )
 
 // timeout limits the checks, which run concurrently.
@@ -46,6 +48,13 @@ type Config struct {
 	// StateDir is the CLI's state directory, or empty if it has none.
 	StateDir string
 	Getenv   func(string) string
+	// EditHosts allows the check of the hosts mode, for which sudo may write to Stderr. If that
+	// fails, it is critical.
+	EditHosts bool
+	Stderr    io.Writer
+
+	helper    *hostshelper.Helper
+	helperErr error
 }
 
 // A check is one thing that can be tried.
@@ -67,7 +76,10 @@ type absentError struct{ error }
 func (e absentError) Unwrap() error { return e.error }
 
 // Run returns a result for each network mode and feature.
-func Run(ctx context.Context, cfg Config) []Result { return runChecks(ctx, cfg, modes, features) }
+func Run(ctx context.Context, cfg Config) []Result {
+	cfg.startHelper(ctx)
+	return runChecks(ctx, cfg, modes, features)
+}
 
 func runChecks(ctx context.Context, cfg Config, modes, features []check) []Result {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -81,7 +93,8 @@ func runChecks(ctx context.Context, cfg Config, modes, features []check) []Resul
 	// One working mode is enough.
 	network := results[:len(modes)]
 	for i := range network {
-		if network[i].Level == Critical {
+		requested := cfg.EditHosts && network[i].Check == hostsCheck
+		if network[i].Level == Critical && !requested {
 			network[i].Level = Warning
 		}
 	}

@@ -103,7 +103,7 @@ func (p *standIn) Dial(ctx context.Context, network string, to netip.AddrPort) (
 }
 
 func (p *standIn) Lookup(_ context.Context, name string, qtype uint16, _ bool) (*dns.Msg, error) {
-	if name != dns.Fqdn(serviceName) {
+	if name != dns.Fqdn(serviceName) && name != serviceName+"."+hostsPolicy.Namespace+".svc." {
 		return dnsutil.NameError(), nil
 	}
 	return dnsutil.AddressResponse(name, qtype, []netip.Addr{serviceAddress.Addr()}), nil

@@ -68,9 +68,10 @@ func newModuleCommand(a *cli.App) *cobra.Command {
 }
 
 // checkMachine keeps package doctor, which other commands import, independent of all that it checks.
-func checkMachine(ctx context.Context, a *cli.App) []doctor.Finding {
+func checkMachine(ctx context.Context, a *cli.App, editHosts bool) []doctor.Finding {
 	dir, _ := a.StateDir() // a check reports its absence
-	return render.Map(selfcheck.Run(ctx, selfcheck.Config{StateDir: dir, Getenv: a.Getenv}), func(r selfcheck.Result) doctor.Finding {
+	cfg := selfcheck.Config{StateDir: dir, Getenv: a.Getenv, EditHosts: editHosts, Stderr: a.Err}
+	return render.Map(selfcheck.Run(ctx, cfg), func(r selfcheck.Result) doctor.Finding {
 		return doctor.Finding{Check: r.Check, Level: string(r.Level), Message: r.Message, Hint: r.Hint}
 	})
 }

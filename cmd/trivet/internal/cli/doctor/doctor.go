@@ -20,11 +20,12 @@ import (
 const kindLocal = "local"
 
 // A LocalChecker returns findings about this machine, without their kind and target.
-type LocalChecker func(context.Context, *cli.App) []Finding
+// editHosts is set by --hosts.
+type LocalChecker func(ctx context.Context, a *cli.App, editHosts bool) []Finding
 
 // NewCommand returns the "trivet doctor" command.
 func NewCommand(a *cli.App) *cobra.Command {
-	return newCommand(a, func(context.Context, *cli.App) []Finding { return nil })
+	return newCommand(a, func(context.Context, *cli.App, bool) []Finding { return nil })
 }
 
 // WithLocalChecks is like NewCommand and adds findings about this machine.
@@ -33,7 +34,7 @@ func WithLocalChecks(check LocalChecker) cli.Factory {
 }
 
 func newCommand(a *cli.App, checkLocal LocalChecker) *cobra.Command {
-	var all bool
+	var all, editHosts bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose client and cluster problems",
@@ -44,7 +45,8 @@ modules, sinks, certificates and intercepts. One reachable server is enough,
 even without a leader. Most checks need the operator or viewer role.
 
 It also tries each network mode of "trivet run" on this machine, and what commands,
-sessions, volumes and queries need. That takes no cluster and no password.
+sessions, volumes and queries need. That takes no cluster and no password, except
+that the hosts file is tried only with --hosts.
 
 The exit code is 1 if a finding is critical or unknown. Warnings do not affect
 it. docs/guides/operate/runbook.md describes each check and its repair.`,
@@ -52,7 +54,7 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var local []Finding
 			var wg sync.WaitGroup
-			wg.Go(func() { local = checkLocal(cmd.Context(), a) })
+			wg.Go(func() { local = checkLocal(cmd.Context(), a, editHosts) })
 			ctx, cancel := a.TimeoutOr(cmd.Context(), cli.AllServersTimeout)
 			defer cancel()
 			var findings []Finding
@@ -89,6 +91,7 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "Show passing checks even when there are problems")
+	cmd.Flags().BoolVar(&editHosts, "hosts", false, "Also try \"connect --hosts\", which needs an administrator's permission")
 	return cmd
 }
 

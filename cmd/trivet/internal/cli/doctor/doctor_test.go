@@ -52,7 +52,7 @@ func TestUnavailableServers(t *testing.T) {
 }
 
 func TestLocalFindings(t *testing.T) {
-	fx := clitest.New(t, 1, WithLocalChecks(func(context.Context, *cli.App) []Finding {
+	fx := clitest.New(t, 1, WithLocalChecks(func(context.Context, *cli.App, bool) []Finding {
 		return []Finding{{Check: "namespace", Level: "skipped"}, {Check: "processes", Level: "critical", Hint: "allow it"}}
 	}))
 	clitest.Populate(fx)
