@@ -15,6 +15,7 @@ import (
 
 	"trivet/client"
 	"trivet/internal/sys/sockerr"
+	"trivet/internal/sys/socktable"
 	"trivet/local/conngroup"
 	"trivet/local/hostsfile"
 	"trivet/local/hostshelper"
@@ -52,6 +53,8 @@ type Config struct {
 	Extra []Endpoint
 	// Skip, if not nil, selects names to leave out.
 	Skip func(name string) bool
+	// Needed has names that must keep their meaning, because the session itself uses them.
+	Needed []string
 	// OwnPorts stay free for local servers where they cannot be shared.
 	OwnPorts []uint16
 	Router   Router
@@ -78,18 +81,31 @@ type Publisher struct {
 	records  []hostsfile.Record
 	registry registry
 	sockets  map[hostshelper.Port]hostshelper.Socket
-	// blocked has the ports without a socket.
-	blocked map[hostshelper.Port]blockedPort
+	blocked  map[hostshelper.Port]blockedPort
 	// withheld has the names that were not passed to the helper, and portless those without a port.
 	withheld, portless []string
 	// reported has the omissions that the user knows of.
 	reported map[omission]map[string]bool
 }
 
+// A blockedPort is a port without a socket.
 type blockedPort struct {
-	name string
-	err  error
+	name   string // of its host
+	holder holder
+	// err is the cause if the holder is unknown.
+	err error
 }
+
+// A holder is who has a port.
+type holder int
+
+const (
+	holderUnknown holder = iota
+	// holderSession serves the same host.
+	holderSession
+	// holderServer listens on all addresses, or is about to.
+	holderServer
+)
 
 // Start returns once the names resolve. ctx applies only until then. The caller must close the result.
 func Start(ctx context.Context, cfg Config) (*Publisher, error) {
@@ -157,6 +173,7 @@ func (p *Publisher) update() error {
 	p.hosts = p.selectHosts()
 	assignAddresses(p.hosts, p.cfg.Cluster, previous, p.readRecords())
 	var addrs []netip.Addr
+	wasBlocked := p.blocked
 	p.records, p.blocked = nil, make(map[hostshelper.Port]blockedPort)
 	for _, h := range p.hosts {
 		addrs = append(addrs, h.addr)
@@ -165,7 +182,8 @@ func (p *Publisher) update() error {
 		}
 		for network, numbers := range map[string][]uint16{"tcp": h.TCP, "udp": h.UDP} {
 			for _, n := range numbers {
-				p.blocked[hostshelper.Port{Network: network, Addr: netip.AddrPortFrom(h.addr, n)}] = blockedPort{name: h.name}
+				port := hostshelper.Port{Network: network, Addr: netip.AddrPortFrom(h.addr, n)}
+				p.blocked[port] = blockedPort{name: h.name, holder: wasBlocked[port].holder}
 			}
 		}
 	}
@@ -207,7 +225,7 @@ func (p *Publisher) selectHosts() []*host {
 	registered := p.registry.findRegistered(p.ctx, domains)
 	for _, h := range hosts {
 		h.names = slices.DeleteFunc(h.names, func(name string) bool {
-			withheld := registered[policy.PublicDomain(name)]
+			withheld := registered[policy.PublicDomain(name)] || slices.Contains(p.cfg.Needed, name)
 			if withheld {
 				p.withheld = append(p.withheld, name)
 			}
@@ -228,15 +246,19 @@ func (p *Publisher) readRecords() []hostsfile.Record {
 
 // listen tries the blocked ports, and reports whether it has got any.
 func (p *Publisher) listen() (progress bool) {
+	exclusive := p.cfg.Helper.CheckSharing() != nil
 	for port, b := range p.blocked {
-		var s hostshelper.Socket
-		if p.cfg.Helper.CheckSharing() != nil && slices.Contains(p.cfg.OwnPorts, port.Addr.Port()) {
-			b.err = sockerr.AddrInUse
-		} else {
-			s, b.err = p.cfg.Helper.Listen(port)
+		// Taking the port while a local server restarts would keep that from starting.
+		if exclusive && (b.holder == holderServer || slices.Contains(p.cfg.OwnPorts, port.Addr.Port())) {
+			p.blocked[port] = blockedPort{name: b.name, holder: holderServer}
+			continue
 		}
-		if b.err != nil {
-			p.blocked[port] = b
+		s, err := p.cfg.Helper.Listen(port)
+		if errors.Is(err, sockerr.AddrInUse) && b.holder == holderUnknown {
+			b.holder = findHolder(port)
+		}
+		if err != nil {
+			p.blocked[port] = blockedPort{b.name, b.holder, err}
 			continue
 		}
 		delete(p.blocked, port)
@@ -244,6 +266,17 @@ func (p *Publisher) listen() (progress bool) {
 		p.servers.Go(func() { p.serve(s, b.name, port.Addr.Port()) })
 	}
 	return progress
+}
+
+func findHolder(port hostshelper.Port) holder {
+	addrs, _ := socktable.Listeners(port.Network, port.Addr.Port()) // the holder is then unknown
+	switch {
+	case slices.Contains(addrs, port.Addr.Addr()):
+		return holderSession
+	case slices.ContainsFunc(addrs, netip.Addr.IsUnspecified):
+		return holderServer
+	}
+	return holderUnknown
 }
 
 func (p *Publisher) publish() error {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"runtime"
 	"slices"
 	"strings"
@@ -13,8 +12,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/internal/sys/sockerr"
-	"trivet/local/hostsfile"
 	"trivet/local/hostshelper"
 )
 
@@ -67,13 +64,12 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 			add(omittedReserved, name)
 		}
 	}
-	shared := p.findShared()
 	for port, b := range p.blocked {
 		address := fmt.Sprint(b.name, ":", port.Addr.Port())
-		switch {
-		case !errors.Is(b.err, sockerr.AddrInUse):
+		switch b.holder {
+		case holderUnknown:
 			add(omission{fmt.Sprintf("cannot listen for these %s ports (%v)", strings.ToUpper(port.Network), rootCause(b.err)), ""}, address)
-		case !shared[port.Addr.Addr()]:
+		case holderServer:
 			add(omission{"a local server has the same port, and gets the connections for", p.suggestSharing()}, address)
 		}
 	}
@@ -84,19 +80,6 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 		}
 	}
 	p.reported = found
-}
-
-// findShared returns the addresses of blocked ports that another session serves.
-func (p *Publisher) findShared() map[netip.Addr]bool {
-	if len(p.blocked) == 0 {
-		return nil
-	}
-	shared, seen := make(map[netip.Addr]bool), make(map[hostsfile.Record]bool)
-	for _, r := range p.readRecords() {
-		r.Owner = ""
-		shared[r.Addr], seen[r] = shared[r.Addr] || seen[r], true
-	}
-	return shared
 }
 
 func (p *Publisher) suggestSharing() string {

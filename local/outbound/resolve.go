@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"trivet/internal/dnsutil"
 	"trivet/internal/errs"
+	"trivet/local/hostsfile"
 )
 
 // The steps of a lookup together stay below the timeout in the command's resolv.conf.
@@ -135,7 +137,9 @@ func lookupLocal(ctx context.Context, name string, qtype uint16) (*dns.Msg, erro
 	}
 	// Both families are needed to tell an empty answer from an unknown name.
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", strings.TrimSuffix(name, "."))
-	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
+	// A name that a session has put into the hosts file may stand for any namespace or cluster.
+	isPublished := slices.ContainsFunc(ips, func(ip netip.Addr) bool { return hostsfile.Range.Contains(ip.Unmap()) })
+	if e, ok := errors.AsType[*net.DNSError](err); isPublished || (ok && e.IsNotFound) {
 		return dnsutil.NameError(), nil
 	} else if err != nil {
 		return nil, err

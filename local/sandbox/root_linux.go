@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/local/hostsfile"
 	"trivet/local/netstack"
 )
 
@@ -58,6 +59,11 @@ func planRoot(binds []Bind, warnf func(string, ...any)) (*rootPlan, error) {
 		etc + "/resolv.conf":   netstack.ResolvConf,
 		etc + "/nsswitch.conf": rewriteNSSwitch(string(nsswitch)),
 	}}
+	// The names that other sessions have added, or will add, lead to the host's loopback interface.
+	if hosts, err := hostsfile.Read(hostsfile.Path()); err == nil {
+		hosts.Records = nil
+		p.files[etc+"/hosts"] = string(hosts.Bytes())
+	}
 	if os.Geteuid() != 0 {
 		p.owned = listSSHIncludes("/etc/ssh/ssh_config", nil)
 	}

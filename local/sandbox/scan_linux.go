@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"trivet/local/hostsfile"
 	"trivet/local/netstack"
 )
 
@@ -31,6 +32,9 @@ func (s *scanner) scan(socket socketFunc) (map[endpoint]bool, error) {
 	listeners, err := netstack.ListListeners(s.exchange)
 	found := map[endpoint]bool{}
 	for _, l := range listeners {
+		if hostsfile.Range.Contains(l.Addr.Addr()) {
+			continue // one of another session's many ports for Services
+		}
 		found[endpoint{l.Network, l.Addr}] = true
 		found[endpoint{l.Network, l.Target()}] = true
 	}

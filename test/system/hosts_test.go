@@ -210,6 +210,12 @@ func TestHosts(t *testing.T) {
 		same := l.connect(t, asUser, "-w web")
 		l.connect(t, asUser, "-n data -w db").await(t, `another session has these names.*: web\n`)
 		l.expect(t, "curl -fsS web:8080/name db/name web.data/name", "webdbdb")
+		// A command in namespaces sees only its own session's names.
+		if err := l.check(asRoot, "mknod -m 666 /dev/net/tun c 10 200"); err != nil {
+			t.Fatal(err)
+		}
+		l.expect(t, `trivet run -n data -w db --network namespace -- sh -c 'curl -fsS web/name; getent hosts echo || echo " only"' 2>/dev/null`, "db only")
+		_ = l.check(asRoot, "rm /dev/net/tun")
 		_ = first.Stop()
 		l.expect(t, fetch, "webdb")
 		_ = same.Kill()
@@ -229,6 +235,7 @@ func TestHosts(t *testing.T) {
 	run("run", func(t *testing.T) {
 		l.expect(t, "trivet run -w web -- "+fetch, "webdb", "using the hosts file", "--device /dev/net/tun --security-opt seccomp=unconfined", "not reachable")
 		l.expect(t, "trivet run -w web --also-proxy github.com:80 -- curl -fsS github.com/name -w .", "db.")
+		l.expect(t, "HTTPS_PROXY=echo:3128 NO_PROXY='*' trivet run -w web -- getent hosts echo || echo kept", "left alone: echo,", "kept")
 		// Another program's connection does not hold up the session's end.
 		l.expect(t, `trivet run -w web -- sh -c 'touch up; until [ -e held ]; do sleep 0.1; done' &
 			until [ -e up ]; do sleep 0.1; done; exec 3</dev/tcp/web/8080; touch held; wait $!; echo exit $?`, "exit 0")
@@ -253,6 +260,11 @@ func TestHosts(t *testing.T) {
 			t.Errorf("the second session took the first for a local server:\n%s", second.Stderr())
 		}
 		_ = second.Stop()
+		l.start(t, asUser, "python3 -m http.server 8081")
+		l.await(t, "curl -fsS localhost:8081/hosts", "printer")
+		if err := l.check(user, "trivet run -w web --also-proxy web:8081 -- true", "gets the connections for: web.default.svc:8081"); err != nil {
+			t.Error(err)
+		}
 		server := `python3 -c 'import socket; socket.create_server(("", 8080)); print("bound")'`
 		if err := l.check(user, "trivet run -w web -p 8080:"+harness.PortName+" -- "+server, "bound", "gets the connections for: web."); err != nil {
 			t.Error(err)

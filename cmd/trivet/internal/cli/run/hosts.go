@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"net/url"
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -77,15 +79,23 @@ func (m *hostsMode) elevate(ctx context.Context, a *cli.App, namespace string, b
 
 // publish makes the cluster's names work. cfg needs only Router, Conns, Warn and OwnPorts.
 func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, rules outbound.Rules, cfg hosts.Config) (*hosts.Publisher, error) {
-	c, err := a.Context()
+	ctx, cancel := a.Timeout(ctx)
+	defer cancel()
+	c, err := a.Login(ctx) // repeats that of pool, to learn where the servers are
 	if err != nil {
 		return nil, err
 	}
-	cfg.Helper, cfg.Policy, cfg.Extra, cfg.Skip = m.helper, m.policy, m.extra, rules.KeepsLocal
-	cfg.Cluster = c.Name
-	if c.Kubernetes != nil {
-		cfg.Cluster = c.Kubernetes.Server
+	cfg.Helper, cfg.Policy, cfg.Extra = m.helper, m.policy, m.extra
+	cfg.Cluster, cfg.Skip = c.Name, rules.KeepsLocal
+	needed := slices.Concat(c.Servers, render.Map([]string{"HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"}, a.Getenv))
+	if k := c.Kubernetes; k != nil {
+		cfg.Cluster, needed = k.Server, append(needed, k.Server)
+		// A CLI that runs in the cluster may reach the servers by their names.
+		cfg.Skip = func(name string) bool {
+			return rules.KeepsLocal(name) || strings.HasSuffix(name, "."+k.ManagerNamespace+".svc")
+		}
 	}
+	cfg.Needed = render.Map(needed, hostOf)
 	cfg.Watch = func(ctx context.Context, update func(client.Hosts)) error {
 		return pool.WatchHosts(ctx, m.policy.Namespace, m.namespaces, update)
 	}
@@ -97,9 +107,19 @@ func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, 
 		cfg.Warn(errs.Errorf(codes.FailedPrecondition, "a local server on all addresses cannot have the port of a Service, because %w", err).
 			WithHint("make it listen on 127.0.0.1, or give this container --cap-add NET_ADMIN"))
 	}
-	ctx, cancel := a.Timeout(ctx)
-	defer cancel()
 	return hosts.Start(ctx, cfg)
+}
+
+// hostOf returns the host name in a URL or a HOST:PORT, or "".
+func hostOf(address string) string {
+	if !strings.Contains(address, "://") {
+		address = "//" + address
+	}
+	u, err := url.Parse(strings.ToLower(address))
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
 }
 
 // usesHosts reports whether the command is a native program without namespaces or a proxy.
