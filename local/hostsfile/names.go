@@ -26,6 +26,9 @@ const maxName = 253
 // namePattern requires a letter in the last label, which tells a name from an address.
 var namePattern = regexp.MustCompile(`^([a-z0-9_][a-z0-9_-]{0,62}\.)*[0-9_-]*[a-z][a-z0-9_-]*$`)
 
+// clusterName matches the names that only a cluster has, also if its domain is not cluster.local.
+var clusterName = regexp.MustCompile(`\.svc(\..+\.local)?$`)
+
 // machineName matches the names that systems use for themselves, or to find a proxy or a router.
 var machineName = regexp.MustCompile(`^(localhost[46]?|broadcasthost|ip6-.*|wpad|isatap|_.*)$`)
 
@@ -52,7 +55,7 @@ func (p Policy) Check(name string) error {
 	if len(name) > maxName || !namePattern.MatchString(name) {
 		return ErrInvalid
 	}
-	if slices.Contains(p.Names, name) || strings.HasSuffix(name, ".svc") || strings.HasSuffix(name, ".svc.cluster.local") {
+	if slices.Contains(p.Names, name) || clusterName.MatchString(name) {
 		return nil
 	}
 	labels := strings.Split(name, ".")
