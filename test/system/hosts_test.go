@@ -282,6 +282,7 @@ func TestHosts(t *testing.T) {
 	run("no permission", func(t *testing.T) {
 		l.expect(t, "cp trivet other; SUDO_ASKPASS=/bin/false ./other run -w web -- touch started || ls started",
 			"sudo has failed", "seccomp=unconfined", "--docker", "--network proxy", "ls: cannot access")
+		l.expect(t, "echo 'also-proxy: github.com:80' >project.yaml; trivet run -w web --project project.yaml -- true", "need your trust")
 		l.expect(t, "PATH=/none ./trivet connect --hosts", "sudo is not installed", "omit --hosts")
 	})
 	run("grant", func(t *testing.T) {

@@ -137,7 +137,6 @@ func TestProjectFileErrors(t *testing.T) {
 		"server: evil:1":                     untrusted,
 		"attach: evil:1":                     untrusted,
 		"allow-env: '*'":                     untrusted,
-		"also-proxy: github.com:443":         untrusted,
 		"volume: /etc":                       untrusted,
 		"env: {LD_PRELOAD: ./evil.so}":       untrusted,
 		"address: evil.example":              untrusted,
