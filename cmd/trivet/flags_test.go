@@ -22,6 +22,7 @@ var sharedFlags = map[string]string{
 	"follow":      "keep printing new entries",
 	"for":         "how long the command's effect lasts",
 	"force":       "override the command's safety check",
+	"hosts":       "the command edits the hosts file",
 	"http-header": "a header of the requests in question",
 	"http-method": "the method of the requests in question",
 	"http-path":   "the path of the requests in question",
