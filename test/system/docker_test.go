@@ -290,6 +290,7 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 		}
 		env := append(l.Env(harness.ClientContext), "DOCKER_HOST=ssh://engine", "PATH="+dir+":"+os.Getenv("PATH"))
 		p := startCLI(t, "trivet", env, l.args("run "+intercept+" --docker --", "trap '' TERM; "+greeter(`("127.0.0.1", 80)`, `"remote"`))...)
+		p.await(t, "listening on 80")
 		if got := l.greetCaller(t); got != "remote" {
 			t.Errorf("got %q\n%s", got, p.Stderr())
 		}
