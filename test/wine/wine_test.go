@@ -145,14 +145,18 @@ func (l laptop) logIn(t *testing.T) {
 }
 
 func (l laptop) testDoctor(t *testing.T) {
-	levels := map[string]string{}
+	hosts, levels := l.ReadFile(t, winetest.HostsFile), map[string]string{}
 	// The cluster's findings, and so the exit code, depend on the machine's load.
-	r := l.Run(t, "trivet", "doctor", "-o", "json")
+	r := l.Run(t, "trivet", "doctor", "--hosts", "-o", "json")
 	r.Code = 0
 	for _, f := range harness.JSON[struct {
-		Items []struct{ Kind, Check, Level string }
+		Items []struct{ Kind, Check, Level, Message string }
 	}](t, r).Items {
 		levels[f.Kind+" "+f.Check] = f.Level
+		// Wine has the rule of Linux, which refuses a port on all addresses if one of them has it.
+		if f.Check == "hosts" && f.Level != "ok" {
+			wantText(t, "the finding", f.Message, "local server on the port of a Service")
+		}
 	}
 	for _, check := range []string{"proxy", "processes", "socket", "volumes", "ports", "sql"} {
 		if levels["local "+check] != "ok" {
@@ -161,6 +165,9 @@ func (l laptop) testDoctor(t *testing.T) {
 	}
 	if levels["local namespace"] != "skipped" || levels["context certificate"] != "ok" || levels["cluster leader"] != "ok" || t.Failed() {
 		t.Errorf("findings:\n%s%s", r.Out, r.Err)
+	}
+	if got := l.ReadFile(t, winetest.HostsFile); got != hosts {
+		t.Errorf("doctor left the hosts file as %q", got)
 	}
 	for _, pattern := range []string{`C:\users\root\Temp\*`, `C:\users\root\.config\trivet\.check*`} {
 		if left, _ := filepath.Glob(l.Path(pattern)); len(left) > 0 {
