@@ -62,6 +62,7 @@ type targetSpec struct {
 	metric, baseline string
 	limit            float64
 	upper            bool
+	isRatio          bool // see asRatio
 }
 
 func atLeast(metric string, limit float64) targetSpec {
@@ -75,6 +76,12 @@ func atMost(metric string, limit float64) targetSpec {
 // times makes the limit a multiple of baseline's value.
 func (t targetSpec) times(baseline string) targetSpec {
 	t.baseline = baseline
+	return t
+}
+
+// asRatio is for a metric that is a ratio already. Like every ratio, it is judged by its median.
+func (t targetSpec) asRatio() targetSpec {
+	t.isRatio = true
 	return t
 }
 
@@ -118,6 +125,10 @@ func (t targetSpec) check(caseName string, results map[string][]measurement) (v 
 		v.Got, measured = ratioOf(values, base)
 		v.Interval = medianInterval(sortedRatios(values, base))
 	case len(values) == 0:
+	case t.isRatio:
+		ones := slices.Repeat([]float64{1}, len(values))
+		v.Got, measured = ratioOf(values, ones)
+		v.Interval = medianInterval(sortedRatios(values, ones))
 	case t.upper:
 		v.Got, measured = round(slices.Max(values)), true
 	default:

@@ -27,7 +27,7 @@ func modesSuite(mebibytes int) tunnelSuite {
 	return tunnelSuite{
 		name: "modes", programs: append([]string{"curl"}, dockertest.Programs...),
 		metrics: []column{{metricRate, "Gbit/s"}, {metricDockerRate, "Gbit/s"}, {metricHostsRate, "Gbit/s"}, {metricDockerRatio, ""}, {metricHostsRatio, ""}},
-		cases:   []tunnelCase{{"run, modes", compareModes(mebibytes), []targetSpec{atLeast(metricDockerRatio, 0.5), atLeast(metricHostsRatio, 0.5)}}},
+		cases:   []tunnelCase{{"run, modes", compareModes(mebibytes), []targetSpec{atLeast(metricDockerRatio, 0.5).asRatio(), atLeast(metricHostsRatio, 0.5).asRatio()}}},
 	}
 }
 
