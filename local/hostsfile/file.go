@@ -34,6 +34,8 @@ type File struct {
 	Records []Record
 
 	rest []byte
+	// tail is the number of bytes of rest that follow the block.
+	tail int
 }
 
 // Parse separates the block from the rest. It fails only for UTF-16.
@@ -42,7 +44,8 @@ func Parse(data []byte) (*File, error) {
 		return nil, errors.New("it is encoded as UTF-16; save it as UTF-8")
 	}
 	f := new(File)
-	addedBreak := "" // at the end of f.rest
+	addedBreak := ""  // at the end of f.rest
+	head := len(data) // the length of what precedes the block
 	for line := range bytes.Lines(data) {
 		text := strings.TrimSpace(string(line))
 		record, isRecord := parseRecord(text)
@@ -53,11 +56,14 @@ func Parse(data []byte) (*File, error) {
 			// Bytes writes them again.
 		case !isRecord:
 			f.rest, addedBreak = append(f.rest, line...), ""
+			continue
 		case record.Addr.Is4():
 			f.Records = append(f.Records, record)
 		}
+		head = min(head, len(f.rest))
 	}
 	f.rest = bytes.TrimSuffix(f.rest, []byte(addedBreak))
+	f.tail = max(len(f.rest)-head, 0)
 	return f, nil
 }
 
@@ -82,12 +88,13 @@ func lineEnd(data []byte) string {
 	return "\n"
 }
 
-// Bytes returns the rest of the file, followed by the block unless that is empty.
+// Bytes returns the file, with the block where it was or else at the end. An empty block is left out.
 func (f *File) Bytes() []byte {
-	out := bytes.Clone(f.rest)
 	if len(f.Records) == 0 {
-		return out
+		return bytes.Clone(f.rest)
 	}
+	head := len(f.rest) - f.tail
+	out := bytes.Clone(f.rest[:head])
 	begin, end := beginMarker, lineEnd(f.rest)
 	if len(out) > 0 && !bytes.HasSuffix(out, []byte("\n")) {
 		begin = end + beginAfterBreak
@@ -100,7 +107,8 @@ func (f *File) Bytes() []byte {
 			out = fmt.Appendf(out, "::ffff:%s %s # trivet %s%s", r.Addr, r.Name, r.Owner, end)
 		}
 	}
-	return append(out, endMarker+end...)
+	out = append(out, endMarker+end...)
+	return append(out, f.rest[head:]...)
 }
 
 // OtherNames returns the names that the rest of the file defines, in lower case.

@@ -71,6 +71,17 @@ func TestEditsOfOthersAreKept(t *testing.T) {
 	}
 }
 
+func TestBlockStaysInPlace(t *testing.T) {
+	for _, head := range []string{"", "a\n"} {
+		for _, tail := range []string{"b\n", "b"} {
+			before, want := string(withRecords(t, []byte(head), web))+tail, string(withRecords(t, []byte(head), web, db))+tail
+			if got := withRecords(t, []byte(before), web, db); string(got) != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+	}
+}
+
 func TestOtherNames(t *testing.T) {
 	f, err := Parse(withRecords(t, []byte("\ufeff10.0.0.1\tDB db.example. # web\r\n#10.0.0.2 old\n"), web))
 	if names := f.OtherNames(); err != nil || len(names) != 2 || !names["db"] || !names["db.example"] {
@@ -143,7 +154,10 @@ func TestPolicy(t *testing.T) {
 	if err := (Policy{Namespace: "com"}).Check("github.com"); err != ErrReserved {
 		t.Errorf("github.com in the namespace com: %v", err)
 	}
-	for name, want := range map[string]string{"db.data": "db.data", "kv-0.kv.shop": "kv.shop", "web.team-a": "", "shop": "", "api.dev": "", "a.b.svc": ""} {
+	for name, want := range map[string]string{
+		"db.data": "db.data", "kv-0.kv.shop": "kv.shop", "web.team-a": "", "shop": "", "api.dev": "", "a.b.svc": "",
+		"acme.notion.site": "notion.site", "notion.site": "notion.site",
+	} {
 		if got := policy.PublicDomain(name); got != want {
 			t.Errorf("PublicDomain(%q) = %q, want %q", name, got, want)
 		}

@@ -76,12 +76,22 @@ func (p Policy) PublicDomain(name string) string {
 	if dot < 0 || name[dot+1:] == p.Namespace || slices.Contains(p.Names, name) {
 		return ""
 	}
-	// The list has only a wildcard for some countries, which a second label matches.
-	if _, icann := publicsuffix.PublicSuffix("_." + name[dot+1:]); !icann {
+	if !IsTopLevelDomain(name[dot+1:]) {
 		return ""
+	}
+	// Below a company's suffix, such as notion.site, names exist without name servers of their own.
+	if _, icann := publicsuffix.PublicSuffix(name); !icann {
+		return name[strings.LastIndexByte(name[:dot], '.')+1:]
 	}
 	if domain, err := publicsuffix.EffectiveTLDPlusOne(name); err == nil {
 		return domain
 	}
 	return name
+}
+
+// IsTopLevelDomain reports whether names on the Internet can end in label.
+func IsTopLevelDomain(label string) bool {
+	// The list has only a wildcard for some countries, which a second label matches.
+	_, icann := publicsuffix.PublicSuffix("_." + label)
+	return icann
 }
