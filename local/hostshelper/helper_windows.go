@@ -30,6 +30,8 @@ func Share(context.Context, *exec.Cmd, hostsfile.Policy, io.Writer) (release fun
 	return func() {}, nil
 }
 
+func acceptShared() {}
+
 // launch returns the connection to a new helper. An elevated process inherits no handles, so
 // it connects to a port of localhost, and each side proves itself with a secret from its arguments.
 func launch(ctx context.Context, policy hostsfile.Policy, _ io.Writer) (net.Conn, error) {
@@ -45,18 +47,36 @@ func launch(ctx context.Context, policy hostsfile.Policy, _ io.Writer) (net.Conn
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	context.AfterFunc(ctx, func() { _ = ln.Close() })
-	for {
-		conn, err := ln.Accept()
-		if err != nil {
-			return nil, fmt.Errorf("wait for the helper that edits the hosts file: %w", errors.Join(ctx.Err(), err))
+	// Any user can connect, so a silent peer must not hold up the next.
+	proven := make(chan net.Conn)
+	go func() {
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go offerIfProven(ctx, conn, helperSecret, proven)
 		}
-		if receivesSecret(conn, helperSecret) {
-			_, _ = io.WriteString(conn, sessionSecret) // the first reply is missing if this fails
-			return conn, nil
-		}
-		_ = conn.Close()
+	}()
+	select {
+	case conn := <-proven:
+		_, _ = io.WriteString(conn, sessionSecret) // the first reply is missing if this fails
+		return conn, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for the helper that edits the hosts file: %w", ctx.Err())
 	}
+}
+
+// offerIfProven sends conn to proven if the secret arrives on it, and otherwise closes it.
+func offerIfProven(ctx context.Context, conn net.Conn, secret string, proven chan<- net.Conn) {
+	if receivesSecret(conn, secret) {
+		select {
+		case proven <- conn:
+			return
+		case <-ctx.Done():
+		}
+	}
+	_ = conn.Close()
 }
 
 func receivesSecret(conn net.Conn, want string) bool {
@@ -77,13 +97,21 @@ func startElevated(args []string) error {
 		return windows.ShellExecute(0, windows.StringToUTF16Ptr("runas"), windows.StringToUTF16Ptr(exe),
 			windows.StringToUTF16Ptr(windows.ComposeCommandLine(args)), nil, windows.SW_HIDE)
 	}
-	cmd := exec.Command(exe, args...)
-	// Without a console, it outlasts Ctrl-C and the window.
-	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP | windows.DETACHED_PROCESS}
-	if err := cmd.Start(); err != nil {
-		return err
+	start := func(flags uint32) error {
+		cmd := exec.Command(exe, args...)
+		// Without a console, it outlasts Ctrl-C and the window.
+		cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: flags | windows.CREATE_NEW_PROCESS_GROUP | windows.DETACHED_PROCESS}
+		if err := cmd.Start(); err != nil {
+			return err
+		}
+		return cmd.Process.Release()
 	}
-	return cmd.Process.Release()
+	// It must also outlast the job of an IDE or a terminal, if that lets it go.
+	err = start(windows.CREATE_BREAKAWAY_FROM_JOB)
+	if errors.Is(err, windows.ERROR_ACCESS_DENIED) {
+		return start(0)
+	}
+	return err
 }
 
 // connect returns the helper's connection to its session.

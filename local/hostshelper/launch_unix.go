@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -46,12 +47,23 @@ func Share(ctx context.Context, cmd *exec.Cmd, policy hostsfile.Policy, stderr i
 	return func() { _ = file.Close() }, nil
 }
 
+// shared is the connection that the parent's [Share] has passed on, until it is used.
+var shared atomic.Pointer[os.File]
+
+// acceptShared keeps that connection from the programs that this process runs, such as a
+// credential plug-in.
+func acceptShared() {
+	if fd, err := strconv.Atoi(os.Getenv(fdVariable)); err == nil {
+		_ = os.Unsetenv(fdVariable)
+		syscall.CloseOnExec(fd)
+		shared.Store(os.NewFile(uintptr(fd), "helper"))
+	}
+}
+
 // launch returns the connection to a new helper. sudo passes on no descriptors, so the helper
 // connects to a socket that only this user and root can reach.
 func launch(ctx context.Context, policy hostsfile.Policy, stderr io.Writer) (net.Conn, error) {
-	if fd, err := strconv.Atoi(os.Getenv(fdVariable)); err == nil {
-		_ = os.Unsetenv(fdVariable)
-		file := os.NewFile(uintptr(fd), "helper")
+	if file := shared.Swap(nil); file != nil {
 		defer file.Close()
 		return net.FileConn(file)
 	}

@@ -31,10 +31,11 @@ const (
 	ownerSuffix = ".session"
 )
 
-// Run does not return if [Start] started the process, and otherwise does nothing. Call it at
-// the beginning of main.
+// Run does not return if [Start] started the process. Otherwise it only accepts what [Share] has
+// passed on. Call it at the beginning of main.
 func Run() {
 	if len(os.Args) < 4 || os.Args[1] != command {
+		acceptShared()
 		return
 	}
 	conn, err := connect(os.Args[2], os.Args[3:])
@@ -98,7 +99,7 @@ func (s *server) serve(conn net.Conn) {
 		send(reply{}, errors.Join(err, s.stop(alive)))
 		return
 	}
-	send(reply{NoRedirects: noRedirects}, nil)
+	send(reply{Owner: s.owner, NoRedirects: noRedirects}, nil)
 	in := newSocketReader(conn)
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, maxRequest)
