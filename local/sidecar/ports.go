@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/sys/socktable"
 	"trivet/local/netstack"
 	"trivet/tunnel"
 )
@@ -23,9 +24,14 @@ import (
 const (
 	// scanInterval is the time between searches for the containers' listeners.
 	scanInterval = 100 * time.Millisecond
+	// shadowInterval is the time between searches for a local server that had a port. On macOS,
+	// each runs a program.
+	shadowInterval = time.Second
 	// firstEphemeralPort is the default start of net.ipv4.ip_local_port_range.
 	firstEphemeralPort = 32768
 )
+
+var errWouldShadow = errors.New("a local server listens on that port")
 
 // An Endpoint is an address of the network "tcp" or "udp" on this machine.
 type Endpoint struct {
@@ -133,6 +139,8 @@ type proxy struct {
 	// socket is nil while err keeps it from being bound.
 	socket io.Closer
 	err    error
+	// retryAt is the earliest time for the next attempt, unless the port is published.
+	retryAt time.Time
 }
 
 // reconcileLocked leaves exactly the proxies of plan, and tries those again that have failed.
@@ -148,17 +156,34 @@ func (s *Sidecar) reconcileLocked(plan map[Endpoint]uint16) {
 	}
 	for e, target := range plan {
 		old := s.proxies[e]
-		if old != nil && old.err == nil {
+		// A published port has a twin on ::1.
+		ipv4 := Endpoint{e.Network, netip.AddrPortFrom(netstack.LoopbackIPv4, e.Addr.Port())}
+		automatic := s.published[e] == 0 && s.published[ipv4] == 0
+		settled := old != nil && (old.err == nil || (automatic && time.Now().Before(old.retryAt)))
+		if settled {
 			continue
 		}
-		socket, err := s.startProxy(e, target)
-		s.proxies[e] = &proxy{target, socket, err}
+		p := &proxy{target: target}
+		if automatic && wouldShadow(e) {
+			p.err, p.retryAt = errWouldShadow, time.Now().Add(shadowInterval)
+		} else {
+			p.socket, p.err = s.startProxy(e, target)
+		}
+		s.proxies[e] = p
 		// Update reports a published port, and this machine may have no ::1.
-		if err != nil && old == nil && s.published[e] == 0 && e.Addr.Addr().Is4() {
+		matters := e.Addr.Addr().Is4() || (errors.Is(p.err, errWouldShadow) && plan[ipv4] == 0)
+		if err := p.err; err != nil && old == nil && automatic && matters {
 			s.cfg.Network.Warn(errs.Errorf(codes.FailedPrecondition, "local programs cannot reach the container's port %d/%s on localhost: %w", target, e.Network, err).
 				WithHint("if they need to, add -p LOCAL:%d to the container's flags", target))
 		}
 	}
+}
+
+// wouldShadow reports whether a local server has the port of e on all addresses. macOS and
+// Windows would let a socket at e take its connections.
+func wouldShadow(e Endpoint) bool {
+	addrs, _ := socktable.Listeners(e.Network, e.Addr.Port()) // binding then decides
+	return slices.ContainsFunc(addrs, netip.Addr.IsUnspecified)
 }
 
 func (s *Sidecar) startProxy(e Endpoint, target uint16) (io.Closer, error) {

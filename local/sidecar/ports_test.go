@@ -1,14 +1,19 @@
 package sidecar
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"trivet/internal/sys/fsutil"
 	"trivet/local/netstack"
 )
 
@@ -46,5 +51,53 @@ func TestPathCannotAddMountOptions(t *testing.T) {
 	got := formatMount("type=volume", `target=/a",type=bind,source=/`)
 	if want := `--mount=type=volume,"target=/a"",type=bind,source=/"`; got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestLocalServerIsNotShadowed(t *testing.T) {
+	ln, err := net.Listen("tcp4", ":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	port := uint16(ln.Addr().(*net.TCPAddr).Port)
+	var warnings []error
+	s := &Sidecar{proxies: map[Endpoint]*proxy{}}
+	s.cfg.Network.Warn = func(err error) { warnings = append(warnings, err) }
+	s.reconcileLocked(planProxies(map[Endpoint]uint16{}, []netstack.Listener{
+		{Network: "tcp", Addr: netip.AddrPortFrom(netstack.LoopbackIPv4, port)},
+		{Network: "tcp", Addr: netip.AddrPortFrom(netip.IPv6Loopback(), port)},
+	}))
+	for e, p := range s.proxies {
+		if !errors.Is(p.err, errWouldShadow) {
+			t.Errorf("%v: %v", e, p.err)
+		}
+	}
+	if len(warnings) != 1 {
+		t.Errorf("warnings = %v, want one", warnings)
+	}
+}
+
+func TestAbandonedVariablesAreRemoved(t *testing.T) {
+	temp := t.TempDir()
+	t.Setenv("TMPDIR", temp)
+	t.Setenv("TMP", temp)
+	dir := dirOf(NewName())
+	file := filepath.Join(dir, "command-1")
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(file, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	lock, err := fsutil.TryLock(filepath.Join(dir, lockFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	removeAbandoned()
+	if _, err := os.Stat(file); err != nil {
+		t.Errorf("a running session has lost its file: %v", err)
+	}
+	lock.Close()
+	removeAbandoned()
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("the directory of a killed session remains")
 	}
 }

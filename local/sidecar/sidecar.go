@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/sys/fsutil"
 	"trivet/local/netstack"
 	"trivet/local/podlocal"
 )
@@ -31,6 +32,8 @@ const (
 	enableIPv6 = "net.ipv6.conf.all.disable_ipv6=0"
 	// maxHostname is the length of a DNS label.
 	maxHostname = 63
+	// lockFile is in [Info.Dir], and locked while its sidecar runs.
+	lockFile = "sidecar.lock"
 )
 
 // Config configures a Sidecar.
@@ -55,6 +58,22 @@ func NewName() string { return "trivet-" + strings.ToLower(rand.Text()[:12]) }
 
 // dirOf returns [Info.Dir].
 func dirOf(name string) string { return filepath.Join(os.TempDir(), name) }
+
+// removeAbandoned removes the directories of killed sessions, which may hold a pod's variables.
+func removeAbandoned() {
+	locks, _ := filepath.Glob(filepath.Join(dirOf("trivet-*"), lockFile))
+	for _, path := range locks {
+		// Other files exist only after the lock was taken.
+		entries, _ := os.ReadDir(filepath.Dir(path))
+		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() || len(entries) < 2 {
+			continue
+		}
+		if lock, err := fsutil.TryLock(path); err == nil {
+			_ = lock.Close()
+			_ = os.RemoveAll(filepath.Dir(path)) // it may be another user's
+		}
+	}
+}
 
 // Info is what another process needs to start a container beside a Sidecar.
 type Info struct {
@@ -96,6 +115,7 @@ type Sidecar struct {
 	cfg   Config
 	stack *netstack.Stack
 	link  *link
+	lock  io.Closer // of lockFile
 	// inputs lead to the helper. The link writes to the last.
 	inputs []io.Closer
 	// kill ends the docker command, and stop the goroutines of wg.
@@ -119,6 +139,7 @@ type Sidecar struct {
 // until it returns. The caller must close the result.
 func (e *Engine) Start(ctx context.Context, cfg Config) (*Sidecar, error) {
 	cfg.Hostname = strings.TrimRight(cfg.Hostname[:min(len(cfg.Hostname), maxHostname)], ".-")
+	removeAbandoned()
 	if err := e.importImage(ctx); err != nil {
 		return nil, err
 	}
@@ -204,6 +225,11 @@ func (s *Sidecar) prepare(ctx context.Context, volumes []*volume) error {
 	if err := os.Mkdir(s.Dir, 0o700); err != nil {
 		return err
 	}
+	lock, err := fsutil.TryLock(filepath.Join(s.Dir, lockFile))
+	if err != nil {
+		return err
+	}
+	s.lock = lock
 	socket := findSocket(ctx) // while the container starts
 	greeting, err := s.link.await(ctx, s.link.greeting)
 	if err != nil {
@@ -296,6 +322,9 @@ func (s *Sidecar) Close() {
 		s.stack.Close()
 	}
 	s.link.packets.Close()
+	if s.lock != nil {
+		_ = s.lock.Close()
+	}
 	err := os.RemoveAll(s.Dir)
 	if s.failure != nil { // otherwise docker has waited for the removal
 		err = Remove(s.Name)
