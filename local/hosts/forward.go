@@ -8,9 +8,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"time"
 
-	"trivet/local/hostsfile"
 	"trivet/local/hostshelper"
 	"trivet/tunnel"
 )
@@ -41,8 +41,10 @@ func (p *Publisher) serve(s hostshelper.Socket, name string, port uint16) {
 func (p *Publisher) dial(ctx context.Context, network, name string, port uint16) (_ net.Conn, firstErr error) {
 	ips, firstErr := p.cfg.Router.LookupHost(ctx, name)
 	for _, ip := range ips {
-		if hostsfile.Range.Contains(ip) {
-			err := fmt.Errorf("cannot reach %s: it resolves to %s, which would lead back here", name, ip)
+		// The cluster chooses the address. Only a name of the user's may be a cloud's metadata service.
+		isOnLink := ip.IsLinkLocalUnicast() && !slices.Contains(p.cfg.Policy.Names, name)
+		if ip.IsLoopback() || ip.Unmap().IsUnspecified() || isOnLink {
+			err := fmt.Errorf("cannot reach %s: it resolves to %s, which would lead to this machine or its link", name, ip)
 			p.cfg.Warn(err)
 			return nil, err
 		}

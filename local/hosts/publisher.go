@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ type Router interface {
 
 // Helper is the part of [hostshelper.Helper] that a Publisher uses.
 type Helper interface {
+	Owner() string
 	CheckSharing() error
 	Prepare(addrs []netip.Addr) error
 	Listen(hostshelper.Port) (hostshelper.Socket, error)
@@ -72,7 +74,7 @@ type Publisher struct {
 	stop context.CancelCauseFunc
 	// workers are the watch and the loop, and servers the goroutines of sockets.
 	workers, servers sync.WaitGroup
-	// first has the hosts as of Start.
+	// first has the hosts that Start has published.
 	first []*host
 
 	// The loop owns the remaining fields.
@@ -82,8 +84,11 @@ type Publisher struct {
 	registry registry
 	sockets  map[hostshelper.Port]hostshelper.Socket
 	blocked  map[hostshelper.Port]blockedPort
-	// withheld has the names that were not passed to the helper, and portless those without a port.
-	withheld, portless []string
+	// occupied has the addresses on which a program other than a session listens, and since when.
+	// Their names are not published.
+	occupied map[netip.Addr]time.Time
+	// These names were not passed to the helper: they have another meaning, may have one, or have no port.
+	withheld, unverified, portless []string
 	// reported has the omissions that the user knows of.
 	reported map[omission]map[string]bool
 }
@@ -101,8 +106,8 @@ type holder int
 
 const (
 	holderUnknown holder = iota
-	// holderSession serves the same host.
-	holderSession
+	// holderSocket has the very address. It is another session, unless the address is occupied.
+	holderSocket
 	// holderServer listens on all addresses, or is about to.
 	holderServer
 )
@@ -138,7 +143,7 @@ func start(ctx context.Context, cfg Config, path string, lookup func(context.Con
 		p.Close()
 		return nil, err
 	}
-	p.first = p.hosts
+	p.first = slices.DeleteFunc(slices.Clone(p.hosts), func(h *host) bool { return p.isOccupied(h.addr) })
 	p.workers.Go(func() { p.follow(latest) })
 	return p, nil
 }
@@ -202,7 +207,7 @@ func (p *Publisher) update() error {
 // selectHosts returns the hosts that have a port, with the names that they may have.
 func (p *Publisher) selectHosts() []*host {
 	policy := p.cfg.Policy
-	p.withheld, p.portless = nil, nil
+	p.withheld, p.unverified, p.portless = nil, nil, nil
 	hosts := slices.DeleteFunc(listHosts(p.cluster, policy.Namespace, p.cfg.Extra), func(h *host) bool {
 		if p.cfg.Skip != nil && slices.ContainsFunc(h.names, p.cfg.Skip) {
 			return true
@@ -222,14 +227,18 @@ func (p *Publisher) selectHosts() []*host {
 			}
 		}
 	}
-	registered := p.registry.findRegistered(p.ctx, domains)
+	verdicts := p.registry.judge(p.ctx, domains)
 	for _, h := range hosts {
 		h.names = slices.DeleteFunc(h.names, func(name string) bool {
-			withheld := registered[policy.PublicDomain(name)] || slices.Contains(p.cfg.Needed, name)
-			if withheld {
+			switch v := verdicts[policy.PublicDomain(name)]; {
+			case v == verdictRegistered, slices.Contains(p.cfg.Needed, name):
 				p.withheld = append(p.withheld, name)
+			case v == verdictUnanswered:
+				p.unverified = append(p.unverified, name)
+			default:
+				return false
 			}
-			return withheld
+			return true
 		})
 	}
 	return hosts
@@ -244,8 +253,9 @@ func (p *Publisher) readRecords() []hostsfile.Record {
 	return f.Records
 }
 
-// listen tries the blocked ports, and reports whether it has got any.
-func (p *Publisher) listen() (progress bool) {
+// listen tries the blocked ports, and reports whether there is a change to publish.
+func (p *Publisher) listen() (changed bool) {
+	bound := make(map[hostshelper.Port]hostshelper.Socket)
 	exclusive := p.cfg.Helper.CheckSharing() != nil
 	for port, b := range p.blocked {
 		// Taking the port while a local server restarts would keep that from starting.
@@ -261,18 +271,52 @@ func (p *Publisher) listen() (progress bool) {
 			p.blocked[port] = blockedPort{b.name, b.holder, err}
 			continue
 		}
-		delete(p.blocked, port)
-		p.sockets[port], progress = s, true
-		p.servers.Go(func() { p.serve(s, b.name, port.Addr.Port()) })
+		p.blocked[port], bound[port] = blockedPort{name: b.name}, s
 	}
-	return progress
+	occupied := p.findOccupied()
+	changed, p.occupied = !maps.Equal(occupied, p.occupied), occupied
+	for port, s := range bound {
+		// Two sessions that had each got some ports of a new host would wait for each other's records.
+		if p.isOccupied(port.Addr.Addr()) {
+			s.Close()
+			continue
+		}
+		name := p.blocked[port].name
+		delete(p.blocked, port)
+		p.sockets[port], changed = s, true
+		p.servers.Go(func() { p.serve(s, name, port.Addr.Port()) })
+	}
+	return changed
 }
+
+// findOccupied returns the next value of p.occupied. Any user can predict an address and listen
+// there, but only a helper can write a record.
+func (p *Publisher) findOccupied() map[netip.Addr]time.Time {
+	occupied := make(map[netip.Addr]time.Time)
+	for port, b := range p.blocked {
+		if b.holder == holderSocket {
+			addr := port.Addr.Addr()
+			occupied[addr] = cmp.Or(p.occupied[addr], time.Now())
+		}
+	}
+	if len(occupied) == 0 {
+		return nil
+	}
+	for _, r := range p.readRecords() {
+		if r.Owner != p.cfg.Helper.Owner() {
+			delete(occupied, r.Addr)
+		}
+	}
+	return occupied
+}
+
+func (p *Publisher) isOccupied(addr netip.Addr) bool { return !p.occupied[addr].IsZero() }
 
 func findHolder(port hostshelper.Port) holder {
 	addrs, _ := socktable.Listeners(port.Network, port.Addr.Port()) // the holder is then unknown
 	switch {
 	case slices.Contains(addrs, port.Addr.Addr()):
-		return holderSession
+		return holderSocket
 	case slices.ContainsFunc(addrs, netip.Addr.IsUnspecified):
 		return holderServer
 	}
@@ -280,7 +324,8 @@ func findHolder(port hostshelper.Port) holder {
 }
 
 func (p *Publisher) publish() error {
-	state := hostshelper.State{Records: p.records}
+	var state hostshelper.State
+	state.Records = slices.DeleteFunc(slices.Clone(p.records), func(r hostsfile.Record) bool { return p.isOccupied(r.Addr) })
 	for s := range maps.Values(p.sockets) {
 		if s.Redirect != nil {
 			state.Redirects = append(state.Redirects, *s.Redirect)

@@ -5,10 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -29,9 +26,18 @@ type registry struct {
 	recheckAt time.Time
 }
 
-// findRegistered returns those of domains that exist, or may. Where not even the top-level domain
-// resolves, as on a machine without DNS, none has a meaning that could be lost.
-func (r *registry) findRegistered(ctx context.Context, domains []string) map[string]bool {
+// A verdict says whether a domain exists.
+type verdict int
+
+const (
+	verdictFree verdict = iota
+	verdictRegistered
+	verdictUnanswered
+)
+
+// judge returns the verdict on each of domains. One is free only if the name server has said that
+// it, or its top-level domain, does not exist.
+func (r *registry) judge(ctx context.Context, domains []string) map[string]verdict {
 	topOf := func(domain string) string { return domain[strings.LastIndexByte(domain, '.')+1:] }
 	known, tops := make(map[string]bool), make(map[string]bool)
 	for _, domain := range domains {
@@ -52,41 +58,64 @@ func (r *registry) findRegistered(ctx context.Context, domains []string) map[str
 		known[domain] = exists
 	}
 	r.exists, r.recheckAt = known, time.Time{}
-	registered := make(map[string]bool)
+	verdicts := make(map[string]verdict)
 	for _, domain := range domains {
 		exists, ok := known[domain]
-		if !ok {
-			exists, r.recheckAt = unknown[domain], time.Now().Add(recheckInterval)
+		topExists, topAnswered := tops[topOf(domain)]
+		switch {
+		case exists:
+			verdicts[domain] = verdictRegistered
+		case ok:
+			continue
+		case topExists || !topAnswered:
+			verdicts[domain] = verdictUnanswered
 		}
-		registered[domain] = exists
+		// A network without the Internet denies the top-level domain, but the machine may move on.
+		if !ok {
+			r.recheckAt = time.Now().Add(recheckInterval)
+		}
 	}
-	return registered
+	return verdicts
 }
 
-// isDue reports whether findRegistered should be called again.
+// isDue reports whether judge should be called again.
 func (r *registry) isDue() bool { return !r.recheckAt.IsZero() && time.Now().After(r.recheckAt) }
 
 // ask returns whether each domain exists, and omits those without an answer.
 func (r *registry) ask(ctx context.Context, domains map[string]bool) map[string]bool {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	var (
-		g       errgroup.Group
-		mu      sync.Mutex
-		answers = make(map[string]bool)
-	)
-	g.SetLimit(maxLookups)
-	for domain := range domains {
-		g.Go(func() error {
-			_, err := r.lookup(ctx, domain+".")
-			mu.Lock()
-			defer mu.Unlock()
-			if e, ok := errors.AsType[*net.DNSError](err); err == nil || (ok && e.IsNotFound) {
-				answers[domain] = err == nil
-			}
-			return nil
-		})
+	type result struct {
+		domain string
+		err    error
 	}
-	_ = g.Wait()
+	questions, results := make(chan string, len(domains)), make(chan result, len(domains))
+	for domain := range domains {
+		questions <- domain
+	}
+	close(questions)
+	// Nothing waits for these, because a lookup on Windows ignores its context.
+	for range min(maxLookups, len(domains)) {
+		go func() {
+			for domain := range questions {
+				if ctx.Err() != nil {
+					return
+				}
+				_, err := r.lookup(ctx, domain+".")
+				results <- result{domain, err}
+			}
+		}()
+	}
+	answers := make(map[string]bool)
+	for range len(domains) {
+		select {
+		case got := <-results:
+			if e, ok := errors.AsType[*net.DNSError](got.err); got.err == nil || (ok && e.IsNotFound) {
+				answers[got.domain] = got.err == nil
+			}
+		case <-ctx.Done():
+			return answers
+		}
+	}
 	return answers
 }

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -15,8 +16,12 @@ import (
 	"trivet/local/hostshelper"
 )
 
-// maxListed is the number of names in a warning.
-const maxListed = 8
+const (
+	// maxListed is the number of names in a warning.
+	maxListed = 8
+	// recordDelay is how long another session may take to record a new host on which it listens.
+	recordDelay = 2 * time.Second
+)
 
 // An omission is a reason why some names or ports do not work. The message precedes their list.
 type omission struct{ message, hint string }
@@ -25,6 +30,14 @@ var (
 	omittedReserved = omission{
 		"these names could belong to the Internet or to this machine, and are left alone",
 		"use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
+	}
+	omittedUnverified = omission{
+		"these names are left alone until your name server says that they do not exist on the Internet",
+		"use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
+	}
+	omittedOccupied = omission{
+		"another program listens on the addresses of these hosts and could pose as them, so their names are left out",
+		"end that program, which may be another user's; netstat -an shows it on an address from 127.128.0.0 up",
 	}
 	omittedPortless = omission{
 		"these Services declare no port, and have no name on this machine",
@@ -52,6 +65,7 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 		}
 	}
 	add(omittedReserved, p.withheld...)
+	add(omittedUnverified, p.unverified...)
 	add(omittedPortless, p.portless...)
 	add(omittedExcess, p.cluster.Incomplete...)
 	for name, cause := range refused {
@@ -66,10 +80,15 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 	}
 	for port, b := range p.blocked {
 		address := fmt.Sprint(b.name, ":", port.Addr.Port())
-		switch b.holder {
-		case holderUnknown:
+		switch since, occupied := p.occupied[port.Addr.Addr()]; {
+		case occupied:
+			// The first report precedes the user's command, and cannot wait.
+			if p.reported == nil || p.reported[omittedOccupied][b.name] || time.Since(since) > recordDelay {
+				add(omittedOccupied, b.name)
+			}
+		case b.holder == holderUnknown:
 			add(omission{fmt.Sprintf("cannot listen for these %s ports (%v)", strings.ToUpper(port.Network), rootCause(b.err)), ""}, address)
-		case holderServer:
+		case b.holder == holderServer:
 			add(omission{"a local server has the same port, and gets the connections for", p.suggestSharing()}, address)
 		}
 	}

@@ -42,6 +42,8 @@ type Options struct {
 	quiet, verbose    bool
 	project           string
 	noProject, detach bool
+	// hostsErr is set if the project file needs trust that only the hosts mode requires.
+	hostsErr error
 }
 
 // A target holds the flags that can differ between the intercepts of one command.

@@ -92,7 +92,8 @@ your program costs nothing.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			defer r.checking.Wait()
 			return r.runJob(cmd, intercept.Job{
-				Command: args, PortOptional: true, Validate: r.validate, Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
+				Command: args, PortOptional: true, Validate: r.validate, UsesHosts: r.usesHosts,
+				Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
 			})
 		},
 	}
