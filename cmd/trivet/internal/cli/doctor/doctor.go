@@ -4,6 +4,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"runtime"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
+	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/outbound"
 )
@@ -74,7 +76,8 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 			if !all && !a.Printer().Format.Structured() && slices.ContainsFunc(findings, Finding.IsProblem) {
 				findings = slices.DeleteFunc(findings, func(f Finding) bool {
 					absentMode := f.Kind == kindLocal && f.Level == "skipped"
-					return f.Level == "ok" || absentMode
+					wasAskedFor := f.Kind == kindLocal && editHosts
+					return (f.Level == "ok" && !wasAskedFor) || absentMode
 				})
 			}
 			if err := render.List(a.Printer(), findings, 0, "findings", []render.Column[Finding]{
@@ -86,6 +89,11 @@ it. docs/guides/operate/runbook.md describes each check and its repair.`,
 				{Name: "HINT", Value: func(f Finding) string { return f.Hint }},
 			}); err != nil {
 				return err
+			}
+			if editHosts && contextErr != nil {
+				// This is how a new laptop is checked, before it has a cluster.
+				fmt.Fprintf(a.Err, "Only this machine was checked: %s\n", errs.From(contextErr).Message)
+				return Judge(findings)
 			}
 			return cmp.Or(contextErr, Judge(findings))
 		},

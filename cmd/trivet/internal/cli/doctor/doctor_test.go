@@ -64,6 +64,9 @@ func TestLocalFindings(t *testing.T) {
 	if out, stderr, code := fx.Run("doctor", "--all"); code != 3 || !strings.Contains(out, "namespace") {
 		t.Errorf("without a context: exit %d, want 3 and the findings:\n%s%s", code, out, stderr)
 	}
+	if _, stderr, code := fx.Run("doctor", "--hosts"); code != 1 || !strings.Contains(stderr, "Only this machine") {
+		t.Errorf("--hosts without a context: exit %d, want the verdict on this machine:\n%s", code, stderr)
+	}
 }
 
 func TestOwnCertificate(t *testing.T) {

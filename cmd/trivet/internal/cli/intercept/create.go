@@ -15,6 +15,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/local/detach"
+	"trivet/local/dockercmd"
 	"trivet/local/session"
 )
 
@@ -81,6 +82,11 @@ failed, removed, started or exited.`,
 			}
 			if len(names) > 0 {
 				o.argument = names[0]
+			}
+			// Such a container can be intended: it receives the traffic on a published port.
+			warn := func(err error) { PrintWarning(a, err) }
+			if err := dockercmd.CheckNative(command, []string{"trivet", "run", "FLAGS"}, warn); err != nil {
+				warn(err)
 			}
 			return o.Run(a, cmd, Job{Command: command})
 		},

@@ -157,6 +157,15 @@ func TestCreateTextOutput(t *testing.T) {
 	}
 }
 
+func TestCreateWarnsOfAContainer(t *testing.T) {
+	t.Parallel()
+	fx := clitest.New(t, 1, NewCommand)
+	_, stderr, _ := fx.Run("intercept", "create", "web", "--port", "8080", "--", "/missing/docker", "run", "app")
+	if !strings.Contains(stderr, "trivet run FLAGS --docker") {
+		t.Errorf("want a warning that names --docker, got:\n%s", stderr)
+	}
+}
+
 func TestCreateEndsWithItsIntercept(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)

@@ -3,6 +3,7 @@ package intercept
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"strconv"
 	"strings"
 
@@ -18,6 +19,8 @@ type Origin struct {
 	Lender string
 	// HasNetwork is set if the command reaches the cluster through Pod.
 	HasNetwork bool
+	// NamesOnly is set if it reaches Services by name, but no address of a pod.
+	NamesOnly bool
 }
 
 // printSummary says what has started: one line for each intercept, one for the pod, and
@@ -93,7 +96,8 @@ func suggestRequest(origin Origin, f client.HTTPFilter, status client.InterceptS
 		return ""
 	}
 	words, syntax := []string{"try in the cluster:", "curl"}, shell.POSIX
-	if origin.HasNetwork {
+	_, notAnAddress := netip.ParseAddrPort(port.Address)
+	if origin.HasNetwork && (!origin.NamesOnly || notAnAddress != nil) {
 		words[0], syntax = "try: trivet exec --", shell.Current()
 	}
 	switch method := string(req.Method); method {

@@ -177,6 +177,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	}
 	rt.Defer(local.Close)
 	rt.Origin = intercept.Origin{Pod: pod.Name(), Container: cmp.Or(local.Container(), pod.DefaultContainer()), Lender: pod.Lender(), HasNetwork: true}
+	rt.Origin.NamesOnly = r.usesHosts()
 
 	setup.Env = local.Environment()
 	router.AddEnvironment(setup.Env.Defaults)
