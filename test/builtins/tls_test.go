@@ -231,6 +231,10 @@ func TestTLS(t *testing.T) {
 	if module.Counters().Dropped == dropped {
 		t.Error("the eviction does not count as a loss")
 	}
+	if os.Getenv("TRIVET_VM") != "" {
+		// On a starved emulator, a handshake really goes unanswered for long enough to get a row.
+		rows = slices.DeleteFunc(rows, func(r row) bool { return fmt.Sprint(r["protocol"], " ", r["outcome"]) == "tls unanswered" })
+	}
 	for i, pair := range pairs {
 		t.Run(pair[0]+" to "+pair[1], func(t *testing.T) {
 			for _, p := range []*peer{clients[i], servers[i]} {

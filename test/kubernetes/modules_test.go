@@ -115,8 +115,15 @@ func checkPeerNames(t *testing.T, ns, other namespace, dev *user) {
 		wait.For(t, timeout, "the peers have names", func() error {
 			since := time.Now().Format(time.RFC3339Nano)
 			ns.kubectl(t, "exec", web[0].Name, "-c", "app", "--", "sh", "-c", connect)
-			r := dev.trivet(t, "module", "query", "--since", since, "-o", "jsonl",
-				`SELECT group_concat(ifnull(peer_workload, '-') || '/' || ifnull(peer_service, '-'), ' ' ORDER BY time) AS peers FROM "tcp-connect"`)
+			query := []string{
+				"module", "query", "--since", since, "-o", "jsonl",
+				`SELECT group_concat(ifnull(peer_workload, '-') || '/' || ifnull(peer_service, '-'), ' ' ORDER BY time) AS peers FROM "tcp-connect"`,
+			}
+			// The node stores rows in batches, so the first query can be too early.
+			r := dev.trivet(t, query...)
+			for try := 0; try < 10 && strings.Count(r.Out, "/") < len(want); try++ {
+				r = dev.trivet(t, query...)
+			}
 			if strings.TrimSpace(r.Out) != fmt.Sprintf(`{"peers":%q}`, strings.Join(want, " ")) {
 				return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
 			}

@@ -122,10 +122,11 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// findRelay returns the only server that relays a carrier.
+// findRelay returns a server that relays the only carrier. There are two if the client has
+// chosen a server that has just restarted, which passes it on to one that the node has reached.
 func findRelay(t *testing.T) string {
 	var relays []string
-	wait.For(t, timeout, "one server relays", func() error {
+	wait.For(t, timeout, "a server relays", func() error {
 		relays = nil
 		for _, pod := range (namespace{kubetest.Namespace}).pods(t, "app.kubernetes.io/component=server") {
 			metrics, err := get(t.Context(), caller(), "http://"+pod.Status.PodIP+":7401/metrics")
@@ -133,7 +134,7 @@ func findRelay(t *testing.T) string {
 				relays = append(relays, pod.Name)
 			}
 		}
-		if len(relays) != 1 {
+		if len(relays) != 1 && len(relays) != 2 {
 			return fmt.Errorf("relays: %v", relays)
 		}
 		return nil
