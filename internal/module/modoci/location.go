@@ -104,7 +104,7 @@ func openDestination(ctx context.Context, name string) (oras.Target, string, err
 	// Without this rule, a reference that lacks its host would become a directory.
 	if !isLayout(path) && !filepath.IsAbs(path) && !strings.HasPrefix(path, ".") {
 		return nil, "", errs.Errorf(codes.InvalidArgument, "the name has no registry").
-			WithHint("use a name such as registry.example.com/team/module:1.0, or ./DIRECTORY for an image layout")
+			WithHint("use a name such as oci.example.com/team/module:1.0, or ./DIRECTORY for an image layout")
 	}
 	tag = cmp.Or(tag, defaultTag)
 	if !layoutTag.MatchString(tag) {

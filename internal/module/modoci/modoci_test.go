@@ -193,7 +193,7 @@ func TestLayout(t *testing.T) {
 	t.Chdir(t.TempDir())
 	mustPush(t, "./images:1", signed)
 	checkPull(t, "images", signed)
-	mustPush(t, "images:registry.example.com/other:2", unsigned)
+	mustPush(t, "images:oci.example.com/other:2", unsigned)
 	mustPush(t, "images:1", signed)
 	checkRefusal(t, "images", "has the tags")
 
@@ -203,7 +203,7 @@ func TestLayout(t *testing.T) {
 	must(t, w.Close())
 	must(t, os.WriteFile("images.tar", archive.Bytes(), 0o600))
 	checkPull(t, "images.tar:1", signed)
-	checkPull(t, "images.tar:registry.example.com/other:2", unsigned)
+	checkPull(t, "images.tar:oci.example.com/other:2", unsigned)
 
 	if _, err := Push(t.Context(), "team/module:1", signed.Bundle, nil); err == nil {
 		t.Error("Push() accepts a reference without a registry")

@@ -60,7 +60,7 @@ registry, with the credentials of "docker login", or in the image layout
 Otherwise the module is stored on a majority of the servers, which requires the
 operator role.`,
 		Example: `  trivet module push exits.trivet
-  trivet module push exits.trivet registry.example.com/team/exits:1.0`,
+  trivet module push exits.trivet oci.example.com/team/exits:1.0`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				return nil
