@@ -215,7 +215,7 @@ func checkSQL(t *testing.T, b *tab, marker string) {
 	b.awaitText("#tables", "arguments")
 	b.screenshot("module-tables")
 	b.await(`document.querySelector("#field-namespace").list.options[0].value === "default"`)
-	b.click("#tables .example[href*=exec-snoop]")
+	b.click("#tables .example[href*=exec_snoop]")
 	b.awaitText("#rows th", "runs")
 	b.fill("#sql", "SELEKT 1")
 	b.click("#run")
