@@ -44,7 +44,8 @@ func (s *section) loadMap(r *console.Request) (any, error) {
 	namespace := r.Param("namespace")
 	read, err := s.read(r, requeststats.Query{Namespace: s.namespace})
 	isSelectedNamespace := func(w requeststats.Workload) bool { return w.Namespace == namespace }
-	if read.Report != nil && namespace != "" && !slices.ContainsFunc(read.Workloads, isSelectedNamespace) {
+	hasRows := read.Report != nil && slices.ContainsFunc(read.Workloads, isSelectedNamespace)
+	if namespace != "" && !hasRows {
 		// The nodes leave out silently what the user may not observe.
 		if refusal := checkObservable(r, namespace); refusal != nil {
 			return nil, refusal
