@@ -139,7 +139,6 @@ func (c *http2Conn) connectIfUnused() {
 	p := c.acquirePool(d)
 	defer c.releasePool(p, d)
 	if m, err := p.reserve(c.ctx); err == nil {
-		m.Release()
 		p.release(m)
 	}
 }

@@ -58,6 +58,15 @@ type member struct {
 	streams int         // guarded by the pool's mutex
 }
 
+// hasRoom reports whether the server allows another stream. The pool's mutex must be held.
+//
+// The pool does not use ClientConn.Reserve. If the server lowers its limit below the number of
+// reservations, as its first settings may, the requests that hold them wait for each other forever.
+func (m *member) hasRoom() bool {
+	open, free := m.InFlight(), m.Available()
+	return free > 0 && m.streams < open+free
+}
+
 func newPool(c *http2Conn, d Decision) *pool {
 	p := &pool{conn: c, to: d.To, diverted: d.Diverted}
 	p.ctx, p.close = context.WithCancel(c.ctx)
@@ -82,7 +91,6 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, bod
 	}
 	defer p.release(m)
 	if !p.conn.retain(&m.wire.buffers, s.head) {
-		m.Release()
 		return errNoMemory
 	}
 	defer func() {
@@ -107,7 +115,7 @@ func (p *pool) reserve(ctx context.Context) (*member, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, m := range slices.Backward(p.members) {
-		if !isStale(m.raw) && m.Reserve() == nil {
+		if !isStale(m.raw) && m.hasRoom() {
 			m.streams++
 			return m, nil
 		}
@@ -138,7 +146,6 @@ func (p *pool) release(m *member) {
 	m.streams--
 }
 
-// dial returns a new connection with one stream reserved.
 func (p *pool) dial() (*member, error) {
 	cost := fairshare.Cost{Bytes: connMemory, Files: 1}
 	if !p.conn.take(cost) {
@@ -170,9 +177,6 @@ func (p *pool) dial() (*member, error) {
 		return wire.payForUnread(stream, size, window)
 	}
 	cc, err := newClientConn(p.ctx, wire, window)
-	if err == nil {
-		err = cc.Reserve()
-	}
 	if err != nil {
 		stop()
 		_ = conn.Close()

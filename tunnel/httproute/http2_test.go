@@ -88,9 +88,11 @@ func TestGRPC(t *testing.T) {
 	serveGRPC(t, f.app, "app", grpc.MaxConcurrentStreams(4))
 	serveGRPC(t, f.dev, "dev")
 	client := dialGRPC(t, f.front)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*testTimeout)
+	defer cancel()
 	var wg sync.WaitGroup
 	for worker := range 32 {
-		ctx, own := t.Context(), "app"
+		ctx, own := ctx, "app"
 		if worker%2 == 0 {
 			ctx, own = metadata.AppendToOutgoingContext(ctx, "x-dev", "me"), "dev"
 		}
