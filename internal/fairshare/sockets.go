@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -12,6 +13,9 @@ const (
 	// A pool measures its sockets at least minSampleInterval apart, and for at most one part in
 	// sampleShare of the time.
 	minSampleInterval, sampleShare = 100 * time.Millisecond, 20
+	// With more than manySockets, peers could fill too much memory in that interval. The pool then
+	// checks the machine's total every surgeInterval, and measures at once if it has grown by surgeBytes.
+	manySockets, surgeInterval, surgeBytes = 256, 10 * time.Millisecond, 32 << 20
 	// flushedBytes is the amount of undelivered data that a closed socket may keep for free.
 	flushedBytes = 8 << 10
 	// flushTimeout is how long the peer of a closed socket may read nothing. Linux gives up on
@@ -45,7 +49,7 @@ type socket struct {
 // kernel counts them as memory of this process, and the peer decides how full they are. They are
 // measured several times a second, and a connection whose buffers a cannot afford is reset.
 //
-// Call [Account.FlushSocket] before closing conn, unless that resets it.
+// Call [Account.FlushSocket] before closing conn.
 func (a *Account) WatchSocket(conn net.Conn) {
 	if tcp := unwrapTCP(conn); a != nil && tcp != nil {
 		limitUnsent(tcp)
@@ -61,7 +65,7 @@ func (a *Account) FlushSocket(conn net.Conn) {
 	if a == nil || tcp == nil {
 		return
 	}
-	if usage, open := measureSocket(tcp); !open || usage.undelivered <= flushedBytes {
+	if usage, open := measureSocket(tcp); !open || usage.undelivered <= flushedBytes || resetsOnClose(tcp) {
 		return
 	}
 	for a.parent != nil {
@@ -75,6 +79,26 @@ func (a *Account) FlushSocket(conn net.Conn) {
 	}
 	_ = tcp.CloseWrite() // the caller's Close no longer sends a FIN
 	a.pool.addSocket(s)
+}
+
+// FlushOnClose returns a connection whose Close first calls [Account.FlushSocket]. conn must be a
+// [net.TCPConn] or embed one; any other is returned as it is.
+func (a *Account) FlushOnClose(conn net.Conn) net.Conn {
+	tcp, ok := conn.(tcpConn)
+	if !ok {
+		return conn
+	}
+	return flushingConn{tcp, sync.OnceFunc(func() { a.FlushSocket(tcp) })}
+}
+
+type flushingConn struct {
+	tcpConn
+	flush func()
+}
+
+func (c flushingConn) Close() error {
+	c.flush()
+	return c.tcpConn.Close()
 }
 
 func unwrapTCP(conn net.Conn) tcpConn {
@@ -105,18 +129,38 @@ func (p *Pool) sampleSockets() {
 	sockets := slices.Collect(maps.Keys(p.sockets))
 	p.mu.Unlock()
 	ended := slices.DeleteFunc(sockets, (*socket).update)
+	// A process that was suspended must not stop measuring.
+	interval := min(max(minSampleInterval, sampleShare*time.Since(start)), time.Second)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range ended {
 		delete(p.sockets, s)
 	}
-	if len(p.sockets) == 0 {
+	switch {
+	case len(p.sockets) == 0:
 		p.sockets = nil
-		return
+	case len(p.sockets) <= manySockets:
+		time.AfterFunc(interval, p.sampleSockets)
+	default:
+		go func() {
+			awaitSurge(interval, machineTCPBytes)
+			p.sampleSockets()
+		}()
 	}
-	// A process that was suspended must not stop measuring.
-	time.AfterFunc(min(max(minSampleInterval, sampleShare*time.Since(start)), time.Second), p.sampleSockets)
+}
+
+// awaitSurge returns once total has grown by surgeBytes, or after timeout.
+func awaitSurge(timeout time.Duration, total func() int) {
+	lowest := total()
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
+		time.Sleep(surgeInterval)
+		now := total()
+		if now-lowest >= surgeBytes {
+			return
+		}
+		lowest = min(lowest, now)
+	}
 }
 
 // update brings the charge of s up to date, and reports whether s is still open.

@@ -3,6 +3,8 @@ package fairshare
 import (
 	"net"
 	"os"
+	"strconv"
+	"strings"
 	"syscall"
 	"unsafe"
 
@@ -24,6 +26,25 @@ func measureSocket(conn syscall.Conn) (usage socketUsage, open bool) {
 		usage.memory = usage.undelivered + int(info[unix.SK_MEMINFO_RMEM_ALLOC])
 	})
 	return usage, open
+}
+
+// machineTCPBytes returns the memory of the TCP sockets in all network namespaces, or 0 if that
+// is unknown.
+func machineTCPBytes() int {
+	stat, _ := os.ReadFile("/proc/net/sockstat")
+	_, rest, _ := strings.Cut(string(stat), " mem ") // the first is in the line for TCP
+	field, _, _ := strings.Cut(rest, "\n")
+	pages, _ := strconv.Atoi(field)
+	return pages * os.Getpagesize()
+}
+
+// resetsOnClose reports whether closing conn discards its data.
+func resetsOnClose(conn syscall.Conn) (resets bool) {
+	control(conn, func(fd uintptr) {
+		linger, err := unix.GetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER)
+		resets = err == nil && linger.Onoff != 0 && linger.Linger == 0
+	})
+	return resets
 }
 
 func limitUnsent(conn syscall.Conn) {

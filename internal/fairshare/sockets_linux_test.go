@@ -1,9 +1,12 @@
 package fairshare
 
 import (
+	"errors"
 	"io"
 	"net"
+	"syscall"
 	"testing"
+	"time"
 
 	"trivet/test/kit/wait"
 )
@@ -59,19 +62,51 @@ func TestUnreadSocketsCostOnlyTheirTenant(t *testing.T) {
 	}
 }
 
-func TestClosedSocketIsChargedUntilItIsRead(t *testing.T) {
-	pool := NewPool(Cost{Bytes: 64 << 20, Files: 1000}, 1)
-	ours, theirs := connect(t)
-	account, sent := pool.Open("shop").Child(), int64(0)
-	for usage := (socketUsage{}); usage.undelivered < 16*flushedBytes; usage, _ = measureSocket(unwrapTCP(ours)) {
-		n, err := ours.Write(make([]byte, 4<<10))
+// clog writes to conn, whose peer does not read, until much is undelivered.
+func clog(t *testing.T, conn net.Conn) (sent int64) {
+	t.Helper()
+	for usage := (socketUsage{}); usage.undelivered < 16*flushedBytes; usage, _ = measureSocket(unwrapTCP(conn)) {
+		n, err := conn.Write(make([]byte, 4<<10))
 		if err != nil {
 			t.Fatal(err)
 		}
 		sent += int64(n)
 	}
-	account.FlushSocket(ours)
-	ours.Close()
+	return sent
+}
+
+func TestResetIsNotFlushed(t *testing.T) {
+	ours, theirs := connect(t)
+	clog(t, ours)
+	_ = unwrapTCP(ours).SetLinger(0)
+	NewPool(Cost{Bytes: 64 << 20, Files: 1000}, 1).Open("shop").FlushOnClose(ours).Close()
+	if _, err := io.Copy(io.Discard, theirs); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the peer read until %v, want a reset", err)
+	}
+}
+
+func TestSurgeEndsTheWait(t *testing.T) {
+	totals := []int{5 * surgeBytes, surgeBytes, surgeBytes + 1, 2 * surgeBytes, 9 * surgeBytes}
+	awaitSurge(time.Hour, func() int {
+		total := totals[0]
+		totals = totals[1:]
+		return total
+	})
+	if len(totals) != 1 {
+		t.Errorf("the totals %v were not read, want only the last", totals)
+	}
+	wait.Until(t, "full sockets show in the machine's total", func() bool {
+		ours, _ := connect(t)
+		clog(t, ours)
+		return machineTCPBytes() > 0
+	})
+}
+
+func TestClosedSocketIsChargedUntilItIsRead(t *testing.T) {
+	pool := NewPool(Cost{Bytes: 64 << 20, Files: 1000}, 1)
+	ours, theirs := connect(t)
+	account, sent := pool.Open("shop").Child(), clog(t, ours)
+	account.FlushOnClose(ours).Close()
 	account.Close()
 	wait.Until(t, "the unread data is charged", func() bool { return usedBytes(pool) > flushedBytes })
 	if n, err := io.Copy(io.Discard, theirs); n != sent || err != nil {

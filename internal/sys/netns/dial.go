@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"syscall"
 )
 
@@ -65,6 +66,9 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 		left = true
 		if err := leave(); err != nil {
 			return err
+		}
+		if strings.HasPrefix(network, "tcp") {
+			_ = c.Control(func(fd uintptr) { limitReadBuffer(int(fd)) }) // fails only for a closed socket
 		}
 		if control != nil {
 			return control(network, address, c)

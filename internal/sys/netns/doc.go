@@ -10,7 +10,8 @@
 //   - a thread that cannot restore its namespace is discarded;
 //   - the main thread, which cannot be discarded and backs /proc/PID/ns/net, is
 //     never used;
-//   - listeners use plain TCP, because a sockmap cannot hold MPTCP sockets.
+//   - listeners use plain TCP, because a sockmap cannot hold MPTCP sockets;
+//   - the namespace's settings do not choose how much a TCP socket may receive.
 //
 // All functions are safe for concurrent use; closing a [Handle] at worst fails
 // calls in progress. Entering a namespace requires CAP_SYS_ADMIN, without which

@@ -16,6 +16,18 @@ import (
 // net.core.somaxconn.
 const Backlog = 65535
 
+// tcpReadBytes is the receive buffer of a TCP socket, which the kernel doubles. That memory counts
+// as this process's, and a pod may raise its net.ipv4.tcp_rmem to gigabytes.
+const tcpReadBytes = 256 << 10
+
+// limitReadBuffer must precede the handshake, which announces the window.
+func limitReadBuffer(fd int) {
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, tcpReadBytes) != nil {
+		// Without CAP_NET_ADMIN, settle for net.core.rmem_max.
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, tcpReadBytes)
+	}
+}
+
 // Listen creates a TCP listener in h. network is "tcp", "tcp4" or "tcp6", and the
 // host in address must be a literal IP or empty. With "tcp", an empty host or
 // "[::]" creates a dual-stack socket, which fails with EAFNOSUPPORT if the kernel
@@ -122,6 +134,7 @@ func (s listenSpec) prepare(fd, family int) error {
 			return fmt.Errorf("set SO_REUSEPORT: %w", err)
 		}
 	}
+	limitReadBuffer(fd)
 	sa, err := Sockaddr(s.addr)
 	if err != nil {
 		return err

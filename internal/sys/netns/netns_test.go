@@ -206,6 +206,40 @@ func checkPlainTCP(ln *net.TCPListener) error {
 	return serr
 }
 
+func TestNamespaceCannotEnlargeReadBuffers(t *testing.T) {
+	netnstest.Require(t)
+	ns := netnstest.New(t).NS
+	err := ns.Do(func() error {
+		return os.WriteFile("/proc/sys/net/ipv4/tcp_rmem", []byte("4096 1073741824 1073741824"), 0)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln, err := netns.Listen(t.Context(), ns, "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	dialed, err := netns.Dial(t.Context(), ns, "tcp", ln.Addr().String(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dialed.Close()
+	accepted, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	for name, conn := range map[string]net.Conn{"dialed": dialed, "accepted": accepted} {
+		raw, _ := conn.(syscall.Conn).SyscallConn()
+		_ = raw.Control(func(fd uintptr) {
+			if size, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF); err != nil || size > 512<<10 {
+				t.Errorf("the %s socket can receive %d bytes, %v; want at most 512 KiB", name, size, err)
+			}
+		})
+	}
+}
+
 func TestAddressesMustBeLiteral(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t)

@@ -166,7 +166,8 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
-	return r.pod.dialApp(ctx, r.dst, r.caller)
+	app, err := r.pod.dialApp(ctx, r.dst, r.caller)
+	return r.pod.account.FlushOnClose(app), err
 }
 
 // Observe implements httproute.Router.

@@ -18,8 +18,9 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// datagramMemory is for the largest datagram in each direction, in bytes.
-const datagramMemory = 2 * 64 << 10
+// datagramMemory is for the largest datagram in each direction, and for the socket's queue at
+// the default of net.core.rmem_default, in bytes.
+const datagramMemory = (2*64 + 208) << 10
 
 // serveDial connects a stream to an address from inside its pod.
 func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.PodDial) error {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/telepresence/agentapi"
@@ -126,5 +127,5 @@ func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session st
 		return err
 	}
 	defer stream.Abort()
-	return p.cfg.Forwarder.Dialer().Serve(ctx, stream, compat.Opener, info, p.dialFromPod)
+	return p.cfg.Forwarder.Dialer().Serve(fairshare.NewContext(ctx, p.account), stream, compat.Opener, info, p.dialFromPod)
 }

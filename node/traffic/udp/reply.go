@@ -49,14 +49,18 @@ func (s *Socket) EnableReplies() error {
 		out[family] = r
 	}
 	s.out = out
-	return s.enableTimestamps()
+	return s.prepareToReceive()
 }
 
-// enableTimestamps turns on receive timestamps. They add a cost to every packet on
-// the machine, so this waits until a UDP port is intercepted.
-func (s *Socket) enableTimestamps() error {
+// prepareToReceive enlarges the buffer and turns on timestamps, which add a cost to every
+// packet on the machine. So it waits until a UDP port is intercepted.
+func (s *Socket) prepareToReceive() error {
 	var sysErr error
 	err := s.conn.Control(func(fd uintptr) {
+		if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer) != nil {
+			// Without CAP_NET_ADMIN, settle for net.core.rmem_max.
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, receiveBuffer)
+		}
 		sysErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1)
 	})
 	if err = errors.Join(err, sysErr); err != nil {

@@ -192,7 +192,7 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
 	s.conns.Protect(ctx)
-	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Dial)
+	return s.cfg.Dialer.Serve(fairshare.NewContext(ctx, s.cfg.Account), stream, compat.Server, info, s.cfg.Dial)
 }
 
 // Lookup resolves a name as the pod would, with its search list, and falls back on the

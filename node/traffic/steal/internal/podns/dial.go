@@ -27,9 +27,6 @@ const (
 	exhaustedTime = 100 * time.Millisecond
 )
 
-// appReadBuffer is enough for loopback. The kernel would let a response to a slow caller take 6 MiB.
-const appReadBuffer = 256 << 10
-
 // An ExemptFunc keeps the connection that socket c is about to make from being stolen.
 // undo is called when the socket is closed.
 type ExemptFunc func(c syscall.RawConn, src, dst netip.AddrPort) (undo func(), err error)
@@ -135,9 +132,7 @@ func (p *Pod) dialFromPort(ctx context.Context, port uint16, dst, from netip.Add
 		release()
 		return steal.App{}, err
 	}
-	tcp := conn.(*net.TCPConn)
-	_ = tcp.SetReadBuffer(appReadBuffer) // fails only for a closed socket
-	return steal.App{Conn: &appConn{tcp, release}, SourceErr: srcErr}, nil
+	return steal.App{Conn: &appConn{conn.(*net.TCPConn), release}, SourceErr: srcErr}, nil
 }
 
 // An appConn releases its kernel state when it is closed.
