@@ -94,10 +94,7 @@ func Exchange(ctx context.Context, dial DialFunc, servers []string, name string,
 	query := new(dns.Msg).SetQuestion(name, qtype).SetEdns0(udpSize, false)
 	lastErr := errors.New("no name server is configured")
 	for _, server := range slices.Repeat(servers, 2) {
-		resp, err := exchangeOnce(ctx, dial, "udp", server, query)
-		if resp != nil && resp.Truncated {
-			resp, err = exchangeOnce(ctx, dial, "tcp", server, query)
-		}
+		resp, err := Ask(ctx, dial, net.JoinHostPort(server, "53"), query)
 		switch {
 		case err != nil:
 			lastErr = err
@@ -110,13 +107,23 @@ func Exchange(ctx context.Context, dial DialFunc, servers []string, name string,
 	return nil, lastErr
 }
 
-func exchangeOnce(ctx context.Context, dial DialFunc, network, server string, query *dns.Msg) (*dns.Msg, error) {
+// Ask sends query to the name server at address (host:port) over UDP, and again over TCP if the
+// response is truncated. The server need not be trusted.
+func Ask(ctx context.Context, dial DialFunc, address string, query *dns.Msg) (*dns.Msg, error) {
+	resp, err := exchangeOnce(ctx, dial, "udp", address, query)
+	if resp != nil && resp.Truncated {
+		return exchangeOnce(ctx, dial, "tcp", address, query)
+	}
+	return resp, err
+}
+
+func exchangeOnce(ctx context.Context, dial DialFunc, network, address string, query *dns.Msg) (*dns.Msg, error) {
 	if err := fairshare.FromContext(ctx).Pace(ctx, attemptWork); err != nil {
 		return nil, err
 	}
 	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	conn, err := dial(attempt, network, net.JoinHostPort(server, "53"))
+	conn, err := dial(attempt, network, address)
 	if err != nil {
 		return nil, err
 	}

@@ -82,14 +82,37 @@ func (o *object) setController(from runtime.Object) {
 
 // decodeRollout returns as much of a Rollout as is valid.
 func decodeRollout(from runtime.Object) (r rollout, err error) {
-	if u, ok := from.(*unstructured.Unstructured); ok && hasHugeQuantity(u.Object, false) {
-		return r, errors.New("a quantity is out of range")
+	if u, ok := from.(*unstructured.Unstructured); ok {
+		if hasHugeQuantity(u.Object, false) {
+			return r, errors.New("a quantity is out of range")
+		}
+		if countValues(u.Object) > maxRolloutValues {
+			return r, errors.New("the object has too many fields")
+		}
 	}
 	raw, err := json.Marshal(from)
 	if err == nil {
 		err = json.Unmarshal(raw, &r)
 	}
 	return r, err
+}
+
+// maxRolloutValues limits the JSON values of a Rollout. Each can decode to some hundred bytes.
+const maxRolloutValues = 50_000
+
+func countValues(value any) int {
+	n := 1
+	switch value := value.(type) {
+	case []any:
+		for _, element := range value {
+			n += countValues(element)
+		}
+	case map[string]any:
+		for _, field := range value {
+			n += countValues(field)
+		}
+	}
+	return n
 }
 
 // quantityFields are the fields of a pod's template that hold quantities.

@@ -14,6 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	kruntime "k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/utils/ptr"
 
@@ -483,4 +484,12 @@ func TestHugeQuantityIsNotParsed(t *testing.T) {
 	}
 	fx.expect("sound", fx.find("sound").GetKubernetes().GetState(), "WORKLOAD_STATE_AVAILABLE")
 	fx.expect("huge", fx.find("huge").GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
+}
+
+func TestHugeRolloutIsNotDecoded(t *testing.T) {
+	volumes := slices.Repeat([]any{map[string]any{}}, maxRolloutValues)
+	spec := map[string]any{"template": map[string]any{"spec": map[string]any{"volumes": volumes}}}
+	if r, err := decodeRollout(&unstructured.Unstructured{Object: map[string]any{"spec": spec}}); err == nil {
+		t.Errorf("decoded %d volumes", len(r.Spec.Template.Spec.Volumes))
+	}
 }

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"trivet/internal/dnsutil"
 )
 
 const (
-	// exchangeTimeout leaves time to try other servers within resolveTimeout.
-	exchangeTimeout = 1500 * time.Millisecond
 	// failurePenalty is how long an unresponsive server is tried last.
 	failurePenalty = 10 * time.Second
 	// udpSize is the EDNS buffer size that avoids fragmentation (DNS Flag Day 2020).
@@ -58,7 +58,7 @@ func (c *client) Lookup(ctx context.Context, name string, qtype uint16) ([]dns.R
 	query := new(dns.Msg).SetQuestion(name, qtype).SetEdns0(udpSize, false)
 	var lastErr error
 	for _, server := range slices.Repeat(servers, 2) { // UDP is lossy
-		resp, err := exchange(ctx, query, server)
+		resp, err := dnsutil.Ask(ctx, new(net.Dialer).DialContext, server, query)
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return nil, fmt.Errorf("lookup %s: %w", name, ctx.Err())
@@ -103,17 +103,6 @@ func readResolvConf(path string) []string {
 		addresses[i] = net.JoinHostPort(host, conf.Port)
 	}
 	return addresses
-}
-
-// exchange sends query over UDP, and again over TCP if the response is truncated.
-func exchange(ctx context.Context, query *dns.Msg, server string) (*dns.Msg, error) {
-	c := dns.Client{Timeout: exchangeTimeout}
-	resp, _, err := c.ExchangeContext(ctx, query, server)
-	if resp != nil && resp.Truncated {
-		c.Net = "tcp"
-		resp, _, err = c.ExchangeContext(ctx, query, server)
-	}
-	return resp, err
 }
 
 // hostsOnly cannot dial, so it resolves only the names in the hosts file.
