@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
+	"math/bits"
 	"net"
 	"sync/atomic"
 	"syscall"
@@ -13,6 +14,8 @@ import (
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/experimental"
+	"google.golang.org/grpc/mem"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/fault"
@@ -213,15 +216,18 @@ func (c *conn) receive(f http2.FrameHeader, start []byte) (cost float64) {
 	return cost
 }
 
+// gRPC's own pool has so few sizes that a window of frames can take four times its bytes.
+func init() {
+	pool, _ := mem.NewBinaryTieredBufferPool(8, 11, 12, 13, 14, 15, 20) // these are valid
+	experimental.SetDefaultBufferPool(pool)
+}
+
 // bufferSize returns the memory in which gRPC keeps a DATA frame of n bytes.
 func bufferSize(n int) int {
-	switch {
-	case n <= 1<<10:
+	if n <= 1<<10 {
 		return n + 64 // not pooled, and an entry in a queue
-	case n <= 4<<10:
-		return 4 << 10
 	}
-	return 16 << 10
+	return 1 << bits.Len(uint(n-1))
 }
 
 func endsStream(f http2.FrameHeader) bool {

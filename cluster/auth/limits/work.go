@@ -208,6 +208,36 @@ func KeepPart(ctx context.Context, name string, n int) error {
 	return ctx.Err()
 }
 
+// KeepWindow charges a user's tunnel to a pod for the flow-control window of the streams that
+// continue it, until release is called or the call ends. Those belong to a node or a server, and
+// fill up when either end does not read.
+//
+// Stock clients on the compat port are exempt, because they need far more tunnels than that allows.
+func KeepWindow(ctx context.Context) (release func(), err error) {
+	c := callOf(ctx)
+	if c == nil || c.conn.plaintext || c.party.class == System {
+		return func() {}, nil
+	}
+	const size = 2 * streamWindowBytes // see bufferSize
+	l := c.conn.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if a := c.conn.account; a != nil {
+		if err := a.checkRoom(size); err != nil {
+			l.refused["memory"]++
+			return nil, err
+		}
+	}
+	c.partBytes += size
+	c.recharge()
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		c.partBytes -= size
+		c.recharge()
+	}, nil
+}
+
 // checkGrowth returns an error if the caller has no room for n more bytes. Unlike a new call, a
 // running one may take the account's reserve. The lock must be held.
 func (c *call) checkGrowth(n int) error {

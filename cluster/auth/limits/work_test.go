@@ -172,6 +172,26 @@ func TestPartsAddUp(t *testing.T) {
 	}
 }
 
+func TestTunnelsPayForTheirOtherStreams(t *testing.T) {
+	l := New(Config{MemoryMiB: 96}, Callers{})
+	var release func()
+	for range 4 {
+		var err error
+		release, err = KeepWindow(newCallOf(t, l, "a"))
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	fifth := newCallOf(t, l, "a")
+	if _, err := KeepWindow(fifth); errs.Code(err) != codes.ResourceExhausted {
+		t.Errorf("10 MiB in an account that admits new work up to 9: %v", err)
+	}
+	release()
+	if _, err := KeepWindow(fifth); err != nil {
+		t.Errorf("after a tunnel has ended: %v", err)
+	}
+}
+
 func TestDialedSocketsAreCharged(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

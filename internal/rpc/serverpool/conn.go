@@ -25,6 +25,8 @@ import (
 const (
 	streamWindow = 1 << 20
 	connWindow   = 8 << 20
+	// dataStreamWindow is for a node's tunnels, which are many and stay inside the cluster.
+	dataStreamWindow = 256 << 10
 )
 
 // A Conn is a single TCP connection to one server. It never redials and never

@@ -227,6 +227,7 @@ func (s *server) dataClient() (grpc.ClientConnInterface, error) {
 			current.Store(h)
 			return h.Conn, nil
 		},
+		grpc.WithStaticStreamWindowSize(dataStreamWindow), grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{
 			BaseDelay: retry.DefaultMin, MaxDelay: retry.DefaultMax, Multiplier: 2, Jitter: 0.25,
 		}, MinConnectTimeout: p.cfg.DialTimeout}),

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -131,6 +132,11 @@ const (
 // Await sends session a dial request, waits for its end of the tunnel, and relays
 // between it and first until the tunnel closes.
 func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by Initiator) error {
+	release, err := limits.KeepWindow(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	k := key{session, info.ConnID}
 	w, err := x.register(k)
 	if err != nil {
@@ -311,6 +317,11 @@ func (x *Exchange) recordOrigin(k key, origin string) {
 // Answer joins second to the waiting end and returns when the tunnel closes. joined
 // is false if no server has a waiting end.
 func (x *Exchange) Answer(ctx context.Context, second compat.Stream, info compat.StreamInfo) (joined bool, err error) {
+	release, err := limits.KeepWindow(ctx)
+	if err != nil {
+		return true, err
+	}
+	defer release()
 	k := key{info.SessionID, info.ConnID}
 	if err := x.JoinLocal(ctx, second, k.session, k.id); !errors.Is(err, ErrNoWaiter) {
 		return true, err
