@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf/link"
@@ -135,8 +136,9 @@ func (f *file) awaited() bool {
 	return lease == unix.F_UNLCK
 }
 
-// attach attaches the probes that were located, in order.
-func (f *file) attach(probes []*Probe, specs *specTable) {
+// attach attaches the probes that were located, in order. If it returns false, the owner has run
+// out of time and the caller must discard f.
+func (f *file) attach(probes []*Probe, specs *specTable) bool {
 	probes = slices.DeleteFunc(slices.Clone(probes), func(p *Probe) bool {
 		_, located := f.results[p]
 		return !located
@@ -152,6 +154,9 @@ func (f *file) attach(probes []*Probe, specs *specTable) {
 			f.results[p] = f.attachProbe(p, specs)
 			failure = cmp.Or(failure, f.results[p])
 		}
+		if errors.Is(f.results[p], errMappedTooOften) {
+			return false
+		}
 	}
 	if allOrNone && failure != nil {
 		f.detach()
@@ -160,6 +165,7 @@ func (f *file) attach(probes []*Probe, specs *specTable) {
 			f.results[p] = failure
 		}
 	}
+	return true
 }
 
 func (f *file) attachProbe(p *Probe, specs *specTable) error {
@@ -168,27 +174,29 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 		return err
 	}
 	sites := f.sites[p]
-	attachAll, attachOne := executable.UprobeMulti, executable.Uprobe
+	attachMulti, attachPerf := executable.UprobeMulti, executable.Uprobe
 	cookies, semaphores := make([]uint64, len(sites.offsets)), make([]uint64, len(sites.offsets))
 	if sites.hijack {
-		attachAll, attachOne = executable.UretprobeMulti, executable.Uretprobe
+		attachMulti, attachPerf = executable.UretprobeMulti, executable.Uretprobe
 		cookies = slices.Repeat([]uint64{kernel.CookieReturned}, len(cookies))
 	}
 	copy(semaphores, sites.semaphores)
 	if err := specs.store(p.Program, sites.arguments, cookies); err != nil {
 		return err
 	}
-	// This needs Linux 6.6, and a program that was loaded for it.
-	l, err := attachAll(nil, p.Program, &link.UprobeMultiOptions{Addresses: sites.offsets, Cookies: cookies, RefCtrOffsets: semaphores})
-	if err == nil {
-		f.links = append(f.links, l)
-		return nil
-	}
-	if !errors.Is(err, unix.EINVAL) && !errors.Is(err, link.ErrNotSupported) {
-		return err
-	}
 	for i, offset := range sites.offsets {
-		l, err := attachOne(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
+		if forkLock.delay(f.owner) > 0 {
+			return errMappedTooOften
+		}
+		var l link.Link
+		err := forkLock.charge(f.owner, func() (err error) {
+			// This needs Linux 6.6, and a program that was loaded for it.
+			l, err = attachMulti(nil, p.Program, &link.UprobeMultiOptions{Addresses: []uint64{offset}, Cookies: cookies[i : i+1], RefCtrOffsets: semaphores[i : i+1]})
+			if errors.Is(err, unix.EINVAL) || errors.Is(err, link.ErrNotSupported) {
+				l, err = attachPerf(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
+			}
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -197,13 +205,17 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 	return nil
 }
 
+// detach removes the probes, as fast as the owner can afford.
 func (f *file) detach() {
 	// Each link waits for a grace period. Before Linux 6.6 they do so one after the other,
 	// and the links of other files queue behind those that are being closed.
 	var group errgroup.Group
 	group.SetLimit(4)
 	for _, l := range f.links {
-		group.Go(l.Close)
+		group.Go(func() error {
+			time.Sleep(forkLock.delay(f.owner))
+			return forkLock.charge(f.owner, l.Close)
+		})
 	}
 	_ = group.Wait() // fails only if a link is closed
 }

@@ -69,7 +69,7 @@ func (k key) acrossMounts() key {
 func (l *ignoreList) has(k key) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.keys[k.acrossMounts()]
+	return l.keys[k] || l.keys[k.acrossMounts()]
 }
 
 func (l *ignoreList) add(k key) {
@@ -78,7 +78,7 @@ func (l *ignoreList) add(k key) {
 	if l.keys == nil || len(l.keys) == maxIgnored {
 		l.keys = make(map[key]bool)
 	}
-	l.keys[k.acrossMounts()] = true
+	l.keys[k] = true
 }
 
 // watchProcesses passes each process that maps new code to its namespace, until ctx ends.
@@ -242,7 +242,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 func (n *namespace) holdMapped(ctx context.Context, owner, name string, k key, r symbols.Request) (*file, error) {
 	source, err := n.set.opener.Open(r)
 	if errors.Is(err, symbols.ErrNotELF) {
-		n.set.ignored.add(k)
+		n.set.ignored.add(k) // only in this mount, because the process may have replaced the mapping
 		return nil, nil
 	}
 	if err != nil {

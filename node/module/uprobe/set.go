@@ -297,7 +297,10 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	probes := s.binaries[candidate.binary]
 	candidate.locate(ctx, s.reads, probes)
 	if len(candidate.results) == 0 {
-		s.ignored.add(key{candidate.binary, candidate.stamp})
+		// Other containers have the same key, so the bytes must have been those of the stamp.
+		if candidate.checkUnchanged() == nil {
+			s.ignored.add(key{candidate.binary, candidate.stamp}.acrossMounts())
+		}
 		return nil, nil
 	}
 
@@ -313,7 +316,9 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	if err := candidate.lease(); err != nil {
 		return nil, err
 	}
-	candidate.attach(probes, &s.specs)
+	if !candidate.attach(probes, &s.specs) {
+		return nil, errMappedTooOften
+	}
 	// Other containers must not count on probes that went to a private copy.
 	if err := candidate.checkUnchanged(); err != nil {
 		return nil, err
