@@ -16,6 +16,8 @@ const (
 	// With more than manySockets, peers could fill too much memory in that interval. The pool then
 	// checks the machine's total every surgeInterval, and measures at once if it has grown by surgeBytes.
 	manySockets, surgeInterval, surgeBytes = 256, 10 * time.Millisecond, 32 << 20
+	// backlogBytes is what a new socket may hold without paying at once. A probe must not be reset.
+	backlogBytes = 32 << 10
 	// flushedBytes is the amount of undelivered data that a closed socket may keep for free.
 	flushedBytes = 8 << 10
 	// flushTimeout is how long the peer of a closed socket may read nothing. Linux gives up on
@@ -51,9 +53,15 @@ type socket struct {
 //
 // Call [Account.FlushSocket] before closing conn.
 func (a *Account) WatchSocket(conn net.Conn) {
-	if tcp := unwrapTCP(conn); a != nil && tcp != nil {
-		limitUnsent(tcp)
-		a.pool.addSocket(&socket{conn: tcp, account: a})
+	tcp := unwrapTCP(conn)
+	if a == nil || tcp == nil {
+		return
+	}
+	limitUnsent(tcp)
+	s := &socket{conn: tcp, account: a}
+	// A whole backlog of full sockets can be accepted between two measurements.
+	if usage, _ := measureSocket(tcp); usage.memory <= backlogBytes || s.update() {
+		a.pool.addSocket(s)
 	}
 }
 

@@ -75,6 +75,19 @@ func clog(t *testing.T, conn net.Conn) (sent int64) {
 	return sent
 }
 
+func TestFullSocketPaysWhenItIsAccepted(t *testing.T) {
+	ours, theirs := connect(t)
+	clog(t, theirs)
+	wait.Until(t, "the data has arrived", func() bool {
+		usage, _ := measureSocket(unwrapTCP(ours))
+		return usage.memory > backlogBytes
+	})
+	NewPool(Cost{Bytes: backlogBytes, Files: 1000}, 1).Open("mallory").WatchSocket(ours)
+	if _, open := measureSocket(unwrapTCP(ours)); open {
+		t.Error("a socket that holds more than the pool is still open")
+	}
+}
+
 func TestResetIsNotFlushed(t *testing.T) {
 	ours, theirs := connect(t)
 	clog(t, ours)

@@ -20,8 +20,9 @@ const Backlog = 65535
 // as this process's, and a pod may raise its net.ipv4.tcp_rmem to gigabytes.
 const tcpReadBytes = 256 << 10
 
-// limitReadBuffer must precede the handshake, which announces the window.
-func limitReadBuffer(fd int) {
+// LimitReadBuffer is for a TCP socket that was not made by [Listen] or [Dial]. It must precede
+// the handshake, which announces the window.
+func LimitReadBuffer(fd int) {
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, tcpReadBytes) != nil {
 		// Without CAP_NET_ADMIN, settle for net.core.rmem_max.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, tcpReadBytes)
@@ -134,7 +135,7 @@ func (s listenSpec) prepare(fd, family int) error {
 			return fmt.Errorf("set SO_REUSEPORT: %w", err)
 		}
 	}
-	limitReadBuffer(fd)
+	LimitReadBuffer(fd)
 	sa, err := Sockaddr(s.addr)
 	if err != nil {
 		return err

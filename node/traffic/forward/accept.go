@@ -113,6 +113,7 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 		return
 	}
 	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
+	a.pod.account.WatchSocket(s.conn)
 	if !a.awaitShare(ctx, loop, &s) {
 		a.forwarder.drop(s, reasonOpenLimit)
 		return

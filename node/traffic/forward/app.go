@@ -99,6 +99,7 @@ func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket, certa
 		pod.Release()
 		return err
 	}
+	pod.account.WatchSocket(in.conn)
 	f.enqueue(in)
 	return nil
 }

@@ -40,7 +40,6 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	// If this process dies, the peer must see a reset and not mistake a truncated
 	// stream for a complete one.
 	tunnel.ResetOnClose(c.conn, true)
-	c.pod.account.WatchSocket(c.conn)
 
 	if route := c.routeProbe(); route != nil {
 		return c.serveProbe(ctx, route)

@@ -1,4 +1,4 @@
-package takeover
+package sockdiag
 
 import (
 	"net"
@@ -42,7 +42,7 @@ func TestLingeringServerCannotBlockClose(t *testing.T) {
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
-		Socket(duplicate).Close()
+		Close(duplicate)
 	}()
 	wait.Until(t, "Close returns", func() bool {
 		select {

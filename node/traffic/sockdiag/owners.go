@@ -97,7 +97,8 @@ func visitSockets(pid int, left *int, visit func(inode uint32, fd int)) error {
 	}
 }
 
-// Dup returns a new descriptor of s, or os.ErrClosed if its owner has closed it.
+// Dup returns a new descriptor of s, or os.ErrClosed if its owner has closed it. The caller
+// must pass it to [Close].
 func (o Owners) Dup(s Socket) (int, error) {
 	owner, found := o[s.Inode]
 	if !found {
@@ -112,7 +113,7 @@ func (o Owners) Dup(s Socket) (int, error) {
 	}
 	// The owner may have reused the number.
 	if cookie, _ := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); cookie != s.Cookie {
-		_ = unix.Close(fd)
+		Close(fd)
 		return 0, os.ErrClosed
 	}
 	return fd, nil

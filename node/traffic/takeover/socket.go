@@ -3,11 +3,12 @@ package takeover
 import (
 	"errors"
 	"os"
-	"runtime"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"trivet/node/traffic/sockdiag"
 )
 
 // ErrBusy reports that a connection is in the middle of something. A later attempt may succeed.
@@ -19,35 +20,14 @@ const (
 	// smallWrite is the size of the smallest output buffer of common HTTP/2 servers. They
 	// split a frame between writes only when that buffer is full.
 	smallWrite = 4096
-	// closeTimeout is how long closing a duplicate may wait for the caller to read.
-	closeTimeout = time.Millisecond
 )
 
 // A Socket is a duplicate of the descriptor with which a server has accepted a TCP connection.
 // Close it promptly: until then, the server cannot close the connection.
 type Socket int
 
-// Close closes the duplicate. If the server has closed its own descriptor meanwhile, its
-// SO_LINGER could block the call for as long as it likes. A signal ends that wait, and the
-// runtime ignores a stray SIGURG.
-func (s Socket) Close() {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	thread, closed := unix.Gettid(), make(chan struct{})
-	defer close(closed)
-	interrupt := time.AfterFunc(closeTimeout, func() {
-		for {
-			_ = unix.Tgkill(os.Getpid(), thread, unix.SIGURG)
-			select {
-			case <-closed:
-				return
-			case <-time.After(closeTimeout):
-			}
-		}
-	})
-	defer interrupt.Stop()
-	_ = unix.Close(int(s))
-}
+// Close closes the duplicate.
+func (s Socket) Close() { sockdiag.Close(int(s)) }
 
 // Unwatch removes the filter of a [Watcher].
 func (s Socket) Unwatch() {
