@@ -39,18 +39,7 @@ func (r *Root) Family(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
 
 // childrenOf returns an intercept's children in ID order.
 func (r *Root) childrenOf(row *commandv1.InterceptRow) []*commandv1.InterceptRow {
-	// The additional ports of a child belong to its parent. A search for each child would be quadratic.
-	ownsPorts := len(row.GetSpec().GetPodPorts()) > 0 && row.GetParent() == ""
-	if !ownsPorts && !row.GetSpec().GetWholeService() {
-		return nil
-	}
-	var out []*commandv1.InterceptRow
-	for other := range r.InterceptsOf(row.GetSessionId()) {
-		if other.GetParent() == row.GetId() {
-			out = append(out, other)
-		}
-	}
-	return out
+	return slices.Collect(r.intercepts.byIndex(interceptsByParent, keyPart(row.GetId())))
 }
 
 func withoutChildren(rows iter.Seq[*commandv1.InterceptRow]) iter.Seq[*commandv1.InterceptRow] {

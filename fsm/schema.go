@@ -130,6 +130,7 @@ const (
 
 	interceptsBySession  = 0
 	interceptsByWorkload = 1
+	interceptsByParent   = 2
 
 	workloadsByNode = 0
 
@@ -169,6 +170,11 @@ var interceptKind = rowKind(
 	},
 	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsByWorkload
 		emit(keyPart(row.GetSpec().GetNamespace()) + keyPart(row.GetSpec().GetWorkload()))
+	},
+	func(row *commandv1.InterceptRow, emit func(string)) { // interceptsByParent
+		if row.GetParent() != "" {
+			emit(keyPart(row.GetParent()))
+		}
 	},
 ).chargedTo(interceptTenant).alsoCharged(chargeSpec)
 

@@ -53,7 +53,7 @@ func (t Table) String() string {
 }
 
 // maxIndexes is the largest number of secondary indexes a table has.
-const maxIndexes = 2
+const maxIndexes = 3
 
 // kind is the fixed description of one table.
 type kind[R any] struct {

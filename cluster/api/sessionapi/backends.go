@@ -64,9 +64,11 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 		if !spec.GetWholeService() || !fsm.ClaimsTraffic(row.GetDisposition()) {
 			continue
 		}
-		ports, others := splitFamily(root, row)
+		var ports []*commandv1.InterceptRow
+		var others map[string][]*commandv1.InterceptRow
 		var backends []*commandv1.WorkloadRow
 		err := limits.Work(ctx, func() error {
+			ports, others = splitFamily(root, row)
 			backends = w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
 			return limits.Keep(ctx, catalog.SizeOf(backends...))
 		})

@@ -194,6 +194,9 @@ func (w *watch) covers(namespace, workload string) bool {
 
 // mayRival reports whether row can be a rival of an intercept in the previous state.
 func (w *watch) mayRival(row *commandv1.InterceptRow) bool {
+	if !w.covers(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload()) {
+		return false
+	}
 	return slices.ContainsFunc(w.sent.GetIntercepts(), func(i *sessionv1.Intercept) bool {
 		return i.GetApiPort() != 0 && i.GetNamespace() == row.GetSpec().GetNamespace() && i.GetWorkload() == row.GetSpec().GetWorkload()
 	})
@@ -203,15 +206,23 @@ func (w *watch) mayRival(row *commandv1.InterceptRow) bool {
 // it must be called again even if nothing changes, or 0.
 func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, err error) {
 	var rows []*commandv1.InterceptRow
-	all := slices.Collect(root.InterceptsOf(w.session.GetId()))
-	w.workloads = make(map[catalog.Key]bool)
-	for _, row := range all {
-		w.workloads[catalog.Key{Namespace: row.GetSpec().GetNamespace(), Name: row.GetSpec().GetWorkload()}] = true
-		if row.GetParent() == "" {
-			rows = append(rows, row)
+	var peers []peer
+	var complete bool
+	err = limits.Work(ctx, func() error {
+		all := slices.Collect(root.InterceptsOf(w.session.GetId()))
+		w.workloads = make(map[catalog.Key]bool)
+		for _, row := range all {
+			w.workloads[catalog.Key{Namespace: row.GetSpec().GetNamespace(), Name: row.GetSpec().GetWorkload()}] = true
+			if row.GetParent() == "" {
+				rows = append(rows, row)
+			}
 		}
+		peers, complete = listPeers(root, all)
+		return nil
+	})
+	if err != nil {
+		return 0, err
 	}
-	peers, complete := listPeers(root, all)
 	current := new(sessionv1.SessionState)
 	previous, size := w.environments, 0
 	w.environments = make(map[*commandv1.InterceptRow]environment, len(rows))
@@ -290,10 +301,15 @@ func (w *watch) renewTickets(ctx context.Context, peers []peer) (*carrierv1.GetR
 // listPeers returns up to maxNodes of the nodes whose pods rows intercept, sorted by name,
 // and whether those are all.
 func listPeers(root *fsm.Root, rows []*commandv1.InterceptRow) (peers []peer, complete bool) {
-	nodes := make(map[string]bool)
+	nodes, seen := make(map[string]bool), make(map[*commandv1.WorkloadRow]bool)
 	for _, row := range rows {
-		for _, pod := range root.WorkloadOf(row.GetSpec()).GetPods() {
-			if pod.GetNode() != "" && !row.GetRevoked() {
+		workload := root.WorkloadOf(row.GetSpec())
+		if row.GetRevoked() || seen[workload] {
+			continue
+		}
+		seen[workload] = true
+		for _, pod := range workload.GetPods() {
+			if pod.GetNode() != "" {
 				nodes[pod.GetNode()] = true
 			}
 		}

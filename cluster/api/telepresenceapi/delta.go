@@ -243,7 +243,7 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		case b.Resync || all:
 			err = it.charge(w.ctx, func() { d = known.replace(it.collect(b.Root)) })
 		default:
-			for _, e := range b.Events {
+			touch := func(e fsm.Event) {
 				it.touched(b.Root, e, func(key string) {
 					keys[key] = struct{}{}
 					// Use the last relevant revision, so that watches that woke at different
@@ -251,8 +251,18 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 					at.Revision = e.Revision
 				})
 			}
+			// Only the search for the first event that concerns the caller is free.
+			events := b.Events
+			for ; len(events) > 0 && len(keys) == 0; events = events[1:] {
+				touch(events[0])
+			}
 			if len(keys) > 0 || len(changed) > 0 {
-				err = it.charge(w.ctx, func() { d = known.update(b.Root, it.addStale(keys, changed), it.item) })
+				err = it.charge(w.ctx, func() {
+					for _, e := range events {
+						touch(e)
+					}
+					d = known.update(b.Root, it.addStale(keys, changed), it.item)
+				})
 			}
 		}
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"trivet/actors"
 	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
+	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -102,15 +103,24 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 	if target.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return errs.New(codes.Canceled, "SESSION_NOT_FOUND", "session cancelled: client session %q not found", client)
 	}
-	switch reach, err := s.mayReach(ctx, row, target); {
-	case err != nil:
+	// The client decides how many connections its intercept gets, and how many rows it has.
+	var check func(context.Context) error
+	err = limits.Delegate(ctx, grants.SessionOwner(target).Identity, client, func(ctx context.Context) error {
+		switch reach, err := s.mayReach(ctx, row, target); {
+		case err != nil:
+			return err
+		case !reach:
+			return errs.Errorf(codes.PermissionDenied, "client session %q has no intercept on %s.%s",
+				client, row.GetAgent().GetName(), row.GetAgent().GetNamespace())
+		}
+		check = s.inboundCheck(target, row.GetAgent())
+		return nil
+	})
+	if err != nil {
 		return err
-	case !reach:
-		return errs.Errorf(codes.PermissionDenied, "client session %q has no intercept on %s.%s",
-			client, row.GetAgent().GetName(), row.GetAgent().GetNamespace())
 	}
 	// The connection may outlast the intercept, but not the grant.
-	s.cfg.Access.Hold(ctx, s.inboundCheck(target, row.GetAgent()))
+	s.cfg.Access.Hold(ctx, check)
 	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
 }
 

@@ -19,8 +19,8 @@ const (
 	baseHeartbeat = 500 * time.Millisecond
 	baseLease     = 250 * time.Millisecond
 	// commitTimeout is how soon followers learn of a commit when no entry follows.
-	// Their watches wait for it, but their writes and reads do not. It costs 2% of a
-	// core when idle.
+	// Their watches wait for it, but their writes and reads do not. When idle, it costs
+	// each server about 3% of a core.
 	commitTimeout = 5 * time.Millisecond
 )
 
