@@ -79,13 +79,15 @@ type kubernetesBench struct {
 	res     *Result
 	// home and localPort belong to the developer. url is that of the workload's Service.
 	home, localPort, url string
+	// idleMillis is the median time of an intercept with a cached login on the idle cluster.
+	idleMillis float64
 }
 
 // Kubernetes measures the time from the start of the CLI to the first intercepted request,
 // on an idle cluster and on a large one. It has the requirements of [kubetest.Start].
 func Kubernetes(ctx context.Context, o KubernetesOptions) (_ *Result, err error) {
-	if o.Nodes > 0 && (min(o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
-		return nil, errors.New("pods, changes, intercepts and time must be positive")
+	if o.Nodes > 0 && (min(o.Rounds, o.Pods, o.Changes, o.Intercepts) <= 0 || o.Time <= 0) {
+		return nil, errors.New("for the large cluster, rounds, pods, changes, intercepts and time must be positive")
 	}
 	b, err := startKubernetes(ctx, o)
 	if err != nil {
@@ -175,7 +177,8 @@ func (b *kubernetesBench) measureLogins(ctx context.Context) error {
 		}
 	}
 	for _, name := range cases {
-		b.addLimit(name+": command to first request, median ms", b.res.Add(name, "command to first request", "ms", samples[name]).Median, 500)
+		b.idleMillis = b.res.Add(name, "command to first request", "ms", samples[name]).Median
+		b.addLimit(name+": command to first request, median ms", b.idleMillis, 500)
 	}
 	return nil
 }

@@ -10,8 +10,11 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	corev1 "k8s.io/api/core/v1"
 
 	"trivet/bench/kubesim"
+	"trivet/internal/kube"
+	"trivet/test/kit/kubetest"
 )
 
 func (b *kubernetesBench) measureScale(ctx context.Context) (err error) {
@@ -121,9 +124,15 @@ func (b *kubernetesBench) sampleIntercepts(ctx context.Context, leader int) erro
 	if err != nil {
 		return err
 	}
-	var latencies, memory []float64
+	var latencies, gets, memory []float64
 	start, last := time.Now(), first
 	for i := range b.Intercepts {
+		// The same number of samples makes the two percentiles comparable.
+		asked := time.Now()
+		if err := b.cluster.Admin.Get(ctx, kube.Pods, kubetest.Namespace, "traffic-manager-0", new(corev1.Pod)); err != nil {
+			return err
+		}
+		gets = append(gets, time.Since(asked).Seconds()*1000)
 		ms, err := b.timeIntercept(ctx)
 		if err != nil {
 			return err
@@ -146,6 +155,8 @@ func (b *kubernetesBench) sampleIntercepts(ctx context.Context, leader int) erro
 	b.addLimit("large cluster: leader CPU, cores", b.res.Add("large cluster", "leader CPU", "cores", []float64{cores}).Median, 1)
 	b.addLimit("large cluster: leader RSS, maximum MiB", b.res.Add("large cluster", "leader RSS", "MiB", memory).Max, 1024)
 	b.res.Add("large cluster", "command to first request", "ms", latencies)
-	b.addLimit("large cluster: intercept create, p99 ms", percentile(latencies, 99), 1000)
+	b.res.Add("large cluster", "pod GET", "ms", gets)
+	b.res.Note("the p99 of a pod GET is %.0f ms, and an intercept on the idle cluster takes %.0f ms", percentile(gets, 99), b.idleMillis)
+	b.addLimit("large cluster: intercept create, p99 ms", percentile(latencies, 99), round(3*percentile(gets, 99)+b.idleMillis))
 	return nil
 }
