@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"os"
 	"slices"
@@ -172,6 +173,32 @@ func TestPeerStallsInFrameWithoutReading(t *testing.T) {
 		st := f.accept()
 		send(t, st, strings.Repeat("x", flow.MinWindow))
 		wantReason(t, readAll(t, st, ""), ReasonLost)
+	})
+}
+
+func TestPeerCannotGrowTheLogFromInsideAFrame(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 8 << 20, Files: 1 << 20}, 1)
+		f.startNode()
+		hello := newHello(1)
+		hello.MaxStreams = math.MaxUint32
+		l, err := f.dialRaw(f.clientTLS("mallory"), hello)
+		check(t, err)
+		f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
+		check(t, l.write(frame(kindData, 1, make([]byte, 1000)...)[:flow.HeaderSize]))
+		request := &carrierv1.Open{Target: &carrierv1.Open_Warning{Warning: &carrierv1.Warning{Message: strings.Repeat("x", 900)}}}
+		for range 100 {
+			_ = l.write([]byte{0}) // a sign of life; it fails once the node has had enough
+			for range 100 {
+				if st, err := f.node.Open(t.Context(), "hostile", request); err == nil {
+					st.Close()
+				}
+			}
+			time.Sleep(tickInterval) // on the bubble's clock
+		}
+		if n, log := f.node.Stats().Violations, f.log.String(); n != 1 || !strings.Contains(log, "unacknowledged") {
+			t.Errorf("%d violations and log %q, want one for the unacknowledged bytes", n, log)
+		}
 	})
 }
 

@@ -103,7 +103,7 @@ func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client 
 	s.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner})
 	s.output.L = &s.mu
 	s.flow = flow.NewSession(flow.Config{
-		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(peerMaxStreams), Budget: s.budget,
+		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(min(peerMaxStreams, DefaultMaxStreams)), Budget: s.budget,
 		Now: func() time.Duration { return time.Since(now) }, OnOpen: s.handleOpen,
 	})
 	e.sessions[id], e.byOwner[owner] = s, append(e.byOwner[owner], s)
@@ -193,6 +193,10 @@ func (s *session) tick() {
 	case s.link != nil:
 		s.flow.Tick()
 		s.checkPeerLocked(s.link)
+		if err := s.flow.CheckLog(); err != nil {
+			s.detachLocked(err)
+			s.endOnViolationLocked(err)
+		}
 	case suspended >= timeout:
 		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "no carrier for %s", timeout))
 	case !s.client && s.state == stateSuspended && suspended >= absentAfter+reconnectTrips*s.flow.RTT():

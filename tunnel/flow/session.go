@@ -159,6 +159,15 @@ func (s *Session) Release() {
 	s.setOverdraft(0)
 }
 
+// CheckLog returns an error that wraps [ErrProtocol] if the peer leaves too much unacknowledged.
+// Receive calls it. Call it with each Tick too, because the log also grows while no frame arrives.
+func (s *Session) CheckLog() error {
+	if !s.setOverdraft(max(s.log.len()-s.pacer.limit-logAllowance, 0)) {
+		return violation("%d bytes are unacknowledged", s.log.len())
+	}
+	return nil
+}
+
 // setOverdraft records the log's excess size and reports whether it is tolerable.
 func (s *Session) setOverdraft(n int) bool {
 	ok := n == s.overdraft || s.cfg.Budget.overdraw(n-s.overdraft)
@@ -285,8 +294,8 @@ func (s *Session) schedule() {
 // Receive processes one complete frame. It does not retain body. An error is either
 // [ErrClosed] or wraps [ErrProtocol].
 func (s *Session) Receive(h Header, body []byte) error {
-	if !s.setOverdraft(max(s.log.len()-s.pacer.limit-logAllowance, 0)) {
-		return violation("%d bytes are unacknowledged", s.log.len())
+	if err := s.CheckLog(); err != nil {
+		return err
 	}
 	s.received += uint64(HeaderSize + len(body))
 	if h.kind == kindAck {
