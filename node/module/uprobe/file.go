@@ -185,7 +185,7 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 		return err
 	}
 	for i, offset := range sites.offsets {
-		if forkLock.delay(f.owner) > 0 {
+		if !forkLock.mayAttach(f.owner) {
 			return errMappedTooOften
 		}
 		var l link.Link

@@ -13,17 +13,15 @@ import (
 // To add or remove a probe, the kernel visits every mapping of the file, and no process on the
 // machine can fork meanwhile (dup_mmap_sem in kernel/events/uprobes.c). A pod can map a file
 // hundreds of thousands of times, so probes change one at a time and their owner pays.
-const (
-	// freeHold is the CPU time of a change that costs nothing. An ordinary one takes far less.
-	freeHold = 10 * time.Millisecond
-	// Beyond that, an owner may hold the lock for one part in holdShare of the time.
-	holdShare = 50
-)
+//
+// An owner may hold the lock for one part in ownerShare of the time. New probes are also refused
+// once all owners together exceed one part in totalShare. An ordinary change takes 0.2 ms.
+const ownerShare, totalShare = 50, 10
 
-// holdBurst is the time that an owner may save up. Tests override it.
-var holdBurst = time.Second
+// holdBurst is the time that an owner, and all owners together, may save up. Tests override it.
+var holdBurst = 4 * time.Second
 
-var errMappedTooOften = errors.New("probing it would hold up the whole machine, because it or another file of its pod is mapped too many times")
+var errMappedTooOften = errors.New("probing it would hold up the whole machine, because a pod has mapped a probed file too many times")
 
 // forkLock is the budget of all Sets of this process.
 var forkLock holdBudget
@@ -31,21 +29,20 @@ var forkLock holdBudget
 // A holdBudget records how long each owner's probes have held the lock.
 type holdBudget struct {
 	mu sync.Mutex
-	// paidAt is when each owner's holds are paid off.
-	paidAt map[string]time.Time
+	// paidAt is when each owner's holds are paid off, and allPaidAt when all are.
+	paidAt    map[string]time.Time
+	allPaidAt time.Time
 }
 
 // charge runs change, which adds or removes one probe, at the expense of owner.
 func (b *holdBudget) charge(owner string, change func() error) error {
-	// Unlike the clock's time, that of the thread leaves out the waits for grace periods.
+	// The clock's time would include seconds of waiting for grace periods, which harm nobody.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	start := threadTime()
 	err := change()
-	held := threadTime() - start - freeHold
-	if held <= 0 {
-		return err
-	}
+	held := threadTime() - start
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := time.Now()
@@ -53,19 +50,27 @@ func (b *holdBudget) charge(owner string, change func() error) error {
 	if b.paidAt == nil {
 		b.paidAt = make(map[string]time.Time)
 	}
-	from, owes := b.paidAt[owner]
-	if !owes {
-		from = now
-	}
-	b.paidAt[owner] = from.Add(holdShare * held)
+	b.paidAt[owner] = now.Add(max(b.paidAt[owner].Sub(now), 0) + ownerShare*held)
+	b.allPaidAt = now.Add(max(b.allPaidAt.Sub(now), 0) + totalShare*held)
 	return err
 }
 
-// delay returns how long owner must wait before its next change.
+// delay returns how long owner must wait before it removes a probe. The debts of others do not
+// count, because a process that wants to write the file waits too.
 func (b *holdBudget) delay(owner string) time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return max(time.Until(b.paidAt[owner].Add(-holdShare*holdBurst)), 0)
+	return max(time.Until(b.paidAt[owner].Add(-ownerShare*holdBurst)), 0)
+}
+
+// mayAttach reports whether owner may add a probe.
+func (b *holdBudget) mayAttach(owner string) bool {
+	if b.delay(owner) > 0 {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Until(b.allPaidAt) <= totalShare*holdBurst
 }
 
 func threadTime() time.Duration {

@@ -13,7 +13,7 @@ func TestFileThatIsMappedTooOftenIsRefused(t *testing.T) {
 	prog, _ := newCounter(t)
 	defer prog.Close()
 	defer func(burst time.Duration) { holdBurst = burst }(holdBurst)
-	holdBurst = 0
+	holdBurst, forkLock = 0, holdBudget{}
 	path := t.TempDir() + "/program"
 	compile(t, path)
 	source, err := os.Open(path)
@@ -35,6 +35,10 @@ func TestFileThatIsMappedTooOftenIsRefused(t *testing.T) {
 	if delay := forkLock.delay("another pod"); delay > 0 {
 		t.Errorf("another pod must wait for %s", delay)
 	}
+	if forkLock.mayAttach("another pod") {
+		t.Error("another pod may hold the lock although the machine's share is used up")
+	}
 	holdBurst = time.Hour
 	f.close()
+	forkLock = holdBudget{}
 }
