@@ -10,13 +10,16 @@ import (
 // a request line's method and version.
 const longLineStart, longLineEnd = 128, 16
 
+// maxFraming bounds the request line and the framing fields that are kept of a long head, in bytes.
+const maxFraming = 4 << 10
+
 // CopyLongHead continues after ReadRequest has returned [ErrTooLarge] or timed out. It writes the
 // head to w as it arrives, and leaves the final empty line to CopyMessage, so a malformed or
 // ambiguous head never arrives whole. req gets only the method and the fields that frame the message.
 func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 	r.parsed = r.start
 	var short []byte
-	for len(short) < 2*len(r.buf) {
+	for len(short) < maxFraming {
 		line, shortened, err := r.readLongLine(w)
 		if err != nil {
 			return err
@@ -26,7 +29,10 @@ func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 		case len(short) == 0 && len(line) == 0:
 			continue // empty lines may precede a request
 		case len(short) == 0:
-			// This is the request line.
+			// Of the request line, only the method and the version matter.
+			if len(line) > longLineStart+longLineEnd {
+				line = append(line[:longLineStart:longLineStart], line[len(line)-longLineEnd:]...)
+			}
 		case len(line) == 0:
 			req.Reset()
 			defer req.DropFields()
@@ -35,7 +41,7 @@ func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 			return errField
 		case !field.Is("content-length") && !field.Is("transfer-encoding") && !field.Is("connection") && !field.Is("upgrade"):
 			continue
-		case shortened:
+		case shortened, len(line) > maxFraming:
 			return ErrTooLarge
 		}
 		short = append(append(short, line...), "\r\n"...)

@@ -9,8 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"sigs.k8s.io/yaml"
-
 	"trivet/internal/sys/fsutil"
 )
 
@@ -65,8 +63,7 @@ func (s *Source) loadCache() []*record {
 	return refreshProcesses(m.Records)
 }
 
-// writeStateFile stores v in a file of dir, which is Config.Dir. It writes JSON, the subset of
-// YAML that is by far the cheapest to encode.
+// writeStateFile stores v in a file of dir, which is Config.Dir, as JSON.
 func writeStateFile(dir, name string, v any) error {
 	if dir == "" {
 		return nil
@@ -93,7 +90,7 @@ func readStateFile(dir, name string, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := yaml.Unmarshal(raw, v); err != nil {
+	if err := json.Unmarshal(raw, v); err != nil {
 		return fmt.Errorf("read %s: %w", name, err)
 	}
 	return nil
