@@ -33,6 +33,7 @@ import (
 	"trivet/cluster/listener/portmux"
 	"trivet/cluster/relay"
 	"trivet/cluster/sessions"
+	"trivet/internal/auth/tenant"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -95,6 +96,13 @@ func (s *Server) wireServices() (err error) {
 	svc.exchange = rendezvous.New(rendezvous.Config{
 		Self: s.ID(), Registry: s.registry, View: s.view, Peers: rendezvous.WirePeers{Directory: s.dir},
 		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
+		TenantOf: func(session string) string {
+			row, _ := s.engine.Root().Session(session)
+			if name := tenant.Of(row.GetIdentity()); name != tenant.Anonymous {
+				return name
+			}
+			return session
+		},
 	})
 	svc.sessions = sessions.New(sessions.Config{
 		Core: s.engine, Catalog: s.catalog, Access: svc.access, Environment: s.sealer.InterceptEnvironment, APIPort: cfg.APIPort, Logger: s.log,

@@ -101,8 +101,9 @@ func (h *heldAccess) verdict() verdict {
 
 // heldAccesses is the state of a HoldAccess stream.
 type heldAccesses struct {
-	byID  map[uint64]*heldAccess
-	bytes int
+	byID        map[uint64]*heldAccess
+	byIntercept map[string]*heldAccess
+	bytes       int
 }
 
 // apply returns the accesses that req adds.
@@ -111,6 +112,7 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) (added []*heldA
 		if h := set.byID[id]; h != nil {
 			set.bytes -= carrier.AccessSize(h.access)
 			delete(set.byID, id)
+			delete(set.byIntercept, h.access.GetIntercept())
 		}
 	}
 	for id, a := range req.GetAdded() {
@@ -119,9 +121,25 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) (added []*heldA
 			return nil, errs.New(codes.ResourceExhausted, "TOO_LARGE", "the accesses of a stream may take at most %d bytes", carrier.MaxHeldBytes)
 		}
 		set.byID[id] = &heldAccess{id: id, access: a}
+		if a.GetIntercept() != "" {
+			set.byIntercept[a.GetIntercept()] = set.byID[id]
+		}
 		added = append(added, set.byID[id])
 	}
 	return added, nil
+}
+
+// findEnded returns the accesses to the intercepts that events delete or revoke. Any tenant can
+// cause such events, so they must not start a round for all.
+func (set *heldAccesses) findEnded(events []fsm.Event) (ended []*heldAccess) {
+	for _, e := range events {
+		row, _ := e.New.(*commandv1.InterceptRow)
+		hasEnded := e.Table == fsm.TableIntercepts && (row == nil || row.GetRevoked())
+		if h := set.byIntercept[e.Key]; hasEnded && h != nil && !slices.Contains(ended, h) {
+			ended = append(ended, h)
+		}
+	}
+	return ended
 }
 
 // HoldAccess checks the accesses of a node for as long as it holds them.
@@ -147,7 +165,7 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 			}
 		}
 	}()
-	held := heldAccesses{byID: map[uint64]*heldAccess{}}
+	held := heldAccesses{byID: map[uint64]*heldAccess{}, byIntercept: map[string]*heldAccess{}}
 	var cursor *fsm.Cursor
 	var nextRound time.Time
 	for {
@@ -174,6 +192,11 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 			if slices.ContainsFunc(batch.Events, mayChangeAccess) && time.Until(nextRound) > changeDelay {
 				nextRound = time.Now().Add(changeDelay)
 			}
+			if ended := held.findEnded(batch.Events); len(ended) > 0 {
+				if err := s.decide(stream, ended, false); err != nil {
+					return err
+				}
+			}
 		case <-due:
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -191,10 +214,6 @@ func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error 
 }
 
 func mayChangeAccess(e fsm.Event) bool {
-	if e.Table == fsm.TableIntercepts {
-		row, _ := e.New.(*commandv1.InterceptRow)
-		return row == nil || row.GetRevoked()
-	}
 	isNetwork := e.Table == fsm.TableConfig && settings.IsNetwork(e.Key)
 	return e.Table == fsm.TablePolicies || e.Table == fsm.TableIdentities || isNetwork
 }

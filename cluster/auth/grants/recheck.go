@@ -36,28 +36,35 @@ func (a *Authorizer) Run(ctx context.Context) {
 		}
 	})
 	cursor := a.cfg.Core.WatchFrom(a.cfg.Core.Root())
-	timer := time.NewTimer(settleDelay)
-	defer timer.Stop()
-	for {
+	for due := time.Now().Add(settleDelay); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-timer.C:
-			timer.Reset(recheckInterval)
+		case <-time.After(time.Until(due)):
+			due = time.Now().Add(recheckInterval)
+			a.startRound()
 		case <-cursor.Wait():
-			if b := cursor.Next(); !b.Resync && !slices.ContainsFunc(b.Events, affectsAccess) {
-				continue
+			b := cursor.Next()
+			switch {
+			case b.Resync || slices.ContainsFunc(b.Events, affectsAccess):
+				due = time.Now().Add(settleDelay)
+				a.startRound()
+			case slices.ContainsFunc(b.Events, revokesIntercept) && time.Until(due) > settleDelay:
+				// A tenant can cause any number of these, so they share a round.
+				due = time.Now().Add(settleDelay)
 			}
-			timer.Reset(settleDelay)
 		}
-		a.startRound()
 	}
 }
 
 func affectsAccess(e fsm.Event) bool {
-	row, _ := e.New.(*commandv1.InterceptRow)
 	clusterInfo := e.Table == fsm.TableConfig && settings.IsNetwork(e.Key)
-	return e.Table == fsm.TablePolicies || e.Table == fsm.TableIdentities || row.GetRevoked() || clusterInfo
+	return e.Table == fsm.TablePolicies || e.Table == fsm.TableIdentities || clusterInfo
+}
+
+func revokesIntercept(e fsm.Event) bool {
+	row, _ := e.New.(*commandv1.InterceptRow)
+	return row.GetRevoked()
 }
 
 // startRound cancels the checks of the previous round, so that a slow API server cannot

@@ -3,6 +3,7 @@ package rbac
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"math"
 	"sync"
@@ -39,6 +40,9 @@ const (
 	// Rate (per second) and burst of the reviews for one tenant's requests, whichever way
 	// they reach the server. The burst lists the namespaces of a user with many bindings.
 	tenantRate, tenantBurst = 100, 1000
+	// The same for the rechecks of one tenant's access on all nodes, and on one of them. A rule
+	// that is in use needs one review in allowTTL.
+	heldRate, heldBurst, nodeHeldRate, nodeHeldBurst = 200, 2000, 50, 1000
 	// maxTenants bounds the rates that are remembered. It evicts the least recently used.
 	maxTenants = 4096
 	// reviewCost is the price of a review in calls; see package limits.
@@ -92,7 +96,8 @@ func (r *Reviewer) Check(ctx context.Context, user kube.User, rule kube.Rule) (b
 }
 
 // Recheck is like Check, for access that is already in use. node names the node that asks,
-// and is empty for the server's own checks.
+// and is empty for the server's own checks. If the user's tenant has more access in use on nodes
+// than its rate of reviews covers, the error has the code PermissionDenied.
 func (r *Reviewer) Recheck(ctx context.Context, node string, user kube.User, rule kube.Rule) (bool, error) {
 	if node != "" {
 		return r.decide(ctx, &r.nodeRechecks, node, user, rule)
@@ -116,6 +121,8 @@ func (r *Reviewer) decide(ctx context.Context, l *lane, node string, user kube.U
 		defer cancel()
 		d, err := r.review(ctx, l, node, user, rule)
 		switch {
+		case errors.Is(err, errTooMuchHeld):
+			return false, err
 		case err != nil:
 			r.failed.Add(1)
 			return false, unavailable(err)
@@ -156,14 +163,17 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	}
 	owner := pki.ID{Role: pki.RoleClient, Name: pki.KubernetesName(info.Username)}.Tenant()
 	if node != "" {
+		if !r.admitHeld(owner, node, rule) {
+			return decision{}, errTooMuchHeld
+		}
 		owner = pki.ID{Role: pki.RoleNode, Name: node}.Tenant()
 	}
 	if !l.users.TryAcquire(owner) {
 		return decision{}, tooManyChecks(owner)
 	}
 	defer l.users.Release(owner)
-	// Rechecks are bounded by the access that is in use, and must not be late.
-	if l == &r.requests && r.rateOf(owner).Wait(ctx) != nil {
+	// Rechecks must not be late.
+	if l == &r.requests && r.rateOf(owner, tenantRate, tenantBurst).Wait(ctx) != nil {
 		return decision{}, tooManyChecks(owner)
 	}
 	limits.Spend(ctx, reviewCost)
@@ -186,13 +196,25 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	return d, err
 }
 
-func (r *Reviewer) rateOf(tenant string) *rate.Limiter {
+// errTooMuchHeld is a denial, because access that is not checked could not be revoked.
+var errTooMuchHeld = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "too many logins and workloads are in use at once").
+	WithHint("close some connections, and use one login for all")
+
+// admitHeld reports whether a node may have another review for tenant. Observing is counted
+// apart, because others can bind a user to any number of its rules. The smaller rate comes first,
+// so that one node cannot use up the larger.
+func (r *Reviewer) admitHeld(tenant, node string, rule kube.Rule) bool {
+	key := fmt.Sprintf("%q %t", tenant, rule.Verb == "observe")
+	return r.rateOf(key+" "+node, nodeHeldRate, nodeHeldBurst).Allow() && r.rateOf(key, heldRate, heldBurst).Allow()
+}
+
+func (r *Reviewer) rateOf(key string, limit rate.Limit, burst int) *rate.Limiter {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	limiter, ok := r.rates.Get(tenant)
+	limiter, ok := r.rates.Get(key)
 	if !ok {
-		limiter = rate.NewLimiter(tenantRate, tenantBurst)
-		r.rates.Add(tenant, limiter)
+		limiter = rate.NewLimiter(limit, burst)
+		r.rates.Add(key, limiter)
 	}
 	return limiter.(*rate.Limiter)
 }

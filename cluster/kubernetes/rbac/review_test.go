@@ -128,6 +128,39 @@ func TestOneNodeCannotBlockRechecks(t *testing.T) {
 	})
 }
 
+func TestAccessBeyondTheRateOfReviewsIsDenied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: slowAPIServer{}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := New(client)
+		recheck := func(node, account, verb string, login int) error {
+			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:" + account, UID: fmt.Sprint(login)})
+			_, err := r.Recheck(t.Context(), node, user, kube.WorkloadRule(verb, "a", ""))
+			return err
+		}
+		const logins = 3 * heldBurst
+		var denied atomic.Int64
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for login := range logins {
+			wg.Go(func() {
+				if errs.Code(recheck(fmt.Sprint(login%10), "mallory:a", "connect", login)) == codes.PermissionDenied {
+					denied.Add(1)
+				}
+			})
+		}
+		synctest.Wait()
+		if got, want := denied.Load(), int64(logins-heldBurst); got != want {
+			t.Errorf("%d accesses were denied, want %d", got, want)
+		}
+		if err := errors.Join(recheck("other", "shop:alice", "connect", 0), recheck("other", "mallory:a", "observe", 0)); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestReviewsOfATenantAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: slowAPIServer{}})

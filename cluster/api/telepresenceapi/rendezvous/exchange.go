@@ -13,6 +13,7 @@ import (
 	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
+	"trivet/internal/rpc/admission"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
@@ -26,6 +27,8 @@ const (
 	// maxWaiting limits the unpaired ends. Each holds a stream and a user's
 	// connection.
 	maxWaiting = 8192
+	// maxTenantWaiting limits those that wait for the sessions of one tenant.
+	maxTenantWaiting = maxWaiting / 4
 	// recentOrigins limits the dial requests whose origin server is remembered.
 	recentOrigins = 8192
 )
@@ -51,6 +54,8 @@ type Config struct {
 	Registry *presence.Registry
 	View     *presence.View
 	Peers    Peers
+	// TenantOf, if set, returns the tenant of a session. By default, each session is one.
+	TenantOf func(session string) string
 	// Idle sets the tunnels' idle timeouts.
 	Idle   tunnel.IdleLimits
 	Logger *slog.Logger
@@ -61,6 +66,8 @@ type Config struct {
 // An Exchange pairs tunnel ends. It is safe for concurrent use.
 type Exchange struct {
 	cfg Config
+	// places counts the waiting ends by the tenant that they wait for.
+	places *admission.Quota[string]
 
 	mu      sync.Mutex
 	waiting map[key]*waiter
@@ -85,7 +92,10 @@ func (x *Exchange) options(k key) compat.Options {
 }
 
 // A waiter is a tunnel's first end. It accepts one arrival.
-type waiter struct{ arrivals chan *arrival }
+type waiter struct {
+	arrivals chan *arrival
+	tenant   string
+}
 
 // arrival is the second end. Its handler waits for done and then returns err.
 type arrival struct {
@@ -96,7 +106,10 @@ type arrival struct {
 
 // New returns an Exchange.
 func New(cfg Config) *Exchange {
-	return &Exchange{cfg: cfg, waiting: make(map[key]*waiter), origins: make(map[key]string)}
+	if cfg.TenantOf == nil {
+		cfg.TenantOf = func(session string) string { return session }
+	}
+	return &Exchange{cfg: cfg, places: admission.NewQuota[string](maxTenantWaiting, maxWaiting), waiting: make(map[key]*waiter), origins: make(map[key]string)}
 }
 
 // Stats holds tunnel counters. Open and Waiting are current values; the rest are
@@ -178,17 +191,18 @@ func (x *Exchange) register(k key) (*waiter, error) {
 	if _, dup := x.waiting[k]; dup {
 		return nil, errs.Errorf(codes.AlreadyExists, "connection %s of session %q is already being established", k.id, k.session)
 	}
-	if len(x.waiting) >= maxWaiting {
+	w := &waiter{arrivals: make(chan *arrival, 1), tenant: x.cfg.TenantOf(k.session)}
+	if !x.places.TryAcquire(w.tenant) {
 		return nil, errs.New(codes.ResourceExhausted, "BACKPRESSURE", "too many pending tunnels (%d)", len(x.waiting)).
 			WithRetry(time.Second)
 	}
-	w := &waiter{arrivals: make(chan *arrival, 1)}
 	x.waiting[k] = w
 	return w, nil
 }
 
 // unregister removes w and rejects a late arrival.
 func (x *Exchange) unregister(k key, w *waiter) {
+	x.places.Release(w.tenant)
 	x.mu.Lock()
 	if x.waiting[k] == w {
 		delete(x.waiting, k)
