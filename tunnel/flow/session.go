@@ -157,6 +157,9 @@ func (s *Session) SendClose() bool {
 func (s *Session) Release() {
 	s.pacer.setLimit(minInFlight)
 	s.setOverdraft(0)
+	// A stream that is still draining keeps the session in memory.
+	s.log.discard(s.log.end)
+	s.sent, s.written, s.probes = s.log.end, s.log.end, nil
 }
 
 // CheckLog returns an error that wraps [ErrProtocol] if the peer leaves too much unacknowledged.

@@ -243,6 +243,17 @@ func TestLogIsBoundedWithoutAcks(t *testing.T) {
 	}
 }
 
+func TestReleaseFreesTheLog(t *testing.T) {
+	p := newPair(t)
+	st := p.client.open().stream
+	st.Write(make([]byte, MinWindow))
+	p.client.Release()
+	if n := len(p.client.log.blocks); n > 0 {
+		t.Errorf("the log still has %d blocks, which nobody pays for", n)
+	}
+	st.Close()
+}
+
 func FuzzReceive(f *testing.F) {
 	for _, input := range violations() {
 		f.Add(input[:min(len(input), 512)])
