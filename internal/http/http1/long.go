@@ -29,8 +29,8 @@ func (r *Reader) CopyLongHead(w io.Writer, req *Request) error {
 		case len(short) == 0 && len(line) == 0:
 			continue // empty lines may precede a request
 		case len(short) == 0:
-			// Of the request line, only the method and the version matter.
-			if len(line) > longLineStart+longLineEnd {
+			// Of a valid request line, only the method and the version matter.
+			if len(line) > longLineStart+longLineEnd && !hasControl(line) {
 				line = append(line[:longLineStart:longLineStart], line[len(line)-longLineEnd:]...)
 			}
 		case len(line) == 0:
