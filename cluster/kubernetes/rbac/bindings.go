@@ -186,9 +186,11 @@ func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]ku
 	if err != nil {
 		return nil, err
 	}
-	byNamespace := make(map[string][]string)
+	byNamespace, seen := make(map[string][]string), make(map[*entry]bool)
 	for _, binding := range bound {
-		if role := r.bindings.findRole(binding); role != nil {
+		// A binding is listed for each of the user's groups that it names.
+		if role := r.bindings.findRole(binding); role != nil && !seen[binding] {
+			seen[binding] = true
 			byNamespace[binding.Namespace] = mergeNames(byNamespace[binding.Namespace], role.listNames(verb))
 		}
 	}
@@ -202,13 +204,26 @@ func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]ku
 }
 
 // mergeNames returns trimNames of two of its results. Nodes ask for the rules of each of their
-// users every second, so it avoids the work where b can add nothing.
+// users every second, and a namespace chooses its bindings, so it takes linear time.
 func mergeNames(a, b []string) []string {
-	isFull := len(a) == maxNames && len(b) > 0 && b[0] >= a[maxNames-1]
-	if len(b) == 0 || isFull {
+	switch {
+	case len(b) == 0 || slices.Equal(a, b) || slices.Contains(a, ""):
 		return a
+	case len(a) == 0 || b[0] == "":
+		return b
 	}
-	return trimNames(slices.Concat(a, b))
+	merged := make([]string, 0, min(len(a)+len(b), maxNames))
+	for len(merged) < maxNames && len(a)+len(b) > 0 {
+		// a has the smaller name.
+		if len(a) == 0 || (len(b) > 0 && b[0] < a[0]) {
+			a, b = b, a
+		}
+		if len(b) > 0 && b[0] == a[0] {
+			b = b[1:]
+		}
+		merged, a = append(merged, a[0]), a[1:]
+	}
+	return merged
 }
 
 // listNames returns the workloads on which a role grants verb, as trimNames does. The result is shared.

@@ -77,3 +77,21 @@ func TestOneNamespaceCannotBurdenAllUsers(t *testing.T) {
 		t.Errorf("kept %d rules, want only the start of the second", len(kept))
 	}
 }
+
+func TestMergeNames(t *testing.T) {
+	var even, odd []string
+	for i := range maxNames {
+		even, odd = append(even, fmt.Sprintf("%03d", 2*i)), append(odd, fmt.Sprintf("%03d", 2*i+1))
+	}
+	lists := [][]string{nil, {""}, {"a"}, {"a", "c"}, {"b", "c", "d"}, even, odd}
+	for _, a := range lists {
+		for _, b := range lists {
+			if got, want := mergeNames(a, b), trimNames(slices.Concat(a, b)); !slices.Equal(got, want) {
+				t.Errorf("mergeNames(%q, %q) = %q, want %q", a, b, got, want)
+			}
+		}
+	}
+	if n := testing.AllocsPerRun(1, func() { mergeNames(even, even) }); n > 0 {
+		t.Errorf("merging the names of a role with themselves made %v allocations", n)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -43,8 +44,8 @@ const (
 	// The same for the rechecks of one tenant's access on all nodes, and on one of them. A rule
 	// that is in use needs one review in allowTTL.
 	heldRate, heldBurst, nodeHeldRate, nodeHeldBurst = 200, 2000, 50, 1000
-	// maxTenants bounds the rates that are remembered. It evicts the least recently used.
-	maxTenants = 4096
+	// minPrune is the number of rates from which the unused ones are forgotten.
+	minPrune = 4096
 	// reviewCost is the price of a review in calls; see package limits.
 	reviewCost = 2
 )
@@ -58,8 +59,9 @@ type Reviewer struct {
 	// Rechecks have their own lanes, so that a flood of requests cannot delay revocation.
 	requests, rechecks, nodeRechecks lane
 
-	mu    sync.Mutex // serializes insertion into rates
-	rates *lru.Cache // *rate.Limiter by tenant
+	mu      sync.Mutex
+	rates   map[string]*rate.Limiter // guarded by mu
+	pruneAt int                      // guarded by mu; a size of rates
 
 	hits, allowed, denied, failed atomic.Uint64
 }
@@ -84,7 +86,7 @@ type decision struct {
 // New returns a Reviewer. Candidates requires a concurrent call to Run.
 func New(client *kube.Client) *Reviewer {
 	return &Reviewer{
-		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(), rates: lru.New(maxTenants),
+		client: client, now: time.Now, decisions: lru.New(maxDecisions), bindings: newBindings(), rates: make(map[string]*rate.Limiter),
 		requests: newLane(maxUserReviews), rechecks: newLane(math.MaxInt), nodeRechecks: newLane(maxUserReviews),
 	}
 }
@@ -211,12 +213,16 @@ func (r *Reviewer) admitHeld(tenant, node string, rule kube.Rule) bool {
 func (r *Reviewer) rateOf(key string, limit rate.Limit, burst int) *rate.Limiter {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	limiter, ok := r.rates.Get(key)
-	if !ok {
-		limiter = rate.NewLimiter(limit, burst)
-		r.rates.Add(key, limiter)
+	if limiter, ok := r.rates[key]; ok {
+		return limiter
 	}
-	return limiter.(*rate.Limiter)
+	// Only a rate without debt may be forgotten, or a caller could evict its own.
+	if len(r.rates) >= max(r.pruneAt, minPrune) {
+		maps.DeleteFunc(r.rates, func(_ string, l *rate.Limiter) bool { return l.Tokens() >= float64(l.Burst()) })
+		r.pruneAt = 2 * len(r.rates)
+	}
+	r.rates[key] = rate.NewLimiter(limit, burst)
+	return r.rates[key]
 }
 
 func tooManyChecks(tenant string) error {

@@ -17,7 +17,6 @@ import (
 	authenticationv1 "k8s.io/api/authentication/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	"k8s.io/client-go/rest"
-	"k8s.io/utils/lru"
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
@@ -73,7 +72,7 @@ func TestReviewCache(t *testing.T) {
 
 func TestOneUserCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &Reviewer{requests: newLane(maxUserReviews), decisions: lru.New(1), rates: lru.New(2)}
+		r := New(nil)
 		r.requests.slots = admission.NewTurns[string](0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
 			user := kube.NewUser(authenticationv1.UserInfo{Username: fmt.Sprintf("system:serviceaccount:%s:sa-%d", name, n)})
