@@ -103,7 +103,8 @@ networkPolicy:
 
 requests:
   # Records the HTTP, gRPC, SQL, Redis and DNS requests of all pods, for "trivet top" and the
-  # console. Developers read those of their own namespaces.
+  # console. Developers read those of their own namespaces. Its uprobes let a hostile pod stall
+  # its node; see SECURITY.md.
   enabled: false
 
 modules:
