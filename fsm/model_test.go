@@ -69,13 +69,13 @@ func (m *model) usable(workload string) bool {
 }
 
 // recheck updates a workload's intercepts after its agents have changed.
-func (m *model) recheck(workload, lostAgent string) {
+func (m *model) recheck(workload string, lostAgents ...string) {
 	for _, id := range slices.Sorted(maps.Keys(m.intercepts)) {
 		i := m.intercepts[id]
 		if i.workload != workload {
 			continue
 		}
-		lost := lostAgent != "" && i.servedBy == lostAgent
+		lost := i.servedBy != "" && slices.Contains(lostAgents, i.servedBy)
 		if lost {
 			i.servedBy = ""
 		}
@@ -91,16 +91,19 @@ func (m *model) recheck(workload, lostAgent string) {
 	}
 }
 
-func (m *model) removeSession(id string) {
-	for key, i := range m.intercepts {
-		if i.owner == id {
-			delete(m.intercepts, key)
+// removeSessions rechecks each workload once, when all the sessions are gone.
+func (m *model) removeSessions(ids ...string) {
+	maps.DeleteFunc(m.intercepts, func(_ string, i modelIntercept) bool { return slices.Contains(ids, i.owner) })
+	workloads := map[string]bool{}
+	for _, id := range ids {
+		if a, ok := m.agents[id]; ok {
+			workloads[a.workload] = true
 		}
-	}
-	delete(m.clients, id)
-	if a, ok := m.agents[id]; ok {
+		delete(m.clients, id)
 		delete(m.agents, id)
-		m.recheck(a.workload, id)
+	}
+	for workload := range workloads {
+		m.recheck(workload, ids...)
 	}
 }
 
@@ -188,7 +191,7 @@ func (s *modelRun) depart(t *rapid.T) {
 	id := rapid.SampledFrom([]string{"alice", "bob", "carol", "agent:u1", "agent:u2", "agent:u3", "agent:u4"}).
 		Draw(t, "session")
 	expect(t, s.apply(t, cmdDepart(id)), commandv1.Code_CODE_OK)
-	s.model.removeSession(id)
+	s.model.removeSessions(id)
 }
 
 // expire expires random sessions, some with a stale revision.
@@ -210,9 +213,7 @@ func (s *modelRun) expire(t *rapid.T) {
 	}
 	res := s.apply(t, &commandv1.Command{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}})
 	expect(t, res, commandv1.Code_CODE_OK)
-	for _, id := range ids {
-		s.model.removeSession(id)
-	}
+	s.model.removeSessions(ids...)
 }
 
 func (s *modelRun) create(t *rapid.T) {
