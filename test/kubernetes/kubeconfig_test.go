@@ -158,13 +158,13 @@ func TestKubeconfigRoles(t *testing.T) {
 	}
 
 	admin := newAdmin(t)
-	admin.mustTrivet(t, "module", "deploy", "tcp-connect")
+	undeploy := admin.deployTCPConnect(t)
 	stop := startLoad(t, url)
 	if out := u.mustTrivet(t, "module", "watch", "tcp-connect", "--max-rows", "1"); !strings.Contains(out, "node-") {
 		t.Errorf("module watch = %q, want a row", out)
 	}
 	stop()
-	admin.mustTrivet(t, "module", "undeploy", "tcp-connect")
+	undeploy()
 	u.mustTrivet(t, "intercept", "delete", "web")
 
 	kubectl(t, "delete", "clusterrolebinding", ns.name+"viewer", ns.name+"debug")

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -65,10 +66,27 @@ func TestPodsOnRows(t *testing.T) {
 	other.newDeveloper(t, "dev").awaitExecutions(t, "pod", nil)
 	admin.mustTrivet(t, "module", "undeploy", "exec-snoop")
 
-	admin.mustTrivet(t, "module", "deploy", "tcp-connect")
+	undeploy := admin.deployTCPConnect(t)
 	checkPeerNames(t, ns, other, dev)
-	admin.mustTrivet(t, "module", "undeploy", "tcp-connect")
+	undeploy()
 	checkProfile(t, ns, other, dev)
+}
+
+// tcpConnect is held while a test has that module deployed. Parallel tests share the installation,
+// and one would undeploy it under another.
+var tcpConnect sync.Mutex
+
+func (u *user) deployTCPConnect(t *testing.T) (undeploy func()) {
+	t.Helper()
+	tcpConnect.Lock()
+	unlock := sync.OnceFunc(tcpConnect.Unlock)
+	t.Cleanup(unlock)
+	u.mustTrivet(t, "module", "deploy", "tcp-connect")
+	return func() {
+		t.Helper()
+		u.mustTrivet(t, "module", "undeploy", "tcp-connect")
+		unlock()
+	}
 }
 
 // checkProfile needs a developer who is bound to ns and not to other, and no module.
