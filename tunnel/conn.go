@@ -11,9 +11,9 @@ import (
 // alert would signal a clean close.
 func Reset(c net.Conn) {
 	ResetOnClose(c, true)
-	inner := innermost(c)
-	_ = inner.Close()
-	if inner != c {
+	_ = innermost(c).Close()
+	// Comparing the two connections would panic for some types.
+	if _, isWrapper := c.(interface{ NetConn() net.Conn }); isWrapper {
 		_ = c.Close()
 	}
 }

@@ -96,7 +96,7 @@ func (a *Account) FlushOnClose(conn net.Conn) net.Conn {
 	if !ok {
 		return conn
 	}
-	return flushingConn{tcp, sync.OnceFunc(func() { a.FlushSocket(tcp) })}
+	return &flushingConn{tcp, sync.OnceFunc(func() { a.FlushSocket(tcp) })}
 }
 
 type flushingConn struct {
@@ -104,7 +104,7 @@ type flushingConn struct {
 	flush func()
 }
 
-func (c flushingConn) Close() error {
+func (c *flushingConn) Close() error {
 	c.flush()
 	return c.tcpConn.Close()
 }
