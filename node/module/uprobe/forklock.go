@@ -12,7 +12,7 @@ import (
 
 // To add or remove a probe, the kernel visits every mapping of the file, and no process on the
 // machine can fork meanwhile (dup_mmap_sem in kernel/events/uprobes.c). A pod can map a file
-// hundreds of thousands of times, so probes change one at a time and their owner pays.
+// hundreds of thousands of times, so each probe has a link of its own, and its owner pays.
 //
 // An owner may hold the lock for one part in ownerShare of the time. New probes are also refused
 // once all owners together exceed one part in totalShare. An ordinary change takes 0.2 ms.
