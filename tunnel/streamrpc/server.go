@@ -147,7 +147,7 @@ func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
 	window := int32(max(maxRequestBytes/4, 64<<10))
 	return []grpc.ServerOption{
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4 * window),
-		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes),
+		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WriteBufferSize(admission.WriteBufferBytes),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout),
 	}
 }

@@ -61,7 +61,8 @@ type call struct {
 
 	charged int // the sum that the holding includes
 
-	headers  int
+	headers  int // once decoded
+	echo     int // the most that a refusal can quote of them
 	received int // all DATA so far
 	declared int // the length of the first message, if known
 	unread   int // DATA that the handler has not taken
@@ -102,10 +103,16 @@ func callOf(ctx context.Context) *call {
 func (c *call) recharge() {
 	var n int
 	if c.open || c.running {
-		n = callBytes + c.headers + c.buffers + c.unsent + len(c.unsentSizes)*messageBytes + c.working + c.partBytes
+		n = c.replyBytes() + c.headers + c.buffers + c.working + c.partBytes
 	}
 	c.conn.grow(n - c.charged)
 	c.charged = n
+}
+
+// replyBytes returns the memory that gRPC's queue may hold for the call. callBytes covers a
+// refusal that quotes a field of the header table.
+func (c *call) replyBytes() int {
+	return callBytes + c.echo + c.unsent + len(c.unsentSizes)*messageBytes
 }
 
 // price returns the cost of n bytes of messages.

@@ -1,14 +1,11 @@
 package limits
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
 	"math/bits"
 	"net"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,7 +20,7 @@ import (
 )
 
 const (
-	frameHeaderBytes = 9
+	frameHeaderBytes = admission.FrameHeaderBytes
 	// prefixBytes is the size of the flag and the length that precede a gRPC message.
 	prefixBytes = 5
 	// maxSettingsBytes admits 16 settings. gRPC queues a frame's settings without a byte limit.
@@ -34,7 +31,10 @@ const (
 	plainBufferBytes, tlsBufferBytes = 32 << 10, 512
 )
 
-var errHugeSettings = errors.New("SETTINGS frame is too large")
+var (
+	errHugeSettings = errors.New("SETTINGS frame is too large")
+	errOldStream    = errors.New("HEADERS frame does not start a new stream")
+)
 
 // meteredCredentials put a meter on the connections of a gRPC server.
 type meteredCredentials struct {
@@ -60,26 +60,29 @@ type conn struct {
 	plaintext bool
 
 	// Only the reader uses these.
-	in       *bufio.Reader
-	inLeft   int    // bytes of the current frame that Read has yet to return
+	in       *admission.FrameReader
 	lastID   uint32 // of the newest stream
+	resetID  uint32 // of the stream that the previous frame has reset, or 0
 	prepaid  int    // the part of connBytes that is charged
 	openCost float64
 
 	// Only the writer uses these.
 	outHeader []byte // the start of a frame header
 	outLeft   int    // payload bytes of the current frame that are yet to be written
-	writing   atomic.Bool
 
 	// The Limiter's lock guards these.
 	calls      map[uint32]*call // by stream ID, while the stream is open
 	login      *login           // nil if the account does not depend on a grant
 	classified time.Time
+	// abandoned is the charge for the replies to reset streams, which gRPC may still have queued.
+	abandoned int
+	// writing is set during a Write, and wrote if one has begun since the last audit.
+	writing, wrote bool
 }
 
 // meter returns nc with a meter, or nc itself if the peer is a server.
 func (l *Limiter) meter(nc net.Conn) net.Conn {
-	c := &conn{Conn: nc, inLeft: len(http2.ClientPreface), openCost: connCost, calls: make(map[uint32]*call), classified: time.Now()}
+	c := &conn{Conn: nc, openCost: connCost, calls: make(map[uint32]*call), classified: time.Now()}
 	who := party{Unknown, "address " + admission.Source(nc.RemoteAddr()).String()}
 	raw, bufferBytes := nc, plainBufferBytes
 	if tc, ok := nc.(*tls.Conn); ok {
@@ -94,7 +97,7 @@ func (l *Limiter) meter(nc net.Conn) net.Conn {
 			c.prepaid = connBytes
 		}
 	}
-	c.plaintext, c.in, c.Holding = raw == nc, bufio.NewReaderSize(nc, bufferBytes), l.newHolding(who)
+	c.plaintext, c.in, c.Holding = raw == nc, admission.NewFrameReader(nc, bufferBytes, c.admitFrame), l.newHolding(who)
 	l.conns.Store(nc.RemoteAddr(), c)
 	// This bypasses TLS, whose farewell would block on a peer that does not read.
 	c.Attach(func() {
@@ -129,45 +132,30 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// Read implements net.Conn. It never returns bytes of two frames, so gRPC has handled all
-// earlier frames when it starts a call.
-func (c *conn) Read(p []byte) (int, error) {
-	if c.inLeft == 0 {
-		if err := c.admitFrame(); err != nil {
-			return 0, err
-		}
-	}
-	n, err := c.in.Read(p[:min(len(p), c.inLeft)])
-	c.inLeft -= n
-	return n, err
-}
-
-func parseFrameHeader(b []byte) http2.FrameHeader {
-	return http2.FrameHeader{
-		Length: binary.BigEndian.Uint32(b) >> 8, Type: http2.FrameType(b[3]), Flags: http2.Flags(b[4]),
-		StreamID: binary.BigEndian.Uint32(b[5:]) &^ (1 << 31),
-	}
-}
+// Read implements net.Conn.
+func (c *conn) Read(p []byte) (int, error) { return c.in.Read(p) }
 
 // admitFrame charges the next frame before its payload is read, and waits until it is paid for.
 func (c *conn) admitFrame() error {
-	b, err := c.in.Peek(frameHeaderBytes)
-	if err != nil {
+	c.finishReset()
+	f, err := c.in.Next()
+	switch {
+	case err != nil:
 		return err
-	}
-	f := parseFrameHeader(b)
-	if f.Type == http2.FrameSettings && f.Length > maxSettingsBytes {
+	case f.Type == http2.FrameSettings && f.Length > maxSettingsBytes:
 		return errHugeSettings
+	case f.Type == http2.FrameHeaders && f.StreamID <= c.lastID:
+		// gRPC clients send no trailers, and gRPC would accept the ID after a malformed request.
+		return errOldStream
 	}
 	var start []byte // of the payload: the length of any padding, and a message's prefix
 	if f.Type == http2.FrameData {
-		b, err = c.in.Peek(frameHeaderBytes + min(int(f.Length), 1+prefixBytes))
+		b, err := c.in.Peek(frameHeaderBytes + min(int(f.Length), 1+prefixBytes))
 		if err != nil {
 			return err
 		}
 		start = b[frameHeaderBytes:]
 	}
-	c.inLeft = frameHeaderBytes + int(f.Length)
 
 	c.limiter.mu.Lock()
 	delay := c.spend(c.openCost + frameCost + c.receive(f, start))
@@ -180,10 +168,24 @@ func (c *conn) admitFrame() error {
 	return nil
 }
 
+// finishReset closes the stream whose reset gRPC has just handled.
+func (c *conn) finishReset() {
+	if c.resetID == 0 {
+		return
+	}
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	if call := c.calls[c.resetID]; call != nil {
+		c.closeStream(c.resetID)
+		c.abandon(call.replyBytes())
+	}
+	c.resetID = 0
+}
+
 // receive charges the memory for a frame and returns the cost of its content.
 func (c *conn) receive(f http2.FrameHeader, start []byte) (cost float64) {
 	size := int(f.Length)
-	if f.Type == http2.FrameHeaders && f.StreamID > c.lastID {
+	if f.Type == http2.FrameHeaders {
 		// Until its first call, a gate bounds the connection of an unknown caller.
 		c.grow(connBytes - c.prepaid)
 		c.prepaid, c.lastID = connBytes, f.StreamID
@@ -197,7 +199,7 @@ func (c *conn) receive(f http2.FrameHeader, start []byte) (cost float64) {
 	defer call.recharge()
 	switch f.Type {
 	case http2.FrameHeaders, http2.FrameContinuation:
-		call.headers += size
+		call.echo += admission.EchoFactor * size
 		cost += float64(size) * headerByteCost
 	case http2.FrameData:
 		cost = call.price(size)
@@ -206,7 +208,7 @@ func (c *conn) receive(f http2.FrameHeader, start []byte) (cost float64) {
 		}
 		call.addData(size, bufferSize(int(f.Length)), start[:min(len(start), size)])
 	case http2.FrameRSTStream:
-		c.closeStream(f.StreamID)
+		c.resetID = f.StreamID
 	default:
 		cost = float64(size) * byteCost
 	}
@@ -243,17 +245,33 @@ func (c *conn) closeStream(id uint32) {
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
+	c.limiter.mu.Lock()
 	// This comes first, so that a peer that sees the end of a call finds its charges returned.
 	c.followFrames(p)
-	c.writing.Store(true)
-	defer c.writing.Store(false)
-	return c.Conn.Write(p)
+	var dropped int
+	if admission.EndsBacklog(p) {
+		dropped = c.abandoned
+	}
+	c.writing, c.wrote = true, true
+	c.limiter.mu.Unlock()
+
+	n, err := c.Conn.Write(p)
+
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	c.writing = false
+	c.abandon(-dropped)
+	return n, err
+}
+
+// abandon adds n bytes to the charge for the replies to reset streams.
+func (c *conn) abandon(n int) {
+	c.abandoned += n
+	c.grow(n)
 }
 
 // followFrames returns the charges for the frames that start in p.
 func (c *conn) followFrames(p []byte) {
-	c.limiter.mu.Lock()
-	defer c.limiter.mu.Unlock()
 	for len(p) > 0 {
 		skip := min(c.outLeft, len(p))
 		c.outLeft -= skip
@@ -262,7 +280,7 @@ func (c *conn) followFrames(p []byte) {
 		if len(c.outHeader) < frameHeaderBytes {
 			return
 		}
-		f := parseFrameHeader(c.outHeader)
+		f := admission.ParseFrameHeader(c.outHeader)
 		c.outHeader, c.outLeft = c.outHeader[:0], int(f.Length)
 		switch call := c.calls[f.StreamID]; {
 		case call == nil:
@@ -282,9 +300,13 @@ func (c *conn) auditCalls() int {
 			c.evict("time")
 		}
 	}
-	if c.writing.Load() {
+	if c.writing {
 		return controlBytes
 	}
+	if !c.wrote {
+		c.abandon(-c.abandoned) // gRPC has nothing to write, so it has dropped them
+	}
+	c.wrote = false
 	return 0
 }
 

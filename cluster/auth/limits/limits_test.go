@@ -398,3 +398,45 @@ func TestNothingIsLeftBehind(t *testing.T) {
 		}
 	})
 }
+
+// gRPC keeps the reply to a reset stream until its writer gets there.
+func TestRepliesToResetStreamsAreCharged(t *testing.T) {
+	for name, call := range map[string]func(*h2test.Peer) uint32{
+		"response": func(p *h2test.Peer) uint32 { return finishEmpty(p, watch) },
+		// The refusal quotes each byte as four.
+		"refusal": func(p *h2test.Peer) uint32 { return p.CallAs(version, strings.Repeat("\x80", replyBytes/4)) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, Config{MemoryMiB: 64, CallsPerSecond: -1})
+			flood := func(p *h2test.Peer) (err error) {
+				for i := 0; i < 8<<20/replyBytes && err == nil; i++ {
+					id := call(p)
+					synctest.Wait()
+					err = p.WriteRSTStream(id, http2.ErrCodeCancel)
+				}
+				return err
+			}
+			if flood(h2test.NewDeaf(t, f.dial("dev-1:deaf"))) == nil {
+				t.Errorf("%s: the server keeps more than a tenant's share for a peer that does not read", name)
+			}
+			if err := flood(f.peer("dev-2:reader")); err != nil {
+				t.Errorf("%s: a peer that reads was disconnected: %v", name, err)
+			}
+			time.Sleep(3 * sweepInterval)
+			f.wantAtMost("granted", connBytes)
+		})
+	}
+}
+
+// gRPC forgets the ID of a malformed request, so lower ones would escape the meter.
+func TestStreamIDsMustIncrease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newFixture(t, Config{}).peer("pod:a")
+		_ = p.WriteHeaders(http2.HeadersFrameParam{StreamID: 1<<31 - 1, BlockFragment: []byte("\x00\x01A\x00"), EndHeaders: true})
+		p.Call(version)
+		synctest.Wait()
+		if !p.IsClosed() {
+			t.Error("the connection is still open")
+		}
+	})
+}

@@ -36,6 +36,7 @@ func (l *Limiter) NewServer(creds credentials.TransportCredentials, codec encodi
 		grpc.ForceServerCodecV2(meteredCodec{codec}),
 		grpc.InTapHandle(l.attachCall),
 		grpc.ReadBufferSize(0), // the connections have one
+		grpc.WriteBufferSize(admission.WriteBufferBytes),
 		// Dynamic windows cost a ping and its response for almost every small request.
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.MaxRecvMsgSize(MaxMessageBytes),

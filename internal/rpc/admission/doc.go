@@ -8,4 +8,5 @@
 // A [Port] applies a Gate to a plaintext listener, and a [Rate] keeps a flood of requests
 // from using up a rate limit.
 // A [Quota] shares a resource among authenticated owners, and [Turns] the right to work.
+// A [FrameReader] lets a gRPC server charge for a frame before it buffers it.
 package admission

@@ -5,14 +5,17 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
+	"trivet/internal/rpc/admission"
 	"trivet/tunnel/carrier"
 )
 
@@ -28,6 +31,11 @@ const (
 	scanBytes = 2 << 20
 	// profileBytes covers the stacks of a profile that is being recorded.
 	profileBytes = 12 << 20
+	// frameBytes covers what gRPC queues for any frame, and refusalBytes a reply that quotes a
+	// field of the header table.
+	frameBytes, refusalBytes = 256, 16 << 10
+	// freeQueueBytes lets a tenant at its limit cancel its calls, or learn why one is refused.
+	freeQueueBytes = 2 * refusalBytes
 	// valueBytes covers a condition's value in the filters of a call, and rankBytes a row of its top.
 	valueBytes, rankBytes = 128, 96
 )
@@ -60,6 +68,10 @@ type conn struct {
 	memory *memory
 	tenant string
 	cpu    *cpuShares
+	in     *admission.FrameReader
+	// queued estimates the replies that gRPC has not written, and queueCharge is the part of
+	// that above freeQueueBytes.
+	queued, queueCharge atomic.Int64
 	// unpaid is the work of reading frames that is not yet charged. It belongs to the reader.
 	unpaid time.Duration
 	// ctx is done once the connection is closed.
@@ -88,6 +100,7 @@ func (l listener) Accept() (net.Conn, error) {
 	}
 	m := l.memory
 	c := &conn{stream: st, memory: m, tenant: st.Peer().ID.Tenant(), cpu: l.cpu}
+	c.in = admission.NewFrameReader(st, 4<<10, c.admitFrame)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,10 +113,33 @@ func (l listener) Accept() (net.Conn, error) {
 
 func (c *conn) LocalAddr() net.Addr { return connAddr{c.stream.LocalAddr(), c} }
 
-// Read pays for the frames that it returns, since pings and refused calls reach no handler.
-func (c *conn) Read(p []byte) (int, error) {
-	n, err := c.stream.Read(p)
-	c.unpaid += time.Duration(n) * inputByteCost
+func (c *conn) Read(p []byte) (int, error) { return c.in.Read(p) }
+
+func (c *conn) Write(p []byte) (int, error) {
+	if admission.EndsBacklog(p) {
+		c.queued.Store(0)
+		c.give(int(c.queueCharge.Swap(0)))
+	}
+	return c.stream.Write(p)
+}
+
+// admitFrame pays for the next frame and its reply, since pings and refused calls reach no handler.
+func (c *conn) admitFrame() error {
+	f, err := c.in.Next()
+	if err != nil {
+		return err
+	}
+	reply := frameBytes
+	if f.Type == http2.FrameHeaders || f.Type == http2.FrameContinuation || f.Type == http2.FrameSettings {
+		reply = refusalBytes + admission.EchoFactor*int(f.Length)
+	}
+	if c.queued.Add(int64(reply)) > freeQueueBytes {
+		if !c.take(reply) {
+			return errNoMemory()
+		}
+		c.queueCharge.Add(int64(reply))
+	}
+	c.unpaid += time.Duration(admission.FrameHeaderBytes+f.Length) * inputByteCost
 	if c.unpaid >= callCost {
 		m := c.cpu.open(c.tenant)
 		defer m.close()
@@ -112,7 +148,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		}
 		c.unpaid = 0
 	}
-	return n, err
+	return nil
 }
 
 func (c *conn) Close() error {
@@ -135,6 +171,14 @@ func (c *conn) charge(n int) (release func(), _ error) {
 	if c == nil {
 		return func() {}, nil
 	}
+	if !c.take(n) {
+		return nil, errNoMemory()
+	}
+	return sync.OnceFunc(func() { c.give(n) }), nil
+}
+
+// take reports whether c could be charged n bytes.
+func (c *conn) take(n int) bool {
 	m := c.memory
 	m.mu.Lock()
 	victims, ok := m.makeRoomLocked(c, n)
@@ -145,14 +189,13 @@ func (c *conn) charge(n int) (release func(), _ error) {
 	for _, victim := range victims {
 		victim.Reset(errNoMemory())
 	}
-	if !ok {
-		return nil, errNoMemory()
-	}
-	return sync.OnceFunc(func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.addLocked(c, -n)
-	}), nil
+	return ok
+}
+
+func (c *conn) give(n int) {
+	c.memory.mu.Lock()
+	defer c.memory.mu.Unlock()
+	c.memory.addLocked(c, -n)
 }
 
 // makeRoomLocked reports whether c may have n more bytes. The caller must reset the victims.

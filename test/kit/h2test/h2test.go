@@ -62,11 +62,24 @@ func (p *Peer) read(conn net.Conn) {
 	}
 }
 
+// NewDeaf is like New, for a Peer that reads the server's settings and nothing after them.
+func NewDeaf(t testing.TB, conn net.Conn) *Peer {
+	t.Cleanup(func() { _ = conn.Close() })
+	p := &Peer{Framer: http2.NewFramer(conn, conn)}
+	_, _ = p.ReadFrame()
+	_, _ = io.WriteString(conn, http2.ClientPreface)
+	_ = p.WriteSettings()
+	return p
+}
+
 // Call starts an RPC and returns its stream ID: 1, 3, 5 and so on.
-func (p *Peer) Call(method string) uint32 {
+func (p *Peer) Call(method string) uint32 { return p.CallAs(method, "application/grpc") }
+
+// CallAs is like Call with another content type.
+func (p *Peer) CallAs(method, contentType string) uint32 {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
-	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "x"}, {":path", method}, {"content-type", "application/grpc"}} {
+	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "x"}, {":path", method}, {"content-type", contentType}} {
 		_ = encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
 	}
 	p.lastID = (p.lastID + 1) | 1
