@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -330,6 +331,31 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 	if errs.Code(err) != want {
 		t.Errorf("error = %v, want code %v", err, want)
 	}
+}
+
+func TestResumesDoNotPileUp(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 1e-5)
+		f.start()
+		// The handshake alone puts the tenant into debt, so the node does not read this carrier.
+		_, err := f.dialRaw(f.clientTLS("mallory"), newHello(1))
+		check(t, err)
+		const resumes = 5
+		var replaced atomic.Int32
+		for i := range uint64(resumes) {
+			hello := newHello(1)
+			hello.Resume, hello.Generation = true, 2+i
+			f.wg.Go(func() {
+				if _, err := f.dialRaw(f.clientTLS("mallory"), hello); errs.Code(err) == codes.Aborted {
+					replaced.Add(1)
+				}
+			})
+			time.Sleep(time.Second) // on the bubble's clock
+		}
+		if n := replaced.Load(); n != resumes-1 {
+			t.Errorf("%d of %d handshakes still wait, want 1", resumes-n, resumes)
+		}
+	})
 }
 
 func TestFloodOfFramesIsPaced(t *testing.T) {

@@ -291,7 +291,13 @@ func (s *session) beginResume(generation uint64) (uint64, error) {
 	s.generation = generation
 	if l := s.link; l != nil {
 		l.fail(errReplaced)
-		_ = s.waitLocked(context.Background(), func() bool { return s.link != l })
+		// The old carrier's reader may wait long for its tenant's turn. Only the newest
+		// carrier waits for it, or a client could pile them up.
+		s.progress.notify()
+		_ = s.waitLocked(context.Background(), func() bool { return s.link != l || s.generation != generation })
+	}
+	if s.generation != generation {
+		return 0, errReplaced
 	}
 	return s.flow.Received(), s.err
 }

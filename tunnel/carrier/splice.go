@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/gostack"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
@@ -34,6 +35,7 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	s := st.session
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
+	defer sp.dropEarly()
 
 	var uploader sync.WaitGroup
 	s.mu.Lock()
@@ -78,6 +80,8 @@ type splicer struct {
 	// early holds the data read while the connection can still go elsewhere. Flow control
 	// bounds it until the stream is delivered, and maxDeclinable after that. upload owns it.
 	early []byte
+	// earlyCharge is the part of early that the peer's account pays for.
+	earlyCharge int
 
 	// The session's mutex guards the remaining fields.
 	uploadDone, finDelivered, detached bool
@@ -159,13 +163,25 @@ func (sp *splicer) retainEarly(p []byte) bool {
 	st := sp.stream
 	st.session.mu.Lock()
 	defer st.session.mu.Unlock()
-	declinable := !st.flow.Accepted() && len(sp.early)+len(p) <= maxDeclinable
+	// A peer that never answers must pay for what is kept in case it declines.
+	declinable := !st.flow.Accepted() && len(sp.early)+len(p) <= maxDeclinable && st.Account().Take(fairshare.Bytes(len(p)), fairshare.Urgent)
+	if declinable {
+		sp.earlyCharge += len(p)
+	}
 	if st.flow.Delivered() && !declinable && !st.withdrawn {
-		sp.early, st.committed = nil, true
+		st.committed = true
+		sp.dropEarly()
 		return false
 	}
 	sp.early = append(sp.early, p...)
 	return true
+}
+
+func (sp *splicer) dropEarly() {
+	if sp.earlyCharge > 0 {
+		sp.stream.Account().Give(fairshare.Bytes(sp.earlyCharge))
+	}
+	sp.early, sp.earlyCharge = nil, 0
 }
 
 // downloadLocked copies from the stream to the socket until both directions have
