@@ -34,17 +34,19 @@ const (
 	responseText = "container replaced by a trivet intercept\n"
 )
 
-// Limits of a connection to the responder. The timeout also applies while it is idle.
+// Limits of a connection to the responder, which serves one request at a time. The timeout also
+// applies while it is idle.
 const (
 	responderTimeout     = time.Minute
-	responderHeaderBytes = 16 << 10
-	responderStreams     = 8
+	responderHeaderBytes = 4 << 10
+	// These are the smallest that HTTP/2 allows.
+	responderFrameBytes, responderWindowBytes = 16 << 10, 64 << 10
 )
 
 const (
-	// promptConns is the number of a pod's connections that are served before they are paid for,
-	// so that its probes pass while it is throttled or at its share.
-	promptConns = 32
+	// A pod's probes must pass while it is throttled or at its share. So promptConns of its
+	// connections are served before their CPU time is paid for, and freeConns take no memory from it.
+	promptConns, freeConns = 32, 4
 	// Estimates of CPU time: for a connection with its TLS handshake, a read, and a byte of tiny
 	// requests or frames.
 	connWork, readWork, byteWork = time.Millisecond, 10 * time.Microsecond, 500 * time.Nanosecond
@@ -52,8 +54,9 @@ const (
 	maxUnpaid = 4 * time.Millisecond
 )
 
-// connCost is for the buffers and the socket pair of a connection.
-var connCost = fairshare.Cost{Bytes: 256 << 10, Files: 2}
+// connCost is for the buffers and the socket pair of a connection, and for five decoded heads of
+// 100 KiB: net/http keeps four canceled requests beside the one that it serves.
+var connCost = fairshare.Cost{Bytes: 768 << 10, Files: 2}
 
 var errNoShare = errors.New("pod has too many connections that look like probes")
 
@@ -72,16 +75,18 @@ func (r *Responder) Dial(account *fairshare.Account) (net.Conn, error) {
 		return nil, err
 	}
 	c := &meteredConn{Conn: far, responder: r, account: account}
-	isPrompt := r.conns.Add(1) <= promptConns
-	switch {
-	case isPrompt:
-		c.unpaid.Store(int64(connWork))
-	case account.Take(connCost, fairshare.Urgent):
+	conns := r.conns.Add(1)
+	if conns > freeConns {
+		if !account.Take(connCost, fairshare.Urgent) {
+			r.conns.Add(-1)
+			return nil, errors.Join(errNoShare, near.Close(), far.Close())
+		}
 		c.held = connCost
+	}
+	if conns <= promptConns {
+		c.unpaid.Store(int64(connWork))
+	} else {
 		account.Spend(connWork)
-	default:
-		r.conns.Add(-1)
-		return nil, errors.Join(errNoShare, near.Close(), far.Close())
 	}
 	go serveProbes(c)
 	return near, nil
@@ -151,7 +156,10 @@ func serveProbes(conn net.Conn) {
 	server := http.Server{Handler: http.HandlerFunc(answerProbe), Protocols: new(http.Protocols), ErrorLog: log.New(io.Discard, "", 0)}
 	// Callers that only look like probes arrive here too.
 	server.ReadTimeout, server.WriteTimeout, server.MaxHeaderBytes = responderTimeout, responderTimeout, responderHeaderBytes
-	server.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: responderStreams, MaxReadFrameSize: responderHeaderBytes, WriteByteTimeout: responderTimeout}
+	server.HTTP2 = &http.HTTP2Config{
+		MaxConcurrentStreams: 1, MaxReadFrameSize: responderFrameBytes, WriteByteTimeout: responderTimeout,
+		MaxReceiveBufferPerConnection: responderWindowBytes, MaxReceiveBufferPerStream: responderWindowBytes,
+	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
 	server.Protocols.SetUnencryptedHTTP2(true)

@@ -33,7 +33,7 @@ func TestResponderIsCharged(t *testing.T) {
 	account = pool.Open("eve")
 	for n := 0; ; n++ {
 		conn, err := r.Dial(account)
-		if errors.Is(err, errNoShare) && n >= promptConns {
+		if errors.Is(err, errNoShare) && n >= freeConns {
 			return
 		}
 		if err != nil || n == 100 {
