@@ -292,6 +292,16 @@ func TestStalledWorkerCostsOnlyItsNamespace(t *testing.T) {
 	}
 }
 
+func TestUnwindTablesAreLimited(t *testing.T) {
+	usual := namespaceTableBytes
+	namespaceTableBytes = 64 << 10 // less than the C library's
+	t.Cleanup(func() { namespaceTableBytes = usual })
+	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
+	if _, err := f.Record(t.Context(), request("idle", time.Minute)); errs.Code(err) != codes.Unavailable {
+		t.Errorf("Record with tables above the limit: %v", err)
+	}
+}
+
 func TestUnusedWorkerStops(t *testing.T) {
 	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
 	f.keepWarm = time.Millisecond

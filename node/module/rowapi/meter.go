@@ -16,6 +16,8 @@ const (
 	cpuBurst   = 5 * time.Second
 	// callCost is charged for each call, which is logged and makes the store write.
 	callCost = 5 * time.Millisecond
+	// profileCost is charged for starting a profile, which lists every process of the node.
+	profileCost = 200 * time.Millisecond
 	// inputByteCost is charged for each byte from a client, as if it were part of a tiny frame.
 	inputByteCost = 200 * time.Nanosecond
 )

@@ -56,7 +56,7 @@ func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest
 		return nil, err
 	}
 	defer c.release()
-	c.meter.stop() // the call only waits
+	c.meter.stop() // the call mostly waits
 	if err := c.checkProfile(req); err != nil {
 		return nil, err
 	}
@@ -66,6 +66,7 @@ func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest
 				WithHint("try again when one has ended")
 		}
 		defer s.profiled.Release(req.GetNamespace())
+		c.meter.charge(profileCost)
 	}
 	s.cfg.Logger.Info("recording profile", "user", user.String(), "request", fmt.Sprintf("%.*s", maxLogged, req))
 	resp, err := s.cfg.Record(ctx, req)
