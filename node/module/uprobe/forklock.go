@@ -23,6 +23,10 @@ var holdBurst = 4 * time.Second
 
 var errMappedTooOften = errors.New("probing it would hold up the whole machine, because a pod has mapped a probed file too many times")
 
+// changing has an element for each change in progress. Each blocks a thread, and a process that
+// cannot start another one aborts.
+var changing = make(chan struct{}, 64)
+
 // forkLock is the budget of all Sets of this process.
 var forkLock holdBudget
 
@@ -36,6 +40,8 @@ type holdBudget struct {
 
 // charge runs change, which adds or removes one probe, at the expense of owner.
 func (b *holdBudget) charge(owner string, change func() error) error {
+	changing <- struct{}{}
+	defer func() { <-changing }()
 	// The clock's time would include seconds of waiting for grace periods, which harm nobody.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
