@@ -7,6 +7,8 @@ import (
 	"os"
 	"runtime/debug"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/containerd/containerd/v2/client"
 	"golang.org/x/sys/unix"
@@ -30,7 +32,7 @@ const (
 	// auxNice and auxOOMScoreAdj make auxiliary processes yield CPU and memory to
 	// workloads.
 	auxNice        = 10
-	auxOOMScoreAdj = "500"
+	auxOOMScoreAdj = 500
 )
 
 // forwardLogs returns a logger that also writes to the debug process, if that is
@@ -88,7 +90,11 @@ func RunDebug(ctx context.Context, socket *os.File) error {
 func lowerPriority(memory int64) error {
 	debug.SetMemoryLimit(memory)
 	// PRIO_PGRP covers all threads; each child has its own process group.
-	return errors.Join(
-		unix.Setpriority(unix.PRIO_PGRP, 0, auxNice),
-		os.WriteFile("/proc/self/oom_score_adj", []byte(auxOOMScoreAdj), 0o644))
+	err := unix.Setpriority(unix.PRIO_PGRP, 0, auxNice)
+	const path = "/proc/self/oom_score_adj"
+	text, _ := os.ReadFile(path)
+	if score, _ := strconv.Atoi(strings.TrimSpace(string(text))); score >= auxOOMScoreAdj {
+		return err // the kubelet has set a higher one
+	}
+	return errors.Join(err, os.WriteFile(path, []byte(strconv.Itoa(auxOOMScoreAdj)), 0o644))
 }

@@ -237,7 +237,7 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 		}
 	}
 	for _, a := range r.desired.GetAgents() {
-		if entry := r.agents[a.GetPodUid()]; entry != nil {
+		if entry := r.agents[a.GetPodUid()]; entry != nil && entry.agent.Pod().Namespace == a.GetNamespace() {
 			applyLogLevel(entry.agent.LogLevel(), a.GetLogLevel(), r.cfg.logger)
 		}
 	}
