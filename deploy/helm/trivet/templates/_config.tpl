@@ -106,6 +106,7 @@ modules:
   {{- end }}
   {{- end }}
   allowPrivileged: {{ .Values.modules.allowPrivileged }}
+  denyUprobes: {{ .Values.modules.denyUprobes }}
   network: /proc/1/ns/net
   maxMemoryMiB: {{ int .Values.modules.maxMemoryMiB }}
   maxMapMiB: {{ int .Values.modules.maxMapMiB }}
