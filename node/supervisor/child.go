@@ -16,7 +16,7 @@ import (
 	"trivet/node/ipc"
 )
 
-// checksPerTimeout is how many times per HeartbeatTimeout the heartbeat is checked.
+// checksPerTimeout is how many times per HeartbeatTimeout the heartbeat of a silent child is checked.
 const checksPerTimeout = 20
 
 // A child is one running process. It implements ipc.Handler.
@@ -136,7 +136,9 @@ func (c *child) watch(served <-chan error) (reason string, err error) {
 		// Start to observe before the timeout, so that a hung process is killed on time.
 		if c.hasBeatWithin(policy.HeartbeatTimeout / 4) {
 			silent, warned = silence{}, false
+			tick.Reset(policy.HeartbeatTimeout / 4)
 		} else {
+			tick.Reset(policy.HeartbeatTimeout / checksPerTimeout)
 			silent.observe(readSchedule(c.proc.Pid))
 		}
 		switch {

@@ -61,7 +61,7 @@ func (a *acceptor) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if canWake {
 			loop.Alive()
-			_ = waker.SetDeadline(time.Now().Add(heartbeat.PollInterval))
+			_ = waker.SetDeadline(heartbeat.NextPoll())
 		} else {
 			loop.Waiting()
 		}

@@ -61,7 +61,7 @@ func (r *receiver) run(ctx context.Context) {
 	defer flows.Close()
 	for ctx.Err() == nil {
 		loop.Alive()
-		_ = in.SetReadDeadline(time.Now().Add(heartbeat.PollInterval))
+		_ = in.SetReadDeadline(heartbeat.NextPoll())
 		flow, err := flows.Next()
 		switch {
 		case flow != nil:

@@ -10,12 +10,18 @@ import (
 
 const (
 	// Interval is the time between heartbeats.
-	Interval = 50 * time.Millisecond
-	// PollInterval is how long a loop should block at most between calls to Alive.
-	PollInterval = 100 * time.Millisecond
+	Interval = 100 * time.Millisecond
 	// StallTimeout is how long after its last Alive a loop counts as stalled.
 	StallTimeout = 300 * time.Millisecond
 )
+
+var processStart = time.Now()
+
+// NextPoll returns the time until which a loop may block before it calls Alive again. All loops
+// and the heartbeat share these times, so that an idle process wakes once in each Interval.
+func NextPoll() time.Time {
+	return processStart.Add(time.Since(processStart).Truncate(Interval) + Interval)
+}
 
 // A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
 type Monitor struct {
@@ -33,8 +39,6 @@ func New(logger *slog.Logger) *Monitor {
 // Run calls beat every Interval while no loop is stalled, until ctx is done. Errors
 // are logged.
 func (m *Monitor) Run(ctx context.Context, beat func() error) {
-	tick := time.NewTicker(Interval)
-	defer tick.Stop()
 	stalled := ""
 	for {
 		if name := m.stalledLoop(); name == "" {
@@ -51,7 +55,7 @@ func (m *Monitor) Run(ctx context.Context, beat func() error) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(time.Until(NextPoll())):
 		}
 	}
 }

@@ -47,8 +47,8 @@ func countBeats(beats *atomic.Int64, d time.Duration) int64 {
 func TestBeatsWithoutLoops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, beats := startMonitor(t)
-		if got := countBeats(beats, time.Second); got < 19 {
-			t.Errorf("got %d heartbeats in a second, want at least 19", got)
+		if got := countBeats(beats, time.Second); got < 9 {
+			t.Errorf("got %d heartbeats in a second, want at least 9", got)
 		}
 	})
 }
@@ -61,7 +61,7 @@ func TestStalledLoopWithholdsHeartbeat(t *testing.T) {
 		other.Waiting()
 		for range 10 {
 			l.Alive()
-			if got := countBeats(beats, heartbeat.PollInterval); got == 0 {
+			if got := countBeats(beats, heartbeat.Interval); got == 0 {
 				t.Fatal("no heartbeat while the loop makes progress")
 			}
 		}
@@ -77,8 +77,8 @@ func TestStalledLoopWithholdsHeartbeat(t *testing.T) {
 		time.Sleep(time.Second)
 		l.Unregister()
 		synctest.Wait()
-		if got := countBeats(beats, time.Second); got < 19 {
-			t.Errorf("got %d heartbeats after Unregister, want at least 19", got)
+		if got := countBeats(beats, time.Second); got < 9 {
+			t.Errorf("got %d heartbeats after Unregister, want at least 9", got)
 		}
 		other.Alive() // ends the exemption
 		time.Sleep(2 * heartbeat.StallTimeout)

@@ -39,10 +39,10 @@ guest() {
 		-o KexAlgorithms=curve25519-sha256 "root@$address" "export PATH=/opt/node/bin:\$PATH; $*"
 }
 
-# unit writes a service that logs to /var/log/NAME.log. The journal is slow under emulation.
+# unit writes a service that logs to /var/log/NAME.log. Under emulation the journal is slow, and so is every wake-up.
 unit() { # NAME COMMAND [SETTING...]
 	printf '%s\n' '[Unit]' 'After=node-setup.service' '[Service]' Environment=PATH=/opt/node/bin:/usr/sbin:/usr/bin \
-		"ExecStart=/usr/bin/env $2" Restart=always RestartSec=2 "StandardOutput=append:/var/log/$1.log" "${@:3}" >"$root/etc/systemd/system/$1.service"
+		"ExecStart=/usr/bin/env $2" Restart=always RestartSec=2 TimerSlackNSec=5ms "StandardOutput=append:/var/log/$1.log" "${@:3}" >"$root/etc/systemd/system/$1.service"
 	ln -sf "../$1.service" "$root/etc/systemd/system/multi-user.target.wants/"
 }
 
