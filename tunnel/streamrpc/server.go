@@ -148,7 +148,7 @@ func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4 * window),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WriteBufferSize(admission.WriteBufferBytes),
-		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout),
+		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout), admission.RefuseGzip(),
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -437,6 +438,17 @@ func TestStreamIDsMustIncrease(t *testing.T) {
 		synctest.Wait()
 		if !p.IsClosed() {
 			t.Error("the connection is still open")
+		}
+	})
+}
+
+func TestCompressedRequestsAreRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := managersvc.NewManagerClient(newFixture(t, Config{}).client("dev:a"))
+		req := new(emptypb.Empty)
+		req.ProtoReflect().SetUnknown([]byte{8, 0}) // an empty message is never compressed
+		if _, err := client.Version(t.Context(), req, grpc.UseCompressor(gzip.Name)); !strings.Contains(fmt.Sprint(err), "not supported") {
+			t.Errorf("Version with gzip: %v", err)
 		}
 	})
 }

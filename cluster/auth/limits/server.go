@@ -39,7 +39,7 @@ func (l *Limiter) NewServer(creds credentials.TransportCredentials, codec encodi
 		grpc.WriteBufferSize(admission.WriteBufferBytes),
 		// Dynamic windows cost a ping and its response for almost every small request.
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
-		grpc.MaxRecvMsgSize(MaxMessageBytes),
+		grpc.MaxRecvMsgSize(MaxMessageBytes), admission.RefuseGzip(),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
 		grpc.ConnectionTimeout(admission.PrefaceTimeout),
 	}, options...)...)}

@@ -248,6 +248,9 @@ func (c *call) checkGrowth(n int) error {
 	return nil
 }
 
+// readBytes is the buffer with which a tunnel waits for its socket.
+const readBytes = 72 << 10
+
 // KeepSocket charges the caller of an RPC for the kernel's buffers of a connection that its
 // handler has opened, until the call ends. They are measured only once a second, so it also
 // limits their size. The handler must use the result in place of conn.
@@ -262,6 +265,10 @@ func KeepSocket(ctx context.Context, conn net.Conn) net.Conn {
 		_ = tcp.SetReadBuffer(socketBytes)
 		_ = tcp.SetWriteBuffer(socketBytes)
 		conn = keptConn{tcp, c.conn.Holding}
+		c.conn.limiter.mu.Lock()
+		c.partBytes += readBytes
+		c.recharge()
+		c.conn.limiter.mu.Unlock()
 	}
 	if udp, ok := conn.(*net.UDPConn); ok {
 		// The kernel reports only the first datagram of a queue, so the whole is charged at once.

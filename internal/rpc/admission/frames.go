@@ -3,9 +3,11 @@ package admission
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"io"
 
 	"golang.org/x/net/http2"
+	"google.golang.org/grpc"
 )
 
 // FrameHeaderBytes is the size of the header of an HTTP/2 frame.
@@ -22,6 +24,19 @@ func EndsBacklog(p []byte) bool { return len(p) < WriteBufferBytes }
 // EchoFactor converts the size of a request's encoded headers to that of a reply that quotes them:
 // Huffman coding fits 8 bytes in 5, and quoting makes 4 of each.
 const EchoFactor = 7
+
+// RefuseGzip returns an option that fails compressed requests, which gRPC would inflate before
+// anything can charge for them. A library in the binary registers gzip for all servers.
+func RefuseGzip() grpc.ServerOption {
+	return grpc.RPCDecompressor(gzipRefuser{}) //nolint:staticcheck // its successor cannot be set for one server
+}
+
+type gzipRefuser struct{}
+
+func (gzipRefuser) Type() string { return "gzip" }
+func (gzipRefuser) Do(io.Reader) ([]byte, error) {
+	return nil, errors.New("compression is not supported")
+}
 
 // A FrameReader reads what an HTTP/2 client sends, and changes no byte. Read never returns bytes
 // of two frames, so a server has handled all earlier frames when it asks for the next.

@@ -83,7 +83,7 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, conns: admission.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
 	s.grpc = grpc.NewServer(
 		grpc.ForceServerCodecV2(compat.Codec{}),
-		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.MaxRecvMsgSize(maxMessage), admission.RefuseGzip(),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
 		grpc.ConnectionTimeout(admission.PrefaceTimeout),
