@@ -52,6 +52,8 @@ func ServerConfig(src *Source, p Policy) *tls.Config {
 		NextProtos: slices.Clone(p.ALPN),
 		Time:       src.now,
 		ClientAuth: tls.RequireAnyClientCert,
+		// With a larger curve, a replayed ClientHello would cost ten times as much.
+		CurvePreferences: []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.SecP256r1MLKEM768, tls.CurveP256},
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return &src.Credentials().cert, nil
 		},

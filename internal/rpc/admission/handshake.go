@@ -1,6 +1,9 @@
 package admission
 
-import "errors"
+import (
+	"errors"
+	"sync/atomic"
+)
 
 const (
 	// maxHandshakeBytes admits a ClientHello and a chain whose leaf has 32 KiB of attributes.
@@ -8,6 +11,8 @@ const (
 	maxHandshakeBytes = 48 << 10
 	// smallHandshakeBytes admits the handshake of a peer with a few groups.
 	smallHandshakeBytes = 8 << 10
+	// maxWaiting limits the large handshakes that wait for a turn. Closing one does not end its wait.
+	maxWaiting = 512
 )
 
 // ErrHandshakeTooLarge means that a peer has sent more than any valid TLS handshake needs.
@@ -15,6 +20,11 @@ var ErrHandshakeTooLarge = errors.New("TLS handshake is too large")
 
 // largeHandshakes has an element for each large handshake whose input is being parsed.
 var largeHandshakes = make(chan struct{}, 2)
+
+// waiting counts those that wait to be added.
+var waiting atomic.Int32
+
+var errBusy = errors.New("too many large TLS handshakes")
 
 // A Handshake bounds the memory of a TLS handshake with an unknown peer. A parsed certificate
 // can be 75 times its size, so the input has a limit, and a process parses only a few large
@@ -35,6 +45,10 @@ func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) 
 	n, err := read(p[:min(len(p), left)])
 	h.received += n
 	if n > 0 && h.received > smallHandshakeBytes {
+		defer waiting.Add(-1)
+		if waiting.Add(1) > maxWaiting {
+			return 0, errBusy
+		}
 		largeHandshakes <- struct{}{}
 		h.hasTurn = true
 	}

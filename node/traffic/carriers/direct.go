@@ -9,10 +9,15 @@ import (
 	"time"
 
 	"trivet/internal/retry"
+	"trivet/internal/rpc/admission"
 )
 
 // maxHandshakes limits direct connections that have not authenticated yet.
 const maxHandshakes = 256
+
+// handshakeRate is the number of those that start in a second. They take about a tenth of a CPU,
+// which they share with all intercepted traffic.
+const handshakeRate = 200
 
 // Direct is the listener for clients that connect without a relay.
 type Direct struct {
@@ -72,20 +77,37 @@ func (n *Native) acceptLoop(ctx context.Context, d *Direct) {
 // ServeConn serves a direct client connection in the background. It evicts another
 // if too many handshakes are pending.
 func (n *Native) ServeConn(conn net.Conn) {
+	pending, stopWaiting := context.WithCancel(context.Background())
 	release := n.handshakes.Admit(conn.RemoteAddr(), func() {
 		n.rejected.Add(1)
+		stopWaiting()
 		conn.Close()
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed {
+		stopWaiting()
 		release()
 		conn.Close()
 		return
 	}
 	n.carriers.Go(func() {
+		defer stopWaiting()
+		if n.awaitTurn(pending, conn) != nil {
+			return // evicted
+		}
 		start := time.Now()
 		err := n.Serve(conn, release)
 		n.cfg.Logger.Debug("direct carrier closed", "client", conn.RemoteAddr(), "after", time.Since(start), "err", err)
 	})
+}
+
+// awaitTurn waits until conn may start its handshake. It waits for the rate during its turn, so
+// that the addresses share the rate equally.
+func (n *Native) awaitTurn(ctx context.Context, conn net.Conn) error {
+	if err := n.turns.Acquire(ctx, admission.Source(conn.RemoteAddr())); err != nil {
+		return err
+	}
+	defer n.turns.Release()
+	return n.starts.Wait(ctx)
 }

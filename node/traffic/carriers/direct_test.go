@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -28,10 +29,7 @@ func listenDirect(t *testing.T, address, advertise string) (*Direct, error) {
 	return NewDirect(ln, advertise, "127.0.0.1:7400")
 }
 
-// Silent connections occupy a handshake slot; those over the limit are closed
-// immediately.
-func TestHandshakeLimit(t *testing.T) {
-	t.Parallel()
+func newNative(t *testing.T) *Native {
 	now := time.Now()
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", now)
 	if err != nil {
@@ -41,6 +39,54 @@ func TestHandshakeLimit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return New(Config{Name: "node", Certs: pki.NewSource(b), Logger: slog.New(slog.DiscardHandler)})
+}
+
+// A pipeFrom is the node's end of a connection from 10.0.0.host.
+type pipeFrom struct {
+	net.Conn
+	host byte
+}
+
+func (p pipeFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, p.host)} }
+
+func TestHandshakesShareARate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNative(t)
+		defer n.Close()
+		// connect returns the time until the node reads from a new connection.
+		connect := func(host byte) time.Duration {
+			client, server := net.Pipe()
+			defer client.Close()
+			start := time.Now()
+			n.ServeConn(pipeFrom{server, host})
+			_, _ = client.Write([]byte{0}) // a failure would show as a wrong time
+			return time.Since(start)
+		}
+		var flood sync.WaitGroup
+		start := time.Now()
+		for range handshakeRate / 2 {
+			flood.Go(func() {
+				for range 10 {
+					connect(1)
+				}
+			})
+		}
+		synctest.Wait()
+		if delay := connect(2); delay > 3*time.Second/handshakeRate {
+			t.Errorf("another address waited %s", delay)
+		}
+		flood.Wait()
+		if took := time.Since(start); took < 3*time.Second {
+			t.Errorf("%d handshakes began in %s", 5*handshakeRate, took)
+		}
+	})
+}
+
+// Silent connections occupy a handshake slot; those over the limit are closed
+// immediately.
+func TestHandshakeLimit(t *testing.T) {
+	t.Parallel()
 	d, err := listenDirect(t, "127.0.0.1:0", "")
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +94,7 @@ func TestHandshakeLimit(t *testing.T) {
 	if d.Address != d.Addr().String() {
 		t.Errorf("Address = %s, want %s", d.Address, d.Addr())
 	}
-	n := New(Config{Name: "node", Certs: pki.NewSource(b), Logger: slog.New(slog.DiscardHandler)})
+	n := newNative(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var listening sync.WaitGroup
 	listening.Go(func() { n.acceptLoop(ctx, d) })

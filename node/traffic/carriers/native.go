@@ -9,10 +9,12 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
@@ -68,6 +70,9 @@ type Native struct {
 	// connections that found it full.
 	handshakes *admission.Gate
 	rejected   atomic.Uint64
+	// starts is the rate at which those begin their handshakes, and turns divides it.
+	starts *rate.Limiter
+	turns  *admission.Turns[netip.Addr]
 	// acceptCtx is canceled by Retire and Close.
 	acceptCtx     context.Context
 	stopAccepting context.CancelFunc
@@ -84,6 +89,7 @@ type Native struct {
 // New returns a Native. Call Run to accept carriers.
 func New(cfg Config) *Native {
 	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: admission.NewGate(maxHandshakes)}
+	n.starts, n.turns = rate.NewLimiter(handshakeRate, maxHandshakes), admission.NewTurns[netip.Addr](1)
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
 		Config: carrier.Config{
