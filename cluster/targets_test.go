@@ -258,6 +258,20 @@ func TestInterceptOfWholeService(t *testing.T) {
 	s.await(stream, warnsOf("sends to workload stable are not intercepted: conflicts"))
 }
 
+// A server keeps an error for each workload that it names.
+func TestUncoveredWorkloadsAreSummarized(t *testing.T) {
+	k := newKubeFixture(t)
+	k.send("ADDED", "Service", "web", "", "spec: {selector: {app: web}, ports: [{port: 80, protocol: TCP, targetPort: http}]}")
+	for i := range 40 {
+		k.addSet(fmt.Sprint("web-", 10+i), 1, 8080)
+	}
+	k.awaitGrants("web-49", "connect")
+	s := k.openSession(k.Servers[0])
+	stream := s.watch()
+	must(t, errOf(s.create(onWorkload("svc/web"))))
+	s.await(stream, warnsOf("(up to 7 more)"))
+}
+
 // A StatefulSet usually has a headless Service of its own, besides the one that callers use.
 func TestEveryServiceOfPortIsChecked(t *testing.T) {
 	k := newKubeFixture(t)

@@ -26,6 +26,8 @@ import (
 const (
 	// maxBackends bounds the further workloads of one intercept.
 	maxBackends = 16
+	// maxRefusals bounds the workloads that are tried in vain, and named, for one intercept.
+	maxRefusals = 16
 	// maxCheckedServices bounds the Services of one intercept whose other workloads are looked up.
 	maxCheckedServices = 4
 	// coverTimeout keeps a slow API server from delaying the session's tickets.
@@ -33,6 +35,11 @@ const (
 	// coverRetry is the time after which a workload that was refused is tried again.
 	coverRetry = 30 * time.Second
 )
+
+// lastRefusal is a key that sorts after the names of all workloads.
+const lastRefusal = "~"
+
+var errTooManyBackends = errs.Errorf(codes.ResourceExhausted, "an intercept covers at most %d workloads", maxBackends+1)
 
 // A refusal records why an intercept does not cover a workload.
 type refusal struct {
@@ -85,14 +92,18 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 			}
 		}
 		refusals, count := make(map[string]refusal), len(others)
-		for _, backend := range backends {
+		for i, backend := range backends {
+			if len(refusals) == maxRefusals {
+				refusals[lastRefusal] = refuse(spec, fmt.Sprintf("(up to %d more)", len(backends)-i), errTooManyBackends)
+				break
+			}
 			name := backend.GetName()
 			switch last := previous[row.GetId()][name]; {
 			case name == spec.GetWorkload() || others[name] != nil:
 			case time.Now().Before(last.retryAt):
 				refusals[name] = last
 			case count >= maxBackends:
-				refusals[name] = refuse(spec, name, errs.Errorf(codes.ResourceExhausted, "an intercept covers at most %d workloads", maxBackends+1))
+				refusals[name] = refuse(spec, name, errTooManyBackends)
 			case hasStockAgent(root, backend):
 				refusals[name] = refuse(spec, name, errStockAgent)
 			default:
