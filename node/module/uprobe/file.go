@@ -243,6 +243,10 @@ func sameInode(a, b *file) (bool, error) {
 	if a.stamp == b.stamp || a.stamp.size != b.stamp.size {
 		return a.stamp == b.stamp, nil
 	}
+	// Mapping a hole there would allocate a page that this process pays for, and the pod keeps.
+	if isOnTmpfs(a.source) || isOnTmpfs(b.source) {
+		return a.stamp.device == b.stamp.device && a.stamp.inode == b.stamp.inode, nil
+	}
 	for range 5 {
 		before, err1 := readFrame(a.source)
 		other, err2 := readFrame(b.source)
@@ -255,6 +259,12 @@ func sameInode(a, b *file) (bool, error) {
 		}
 	}
 	return false, errors.New("identify inode: page frame numbers are unavailable")
+}
+
+func isOnTmpfs(f *os.File) bool {
+	var stat unix.Statfs_t
+	_ = control(f, func(fd int) { _ = unix.Fstatfs(fd, &stat) }) // readFrame reports a closed file
+	return stat.Type == unix.TMPFS_MAGIC
 }
 
 // readFrame returns the number of the physical page that caches the start of f, or 0.

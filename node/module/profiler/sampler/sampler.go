@@ -137,6 +137,10 @@ func start(ctx context.Context) (*sampler, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The library then reads files instead, within its limits on sizes.
+	if err := confine.DenyFileMappings(); err != nil {
+		return nil, err
+	}
 	debug.FreeOSMemory() // loading takes more than running
 	go s.limitTables(logger)
 	go func() {
