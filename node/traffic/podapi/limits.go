@@ -57,7 +57,8 @@ func (l limitedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if l.share.account.Take(connCost, fairshare.Normal) {
-			return &limitedConn{Conn: conn, share: l.share}, nil
+			l.share.account.WatchSocket(conn)
+			return &limitedConn{Conn: l.share.account.FlushOnClose(conn), share: l.share}, nil
 		}
 		_ = conn.Close()
 	}

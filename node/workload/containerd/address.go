@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/netns"
@@ -42,20 +43,24 @@ func firstAddress() (netip.Addr, error) {
 	if err != nil {
 		return netip.Addr{}, err
 	}
+	// Interface.Addrs would list all addresses again for each interface.
+	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
+		return netip.Addr{}, err
+	}
+	byInterface := make(map[int][]netip.Addr)
+	for _, a := range addrs {
+		ip, _ := netip.AddrFromSlice(a.IP)
+		byInterface[a.LinkIndex] = append(byInterface[a.LinkIndex], ip.Unmap())
+	}
 	var v6 netip.Addr
 	for _, i := range all {
 		if i.Flags&net.FlagUp == 0 || i.Flags&net.FlagLoopback != 0 {
 			continue
 		}
-		addrs, err := i.Addrs()
-		if err != nil {
-			return netip.Addr{}, err
-		}
-		for _, a := range addrs {
-			prefix, err := netip.ParsePrefix(a.String())
-			ip := prefix.Addr().Unmap()
+		for _, ip := range byInterface[i.Index] {
 			switch {
-			case err != nil || !ip.IsGlobalUnicast():
+			case !ip.IsGlobalUnicast():
 				continue
 			case ip.Is4():
 				return ip, nil
