@@ -69,10 +69,31 @@ func (c *Cursor) Wait() <-chan struct{} {
 	r := &c.m.ring
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if c.root == nil || len(c.pending) > 0 || c.epoch != r.epoch || c.seq != r.next() {
+	if c.isBehind() {
 		return closed
 	}
 	return r.wake
+}
+
+// WaitFor is like Wait, but may sleep through the events that do not match. It is for readers
+// of which there are thousands. The writer calls match with the state after the event, so it must
+// be quick and use nothing else that changes. Only the channel of the latest call is valid.
+func (c *Cursor) WaitFor(match func(*Root, Event) bool) <-chan struct{} {
+	r := &c.m.ring
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if c.isBehind() {
+		return closed
+	}
+	f := filter{match, make(chan struct{})}
+	r.filters[c] = f
+	return f.wake
+}
+
+// isBehind reports whether Next has events. The ring's lock must be held.
+func (c *Cursor) isBehind() bool {
+	r := &c.m.ring
+	return c.root == nil || len(c.pending) > 0 || c.epoch != r.epoch || c.seq != r.next()
 }
 
 // Next returns the events since the previous call, if any. It never blocks.

@@ -72,11 +72,24 @@ type ring struct {
 	epoch uint64
 	// wake is closed and replaced on each change.
 	wake chan struct{}
+	// filters holds the cursors that wait for particular events.
+	filters map[*Cursor]filter
 }
+
+// A filter closes wake at the first event that matches.
+type filter struct {
+	match func(*Root, Event) bool
+	wake  chan struct{}
+}
+
+// Every filter matches an entry with more than maxFiltered events, which bounds the writer's work,
+// and one entry in flushSpans, so that no cursor keeps an old state or falls out of the ring.
+const maxFiltered, flushSpans = 16, 64
 
 func (r *ring) init(size int) {
 	r.size = size
 	r.wake = make(chan struct{})
+	r.filters = make(map[*Cursor]filter)
 }
 
 // publish makes a root and its events visible atomically. replaced is the size of their old rows.
@@ -102,7 +115,7 @@ func (r *ring) publish(root *Root, events []Event, replaced int, store func(*Roo
 		r.count -= len(oldest)
 		r.floor = oldest[len(oldest)-1].Revision
 	}
-	r.signal()
+	r.signal(root, events)
 }
 
 // reset publishes a restored root and discards all events.
@@ -115,13 +128,20 @@ func (r *ring) reset(root *Root, store func(*Root)) {
 	r.replaced, r.bytes = nil, 0
 	r.floor = root.revision
 	r.epoch = root.epoch
-	r.signal()
+	r.signal(root, nil)
 }
 
-// signal wakes all waiting cursors. r.mu must be held.
-func (r *ring) signal() {
+// signal wakes the cursors that wait for events, or all if there are none. r.mu must be held.
+func (r *ring) signal(root *Root, events []Event) {
 	close(r.wake)
 	r.wake = make(chan struct{})
+	all := len(events) == 0 || len(events) > maxFiltered || r.next()%flushSpans == 0
+	for c, f := range r.filters {
+		if all || slices.ContainsFunc(events, func(e Event) bool { return f.match(root, e) }) {
+			close(f.wake)
+			delete(r.filters, c)
+		}
+	}
 }
 
 // next returns the sequence number of the next span. r.mu must be held.

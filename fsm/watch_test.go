@@ -31,6 +31,33 @@ func isReady(c *Cursor) bool {
 	}
 }
 
+func TestWaitFor(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	c := r.m.WatchFrom(r.m.Root())
+	// count returns how many changes of key it takes to wake c.
+	count := func(key string) int {
+		c.Next()
+		wake := c.WaitFor(func(_ *Root, e Event) bool { return e.Key == "mine" })
+		for n := 1; n <= flushSpans; n++ {
+			r.mustApply(cmdPutConfig(key, fmt.Sprint(n)))
+			select {
+			case <-wake:
+				if got := len(c.Next().Events); got != n {
+					t.Errorf("got %d events after %d changes", got, n)
+				}
+				return n
+			default:
+			}
+		}
+		return -1
+	}
+	count("first")
+	if other, mine := count("other"), count("mine"); other != flushSpans || mine != 1 {
+		t.Errorf("woke after %d changes that do not match and %d that do, want %d and 1", other, mine, flushSpans)
+	}
+}
+
 func TestWatchFromNow(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})

@@ -200,7 +200,7 @@ func (a *agent) sendLoop(ctx context.Context, recvErr <-chan error) error {
 			select {
 			case err := <-recvErr:
 				return err
-			case <-cur.Wait():
+			case <-cur.WaitFor(func(_ *fsm.Root, e fsm.Event) bool { return affectsModules(e) }):
 			case <-a.busy:
 				// Further rejections do not postpone a resend that is already scheduled.
 				if resend == nil {

@@ -223,6 +223,12 @@ func (s *Service) sendLoop(
 ) error {
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
+	isRelevant := func(root *fsm.Root, e fsm.Event) bool {
+		// An intercept that the node has may have been created anew for another workload.
+		wasHere := e.Table == fsm.TableIntercepts && affectsPods(root, fsm.Event{Old: e.Old}, f.node)
+		// A change of the configuration takes too long to judge here.
+		return wasHere || e.Table == fsm.TableConfig || affectsNode(root, e, f.node)
+	}
 	levelExpiry := time.NewTimer(0)
 	defer levelExpiry.Stop()
 	for {
@@ -244,7 +250,7 @@ func (s *Service) sendLoop(
 			return err
 		case <-levelExpiry.C:
 			f.stale = true
-		case <-cursor.Wait():
+		case <-cursor.WaitFor(isRelevant):
 			batch := cursor.Next()
 			f.note(root, batch)
 			root = batch.Root
