@@ -2,6 +2,7 @@ package admission
 
 import (
 	"context"
+	"slices"
 	"sync"
 )
 
@@ -42,16 +43,25 @@ func (r *RoundRobin[Owner, Item]) Pop() Item {
 	return queue[0]
 }
 
-// Turns is a semaphore that serves its waiting owners in turn. It is safe for concurrent use.
-type Turns[Owner comparable] struct {
-	mu      sync.Mutex
-	free    int                        // guarded by mu
-	waiting RoundRobin[Owner, *waiter] // guarded by mu
+// Remove removes the items of owner for which match is true.
+func (r *RoundRobin[Owner, Item]) Remove(owner Owner, match func(Item) bool) {
+	before := len(r.queues[owner])
+	queue := slices.DeleteFunc(r.queues[owner], match)
+	r.len -= before - len(queue)
+	if len(queue) > 0 {
+		r.queues[owner] = queue
+		return
+	}
+	delete(r.queues, owner)
+	r.order = slices.DeleteFunc(r.order, func(other Owner) bool { return other == owner })
 }
 
-type waiter struct {
-	granted chan struct{}
-	gone    bool // guarded by Turns.mu
+// Turns is a semaphore that serves its waiting owners in turn. It is safe for concurrent use.
+type Turns[Owner comparable] struct {
+	mu   sync.Mutex
+	free int // guarded by mu
+	// waiting holds a channel for each waiter, which is closed to grant a slot. mu guards it.
+	waiting RoundRobin[Owner, chan struct{}]
 }
 
 // NewTurns returns a semaphore with n slots.
@@ -65,21 +75,21 @@ func (t *Turns[Owner]) Acquire(ctx context.Context, owner Owner) error {
 		t.mu.Unlock()
 		return nil
 	}
-	w := &waiter{granted: make(chan struct{})}
-	t.waiting.Push(owner, w)
+	granted := make(chan struct{})
+	t.waiting.Push(owner, granted)
 	t.mu.Unlock()
 	select {
-	case <-w.granted:
+	case <-granted:
 		return nil
 	case <-ctx.Done():
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	select {
-	case <-w.granted:
+	case <-granted:
 		return nil
 	default:
-		w.gone = true
+		t.waiting.Remove(owner, func(other chan struct{}) bool { return other == granted })
 		return ctx.Err()
 	}
 }
@@ -88,11 +98,9 @@ func (t *Turns[Owner]) Acquire(ctx context.Context, owner Owner) error {
 func (t *Turns[Owner]) Release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for t.waiting.Len() > 0 {
-		if w := t.waiting.Pop(); !w.gone {
-			close(w.granted)
-			return
-		}
+	if t.waiting.Len() == 0 {
+		t.free++
+		return
 	}
-	t.free++
+	close(t.waiting.Pop())
 }

@@ -53,3 +53,17 @@ func TestScrapeFloodDelaysOnlyItself(t *testing.T) {
 		}
 	})
 }
+
+func TestCanceledWaitersLeaveNothing(t *testing.T) {
+	turns := NewTurns[int](0)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for owner := range 100 {
+		if turns.Acquire(ctx, owner%10) == nil {
+			t.Fatal("Acquire succeeded without a slot")
+		}
+	}
+	if w := turns.waiting; w.Len()+len(w.order)+len(w.queues) > 0 {
+		t.Errorf("the queue still holds %+v", w)
+	}
+}
