@@ -39,7 +39,9 @@ func detectHandoff(cfg *tls.Config, self string) {
 // named. If that process is gone, this one continues and rejects the resumption.
 func (n *Node) acceptTLS(conn net.Conn) (*link, error) {
 	b := newBatchConn(conn)
-	if n.handoff != nil {
+	// A crafted name could otherwise make this process hand a connection to itself forever.
+	_, wasHandedOff := conn.(*Handoff)
+	if n.handoff != nil && !wasHandedOff {
 		b.recorded = []byte{}
 	}
 	l, err := handshakeTLS(b, tls.Server, n.cfg.TLS)
