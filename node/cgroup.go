@@ -3,18 +3,25 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
+	"os"
+	"os/exec"
 	"sync"
 	"time"
 
 	"trivet/internal/retry"
 	"trivet/internal/sys/cgroup"
+	"trivet/node/module/profiler/sampler"
 	"trivet/node/module/worker"
 )
 
 const (
 	// defaultModulesMemory is the memory of all modules, in bytes, on a node without a limit.
 	defaultModulesMemory = 2 << 30
+	// minProfilerMemory, in bytes, lets one worker of the profiler start on a small node.
+	minProfilerMemory = 256 << 20
 	// The modules may have baseTasks threads, and tasksPerModule for each one that may run.
 	baseTasks, tasksPerModule = 512, 16
 	// cgroupInterval is how often the limits are set again. The container runtime overwrites
@@ -29,9 +36,10 @@ func (m *ModulesConfig) limitsWithin(node cgroup.Limits) cgroup.Limits {
 	if node.Memory == cgroup.Unlimited {
 		memory = defaultModulesMemory
 	}
+	memory = cmp.Or(int64(m.MaxMemoryMiB)<<20, memory)
 	return cgroup.Limits{
-		Memory: cmp.Or(int64(m.MaxMemoryMiB)<<20, memory),
-		Tasks:  min(baseTasks+tasksPerModule*int64(m.Modules()), node.Tasks/2),
+		Memory: memory, CappedMemory: max(memory/2, minProfilerMemory),
+		Tasks: min(baseTasks+tasksPerModule*int64(m.Modules()), node.Tasks/2),
 	}
 }
 
@@ -87,7 +95,35 @@ func enterLimitedGroup(m *ModulesConfig) limitedGroup {
 		return limitedGroup{err: err}
 	}
 	// The supervisor has set the limits, but this process reports a failure to the servers.
-	return limitedGroup{tree, cmp.Or(m.limit(tree), tree.Enter())}
+	return limitedGroup{tree, cmp.Or(m.limit(tree), tree.Enter(cgroup.Shared))}
+}
+
+// RunProfiler is the entry point of a worker of the profiler; see [sampler.Run]. The programs that
+// it reads decide how much kernel memory it takes, in eBPF maps, page tables and the holes of
+// files. The OOM killer sees none of that, and the last two outlive the worker.
+func RunProfiler(ctx context.Context, socket *os.File) error {
+	if os.Getenv(cappedVariable) != "" {
+		tree, err := cgroup.OpenSubtree()
+		if err == nil {
+			err = tree.Enter(cgroup.Capped)
+			tree.Close()
+		}
+		if err != nil {
+			return errors.Join(fmt.Errorf("limit memory: %w", err), socket.Close())
+		}
+	}
+	return sampler.Run(ctx, socket)
+}
+
+// cappedVariable tells a worker of the profiler that the node's cgroup is divided.
+const cappedVariable = "TRIVET_CAPPED"
+
+func (g limitedGroup) profilerCommand() *exec.Cmd {
+	cmd := childCommand(nil, profilerProcess)
+	if g.tree != nil && g.err == nil {
+		cmd.Env = append(cmd.Env, cappedVariable+"=1")
+	}
+	return cmd
 }
 
 func (g limitedGroup) memory() worker.Memory {
@@ -98,7 +134,7 @@ func (g limitedGroup) memory() worker.Memory {
 	if limits.Memory == cgroup.Unlimited {
 		return worker.Memory{}
 	}
-	return worker.Memory{LimitMiB: int(limits.Memory >> 20), OOMKills: g.tree.OOMKills()}
+	return worker.Memory{LimitMiB: int(limits.Memory >> 20), OOMKills: g.tree.OOMKills(cgroup.Shared)}
 }
 
 func (g limitedGroup) close() {

@@ -92,7 +92,7 @@ func RunModules(ctx context.Context, socket *os.File) error {
 			TrustedKeys:     in.cfg.Modules.Trust,
 			Sinks:           in.cfg.Modules.SinkSettings,
 			WorkerCommand:   func() *exec.Cmd { return childCommand(nil, moduleProcess) },
-			ProfilerCommand: func() *exec.Cmd { return childCommand(nil, profilerProcess) },
+			ProfilerCommand: limited.profilerCommand,
 			Memory:          limited.memory,
 			Network:         network,
 			Pool:            pool,

@@ -109,9 +109,9 @@ func (m machine) recordPackets(t *testing.T, ns namespace) {
 func (m machine) checkModuleLimits(t *testing.T, memoryMiB int) {
 	const script = `read_limit() {
 			if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
-				cat "/sys/fs/cgroup$(cut -d: -f3- /proc/$1/cgroup)/$4"
+				cat "/sys/fs/cgroup$(cut -d: -f3- /proc/$1/cgroup)/../$4"
 			else
-				cat "/sys/fs/cgroup/$2$(grep -E ":$2[,:]" /proc/$1/cgroup | cut -d: -f3-)/$3"
+				cat "/sys/fs/cgroup/$2$(grep -E ":$2[,:]" /proc/$1/cgroup | cut -d: -f3-)/../$3"
 			fi
 		}
 		read_limit %[1]s memory memory.limit_in_bytes memory.max

@@ -18,6 +18,17 @@ import (
 // limits, so there the processes that are not limited move to mainChild.
 const mainChild, limitedChild = "trivet-main", "trivet-limited"
 
+// A Leaf is a part of a Subtree's limited child.
+type Leaf string
+
+const (
+	// Shared may use all of the limited child's memory.
+	Shared Leaf = limitedChild + "/shared"
+	// Capped may use only [Limits.CappedMemory]. It is for processes whose memory others control,
+	// and may keep charged after the process has been killed.
+	Capped Leaf = limitedChild + "/capped"
+)
+
 // The weights of limitedChild are a tenth of the defaults, which is about a nice value of 10.
 const limitedWeight, limitedShares = "10", "102"
 
@@ -28,6 +39,8 @@ const Unlimited = math.MaxInt64
 type Limits struct {
 	// Memory is in bytes. It includes kernel memory, and from Linux 5.11 on that of eBPF maps.
 	Memory int64
+	// CappedMemory is the part of it that the leaf [Capped] may use. Only a child has this limit.
+	CappedMemory int64
 	// Tasks counts threads.
 	Tasks int64
 }
@@ -77,7 +90,9 @@ func (s *Subtree) Limits() (whole, child Limits) {
 	read := func(dir string) Limits {
 		return Limits{Memory: s.memory.readLimit(path.Join(dir, s.memoryFile())), Tasks: s.pids.readLimit(path.Join(dir, "pids.max"))}
 	}
-	return read("."), read(limitedChild)
+	child = read(limitedChild)
+	child.CappedMemory = read(string(Capped)).Memory
+	return read("."), child
 }
 
 func (s *Subtree) memoryFile() string { return s.memory.choose("memory.limit_in_bytes", "memory.max") }
@@ -89,6 +104,7 @@ func (s *Subtree) memoryFile() string { return s.memory.choose("memory.limit_in_
 func (s *Subtree) Limit(l Limits) error {
 	err := errors.Join(
 		s.memory.limit(s.memoryFile(), strconv.FormatInt(l.Memory, 10)),
+		s.capMemory(l.CappedMemory),
 		s.cpu.limit(s.cpu.choose("cpu.shares", "cpu.weight"), s.cpu.choose(limitedShares, limitedWeight)),
 		s.pids.limit("pids.max", strconv.FormatInt(l.Tasks, 10)))
 	if s.memory.legacy {
@@ -98,10 +114,19 @@ func (s *Subtree) Limit(l Limits) error {
 	return errors.Join(err, s.memory.write("memory.oom.group", "0"))
 }
 
-// Enter moves this process, and thus the processes that it starts later, into the limited child.
-func (s *Subtree) Enter() (err error) {
+func (s *Subtree) capMemory(bytes int64) error {
+	if !s.memory.legacy {
+		if err := s.memory.write(limitedChild+"/cgroup.subtree_control", "+memory"); err != nil {
+			return err
+		}
+	}
+	return s.memory.write(path.Join(string(Capped), s.memoryFile()), strconv.FormatInt(bytes, 10))
+}
+
+// Enter moves this process, and thus the processes that it starts later, into a leaf.
+func (s *Subtree) Enter(leaf Leaf) (err error) {
 	for _, c := range s.controllers() {
-		err = errors.Join(err, c.write(limitedChild+"/cgroup.procs", "0"))
+		err = errors.Join(err, c.write(path.Join(string(leaf), "cgroup.procs"), "0"))
 	}
 	return err
 }
@@ -109,15 +134,17 @@ func (s *Subtree) Enter() (err error) {
 // Remove deletes the limited child, unless it has processes.
 func (s *Subtree) Remove() {
 	for _, c := range s.controllers() {
-		_ = c.dir.Remove(limitedChild) // controllers can share a hierarchy
+		for _, dir := range []Leaf{Shared, Capped, limitedChild} {
+			_ = c.dir.Remove(string(dir)) // controllers can share a hierarchy
+		}
 	}
 }
 
-// OOMKills returns how many processes of the limited child were killed for lack of memory.
-func (s *Subtree) OOMKills() (n uint64) {
-	events, _ := s.memory.dir.ReadFile(path.Join(limitedChild, s.memory.choose("memory.oom_control", "memory.events")))
+// OOMKills returns how many processes of a leaf were killed for lack of memory.
+func (s *Subtree) OOMKills(leaf Leaf) (n uint64) {
+	events, _ := s.memory.dir.ReadFile(path.Join(string(leaf), s.memory.choose("memory.oom_control", "memory.events")))
 	_, count, _ := strings.Cut(string(events), "\noom_kill ")
-	_, _ = fmt.Sscan(count, &n) // without the child, there were none
+	_, _ = fmt.Sscan(count, &n) // without the leaf, there were none
 	return n
 }
 
@@ -136,7 +163,10 @@ func (c *controller) open(groups []procfs.Cgroup) error {
 	}
 	defer root.Close()
 	// Both the path and the new mount are relative to this process's cgroup namespace.
-	own := strings.TrimSuffix(strings.TrimSuffix(groups[i].Path, "/"+mainChild), "/"+limitedChild)
+	own := groups[i].Path
+	for _, child := range []Leaf{mainChild, Shared, Capped} {
+		own = strings.TrimSuffix(own, "/"+string(child))
+	}
 	if slices.Contains(strings.Split(own, "/"), "..") {
 		return fmt.Errorf("%s is outside the cgroup namespace", own)
 	}
@@ -151,9 +181,9 @@ func (c *controller) choose(version1, version2 string) string {
 	return version2
 }
 
-// limit creates limitedChild and writes one of its files.
+// limit creates limitedChild and its leaves, and writes one of its files.
 func (c *controller) limit(file, value string) error {
-	if err := c.mkdir(limitedChild); err != nil {
+	if err := errors.Join(c.mkdir(limitedChild), c.mkdir(string(Shared)), c.mkdir(string(Capped))); err != nil {
 		return err
 	}
 	if !c.legacy {

@@ -36,7 +36,7 @@ func newSubtree(t *testing.T) *Subtree {
 		c.dir, err = parent.OpenRoot(name)
 		must(t, err)
 		t.Cleanup(func() {
-			for _, dir := range []string{limitedChild, mainChild, ""} {
+			for _, dir := range []string{string(Shared), string(Capped), limitedChild, mainChild, ""} {
 				_ = parent.Remove(name + "/" + dir)
 			}
 			parent.Close()
@@ -53,14 +53,14 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// runLimited runs a shell script in the limited child of s.
-func runLimited(t *testing.T, s *Subtree, script string) error {
+// runLimited runs a shell script in a leaf of s.
+func runLimited(t *testing.T, s *Subtree, leaf Leaf, script string) error {
 	cmd := exec.Command("sh", "-c", "read _; "+script)
 	gate, err := cmd.StdinPipe()
 	must(t, err)
 	must(t, cmd.Start())
 	for _, c := range s.controllers() {
-		must(t, c.write(limitedChild+"/cgroup.procs", strconv.Itoa(cmd.Process.Pid)))
+		must(t, c.write(string(leaf)+"/cgroup.procs", strconv.Itoa(cmd.Process.Pid)))
 	}
 	gate.Close()
 	return cmd.Wait()
@@ -76,19 +76,22 @@ func TestSubtree(t *testing.T) {
 	if !s.memory.legacy {
 		must(t, s.memory.write("memory.oom.group", "1"))
 	}
-	want := Limits{Memory: 32 << 20, Tasks: 1}
-	must(t, s.Limit(Limits{Memory: 64 << 20, Tasks: 10}))
+	want := Limits{Memory: 64 << 20, CappedMemory: 16 << 20, Tasks: 1}
+	must(t, s.Limit(Limits{Memory: 128 << 20, CappedMemory: 64 << 20, Tasks: 10}))
 	must(t, s.Limit(want))
-	if whole, child := s.Limits(); whole != (Limits{256 << 20, Unlimited}) || child != want {
+	if whole, child := s.Limits(); whole != (Limits{Memory: 256 << 20, Tasks: Unlimited}) || child != want {
 		t.Errorf("Limits() = %v, %v; want 256 MiB and %v", whole, child, want)
 	}
-	// With swap, the limit would only slow the process down.
-	_ = s.memory.write(limitedChild+"/"+s.memory.choose("memory.swappiness", "memory.swap.max"), "0")
-	err := runLimited(t, s, "exec dd if=/dev/zero of=/dev/null bs=100M count=1")
-	if !strings.Contains(fmt.Sprint(err), "killed") || s.OOMKills() != 1 {
-		t.Errorf("a process above the limit ended with %v, and OOMKills() = %d; want one kill", err, s.OOMKills())
+	for leaf, size := range map[Leaf]string{Shared: "100M", Capped: "32M"} {
+		// With swap, the limit would only slow the process down.
+		_ = s.memory.write(string(leaf)+"/"+s.memory.choose("memory.swappiness", "memory.swap.max"), "0")
+		err := runLimited(t, s, leaf, "exec dd if=/dev/zero of=/dev/null count=1 bs="+size)
+		if !strings.Contains(fmt.Sprint(err), "killed") || s.OOMKills(leaf) != 1 {
+			t.Errorf("a process of %s in %s ended with %v, and OOMKills() = %d; want one kill", size, leaf, err, s.OOMKills(leaf))
+		}
 	}
-	if runLimited(t, s, "/bin/true; exit") == nil {
+	must(t, runLimited(t, s, Shared, "exec dd if=/dev/zero of=/dev/null count=1 bs=32M status=none"))
+	if runLimited(t, s, Shared, "/bin/true; exit") == nil {
 		t.Error("a second task started")
 	}
 	if pid, err := unix.Wait4(bystander, nil, unix.WNOHANG, nil); pid != 0 {

@@ -104,26 +104,6 @@ func IgnoreMemoryLock() error {
 	})
 }
 
-// DenyFileMappings makes every later shared, read-only mapping fail. It is for libraries that
-// would map the files of pods. Touching a hole of a file on tmpfs allocates a page, which the
-// toucher pays for until the file is deleted. The caller needs CAP_SYS_ADMIN.
-func DenyFileMappings() error {
-	return installFilter(func(arch uint32) []bpf.Instruction {
-		return []bpf.Instruction{
-			bpf.LoadAbsolute{Off: archOffset, Size: 4},
-			bpf.JumpIf{Cond: bpf.JumpEqual, Val: arch, SkipFalse: 7},
-			bpf.LoadAbsolute{Off: callOffset, Size: 4},
-			bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.SYS_MMAP, SkipFalse: 5},
-			bpf.LoadAbsolute{Off: argumentsOffset + 2*8, Size: 4},
-			bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.PROT_READ, SkipFalse: 3},
-			bpf.LoadAbsolute{Off: argumentsOffset + 3*8, Size: 4},
-			bpf.JumpIf{Cond: bpf.JumpBitsSet, Val: unix.MAP_SHARED, SkipFalse: 1},
-			bpf.RetConstant{Val: unix.SECCOMP_RET_ERRNO | uint32(unix.ENODEV)},
-			bpf.RetConstant{Val: unix.SECCOMP_RET_ALLOW},
-		}
-	})
-}
-
 // installFilter applies a filter and the caller's no_new_privs bit to all threads.
 func installFilter(build func(arch uint32) []bpf.Instruction) error {
 	arch, ok := auditArch[runtime.GOARCH]

@@ -33,10 +33,6 @@ const (
 	keepWarm = 2 * time.Minute
 )
 
-// The kernel memory for the unwind tables of one namespace and of the whole node. Node.js takes
-// 16 MiB. Tests override them.
-var namespaceTableBytes, nodeTableBytes int64 = 128 << 20, 512 << 20
-
 // The states of the actor.
 const (
 	stateStopped  actor.State = "stopped"
@@ -191,10 +187,6 @@ func (p *Profiler) plan() (req sampler.Request, wait time.Duration) {
 	for r := range p.recordings {
 		req.Hertz = max(req.Hertz, int(r.req.GetHertz()))
 		maps.Copy(req.Processes, r.processes)
-		req.MaxTableBytes = namespaceTableBytes
-		if r.req.GetNamespace() == "" { // a Pool never mixes these with a namespace's
-			req.MaxTableBytes = nodeTableBytes
-		}
 		wait = min(wait, r.nextPoll())
 	}
 	return req, wait

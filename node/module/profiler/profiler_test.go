@@ -236,34 +236,6 @@ while True: pass`
 	})
 }
 
-// The pages of a hole would count as the worker's, and outlive it.
-func TestHolesAreNotFilled(t *testing.T) {
-	needs.Programs(t, "/usr/bin/python3")
-	self, err := os.Executable()
-	check(t, err)
-	// The copy of this program keeps only its headers, at both ends.
-	const script = `
-import mmap, os, sys
-program, fd = open(sys.argv[1], "rb").read(), os.open("sparse", os.O_RDWR | os.O_CREAT)
-os.pwrite(fd, program[:4096], 0)
-os.pwrite(fd, program[-4096:], len(program) - 4096)
-code = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_EXEC)
-while True: pass`
-	f := start(t, t.TempDir(), map[string]string{"hostile": "exec /usr/bin/python3 -c '" + script + "' " + self})
-	f.awaitCPU(t, "hostile", 500*time.Millisecond)
-	allocated := func() int64 {
-		var stat syscall.Stat_t
-		check(t, syscall.Stat(fmt.Sprintf("/proc/%d/root/mnt/sparse", f.pids["hostile"]), &stat))
-		return stat.Blocks * 512
-	}
-	before := allocated()
-	_, err = f.Record(t.Context(), request("hostile", time.Second))
-	check(t, err)
-	if after := allocated(); after != before {
-		t.Errorf("the file has grown from %d to %d bytes of memory", before, after)
-	}
-}
-
 func TestWorkerLifecycle(t *testing.T) {
 	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
 	f.keepWarm = time.Hour
@@ -317,16 +289,6 @@ func TestStalledWorkerCostsOnlyItsNamespace(t *testing.T) {
 	check(t, stalled.Kill())
 	if err := <-failed; errs.Code(err) != codes.Unavailable {
 		t.Errorf("the profile of the failed worker: %v", err)
-	}
-}
-
-func TestUnwindTablesAreLimited(t *testing.T) {
-	usual := namespaceTableBytes
-	namespaceTableBytes = 64 << 10 // less than the C library's
-	t.Cleanup(func() { namespaceTableBytes = usual })
-	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
-	if _, err := f.Record(t.Context(), request("idle", time.Minute)); errs.Code(err) != codes.Unavailable {
-		t.Errorf("Record with tables above the limit: %v", err)
 	}
 }
 

@@ -14,7 +14,6 @@ import (
 	"trivet/internal/build"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node"
-	"trivet/node/module/profiler/sampler"
 	"trivet/node/module/worker"
 )
 
@@ -60,7 +59,7 @@ such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
 		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
 		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run),
-		newNodeProcessCmd("profiler", "Run the worker of the profiler (internal)", sampler.Run))
+		newNodeProcessCmd("profiler", "Run the worker of the profiler (internal)", node.RunProfiler))
 	return cmd
 }
 

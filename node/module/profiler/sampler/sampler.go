@@ -13,7 +13,6 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/procfs"
@@ -43,8 +42,6 @@ type Request struct {
 	Hertz int
 	// Processes maps the PIDs to unwind from the initial PID namespace to the worker's.
 	Processes map[uint32]uint32
-	// MaxTableBytes limits the kernel memory of the unwind tables. Above it, the worker exits.
-	MaxTableBytes int64
 }
 
 // A Report describes the time between its request and the previous one.
@@ -81,8 +78,6 @@ type sampler struct {
 	last     time.Time // of the previous report
 	// changed wakes the goroutine that reads processes.
 	changed chan struct{}
-	// maxTableBytes is the highest limit so far, because tables outlast their requests.
-	maxTableBytes atomic.Int64
 
 	mu sync.Mutex // guards the following fields; only serve changes wanted
 	// wanted is [Request.Processes], and ready is [Report.Ready].
@@ -137,12 +132,7 @@ func start(ctx context.Context) (*sampler, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The library then reads files instead, within its limits on sizes.
-	if err := confine.DenyFileMappings(); err != nil {
-		return nil, err
-	}
 	debug.FreeOSMemory() // loading takes more than running
-	go s.limitTables(logger)
 	go func() {
 		var err error
 		for err == nil {
@@ -154,17 +144,6 @@ func start(ctx context.Context) (*sampler, error) {
 		s.err = err
 	}()
 	return s, nil
-}
-
-// limitTables ends the process once its unwind tables are too large. The library cannot be told
-// to stop loading them, and the OOM killer does not see whose they are.
-func (s *sampler) limitTables(logger *slog.Logger) {
-	for range time.Tick(mapInterval) {
-		if size, limit := s.unwinder.tableBytes(), s.maxTableBytes.Load(); size > limit {
-			logger.Error("the profiled programs are too large", "tableBytes", size, "limit", limit)
-			os.Exit(1)
-		}
-	}
 }
 
 func limitResources() error {
@@ -189,7 +168,6 @@ func limitResources() error {
 }
 
 func (s *sampler) serve(req Request) (*Report, error) {
-	s.maxTableBytes.Store(max(s.maxTableBytes.Load(), req.MaxTableBytes))
 	report, err := s.collect()
 	if err != nil {
 		return nil, err

@@ -63,8 +63,6 @@ type unwinder struct {
 	entry *ebpf.Program
 	// events lists the processes to read, and counters holds the library's metrics.
 	events, counters *ebpf.Map
-	// tables holds the maps of unwind tables. Those at index i have 1<<(StackDeltaBucketSmallest+i) entries.
-	tables []*ebpf.Map
 	// markers counts the calls of read, and lastSeen is the latest
 	// marker that the library has looked for.
 	markers  uint32
@@ -138,44 +136,15 @@ func (u *unwinder) Load(_ context.Context, origins tracer.ProbeRegistrar, c *tra
 	}
 	u.entry = loaded.Programs[program]
 
-	u.events, err = findMap(c, "pid_events")
-	if err != nil {
-		return err
+	// Only a program can ask for the library's maps.
+	lookups := asm.Instructions{asm.LoadMapPtr(asm.R1, 0).WithReference("pid_events"), asm.LoadMapPtr(asm.R1, 0).WithReference("metrics")}
+	err = c.RewriteMaps(&ebpf.CollectionSpec{Programs: map[string]*ebpf.ProgramSpec{"": {Instructions: lookups}}}, nil)
+	u.events, _ = lookups[0].Map().(*ebpf.Map)
+	u.counters, _ = lookups[1].Map().(*ebpf.Map)
+	if err == nil && (u.events == nil || u.counters == nil) {
+		err = errors.New("the library lacks a map")
 	}
-	for bucket := support.StackDeltaBucketSmallest; bucket <= support.StackDeltaBucketLargest; bucket++ {
-		m, err := findMap(c, fmt.Sprintf("exe_id_to_%d_stack_deltas", bucket))
-		if err != nil {
-			return err
-		}
-		u.tables = append(u.tables, m)
-	}
-	u.counters, err = findMap(c, "metrics")
 	return err
-}
-
-// findMap returns one of the library's maps, which only a program can ask for.
-func findMap(c *tracer.ProbeContext, name string) (*ebpf.Map, error) {
-	lookup := asm.Instructions{asm.LoadMapPtr(asm.R1, 0).WithReference(name)}
-	if err := c.RewriteMaps(&ebpf.CollectionSpec{Programs: map[string]*ebpf.ProgramSpec{"": {Instructions: lookup}}}, nil); err != nil {
-		return nil, err
-	}
-	m, ok := lookup[0].Map().(*ebpf.Map)
-	if !ok {
-		return nil, fmt.Errorf("the library lacks the map %s", name)
-	}
-	return m, nil
-}
-
-// tableBytes returns the kernel memory of the unwind tables.
-func (u *unwinder) tableBytes() (n int64) {
-	const entryBytes = 8
-	for i, m := range u.tables {
-		var file uint64
-		for err := m.NextKey(nil, &file); err == nil; err = m.NextKey(file, &file) {
-			n += entryBytes << (support.StackDeltaBucketSmallest + i)
-		}
-	}
-	return n
 }
 
 // Unload implements [tracer.Probe].
