@@ -52,7 +52,7 @@ type Config struct {
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
 	// Health describes the health of this server.
-	Health func() *peerv1.HealthResponse
+	Health func(*peerv1.HealthRequest) *peerv1.HealthResponse
 	// Bundles returns the digests of the stored module bundles.
 	Bundles func() ([]string, error)
 }
@@ -80,8 +80,8 @@ func (s *Service) Hello(ctx context.Context, req *peerv1.HelloRequest) (*peerv1.
 }
 
 // Health returns this server's contribution to a diagnosis.
-func (s *Service) Health(context.Context, *peerv1.HealthRequest) (*peerv1.HealthResponse, error) {
-	return s.cfg.Health(), nil
+func (s *Service) Health(_ context.Context, req *peerv1.HealthRequest) (*peerv1.HealthResponse, error) {
+	return s.cfg.Health(req), nil
 }
 
 // Propose commits forwarded commands. It fails on a follower.

@@ -71,11 +71,14 @@ func (s *Service) RecordNode(node string, req *nodev1.ReportHealthRequest) error
 	return nil
 }
 
-func (s *Service) listReports() []*peerv1.NodeHealth {
+func (s *Service) listReports(withTraffic bool) []*peerv1.NodeHealth {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	list := make([]*peerv1.NodeHealth, 0, len(s.reports))
 	for key, r := range s.reports {
+		if !withTraffic {
+			r.report = &nodev1.ReportHealthRequest{Process: r.report.GetProcess(), CertificateExpiry: r.report.GetCertificateExpiry(), Problems: r.report.GetProblems()}
+		}
 		list = append(list, &peerv1.NodeHealth{Node: key.node, Age: int64(time.Since(r.received)), Report: r.report, ClockOffset: int64(r.clockOffset)})
 	}
 	return list

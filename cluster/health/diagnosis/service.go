@@ -96,7 +96,7 @@ func (s *Service) Run(ctx context.Context) {
 	var previous uint64
 	for {
 		s.forgetDeletedNodes()
-		if f, err := s.gather(ctx); err == nil {
+		if f, err := s.gather(ctx, new(peerv1.HealthRequest)); err == nil {
 			counts := f.judge(nil).count()
 			s.mu.Lock()
 			s.counts, s.settled, previous = counts, previous, f.highestRevision()
@@ -126,7 +126,7 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 	if err := limits.Keep(ctx, s.cfg.Root().Len(fsm.TableNodes)*reportBytes); err != nil {
 		return nil, err
 	}
-	f, err := s.gather(ctx)
+	f, err := s.gather(ctx, new(peerv1.HealthRequest))
 	if err != nil {
 		return nil, err
 	}
@@ -139,9 +139,9 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 }
 
 // DescribeLocal returns this server's checks and the node reports that it holds.
-func (s *Service) DescribeLocal() *peerv1.HealthResponse {
+func (s *Service) DescribeLocal(req *peerv1.HealthRequest) *peerv1.HealthResponse {
 	out := &peerv1.HealthResponse{
-		Server: s.cfg.Info(), Revision: s.cfg.Root().Revision(), Uptime: int64(time.Since(s.started)), Nodes: s.listReports(),
+		Server: s.cfg.Info(), Revision: s.cfg.Root().Revision(), Uptime: int64(time.Since(s.started)), Nodes: s.listReports(req.GetTraffic()),
 	}
 	if health.HasLeader(s.cfg.Raft) {
 		out.Leader, _ = s.cfg.Raft.Leader()
@@ -159,7 +159,7 @@ func (s *Service) DescribeLocal() *peerv1.HealthResponse {
 }
 
 // gather queries all members concurrently.
-func (s *Service) gather(ctx context.Context) (*facts, error) {
+func (s *Service) gather(ctx context.Context, req *peerv1.HealthRequest) (*facts, error) {
 	members, _, err := s.cfg.Raft.Members()
 	if err != nil {
 		return nil, err
@@ -170,7 +170,7 @@ func (s *Service) gather(ctx context.Context) (*facts, error) {
 	s.mu.Lock()
 	f.settled = s.settled
 	s.mu.Unlock()
-	f.local = s.DescribeLocal()
+	f.local = s.DescribeLocal(req)
 	var wg sync.WaitGroup
 	for _, m := range members {
 		srv := &server{Member: m, name: s.cfg.Name(m.ID)}
@@ -178,7 +178,7 @@ func (s *Service) gather(ctx context.Context) (*facts, error) {
 		if m.ID == s.cfg.Raft.ID() {
 			srv.health = f.local
 		} else {
-			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, m.Address) })
+			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, m.Address, req) })
 		}
 	}
 	for _, address := range s.cfg.Strangers() {
@@ -186,7 +186,7 @@ func (s *Service) gather(ctx context.Context) (*facts, error) {
 		if !slices.ContainsFunc(members, func(m replica.Member) bool { return m.Address == address }) {
 			srv := new(server)
 			f.strangers = append(f.strangers, srv)
-			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, address) })
+			wg.Go(func() { srv.health, srv.err = s.queryPeer(ctx, address, req) })
 		}
 	}
 	wg.Wait()
@@ -198,10 +198,10 @@ func (s *Service) gather(ctx context.Context) (*facts, error) {
 	return f, nil
 }
 
-func (s *Service) queryPeer(ctx context.Context, address string) (*peerv1.HealthResponse, error) {
+func (s *Service) queryPeer(ctx context.Context, address string, req *peerv1.HealthRequest) (*peerv1.HealthResponse, error) {
 	client, err := s.cfg.Dial(address)
 	if err != nil {
 		return nil, err
 	}
-	return client.Health(ctx, new(peerv1.HealthRequest), grpc.MaxCallRecvMsgSize(maxResponseBytes))
+	return client.Health(ctx, req, grpc.MaxCallRecvMsgSize(maxResponseBytes))
 }

@@ -8,6 +8,7 @@ import (
 	"trivet/fsm"
 	nodev1 "trivet/proto/trivet/node/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
+	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
 const (
@@ -39,7 +40,7 @@ func (s *Service) ReadTraffic(ctx context.Context) (Traffic, error) {
 	// A caller that gives up must not leave a partial result for the others.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), trafficTimeout)
 	defer cancel()
-	f, err := s.gather(ctx)
+	f, err := s.gather(ctx, &peerv1.HealthRequest{Traffic: true})
 	if err != nil {
 		return nil, err
 	}

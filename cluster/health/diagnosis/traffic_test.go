@@ -35,3 +35,14 @@ func TestTrafficSumsRecentSamples(t *testing.T) {
 		t.Errorf("Sum = %v, want %v", got, want)
 	}
 }
+
+// Every user may ask for a diagnosis, and pays only for small reports.
+func TestSamplesAreSentOnlyOnRequest(t *testing.T) {
+	s := New(Config{})
+	s.reports[processKey{"node", "traffic"}] = storedReport{report: &nodev1.ReportHealthRequest{Traffic: new(nodev1.TrafficSample)}}
+	for _, want := range []bool{false, true} {
+		if got := s.listReports(want)[0].GetReport().GetTraffic() != nil; got != want {
+			t.Errorf("listReports(%t) has a sample: %t", want, got)
+		}
+	}
+}

@@ -2138,7 +2138,9 @@ func (x *RestoreResponse) GetRestoreEpoch() uint64 {
 
 // HealthRequest is the request of Health.
 type HealthRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the nodes' reports include their traffic samples, whose size tenants control.
+	Traffic       bool `protobuf:"varint,1,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2171,6 +2173,13 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
 	return file_trivet_peer_v1_peer_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *HealthRequest) GetTraffic() bool {
+	if x != nil {
+		return x.Traffic
+	}
+	return false
 }
 
 // HealthResponse is one server's contribution to a diagnosis.
@@ -2562,8 +2571,9 @@ const file_trivet_peer_v1_peer_proto_rawDesc = "" +
 	"\bnew_keys\x18\x03 \x01(\bR\anewKeys\"R\n" +
 	"\x0fRestoreResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12#\n" +
-	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\"\x0f\n" +
-	"\rHealthRequest\"\x91\x02\n" +
+	"\rrestore_epoch\x18\x02 \x01(\x04R\frestoreEpoch\")\n" +
+	"\rHealthRequest\x12\x18\n" +
+	"\atraffic\x18\x01 \x01(\bR\atraffic\"\x91\x02\n" +
 	"\x0eHealthResponse\x122\n" +
 	"\x06server\x18\x01 \x01(\v2\x1a.trivet.peer.v1.ServerInfoR\x06server\x123\n" +
 	"\x06checks\x18\x02 \x03(\v2\x1b.trivet.operator.v1.FindingR\x06checks\x12\x18\n" +
