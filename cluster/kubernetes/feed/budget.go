@@ -2,6 +2,7 @@ package feed
 
 import (
 	"maps"
+	"math/rand/v2"
 	"reflect"
 	"sync"
 
@@ -208,3 +209,17 @@ func indirectSize(v reflect.Value) (n int64) {
 
 // messageState is the field by which a protobuf message refers to the description of its type.
 var messageState = reflect.TypeFor[protoimpl.MessageState]()
+
+// Remove deletes a key of an index, and returns the map to use from now on. A Go map never shrinks,
+// so a tenant could leave many large ones with one entry each. Remove copies a map of n entries
+// once in n calls on average.
+func Remove[M ~map[K]V, K comparable, V any](m M, key K) M {
+	delete(m, key)
+	const smallest = 8 // entries for which every map has room
+	if len(m) < smallest || rand.N(len(m)-smallest+1) > 0 {
+		return m
+	}
+	smaller := make(M, len(m))
+	maps.Copy(smaller, m)
+	return smaller
+}

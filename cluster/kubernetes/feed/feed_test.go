@@ -244,3 +244,27 @@ func TestNoObjectEscapesTheBudget(t *testing.T) {
 		t.Error("no list will find the objects that were left out")
 	}
 }
+
+func TestIndexesShrink(t *testing.T) {
+	heap := func() int {
+		var stats goruntime.MemStats
+		goruntime.GC()
+		goruntime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	const peak = 1000
+	sets, before := make([]map[int]bool, 2000), heap()
+	for i := range sets {
+		sets[i] = map[int]bool{}
+		for n := range peak {
+			sets[i][n] = true
+		}
+		for n := range peak - 1 {
+			sets[i] = Remove(sets[i], n)
+		}
+	}
+	if each := (heap() - before) / len(sets); each > 4*peak || !sets[0][peak-1] {
+		t.Errorf("a set takes %d bytes for %v", each, sets[0])
+	}
+	goruntime.KeepAlive(sets)
+}

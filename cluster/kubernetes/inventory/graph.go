@@ -8,6 +8,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/cluster/catalog"
+	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -21,8 +22,11 @@ func (x index[K]) link(key K, o *object, add bool) {
 		x[key] = sets.New(o)
 	case add:
 		x[key].Insert(o)
-	case x[key].Delete(o).Len() == 0:
-		delete(x, key)
+	default:
+		x[key] = feed.Remove(x[key], o)
+		if len(x[key]) == 0 {
+			delete(x, key)
+		}
 	}
 }
 

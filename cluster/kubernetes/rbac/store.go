@@ -8,6 +8,8 @@ import (
 
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
+
+	"trivet/cluster/kubernetes/feed"
 )
 
 // maxBindings bounds the bindings of one subject that are read in each namespace. Whoever
@@ -71,7 +73,11 @@ func (s *store) removeLocked(name types.NamespacedName) {
 	delete(s.entries, name)
 	for _, key := range e.subjects {
 		byNamespace := s.bySubject[key]
-		if byNamespace[e.Namespace].Delete(e).Len() == 0 {
+		if byNamespace == nil {
+			continue // a subject can be listed twice
+		}
+		byNamespace[e.Namespace] = feed.Remove(byNamespace[e.Namespace], e)
+		if len(byNamespace[e.Namespace]) == 0 {
 			delete(byNamespace, e.Namespace)
 		}
 		if len(byNamespace) == 0 {
