@@ -84,7 +84,7 @@ type filter struct {
 
 // Every filter matches an entry with more than maxFiltered events, which bounds the writer's work,
 // and one entry in flushSpans, so that no cursor keeps an old state or falls out of the ring.
-const maxFiltered, flushSpans = 16, 64
+const maxFiltered, flushSpans = 8, 64
 
 func (r *ring) init(size int) {
 	r.size = size
