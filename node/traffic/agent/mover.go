@@ -40,7 +40,7 @@ const (
 // What a mover holds. A watcher's cost is mostly the kernel's: a ring, two hash tables and a record
 // for each CPU.
 var (
-	watcherCost = fairshare.Cost{Bytes: 1152<<10 + int64(runtime.NumCPU())*(20<<10), Files: 8}
+	watcherCost = fairshare.Cost{Bytes: 1152<<10 + int64(runtime.NumCPU())*(20<<10), Files: 10}
 	oldConnCost = fairshare.Bytes(2 << 10)
 	movedCost   = fairshare.Bytes(128)
 )
