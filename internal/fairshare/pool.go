@@ -84,7 +84,9 @@ func (p *Pool) Open(tenant string) *Account {
 	parent := p.tenants[tenant].account.Value()
 	if parent == nil {
 		now := time.Since(p.started)
-		maps.DeleteFunc(p.tenants, func(_ string, e tenantEntry) bool { return e.account.Value() == nil && e.requests.paidAt <= now })
+		maps.DeleteFunc(p.tenants, func(_ string, e tenantEntry) bool {
+			return e.account.Value() == nil && max(e.requests.paidAt, e.requests.orphansGoneAt) <= now
+		})
 		parent = &Account{pool: p, requests: p.tenants[tenant].requests}
 		if parent.requests == nil {
 			parent.requests = newRequests()

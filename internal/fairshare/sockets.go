@@ -18,8 +18,9 @@ const (
 	manySockets, surgeInterval, surgeBytes = 256, 10 * time.Millisecond, 32 << 20
 	// backlogBytes is what a new socket may hold without paying at once. A probe must not be reset.
 	backlogBytes = 32 << 10
-	// flushedBytes is the amount of undelivered data that a closed socket may keep for free.
-	flushedBytes = 8 << 10
+	// A closed socket may keep flushedBytes of undelivered data for free, which is the usual case.
+	// A tenant may leave orphanBytes that way in each flushTimeout.
+	flushedBytes, orphanBytes = 8 << 10, 16 << 20
 	// flushTimeout is how long the peer of a closed socket may read nothing. Linux gives up on
 	// such a peer after about as long.
 	flushTimeout = 4 * time.Minute
@@ -73,7 +74,7 @@ func (a *Account) FlushSocket(conn net.Conn) {
 	if a == nil || tcp == nil {
 		return
 	}
-	if usage, open := measureSocket(tcp); !open || usage.undelivered <= flushedBytes || resetsOnClose(tcp) {
+	if usage, open := measureSocket(tcp); !open || a.mayOrphan(usage.undelivered) || resetsOnClose(tcp) {
 		return
 	}
 	for a.parent != nil {
@@ -87,6 +88,30 @@ func (a *Account) FlushSocket(conn net.Conn) {
 	}
 	_ = tcp.CloseWrite() // the caller's Close no longer sends a FIN
 	a.pool.addSocket(s)
+}
+
+// mayOrphan reports whether a closed socket may keep n bytes without paying for them.
+func (a *Account) mayOrphan(n int) bool {
+	if n == 0 || n > flushedBytes {
+		return n == 0
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	now := time.Since(a.pool.started)
+	goneAt := max(a.requests.orphansGoneAt, now) + time.Duration(n)*(flushTimeout/orphanBytes)
+	if goneAt > now+flushTimeout {
+		return false
+	}
+	a.requests.orphansGoneAt = goneAt
+	return true
+}
+
+// DropUnsent prepares for closing a TCP connection that no tenant pays for. If the peer has kept
+// data from being sent, the kernel then resets the connection instead of keeping that for minutes.
+func DropUnsent(conn net.Conn) {
+	if tcp := unwrapTCP(conn); tcp != nil && hasUnsent(tcp) {
+		_ = tcp.SetLinger(0)
+	}
 }
 
 // FlushOnClose returns a connection whose Close first calls [Account.FlushSocket]. conn must be a
@@ -188,7 +213,7 @@ func (s *socket) update() (open bool) {
 	s.charged = cost
 	switch stalled := s.flushing && time.Since(s.movedAt) > flushTimeout; {
 	case !open:
-	case s.flushing && usage.undelivered <= flushedBytes:
+	case s.flushing && usage.undelivered == 0:
 		_ = s.conn.Close()
 	case !stalled && (cost == Cost{} || s.account.Take(cost, Urgent)):
 		return true

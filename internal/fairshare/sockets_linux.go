@@ -47,6 +47,12 @@ func resetsOnClose(conn syscall.Conn) (resets bool) {
 	return resets
 }
 
+func hasUnsent(conn syscall.Conn) bool {
+	var n int
+	control(conn, func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), unix.SIOCOUTQNSD) })
+	return n > 0
+}
+
 func limitUnsent(conn syscall.Conn) {
 	control(conn, func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)

@@ -127,3 +127,28 @@ func TestClosedSocketIsChargedUntilItIsRead(t *testing.T) {
 	}
 	wait.Until(t, "the charge has ended", func() bool { return usedBytes(pool) == 0 })
 }
+
+func TestFreeClosesHaveATotal(t *testing.T) {
+	pool := NewPool(Cost{Bytes: 64 << 20, Files: 1000}, 1)
+	for n := 0; pool.Open("mallory").mayOrphan(flushedBytes); n += flushedBytes {
+		if n > 2*orphanBytes {
+			t.Fatalf("closed sockets may keep %d bytes for free", n)
+		}
+	}
+	if !pool.Open("shop").mayOrphan(flushedBytes) {
+		t.Error("another tenant must pay for its first close")
+	}
+}
+
+func TestDropUnsent(t *testing.T) {
+	ours, _ := connect(t)
+	for _, want := range []bool{false, true} {
+		DropUnsent(ours)
+		if got := resetsOnClose(unwrapTCP(ours)); got != want {
+			t.Errorf("with unsent data %t, closing resets: %t", want, got)
+		}
+		for err := ours.SetWriteDeadline(time.Now().Add(time.Second)); err == nil && !hasUnsent(unwrapTCP(ours)); {
+			_, err = ours.Write(make([]byte, 4<<10))
+		}
+	}
+}

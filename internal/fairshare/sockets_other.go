@@ -11,6 +11,8 @@ func machineTCPBytes() int { return 0 }
 
 func resetsOnClose(syscall.Conn) bool { return false }
 
+func hasUnsent(syscall.Conn) bool { return false }
+
 func limitUnsent(syscall.Conn) {}
 
 func duplicate(syscall.Conn) tcpConn { return nil }

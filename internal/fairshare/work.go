@@ -25,6 +25,8 @@ type requests struct {
 	workers, calls chan struct{}
 	// paidAt is the time at which the work done so far is paid for. The pool's mutex guards it.
 	paidAt time.Duration
+	// orphansGoneAt is the same for the data that closed sockets have kept for free.
+	orphansGoneAt time.Duration
 }
 
 func newRequests() *requests {

@@ -67,6 +67,7 @@ func (n *Node) Serve(conn net.Conn, handshakeDone func()) error {
 		handshakeDone()
 	}
 	if err != nil {
+		fairshare.DropUnsent(conn)
 		return err
 	}
 	s.account.WatchSocket(l.conn.Conn)

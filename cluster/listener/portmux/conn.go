@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/rpc/admission"
 )
 
@@ -46,6 +47,7 @@ func (c *conn) evict() {
 // interrupt unblocks the goroutine that routes or reads c, which then closes c.
 func (c *conn) interrupt() {
 	c.stopRouting()
+	fairshare.DropUnsent(c.Conn)
 	_ = c.Conn.Close()
 }
 

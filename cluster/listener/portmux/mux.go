@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
@@ -293,5 +294,6 @@ func (m *Mux) reject(c *conn, reason Reason, err error) {
 	if m.opts.OnReject != nil {
 		m.opts.OnReject(Rejection{Remote: c.RemoteAddr(), Reason: reason, Err: err})
 	}
+	fairshare.DropUnsent(c.Conn)
 	_ = c.Close()
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
@@ -81,6 +82,7 @@ func (n *Native) ServeConn(conn net.Conn) {
 	release := n.handshakes.Admit(conn.RemoteAddr(), func() {
 		n.rejected.Add(1)
 		stopWaiting()
+		fairshare.DropUnsent(conn)
 		conn.Close()
 	})
 	n.mu.Lock()
