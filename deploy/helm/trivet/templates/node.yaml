@@ -84,12 +84,12 @@ spec:
                 - SYS_PTRACE # open the namespaces of other users' processes
                 - DAC_OVERRIDE # access their files
                 - DAC_READ_SEARCH # open cgroups by handle
+                - NET_RAW # answer intercepted UDP traffic, and run socket programs
                 {{- if .Values.modules.enabled }}
                 - SETUID # run module workers as an unprivileged user
                 - SETGID
                 - KILL # stop them
                 - BPF # let them read their maps before Linux 5.19
-                - NET_RAW # run socket programs
                 - LEASE # remove uprobes before another user's program is overwritten
                 - SYSLOG # resolve kernel addresses in stack traces
                 {{- end }}
