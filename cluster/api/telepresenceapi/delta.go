@@ -52,6 +52,32 @@ type delta[V proto.Message] struct {
 
 func (d delta[V]) empty() bool { return len(d.upserts) == 0 && len(d.removals) == 0 }
 
+// itemBytes estimates the memory of an item besides its text.
+const itemBytes = 1 << 10
+
+// keptSizes holds the memory of each item that a watch keeps, and their total.
+type keptSizes struct {
+	byKey map[string]int
+	total int
+}
+
+// account applies d to k, and returns the new total.
+func (d delta[V]) account(k *keptSizes) int {
+	if k.byKey == nil {
+		k.byKey = make(map[string]int)
+	}
+	for _, key := range d.removals {
+		k.total -= k.byKey[key]
+		delete(k.byKey, key)
+	}
+	for key, v := range d.upserts {
+		size := itemBytes + proto.Size(v)
+		k.total += size - k.byKey[key]
+		k.byKey[key] = size
+	}
+	return k.total
+}
+
 // sentItems mirrors the items that the receiver of a watch holds.
 type sentItems[V proto.Message] map[string]V
 
@@ -225,7 +251,17 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 	if err := it.charge(w.ctx, func() { first = known.replace(it.collect(root)) }); err != nil {
 		return err
 	}
-	if err := send(first, known, stateOf(root)); err != nil {
+	var kept keptSizes
+	deliver := func(d delta[V], at encoded.State) error {
+		// A listing pays for its own items.
+		if it.listing == nil {
+			if err := limits.KeepPart(w.ctx, "items", d.account(&kept)); err != nil {
+				return err
+			}
+		}
+		return send(d, known, at)
+	}
+	if err := deliver(first, stateOf(root)); err != nil {
 		return err
 	}
 	for {
@@ -271,7 +307,7 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		if d.empty() && !w.rang {
 			continue
 		}
-		if err := send(d, known, at); err != nil {
+		if err := deliver(d, at); err != nil {
 			return err
 		}
 	}

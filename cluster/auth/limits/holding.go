@@ -247,4 +247,7 @@ func (h *Holding) move(to party) {
 	h.account.holdings[h] = struct{}{}
 	h.account.watches += h.watches
 	h.grow(bytes)
+	if a := h.account; a != nil && h.watches > 0 && float64(a.watches) > a.pool.accountWatches {
+		h.evict("watches")
+	}
 }

@@ -326,3 +326,17 @@ func TestDelegatedCallsCostTheUser(t *testing.T) {
 		}
 	})
 }
+
+// A tenant could otherwise gather the watches of many callers by granting each in turn.
+func TestMovedWatchesCount(t *testing.T) {
+	l := New(Config{}, Callers{})
+	full, moved := l.newHolding(party{Granted, "a"}), l.newHolding(party{Ungranted, "a"})
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	full.addWatches(int(full.account.pool.accountWatches))
+	moved.addWatches(1)
+	moved.move(party{Granted, "a"})
+	if moved.ended.Err() == nil || full.ended.Err() != nil {
+		t.Errorf("the moved connection ended with %v, and the other with %v; want only the first to end", moved.ended.Err(), full.ended.Err())
+	}
+}
