@@ -192,7 +192,10 @@ func (o *object) setEndpoints(slice *discoveryv1.EndpointSlice) {
 func (o *object) setRoutes(in *networkingv1.Ingress) {
 	o.routes = make(map[string][]*commandv1.Route)
 	var addresses []string
-	for _, lb := range in.Status.LoadBalancer.Ingress {
+	// Every route repeats the addresses.
+	const maxAddresses = 16
+	balancers := in.Status.LoadBalancer.Ingress
+	for _, lb := range balancers[:min(len(balancers), maxAddresses)] {
 		addresses = append(addresses, cmp.Or(lb.Hostname, lb.IP))
 	}
 	tlsHosts, allTLS := sets.New[string](), false

@@ -19,8 +19,8 @@ const (
 	// maxServiceBytes bounds the search for that workload, and allows for about 10,000 pods.
 	// maxAskerBytes bounds the searches that one namespace causes in each serviceTTL.
 	maxServiceBytes, maxAskerBytes = 512 << 10, 2 << 20
-	// An answer covers this many ports of an EndpointSlice, and slices with the same address.
-	maxHeadlessPorts, maxHeadlessSlices = 32, 8
+	// An answer covers this many ports and EndpointSlices of one address.
+	maxHeadlessPorts, maxHeadlessSlices = 16, 8
 )
 
 type cachedPeer struct {
@@ -128,10 +128,15 @@ func (g *graph) findHeadless(namespace string, addr netip.Addr) map[uint32]strin
 	if len(listing) == 0 || len(listing) > maxHeadlessSlices {
 		return nil
 	}
-	services := make(map[uint32]string)
+	services, ports := make(map[uint32]string), 0
 	for slice := range listing {
 		if service := g.objects[id{catalog.Service, namespace, slice.service}]; service == nil || len(service.ips) > 0 {
 			continue
+		}
+		// Nodes ask about thousands of addresses a second, so an answer must be small.
+		ports += len(slice.headlessPorts)
+		if ports > maxHeadlessPorts {
+			return nil
 		}
 		for _, port := range slice.headlessPorts {
 			if other, taken := services[port]; taken && other != slice.service {

@@ -149,6 +149,10 @@ func (b *bindings) listGrantees(verbs []string) (subjects []rbacv1.Subject, omit
 		used := 0
 		for _, key := range slices.Compact(keys) {
 			used += len(key) + subjectOverhead
+			if used > maxSubjectBytes {
+				omitted++ // ranking all of them could take seconds
+				continue
+			}
 			ranks[key] = min(used, cmp.Or(ranks[key], used))
 		}
 	}
@@ -165,7 +169,7 @@ func (b *bindings) listGrantees(verbs []string) (subjects []rbacv1.Subject, omit
 		subjects = append(subjects, rbacv1.Subject{APIGroup: rbacv1.GroupName, Kind: kind, Name: name})
 	}
 	slices.SortFunc(subjects, func(x, y rbacv1.Subject) int { return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name)) })
-	return subjects, len(ranks) - len(subjects)
+	return subjects, omitted + len(ranks) - len(subjects)
 }
 
 // grantsRole reports whether binding grants the viewer, debug or operator role.
