@@ -74,6 +74,8 @@ type ring struct {
 	wake chan struct{}
 	// filters holds the cursors that wait for particular events.
 	filters map[*Cursor]filter
+	// unflushed is the size of the rows that were replaced since all filters last woke.
+	unflushed int
 }
 
 // A filter closes wake at the first event that matches.
@@ -83,7 +85,7 @@ type filter struct {
 }
 
 // Every filter matches an entry with more than maxFiltered events, which bounds the writer's work,
-// and one entry in flushSpans, so that no cursor keeps an old state or falls out of the ring.
+// and one entry in flushSpans or in half of maxRingBytes, so that no cursor falls out of the ring.
 const maxFiltered, flushSpans = 8, 64
 
 func (r *ring) init(size int) {
@@ -105,6 +107,7 @@ func (r *ring) publish(root *Root, events []Event, replaced int, store func(*Roo
 	r.replaced = append(r.replaced, replaced)
 	r.count += len(events)
 	r.bytes += replaced
+	r.unflushed += replaced
 	for r.count > r.size || (r.bytes > maxRingBytes && len(r.spans) > minRingSpans) {
 		r.bytes -= r.replaced[0]
 		r.replaced = r.replaced[1:]
@@ -135,7 +138,11 @@ func (r *ring) reset(root *Root, store func(*Root)) {
 func (r *ring) signal(root *Root, events []Event) {
 	close(r.wake)
 	r.wake = make(chan struct{})
-	all := len(events) == 0 || len(events) > maxFiltered || r.next()%flushSpans == 0
+	isFlush := r.next()%flushSpans == 0 || r.unflushed > maxRingBytes/2
+	all := isFlush || len(events) == 0 || len(events) > maxFiltered
+	if all {
+		r.unflushed = 0
+	}
 	for c, f := range r.filters {
 		if all || slices.ContainsFunc(events, func(e Event) bool { return f.match(root, e) }) {
 			close(f.wake)
