@@ -37,15 +37,7 @@ func (s profileService) Record(ctx context.Context, req *profilev1.RecordRequest
 }
 
 func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
-	user, quota := findPeer(ctx).ID, s.profiles.others
-	if user.Role == pki.RoleClient {
-		quota = s.profiles.observers
-	}
-	if !quota.TryAcquire(user.Tenant()) {
-		return nil, errs.Errorf(codes.ResourceExhausted, "too many profiles are being recorded on this node (%d for each user, %d in all)",
-			maxTenantProfiles, maxProfiles).WithHint("try again when one has ended")
-	}
-	defer quota.Release(user.Tenant())
+	user := findPeer(ctx).ID
 	release, err := findConn(ctx).charge(profileBytes)
 	if err != nil {
 		return nil, err
@@ -68,6 +60,16 @@ func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest
 		defer s.profiled.Release(req.GetNamespace())
 		c.meter.charge(profileCost)
 	}
+	// This comes last, so that a call that waits for its tenant's turn holds no slot.
+	quota := s.profiles.others
+	if user.Role == pki.RoleClient {
+		quota = s.profiles.observers
+	}
+	if !quota.TryAcquire(user.Tenant()) {
+		return nil, errs.Errorf(codes.ResourceExhausted, "too many profiles are being recorded on this node (%d for each user, %d in all)",
+			maxTenantProfiles, maxProfiles).WithHint("try again when one has ended")
+	}
+	defer quota.Release(user.Tenant())
 	s.cfg.Logger.Info("recording profile", "user", user.String(), "request", fmt.Sprintf("%.*s", maxLogged, req))
 	resp, err := s.cfg.Record(ctx, req)
 	switch {
