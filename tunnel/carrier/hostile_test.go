@@ -62,7 +62,9 @@ func (f *fixture) dialRaw(cfg *tls.Config, hello *carrierv1.Hello) (*link, error
 	check(f.t, err)
 	var welcome carrierv1.Welcome
 	check(f.t, l.writeMessage(hello))
-	check(f.t, l.readMessage(&welcome))
+	if err := l.readMessage(&welcome); err != nil {
+		return nil, err
+	}
 	if m := welcome.GetError(); m != nil {
 		return nil, decodeError(m)
 	}
