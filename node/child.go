@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"log/slog"
 	"os"
 	"sync"
@@ -100,6 +101,9 @@ func connectChild(socket *os.File, name string) (env childEnv, err error) {
 	}
 	if err != nil {
 		return env, errors.Join(fmt.Errorf("read settings from supervisor: %w", err), env.supervisor.Close())
+	}
+	if name == trafficProcess {
+		log.SetOutput(io.Discard) // the client of net/http logs each odd HTTP/2 frame that a pod sends
 	}
 	env.cfg = &s.Config
 	env.cfg.Version = s.Version

@@ -18,6 +18,7 @@ const (
 	frameReset        = 0x3
 	frameSettings     = 0x4
 	frameGoAway       = 0x7
+	frameWindowUpdate = 0x8
 	frameContinuation = 0x9
 
 	flagEndStream  = 0x1
@@ -39,7 +40,6 @@ func frameStream(header []byte) uint32 { return binary.BigEndian.Uint32(header[5
 
 // isSettingsFrame reports whether b starts like the first frame of an HTTP/2 peer.
 func isSettingsFrame(b []byte) bool {
-	const maxSettings = 100
 	return len(b) >= frameHeaderSize && frameLength(b)%settingSize == 0 && frameLength(b) <= maxSettings*settingSize &&
 		b[3] == frameSettings && string(b[4:frameHeaderSize]) == "\x00\x00\x00\x00\x00"
 }

@@ -17,6 +17,8 @@ const (
 	fieldOverhead = 32
 	// maxDecoded is a little more than package net/http keeps of a head.
 	maxDecoded = maxHeaderBytes + 1024
+	// maxSettings is the limit of net/http's server for one frame. Its client has none.
+	maxSettings = 100
 )
 
 var errBadFrame = errors.New("malformed HTTP/2 frame")
@@ -48,6 +50,8 @@ type headReader struct {
 	// frame. An error from either withholds the frame and ends the connection.
 	onHead func(head) error
 	onData func(stream uint32, size int) error
+	// onFrame, unless it is nil, is called first for each frame, and may delay it.
+	onFrame func(kind byte, size int)
 
 	decoder *hpack.Decoder
 	head    head
@@ -80,6 +84,9 @@ func (r *headReader) Read(p []byte) (int, error) {
 }
 
 func (r *headReader) inspect(kind, flags byte, stream uint32, size int) error {
+	if r.onFrame != nil {
+		r.onFrame(kind, size)
+	}
 	if kind == frameData && r.onData != nil {
 		return r.onData(stream, size)
 	}
@@ -96,6 +103,9 @@ func (r *headReader) inspect(kind, flags byte, stream uint32, size int) error {
 	payload := frame[frameHeaderSize:]
 	switch kind {
 	case frameSettings:
+		if size > maxSettings*settingSize {
+			return errBadFrame
+		}
 		limitFrameSize(payload)
 		return nil
 	case frameHeaders:

@@ -152,3 +152,26 @@ func (m *frameMeter) Read(p []byte) (int, error) {
 	m.conn.spend(time.Duration(m.frames.count)*frameWork + time.Duration(m.frames.headBytes)*compressedByteWork)
 	return n, err
 }
+
+// meterReplies makes r, which reads a destination's frames, pay for their CPU time. streams
+// returns the number of open streams.
+func meterReplies(r *headReader, streams func() int, pay func(time.Duration)) *headReader {
+	var unpaid time.Duration
+	r.onFrame = func(kind byte, size int) {
+		unpaid += frameWork
+		// For these, the client of package net/http visits or wakes every stream.
+		switch kind {
+		case frameSettings:
+			unpaid += time.Duration(size/settingSize*streams()) * wakeWork
+		case frameWindowUpdate:
+			unpaid += time.Duration(streams()) * wakeWork
+		case frameHeaders, frameContinuation:
+			unpaid += time.Duration(size) * compressedByteWork
+		}
+		if unpaid >= minCharge {
+			pay(unpaid)
+			unpaid = 0
+		}
+	}
+	return r
+}

@@ -23,6 +23,8 @@ const (
 	requestWork = 20 * time.Microsecond
 	streamWork  = 60 * time.Microsecond
 	frameWork   = 2 * time.Microsecond
+	// wakeWork is for telling one stream that a window has changed.
+	wakeWork = 200 * time.Nanosecond
 	// For HTTP/1, readWork is for a read, lineWork for a line of a head or of chunk framing, and
 	// responseWork for passing on a response's head, of which a request can have any number.
 	readWork, lineWork, responseWork = 2 * time.Microsecond, 50 * time.Nanosecond, 3 * time.Microsecond

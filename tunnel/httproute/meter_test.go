@@ -1,15 +1,20 @@
 package httproute
 
 import (
+	"bytes"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/net/http2"
+
 	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
+	"trivet/tunnel"
 )
 
 func TestCostlyFramingIsCharged(t *testing.T) {
@@ -54,4 +59,45 @@ func TestAlmostDrainedCopyKeepsNoPeakMemory(t *testing.T) {
 		t.Errorf("one queued byte keeps %d KiB", kept>>10)
 	}
 	_ = q.Close()
+}
+
+func TestFramesOfTheDestinationAreCharged(t *testing.T) {
+	const streams, frames = 1000, 1000
+	settings := slices.Repeat([]http2.Setting{{ID: http2.SettingInitialWindowSize}}, maxSettings+1)
+	for name, c := range map[string]struct {
+		write func(*http2.Framer) error
+		// least is the charge for one frame, or 0 if it is refused.
+		least time.Duration
+	}{
+		"unknown":           {func(f *http2.Framer) error { return f.WriteRawFrame(0xee, 0, 0, nil) }, time.Microsecond},
+		"window update":     {func(f *http2.Framer) error { return f.WriteWindowUpdate(0, 1) }, 100 * time.Microsecond},
+		"settings":          {func(f *http2.Framer) error { return f.WriteSettings(settings[1:]...) }, 10 * time.Millisecond},
+		"too many settings": {func(f *http2.Framer) error { return f.WriteSettings(settings...) }, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var input bytes.Buffer
+			for range frames {
+				_ = c.write(http2.NewFramer(&input, nil))
+			}
+			var paid time.Duration
+			r := meterReplies(newHeadReader(&input, nil), func() int { return streams }, func(d time.Duration) { paid += d })
+			_, err := io.Copy(io.Discard, r)
+			if refused := err != nil; refused != (c.least == 0) || paid < frames*c.least {
+				t.Errorf("%s: a frame is charged %s, want at least %s; error: %v", name, paid/frames, c.least, err)
+			}
+		})
+	}
+}
+
+func TestPodPaysForItsApplicationsFrames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := fairshare.NewPool(fairshare.Cost{Bytes: 1 << 30}, 0.01)
+		pool.Open("shop").Spend(time.Nanosecond)
+		c := &http2Conn{session: new(session), requestReconnect: func() {}}
+		c.opts.Account = pool.Open("mallory")
+		flood := strings.NewReader(strings.Repeat("\x00\x00\x00\xee\x00\x00\x00\x00\x00", 100_000))
+		if _, err := io.Copy(io.Discard, c.meterDestination(tunnel.WithReader(nil, flood))); err != nil || !c.opts.Account.IsThrottled() {
+			t.Errorf("the pod is not throttled; error: %v", err)
+		}
+	})
 }

@@ -75,7 +75,7 @@ func (r tapReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A sendFunc sends a copy on conn and waits for the response.
+// A sendFunc sends a copy on conn and waits for the response. The account of ctx pays for that.
 type sendFunc func(ctx context.Context, conn net.Conn, data io.ReadCloser) error
 
 // sendWhile copies data to conn while it runs receive.
@@ -121,7 +121,9 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 func sendHTTP2(r *http.Request) sendFunc {
 	template := newOutgoing(context.Background(), r)
 	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		cc, err := newClientConn(ctx, tunnel.WithReader(conn, newHeadReader(conn, refuseLargeHead)), socketWindow)
+		pay := func(work time.Duration) { _ = fairshare.FromContext(ctx).Pace(ctx, work) } // ctx also ends conn
+		in := meterReplies(newHeadReader(conn, refuseLargeHead), func() int { return 1 }, pay)
+		cc, err := newClientConn(ctx, tunnel.WithReader(conn, in), socketWindow)
 		if err != nil {
 			return err
 		}
@@ -230,7 +232,7 @@ func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error
 		tunnel.Reset(conn)
 		_ = q.Close()
 	})()
-	return send(ctx, conn, q)
+	return send(fairshare.NewContext(ctx, q.tap.Work), conn, q)
 }
 
 func (q *queue) payer() *fairshare.Account { return q.tap.Account }
