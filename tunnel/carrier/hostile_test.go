@@ -383,3 +383,32 @@ func TestFloodOfFramesIsPaced(t *testing.T) {
 		check(t, opener.WaitAccepted(t.Context()))
 	})
 }
+
+func TestEmptyDatagramsArePaced(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		// At this rate, the burst is 10 ms of CPU time, and the datagrams are worth 64 ms.
+		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 0.01)
+		f.start()
+		const datagrams = 16_000
+		node, client := f.inbound()
+		conn, far := net.Pipe()
+		defer far.Close()
+		sink := &countingConn{Conn: conn}
+		f.spliceConn(t.Context(), node, NewDatagrams(sink, 0))
+		f.wg.Go(func() { _, _ = client.Write(make([]byte, 2*datagrams)) })
+		time.Sleep(time.Second) // on the bubble's clock
+		if n := sink.writes.Load(); n == 0 || n > datagrams/2 {
+			t.Errorf("the node has sent %d of %d datagrams", n, datagrams)
+		}
+	})
+}
+
+type countingConn struct {
+	net.Conn
+	writes atomic.Int32
+}
+
+func (c *countingConn) Write(p []byte) (int, error) {
+	c.writes.Add(1)
+	return len(p), nil
+}

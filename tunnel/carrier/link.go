@@ -37,6 +37,9 @@ const maxInlineWrite = 4 << 10
 // workBatch is the CPU time of frames that a peer pays for at once. A handshake takes about as much.
 const workBatch = time.Millisecond
 
+// wakeWork estimates the CPU time of waking a goroutine in vain.
+const wakeWork = time.Microsecond
+
 var errPaused = errs.Errorf(codes.Unavailable, "process was paused")
 
 // A link is one carrier: a TLS connection that has completed its handshake.
@@ -180,12 +183,12 @@ func (s *session) receive(l *link, h flow.Header, body []byte) error {
 	if l.err != nil {
 		return l.err
 	}
-	wasGoingAway := s.flow.GoingAway()
+	wasGoingAway, couldOpen, wasFlushed := s.flow.GoingAway(), s.flow.CanOpen(), s.flow.Flushed()
 	err := s.flow.Receive(h, body)
 	if s.flow.GoingAway() && !wasGoingAway {
 		close(s.goingAway)
 	}
-	if h.IsAck() {
+	if s.flow.CanOpen() != couldOpen || (s.flow.Flushed() && !wasFlushed) {
 		s.progress.notify()
 	}
 	return err

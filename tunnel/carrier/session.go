@@ -356,7 +356,15 @@ func (s *session) open(ctx context.Context, req *carrierv1.Open) (*Stream, error
 	s.mu.Lock()
 	defer s.unlock()
 	unusable := func() bool { return s.state == stateAbsent || (s.client && s.flow.GoingAway()) }
-	if err := s.waitLocked(ctx, func() bool { return unusable() || s.flow.CanOpen() }); err != nil {
+	ready := func() bool {
+		if unusable() || s.flow.CanOpen() {
+			return true
+		}
+		// The peer sets the limit, and each of its acknowledgments wakes all who wait.
+		s.account.Charge(wakeWork)
+		return false
+	}
+	if err := s.waitLocked(ctx, ready); err != nil {
 		return nil, err
 	}
 	if unusable() {

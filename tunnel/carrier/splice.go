@@ -34,6 +34,9 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 	tunnel.ResetOnClose(conn, true)
 	s := st.session
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
+	if d, ok := conn.(*Datagrams); ok {
+		d.pay = func(work time.Duration) { _ = s.account.Pace(ctx, work) } // ctx also resets st
+	}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
 	defer sp.dropEarly()
 

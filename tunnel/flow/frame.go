@@ -84,10 +84,6 @@ func (h Header) encode() (b [HeaderSize]byte) {
 	return b
 }
 
-// IsAck reports whether the frame can change the results of [Session.CanOpen] and
-// [Session.Flushed] to true.
-func (h Header) IsAck() bool { return h.kind == kindAck }
-
 // Work estimates the CPU time that a frame costs its receiver, apart from copying its body.
 func (h Header) Work() time.Duration {
 	switch h.kind {
