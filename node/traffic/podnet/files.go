@@ -86,7 +86,7 @@ func (p location) open() (*os.File, error) {
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG || fsutil.IsKernelFileSystem(&mount) {
 		return fail(errors.New("not a regular file"))
 	}
-	return os.OpenFile("/proc/self/fd/"+strconv.Itoa(fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
+	return fsutil.OpenUntrusted("/proc/self/fd/" + strconv.Itoa(fd))
 }
 
 // readFirst calls parse on each readable location until it succeeds. The account of ctx pays.

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/fairshare"
+	"trivet/internal/sys/fsutil"
 	"trivet/node/workload"
 )
 
@@ -203,8 +204,7 @@ func (h *handle) open(name string) error {
 		return err
 	}
 	defer f.close()
-	// Without O_NONBLOCK, a lease that the pod holds would block the call.
-	h.file, err = os.OpenFile(f.procPath(), os.O_RDONLY|unix.O_NONBLOCK, 0)
+	h.file, err = fsutil.OpenUntrusted(f.procPath())
 	return errors.Unwrap(err) // drop the node's path
 }
 
