@@ -26,6 +26,9 @@ type group struct {
 	// owner is provisional until the group is settled.
 	owner   *owner
 	settled bool
+	// inherited is set by inheritOwner. Such a group has no name, and its parent is the nearest
+	// ancestor that is not inherited.
+	inherited bool
 	// enclosing is set for the cgroup of PID 1 and its ancestors, which may be a container
 	// of another runtime, as in kind.
 	enclosing bool
@@ -56,13 +59,18 @@ func (g *group) isBelow(id string) bool {
 // unprivileged user chose it.
 func (g *group) inheritOwner() bool {
 	p := g.parent
-	if p == nil || !p.settled {
+	if p == nil || !p.settled || g.inherited {
 		return g.settled
 	}
 	inContainer := p.owner.instance != ""
 	userChosen := p.Delegated && !p.enclosing
 	if inContainer || userChosen {
 		g.owner, g.settled, g.Delegated = p.owner, true, true
+		// Its creator can make any number of them, and ended tasks keep theirs.
+		g.Name, g.inherited = "", true
+		if p.inherited {
+			g.parent = p.parent
+		}
 	}
 	return g.settled
 }
@@ -83,8 +91,21 @@ type cgroups struct {
 
 // add returns the group with the given ID, which a task was in at time at.
 func (c *cgroups) add(id uint64, at time.Duration) *group {
+	g := c.addChain(id, at, tasks.MaxDepth)
+	if g == nil {
+		// Otherwise each new process in it would repeat the search.
+		g, c.byID[id] = unknownGroup, unknownGroup
+	}
+	return g
+}
+
+// addChain is like add, but returns nil if that takes more than the given number of new groups.
+func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
 	if g := c.byID[id]; g != nil {
 		return g
+	}
+	if levels == 0 {
+		return nil
 	}
 	described, ok := c.describe(id)
 	if !ok {
@@ -92,9 +113,9 @@ func (c *cgroups) add(id uint64, at time.Duration) *group {
 	}
 	g := &group{Cgroup: described, seen: time.Now().Add(at - tasks.Now()), owner: host, settled: true}
 	if g.Parent != 0 {
-		g.parent = c.add(g.Parent, at)
-		if g.parent == unknownGroup {
-			return unknownGroup
+		g.parent = c.addChain(g.Parent, at, levels-1)
+		if g.parent == nil || g.parent == unknownGroup {
+			return g.parent
 		}
 		g.settled = !c.hasRuntime
 	}

@@ -174,3 +174,44 @@ func TestIndexIsBounded(t *testing.T) {
 	m.expect(0, 3, 1, "?")
 	m.expect(0, 4, 9, "") // a process of another node on the same kernel
 }
+
+func TestDeepCgroupIsSearchedOnce(t *testing.T) {
+	m := newModel(t, map[string]string{"a": "/pods/a"})
+	deep := "/pods/a" + strings.Repeat("/d", 1000)
+	m.mkdir(deep)
+	delete(m.groups, m.mkdir("/pods/a/d"))
+	lookups, describe := 0, m.cgroups.describe
+	m.cgroups.describe = func(id uint64) (tasks.Cgroup, bool) {
+		lookups++
+		return describe(id)
+	}
+	for pid := range uint32(100) {
+		m.start(2+pid, 1, deep)
+	}
+	if lookups > tasks.MaxDepth {
+		t.Errorf("100 processes caused %d lookups", lookups)
+	}
+	m.expect(0, 2, 2, "?")
+}
+
+func TestEndedTasksKeepNoChainsOfCgroups(t *testing.T) {
+	const processes = 100
+	m := newModel(t, map[string]string{"a": "/pods/a"})
+	chain := strings.Repeat("/"+strings.Repeat("x", 255), 25)
+	for pid := uint32(2); pid < 2+processes; pid++ {
+		m.start(pid, 1, fmt.Sprint("/pods/a/", pid, chain))
+		m.end(pid, 1, 3)
+		if pid > processes/2 { // the others come before their container is known
+			m.expect(0, pid, 2, "a")
+		}
+	}
+	m.sweepGroups()
+	names := 0
+	for _, g := range m.cgroups.byID {
+		names += len(g.Name)
+	}
+	if n := len(m.cgroups.byID); n > processes+3 || names > 10 {
+		t.Errorf("%d ended processes keep %d cgroups with %d bytes of names", processes, n, names)
+	}
+	m.expect(m.mkdir("/pods/a/2"+chain), 0, 2, "a")
+}

@@ -29,6 +29,10 @@ const (
 	legacyBit = 1 << 63
 )
 
+// MaxDepth is the number of cgroups that are described for a task, counting upward from its own.
+// It is MAX_DEPTH of the programs.
+const MaxDepth = 32
+
 // Kind is the kind of an [Event].
 type Kind uint64
 
@@ -200,7 +204,7 @@ func (t *Tracker) Drain(visit func(Event)) (lost uint64, err error) {
 	return t.lost - before, err
 }
 
-// Cgroup describes a cgroup of a recent event, or one of its 31 nearest ancestors, even
+// Cgroup describes a cgroup of a recent event, or an ancestor within [MaxDepth], even
 // if it has been removed.
 func (t *Tracker) Cgroup(id uint64) (Cgroup, bool) {
 	var v cgroupValue
