@@ -120,7 +120,8 @@ type partialLine struct {
 
 func (t *partialLine) add(part string) {
 	t.length += len(part)
-	t.start += part[:min(len(part), max(0, 2*logtree.MaxRaw-len(t.start)))]
+	// The copy lets go of the rest of what was read.
+	t.start += strings.Clone(part[:min(len(part), max(0, 2*logtree.MaxRaw-len(t.start)))])
 }
 
 func open(dir, path string) (*file, error) {
@@ -174,7 +175,7 @@ func (f *file) read(tree *logtree.Tree) {
 	}
 	f.offset += int64(len(data))
 	lines := strings.Split(f.rest+string(data), "\n")
-	f.rest, lines = lines[len(lines)-1], lines[:len(lines)-1]
+	f.rest, lines = strings.Clone(lines[len(lines)-1]), lines[:len(lines)-1]
 	if skip && len(lines) > 0 {
 		lines = lines[1:] // the first line is incomplete
 	}
