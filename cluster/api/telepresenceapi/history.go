@@ -75,7 +75,8 @@ func (h *workloadHistory) record(d delta[*manager.WorkloadInfo], now time.Time) 
 	}
 	for _, key := range d.removals {
 		last := proto.CloneOf(h.entries[key].info)
-		last.Services = nil // they can be large, and no namespace's budget covers them any longer
+		// They can be large, and no namespace's budget covers them any longer.
+		last.Services, last.InterceptClients = nil, nil
 		h.entries[key] = workloadRecord{info: last, changed: now, deleted: true}
 		h.deleted++
 	}

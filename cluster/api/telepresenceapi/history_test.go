@@ -58,7 +58,9 @@ func newLargeWorkload() *manager.WorkloadInfo {
 func TestDeletedWorkloadsAreSmall(t *testing.T) {
 	var h workloadHistory
 	known := make(sentItems[*manager.WorkloadInfo])
-	h.record(known.replace(map[string]*manager.WorkloadInfo{"web": newLargeWorkload()}), time.Unix(1, 0))
+	web := newLargeWorkload()
+	web.InterceptClients = []*manager.WorkloadInfo_Intercept{{Client: strings.Repeat("x", 1<<20)}}
+	h.record(known.replace(map[string]*manager.WorkloadInfo{"web": web}), time.Unix(1, 0))
 	h.record(known.replace(nil), time.Unix(2, 0))
 	if info := h.entries["web"].info; info.GetName() != "web" || proto.Size(info) > 1<<10 {
 		t.Errorf("the history keeps %d bytes of the deleted workload %q", proto.Size(info), info.GetName())
