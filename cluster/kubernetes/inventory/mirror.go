@@ -170,9 +170,11 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 			continue
 		}
 		want, cost, err := m.inventory.read(keyOf(row), maxAssemblyBytes)
+		// Costly work counts even if it finds nothing to write, and moderate work counts in part.
 		if cost > maxDiffBytes {
-			// Costly work counts even if it finds nothing to write.
 			m.usedPacer.spend(row.GetNamespace(), now, cost, perSecond)
+		} else if cost > maxDiffBytes/16 {
+			m.usedPacer.spend(row.GetNamespace(), now, cost/16, perSecond)
 		}
 		if err != nil {
 			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
