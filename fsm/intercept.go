@@ -245,18 +245,22 @@ func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1
 }
 
 // checkNamespaceBytes bounds what the intercepts of a namespace take on each node that has its
-// pods. Unlike the counts, it includes the additional ports.
+// pods, and on all of them. Unlike the counts, it includes the additional ports.
 func (t *tx) checkNamespaceBytes(session *commandv1.SessionRow, spec *commandv1.InterceptSpec, ports []*commandv1.InterceptSpec) *commandv1.Result {
-	used := specMemory(spec)
+	if session.GetIdentity() == "" {
+		return nil
+	}
+	added := specMemory(spec)
 	for _, port := range ports {
-		used += specMemory(port)
+		added += specMemory(port)
 	}
 	namespace := spec.GetNamespace()
-	used += t.work.intercepts.usedBy(namespaceSpecs(namespace))
+	used, _ := t.work.measureSpecs(namespace)
 	// A lower count must not keep one intercept from having many ports.
 	limit := uint64(max(t.work.limits.GetInterceptsPerNamespace(), defaultInterceptsPerNamespace)) * bytesPerIntercept
-	if session.GetIdentity() == "" || uint64(used) <= limit {
-		return nil
+	if uint64(used+added) <= limit {
+		w, _ := t.work.Workload(namespace, spec.GetWorkload())
+		return t.checkCopies(namespace, added*t.work.countCopies(w), forUsers)
 	}
 	return overLimit("interceptsPerNamespace", "the ports, filters and metadata of the intercepts in namespace %q would exceed its limit of %d bytes", namespace, limit)
 }

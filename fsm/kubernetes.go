@@ -37,7 +37,10 @@ func (r *Root) InUse(row *commandv1.WorkloadRow) bool {
 	for range r.InterceptsFor(row.GetNamespace(), row.GetName()) {
 		return true
 	}
-	return len(r.liveHolders(row)) > 0
+	return slices.ContainsFunc(row.GetHolders(), func(id string) bool {
+		_, live := r.Session(id)
+		return live
+	})
 }
 
 func (r *Root) liveHolders(row *commandv1.WorkloadRow) []string {
@@ -101,6 +104,12 @@ func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	} else if !slices.Contains(row.Holders, op.GetSessionId()) {
 		row.Holders = append(row.Holders, op.GetSessionId())
 	}
+	if res := t.checkTenantBytes(workloadTenant(w), forPods); res != nil && len(row.Holders) > len(old.GetHolders()) {
+		return res
+	}
+	if res := t.checkMorePods(old, row); res != nil {
+		return res
+	}
 	row.Pods = slices.SortedStableFunc(slices.Values(row.GetPods()), comparePods)
 	t.storeWorkload(row)
 	return done()
@@ -127,7 +136,7 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	row.Pods = slices.DeleteFunc(slices.Clone(old.GetPods()), func(p *commandv1.Pod) bool { return replaced[p.GetUid()] })
 	row.Pods = append(row.Pods, w.GetPods()...)
 	slices.SortStableFunc(row.Pods, comparePods)
-	if res := checkWorkloadSize(row); res != nil {
+	if res := firstRejection(checkWorkloadSize(row), t.checkMorePods(old, row)); res != nil {
 		return res
 	}
 	if res := t.checkTenantBytes(workloadTenant(row), forPods); res != nil && proto.Size(row) > proto.Size(old) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"unsafe"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -167,5 +168,13 @@ func TestReviewMessageIsTruncated(t *testing.T) {
 	c.GetReviewIntercept().GetReview().Message = strings.Repeat("\u00e9", maxLine)
 	if got := r.mustApply(c).GetIntercept(); len(got.GetMessage()) != maxLine || got.GetDisposition() != commandv1.Disposition_DISPOSITION_AGENT_ERROR {
 		t.Errorf("got a %d-byte message and %v, want maxLine bytes and AGENT_ERROR", len(got.GetMessage()), got.GetDisposition())
+	}
+}
+
+func TestTruncatedTextIsACopy(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 128<<10)
+	if unsafe.StringData(truncate(long, maxAuditText)) == unsafe.StringData(long) {
+		t.Error("the truncated text keeps its source in memory")
 	}
 }

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/tenant"
@@ -34,12 +36,54 @@ func elementMemory(spec *commandv1.InterceptSpec) int {
 	return elements * elementOverhead
 }
 
-// namespaceSpecs returns the key of usage for the specMemory of a namespace. It is no tenant's name.
-func namespaceSpecs(namespace string) string { return "\x00" + namespace }
+// specsKey returns the key of usage for the specMemory of a workload. It is no tenant's name.
+func specsKey(namespace, workload string) string { return "\x00" + namespace + "\x00" + workload }
+
+// measureSpecs returns the specMemory of a namespace's intercepts, and that of their copies for
+// all nodes, which the servers must encode and keep track of.
+func (r *Root) measureSpecs(namespace string) (once, copies int) {
+	prefix := specsKey(namespace, "")
+	r.intercepts.usage.Ascend(prefix, func(key string, bytes int) bool {
+		name, ok := strings.CutPrefix(key, prefix)
+		if ok {
+			w, _ := r.Workload(namespace, name)
+			once += bytes
+			copies += bytes * r.countCopies(w)
+		}
+		return ok
+	})
+	return once, copies
+}
+
+// countCopies returns an upper bound for the number of nodes that get the intercepts of w, which
+// may be nil.
+func (r *Root) countCopies(w *commandv1.WorkloadRow) int {
+	return min(len(w.GetPods()), r.nodes.rows.Len())
+}
+
+// checkCopies rejects a command that adds to the copies of measureSpecs, if they would then
+// exceed factor times a tenant's limit.
+func (t *tx) checkCopies(namespace string, added int, factor uint64) *commandv1.Result {
+	if added <= 0 {
+		return nil
+	}
+	_, copies := t.work.measureSpecs(namespace)
+	limit := t.work.limits.GetStateBytesPerTenant()
+	if uint64(copies+added)/factor <= limit {
+		return nil
+	}
+	return overLimit("stateBytesPerTenant", "the intercepts in namespace %q, counted once for each node of their workload, would exceed its limit of %d bytes", namespace, limit)
+}
+
+// checkMorePods is checkCopies for replacing the workload old, which may be nil, with row.
+func (t *tx) checkMorePods(old, row *commandv1.WorkloadRow) *commandv1.Result {
+	specs := t.work.intercepts.usedBy(specsKey(row.GetNamespace(), row.GetName()))
+	return t.checkCopies(row.GetNamespace(), specs*(t.work.countCopies(row)-t.work.countCopies(old)), forPods)
+}
 
 func chargeSpec(row *commandv1.InterceptRow, add func(name string, bytes int)) {
 	add(interceptTenant(row), elementMemory(row.GetSpec()))
-	add(namespaceSpecs(row.GetSpec().GetNamespace()), specMemory(row.GetSpec()))
+	add(specsKey(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload()), specMemory(row.GetSpec()))
 }
 
 // workloadTenant charges only for Kubernetes workloads. The others are stored because an

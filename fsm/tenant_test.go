@@ -155,3 +155,52 @@ func TestPortsAndMetadataCountAgainstTheirNamespace(t *testing.T) {
 		t.Errorf("%d users could tap 65 ports with 300 entries each, want at most 3: %v", users, res)
 	}
 }
+
+// cmdHold stores the workload "web" with a pod on each of the given number of nodes.
+func cmdHold(session string, nodes int) *commandv1.Command {
+	w := &commandv1.WorkloadRow{Namespace: "default", Name: "web", Kind: "DaemonSet", Kubernetes: new(commandv1.KubernetesWorkload)}
+	for i := range nodes {
+		w.Pods = append(w.Pods, &commandv1.Pod{Name: fmt.Sprint("web-", i), Uid: fmt.Sprint(i), Node: fmt.Sprint("node-", i)})
+	}
+	return &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: &commandv1.HoldWorkload{SessionId: session, Workload: w}}}
+}
+
+func TestInterceptsCountOnceForEachNode(t *testing.T) {
+	t.Parallel()
+	const nodes, size = 30, 4000
+	r := newFixture(t, Options{})
+	r.limitTenants(40 * size)
+	for i := range nodes {
+		r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: fmt.Sprint("node-", i)}}}})
+	}
+	r.mustApply(cmdHold("", 10))
+	r.identity = "spiffe://c/client/alice"
+	session := r.mustApply(cmdArriveClient("a")).GetSession().GetId()
+	created := r.fill(t, func(i int) *commandv1.Command {
+		spec := interceptSpec("a", fmt.Sprint(i), "web", int32(8000+i))
+		spec.Telepresence = &commandv1.TelepresenceOptions{Metadata: map[string]string{"a": strings.Repeat("x", size)}}
+		return cmdCreate(session, spec)
+	})
+	r.identity = ""
+	grown := r.fill(t, func(i int) *commandv1.Command {
+		op := &commandv1.SyncWorkload{Workload: cmdHold("", 11+i).GetHoldWorkload().GetWorkload()}
+		return &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}}
+	})
+	if created != 3 || grown < 10 || grown > 14 {
+		t.Errorf("10 nodes got %d intercepts and then %d more pods, want 3 and about 12", created, grown)
+	}
+}
+
+func TestHoldersCountAgainstTheirNamespace(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, Options{})
+	var sessions []string
+	for i := range 100 {
+		c := cmdArriveClient("a")
+		c.StampedId = fmt.Sprintf("%036d", i)
+		sessions = append(sessions, r.mustApply(c).GetSession().GetId())
+	}
+	r.limitTenants(2 * rowOverhead)
+	r.fill(t, func(i int) *commandv1.Command { return cmdHold(sessions[i], 0) })
+	r.mustApply(cmdHold(sessions[0], 0)) // adds nothing
+}
