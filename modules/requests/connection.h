@@ -56,6 +56,7 @@ struct files_struct {
 struct sock___stream {
 	struct socket *sk_socket;
 	u32 sk_max_ack_backlog;
+	u16 sk_type;
 	u8 sk_shutdown;
 } KERNEL;
 
@@ -205,12 +206,17 @@ static __always_inline bool is_stream(u16 protocol)
 	return protocol == IPPROTO_TCP || protocol == IPPROTO_MPTCP;
 }
 
-/* read_protocol returns the protocol of an Internet socket, and 0 for others. */
+/* A raw socket can name any protocol, but has none of its state. */
+#define SOCK_RAW 3
+
+/* read_protocol returns the protocol of an Internet socket that is not raw, and 0 for others. */
 static __always_inline u16 read_protocol(u64 address)
 {
 	struct sock *sk = (void *)address;
 
-	return is_internet(BPF_CORE_READ(sk, __sk_common.skc_family)) ? BPF_CORE_READ(sk, sk_protocol) : 0;
+	if (!is_internet(BPF_CORE_READ(sk, __sk_common.skc_family)) || BPF_CORE_READ((struct sock___stream *)sk, sk_type) == SOCK_RAW)
+		return 0;
+	return BPF_CORE_READ(sk, sk_protocol);
 }
 
 /* is_accepted relies on such a socket inheriting the backlog of its listener. */

@@ -211,6 +211,8 @@ int BPF_PROG(on_transfer, struct sock *sk, int result)
 
 	if (!is_internet(sk->__sk_common.skc_family) || (!is_stream(protocol) && protocol != IPPROTO_UDP))
 		return 0;
+	if (((struct sock___stream *)sk)->sk_type == SOCK_RAW)
+		return 0;
 	known = read_call(&call, current_registers());
 	asm volatile("" : : "r"(&call) : "memory"); /* or clang keeps copies of its fields on the stack */
 	if (result <= 0 && call.form != MESSAGES)

@@ -719,3 +719,25 @@ func TestRequestsDeadline(t *testing.T) {
 	wantRows(t, module.stop(), "side operation route outcome", "client GET /lost undecoded", "server GET /lost undecoded",
 		"client GET /silent unanswered", "server GET /silent unanswered", "client connect - unanswered")
 }
+
+// A raw socket names TCP as its protocol, but has no TCP state, and no hook sees it close.
+func TestRequestsIgnoreRawSockets(t *testing.T) {
+	forEachHook(t, func(t *testing.T, b *modbundle.Bundle) {
+		const capacity = 256
+		s := newSandbox(t)
+		b.Manifest.Maps = map[string]modbundle.MapSize{"connections": {Entries: capacity}}
+		module := traceSelf(t, b)
+		for range capacity {
+			raw := &socket{t: t}
+			must(t, s.net.NS.Do(func() (err error) {
+				raw.fd, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
+				return err
+			}))
+			t.Cleanup(raw.close)
+			must(t, unix.Sendto(raw.fd, []byte(get("/raw")), 0, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
+		}
+		client, server := s.connect("127.0.0.1", 80, 1)
+		exchange(client, server, "/real")
+		wantRows(t, module.stop(), requestColumns, onBothSides("/real")...)
+	})
+}
