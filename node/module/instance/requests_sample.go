@@ -22,6 +22,8 @@ const (
 	minSampledRate = 3000
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
+	// maxHalvings bounds the time of one decision. Each visits every busy cgroup.
+	maxHalvings = 256
 )
 
 // A load describes the interval since the previous decision.
@@ -136,7 +138,7 @@ func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (change
 		pods[c.pod] += c.events
 		total += c.events
 	}
-	for goal := share * total; total > goal; {
+	for goal := share * total; total > goal && len(changed) < maxHalvings; {
 		var cgroup uint64
 		var largest *cost
 		var highest float64
