@@ -99,12 +99,15 @@ func (c *cgroups) add(id uint64, at time.Duration) *group {
 	return g
 }
 
-// addChain is like add, but returns nil if that takes more than the given number of new groups.
+// addChain is like add, but returns nil if that takes more than the given number of new groups,
+// or has for an ancestor.
 func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
-	if g := c.byID[id]; g != nil {
+	switch g := c.byID[id]; {
+	case g == unknownGroup:
+		return nil
+	case g != nil:
 		return g
-	}
-	if levels == 0 {
+	case levels == 0:
 		return nil
 	}
 	described, ok := c.describe(id)

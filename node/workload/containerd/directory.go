@@ -2,6 +2,7 @@ package containerd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -28,7 +29,7 @@ type Names struct{ Namespace, Pod, Container, Workload string }
 
 // An Entry describes a container in any state.
 type Entry struct {
-	// Names is zero if Docker has not named the container. A pod's sandbox has no
+	// Names is zero if Docker has not named the container, or it is too large. A pod's sandbox has no
 	// Container, and a container without identifying labels has only its ID there.
 	Names
 	// PodUID is set for a Kubernetes pod, whose Workload only the manager knows.
@@ -99,7 +100,12 @@ func (d *Directory) List(ctx context.Context, ids []string) (Listing, error) {
 	var requests errgroup.Group
 	requests.SetLimit(maxRequests)
 	existing := map[string]bool{}
+	var unnamed []Entry
 	for _, r := range d.store.list() {
+		if errors.Is(r.problem, errTooLarge) {
+			// Its cgroup must still count as a container's. These are the names that the CRI plugin gives.
+			unnamed = append(unnamed, Entry{Instance: r.ID, Cgroups: []string{"/" + r.ID, "/cri-containerd-" + r.ID + ".scope"}})
+		}
 		if r.problem == nil {
 			existing[formatInstance(r)] = true
 			requests.Go(func() error { return d.addContainer(ctx, r) })
@@ -108,7 +114,7 @@ func (d *Directory) List(ctx context.Context, ids []string) (Listing, error) {
 	if err := requests.Wait(); err != nil {
 		l.DockerErr = fmt.Errorf("ask Docker at %s: %w", d.store.Docker, err)
 	}
-	l.Entries = d.expireEntries(existing)
+	l.Entries = append(d.expireEntries(existing), unnamed...)
 	return l, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"trivet/node/workload"
+	"trivet/node/workload/containerd"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
@@ -165,4 +167,21 @@ func TestPauseCannotHoldUpOtherPods(t *testing.T) {
 	if err := <-r.Replace(slowUID, []string{"slow"}); err == nil {
 		t.Error("the pause succeeded during an exec that never starts")
 	}
+}
+
+func TestOversizedContainerHasAnEntryWithoutNames(t *testing.T) {
+	t.Parallel()
+	d := containerdtest.Start(t)
+	d.Inflate(t, runPod(t, d, "hostile"))
+	directory, err := containerd.OpenDirectory(containerd.Settings{Address: d.Address, Namespaces: []string{"k8s.io"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer directory.Close()
+	wait.Until(t, "the container's cgroup is listed", func() bool {
+		listing, _ := directory.List(t.Context(), nil)
+		return slices.ContainsFunc(listing.Entries, func(e containerd.Entry) bool {
+			return e.Names == containerd.Names{} && e.Instance != "" && slices.Contains(e.Cgroups, "/hostile-app")
+		})
+	})
 }
