@@ -49,7 +49,7 @@ func (s *cpuState) throttle(now, work time.Duration, cpus float64) time.Duration
 }
 
 // Spend records an estimate of CPU time. A tenant that is the only active one may use any
-// amount. Otherwise, one that exceeds the pool's rate is throttled: Spend then delays its
+// amount, until [Pool.NoteOverload]. Otherwise, one that exceeds the pool's rate is throttled: Spend then delays its
 // busy children, by maxDelay at most, and returns true for them.
 func (a *Account) Spend(work time.Duration) (throttled bool) {
 	if a == nil {
@@ -69,6 +69,18 @@ func (a *Account) Spend(work time.Duration) (throttled bool) {
 	return throttled
 }
 
+// NoteOverload reports that the process has too little CPU time. For a while, even a tenant that
+// seems to be alone is then held to the rate, because others may no longer get to spend any.
+// p may be nil.
+func (p *Pool) NoteOverload() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.overloadedUntil = time.Since(p.started) + contentionTime
+}
+
 // spend counts its caller as waiting if it returns a delay.
 func (p *Pool) spend(child *Account, work time.Duration) (delay time.Duration, throttled bool) {
 	tenant, now := child.parent, time.Since(p.started)
@@ -78,7 +90,8 @@ func (p *Pool) spend(child *Account, work time.Duration) (delay time.Duration, t
 		p.previous = p.latest
 	}
 	p.latest = activity{tenant, now}
-	contended := p.previous.tenant != nil && now-p.previous.at < contentionTime
+	hasRival := p.previous.tenant != nil && now-p.previous.at < contentionTime
+	contended := hasRival || now < p.overloadedUntil
 	if tenant.cpu.normal.add(now, work, p.cpus) > 0 && contended {
 		tenant.cpu.throttledUntil = now + throttleTime
 	}

@@ -113,3 +113,24 @@ func TestMoreConnectionsGetNoMoreCPU(t *testing.T) {
 		}
 	})
 }
+
+func TestOverloadLimitsATenantThatIsAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(Cost{}, 0.5)
+		pod := pool.Open("mallory")
+		flood := func() (throttled bool) {
+			for i := 0; i < 5000 && !throttled; i++ {
+				throttled = pod.Spend(time.Millisecond)
+			}
+			return throttled
+		}
+		pool.NoteOverload()
+		if !flood() {
+			t.Error("the cause of an overload is not throttled")
+		}
+		time.Sleep(contentionTime)
+		if flood() {
+			t.Error("the tenant is still throttled after the overload")
+		}
+	})
+}

@@ -134,6 +134,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 
 	monitor := heartbeat.New(cfg.Logger)
+	monitor.OnLate = cfg.Resources.NoteOverload
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })

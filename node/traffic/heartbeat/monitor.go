@@ -25,6 +25,10 @@ func NextPoll() time.Time {
 
 // A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
 type Monitor struct {
+	// OnLate, if it is set before Run, is called whenever a heartbeat is withheld, or is later
+	// than StallTimeout.
+	OnLate func()
+
 	logger *slog.Logger
 
 	mu    sync.Mutex
@@ -40,8 +44,14 @@ func New(logger *slog.Logger) *Monitor {
 // are logged.
 func (m *Monitor) Run(ctx context.Context, beat func() error) {
 	stalled := ""
-	for {
-		if name := m.stalledLoop(); name == "" {
+	for last := time.Now(); ; {
+		name := m.stalledLoop()
+		isLate := name != "" || time.Since(last) > StallTimeout
+		last = time.Now()
+		if isLate && m.OnLate != nil {
+			m.OnLate()
+		}
+		if name == "" {
 			if err := beat(); err != nil {
 				m.logger.Error("failed to send heartbeat", "err", err)
 			}

@@ -88,3 +88,26 @@ func TestStalledLoopWithholdsHeartbeat(t *testing.T) {
 		}
 	})
 }
+
+func TestLateHeartbeatIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := heartbeat.New(slog.New(slog.DiscardHandler))
+		late := 0
+		h.OnLate = func() { late++ }
+		ctx, cancel := context.WithCancel(t.Context())
+		beats := 0
+		h.Run(ctx, func() error {
+			beats++
+			switch beats {
+			case 3:
+				time.Sleep(2 * heartbeat.StallTimeout)
+			case 6:
+				cancel()
+			}
+			return nil
+		})
+		if late != 1 {
+			t.Errorf("%d heartbeats were reported as late, want 1", late)
+		}
+	})
+}
