@@ -52,8 +52,6 @@ type frameTracker struct {
 	mayFollow, sawGoAway bool
 	// resetCodes holds the error codes for coming RST_STREAM frames, by stream ID.
 	resetCodes map[uint32]byte
-	// count and headBytes sum up the frames and the lengths of those with header fields.
-	count, headBytes int
 	// onFrame, if set, is called at the start of each frame.
 	onFrame func(kind, flags byte, stream uint32)
 }
@@ -79,10 +77,6 @@ func (t *frameTracker) advance(out []byte) []byte {
 			// No frame may interrupt a header block (RFC 9113, section 4.3).
 			hasFields := kind == frameHeaders || kind == frameContinuation
 			t.mayFollow = !hasFields || flags&flagEndHeaders != 0
-			t.count++
-			if hasFields {
-				t.headBytes += t.remaining
-			}
 			t.sawGoAway = t.sawGoAway || kind == frameGoAway
 			if t.onFrame != nil {
 				t.onFrame(kind, flags, frameStream(t.header[:]))

@@ -79,8 +79,8 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 		pools: map[Destination]*pool{}, streams: map[uint32]*stream{}, unpaid: make(chan struct{}, 1),
 	}
 	c.upgraded.Store(upgraded)
-	meter := &frameMeter{src: conn, conn: c, frames: frameTracker{remaining: len(http2Preface), mayFollow: true}}
-	sc := &serverConn{batchConn: newBatchConn(conn), in: newHeadReader(meter, c.payForRequestHead), onClose: sync.OnceFunc(func() { close(closed) })}
+	in := meterFrames(newHeadReader(&pacedInput{src: conn, conn: c}, c.payForRequestHead), c.countStreams, c.spend)
+	sc := &serverConn{batchConn: newBatchConn(conn), in: in, onClose: sync.OnceFunc(func() { close(closed) })}
 	sc.in.cleared = len(http2Preface)
 	sc.frames.onFrame = c.noteFrameToCaller
 	c.wire = sc

@@ -241,19 +241,13 @@ func (r *response) releaseLocked() {
 // meterDestination wraps conn. The caller must call release when conn is closed.
 func (c *http2Conn) meterDestination(conn net.Conn) *clientConn {
 	cc := &clientConn{Conn: conn, caller: c, responses: map[uint32]*response{}}
-	cc.in = meterReplies(newHeadReader(conn, cc.payForHead), cc.countStreams, c.spend)
+	cc.in = meterFrames(newHeadReader(conn, cc.payForHead), c.countStreams, c.spend)
 	cc.frames = frameTracker{remaining: len(http2Preface), onFrame: cc.noteFrame}
 	return cc
 }
 
 func (cc *clientConn) Read(p []byte) (int, error)  { return cc.in.Read(p) }
 func (cc *clientConn) Write(p []byte) (int, error) { return cc.Conn.Write(cc.frames.advance(p)) }
-
-func (cc *clientConn) countStreams() int {
-	cc.caller.mu.Lock()
-	defer cc.caller.mu.Unlock()
-	return len(cc.responses)
-}
 
 func (cc *clientConn) release() {
 	cc.caller.mu.Lock()

@@ -127,17 +127,15 @@ func (c *http2Conn) endIfStalled() {
 	}
 }
 
-// A frameMeter reads the caller's frames for package net/http, and pays for the time that they
-// cost without reaching a handler.
-type frameMeter struct {
-	src    io.Reader
-	conn   *http2Conn
-	frames frameTracker
+// A pacedInput reads the caller's frames no faster than the caller reads the replies.
+type pacedInput struct {
+	src  io.Reader
+	conn *http2Conn
 	// unanswered counts the bytes read while the output was stalled.
 	unanswered int
 }
 
-func (m *frameMeter) Read(p []byte) (int, error) {
+func (m *pacedInput) Read(p []byte) (int, error) {
 	// Replies, such as those to pings, would pile up for a caller that does not read.
 	if !m.conn.wire.isFull() {
 		m.unanswered = 0
@@ -147,24 +145,21 @@ func (m *frameMeter) Read(p []byte) (int, error) {
 	}
 	n, err := m.src.Read(p)
 	m.unanswered += n
-	m.frames.count, m.frames.headBytes = 0, 0
-	m.frames.advance(p[:n])
-	m.conn.spend(time.Duration(m.frames.count)*frameWork + time.Duration(m.frames.headBytes)*compressedByteWork)
 	return n, err
 }
 
-// meterReplies makes r, which reads a destination's frames, pay for their CPU time. streams
-// returns the number of open streams.
-func meterReplies(r *headReader, streams func() int, pay func(time.Duration)) *headReader {
+// meterFrames makes r pay for the CPU time that its frames cost without reaching a handler.
+// streams returns the number of open streams.
+func meterFrames(r *headReader, streams func() int, pay func(time.Duration)) *headReader {
 	var unpaid time.Duration
 	r.onFrame = func(kind byte, size int) {
 		unpaid += frameWork
-		// For these, the client of package net/http visits or wakes every stream.
+		// For the first three, package net/http visits every stream.
 		switch kind {
 		case frameSettings:
-			unpaid += time.Duration(size/settingSize*streams()) * wakeWork
-		case frameWindowUpdate:
-			unpaid += time.Duration(streams()) * wakeWork
+			unpaid += time.Duration(size/settingSize*streams()) * streamVisitWork
+		case frameWindowUpdate, frameGoAway:
+			unpaid += time.Duration(streams()) * streamVisitWork
 		case frameHeaders, frameContinuation:
 			unpaid += time.Duration(size) * compressedByteWork
 		}
@@ -174,4 +169,10 @@ func meterReplies(r *headReader, streams func() int, pay func(time.Duration)) *h
 		}
 	}
 	return r
+}
+
+func (c *http2Conn) countStreams() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.streams)
 }

@@ -121,7 +121,7 @@ func TestInputWaitsForUnreadOutput(t *testing.T) {
 	c := &http2Conn{session: new(session), wire: &serverConn{batchConn: newBatchConn(near)}}
 	_, _ = c.wire.batchConn.Write(make([]byte, maxBatch))
 	pings := strings.NewReader(strings.Repeat("\x00\x00\x08\x06\x00\x00\x00\x00\x0012345678", maxUnanswered))
-	meter := &frameMeter{src: pings, conn: c, frames: frameTracker{mayFollow: true}}
+	meter := &pacedInput{src: pings, conn: c}
 	_, _ = io.ReadFull(meter, make([]byte, maxUnanswered+1))
 	go c.wire.nextBatch()
 	_, _ = meter.Read(make([]byte, 1))

@@ -23,8 +23,8 @@ const (
 	requestWork = 20 * time.Microsecond
 	streamWork  = 60 * time.Microsecond
 	frameWork   = 2 * time.Microsecond
-	// wakeWork is for telling one stream that a window has changed.
-	wakeWork = 200 * time.Nanosecond
+	// streamVisitWork is for applying a frame of the connection to one of its streams.
+	streamVisitWork = 50 * time.Nanosecond
 	// For HTTP/1, readWork is for a read, lineWork for a line of a head or of chunk framing, and
 	// responseWork for passing on a response's head, of which a request can have any number.
 	readWork, lineWork, responseWork = 2 * time.Microsecond, 50 * time.Nanosecond, 3 * time.Microsecond
@@ -60,10 +60,13 @@ type readerMeter struct {
 func meterReader(r *http1.Reader, account *fairshare.Account) *readerMeter {
 	m := &readerMeter{account: account}
 	r.Memory = m
-	r.BeforeRead = func(lines, buffered int) {
-		m.spend(readWork + time.Duration(lines)*lineWork + time.Duration(buffered)*rescanByteWork)
-	}
+	r.BeforeRead = func(lines, buffered int) { m.spend(estimateRead(lines, buffered)) }
 	return m
+}
+
+// estimateRead returns the CPU time for the arguments of [http1.Reader.BeforeRead].
+func estimateRead(lines, buffered int) time.Duration {
+	return readWork + time.Duration(lines)*lineWork + time.Duration(buffered)*rescanByteWork
 }
 
 func (m *readerMeter) spend(work time.Duration) {

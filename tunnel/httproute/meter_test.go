@@ -70,8 +70,9 @@ func TestFramesOfTheDestinationAreCharged(t *testing.T) {
 		least time.Duration
 	}{
 		"unknown":           {func(f *http2.Framer) error { return f.WriteRawFrame(0xee, 0, 0, nil) }, time.Microsecond},
-		"window update":     {func(f *http2.Framer) error { return f.WriteWindowUpdate(0, 1) }, 100 * time.Microsecond},
-		"settings":          {func(f *http2.Framer) error { return f.WriteSettings(settings[1:]...) }, 10 * time.Millisecond},
+		"window update":     {func(f *http2.Framer) error { return f.WriteWindowUpdate(0, 1) }, 20 * time.Microsecond},
+		"go away":           {func(f *http2.Framer) error { return f.WriteGoAway(1<<31-1, 0, nil) }, 20 * time.Microsecond},
+		"settings":          {func(f *http2.Framer) error { return f.WriteSettings(settings[1:]...) }, 2 * time.Millisecond},
 		"too many settings": {func(f *http2.Framer) error { return f.WriteSettings(settings...) }, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -80,7 +81,7 @@ func TestFramesOfTheDestinationAreCharged(t *testing.T) {
 				_ = c.write(http2.NewFramer(&input, nil))
 			}
 			var paid time.Duration
-			r := meterReplies(newHeadReader(&input, nil), func() int { return streams }, func(d time.Duration) { paid += d })
+			r := meterFrames(newHeadReader(&input, nil), func() int { return streams }, func(d time.Duration) { paid += d })
 			_, err := io.Copy(io.Discard, r)
 			if refused := err != nil; refused != (c.least == 0) || paid < frames*c.least {
 				t.Errorf("%s: a frame is charged %s, want at least %s; error: %v", name, paid/frames, c.least, err)

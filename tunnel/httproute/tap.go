@@ -102,9 +102,18 @@ func sendConn(_ context.Context, conn net.Conn, data io.ReadCloser) error {
 
 // sendHTTP1 does not half-close, because many servers would cancel the request.
 func sendHTTP1(isHEAD bool) sendFunc {
-	return func(_ context.Context, conn net.Conn, data io.ReadCloser) error {
-		return sendWhile(conn, data, false, func() error { return discardResponse(http1.NewReader(conn), isHEAD) })
+	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
+		in, pace := http1.NewReader(conn), paceWith(ctx)
+		in.BeforeRead = func(lines, buffered int) { pace(estimateRead(lines, buffered)) }
+		return sendWhile(conn, data, false, func() error { return discardResponse(in, isHEAD) })
 	}
+}
+
+// paceWith returns a function that charges work to the account of ctx, and waits while that is
+// in debt. The end of ctx must also end the work.
+func paceWith(ctx context.Context) func(time.Duration) {
+	account := fairshare.FromContext(ctx)
+	return func(work time.Duration) { _ = account.Pace(ctx, work) }
 }
 
 func discardResponse(in *http1.Reader, toHEAD bool) error {
@@ -112,7 +121,9 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 		if err := in.ReadResponse(resp); err != nil {
 			return err
 		}
-		if err := in.CopyMessage(io.Discard, resp.BodyLength(toHEAD)); err != nil || !resp.IsInterim() {
+		length := resp.BodyLength(toHEAD)
+		resp.DropFields()
+		if err := in.CopyMessage(io.Discard, length); err != nil || !resp.IsInterim() {
 			return err
 		}
 	}
@@ -121,8 +132,7 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 func sendHTTP2(r *http.Request) sendFunc {
 	template := newOutgoing(context.Background(), r)
 	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		pay := func(work time.Duration) { _ = fairshare.FromContext(ctx).Pace(ctx, work) } // ctx also ends conn
-		in := meterReplies(newHeadReader(conn, refuseLargeHead), func() int { return 1 }, pay)
+		in := meterFrames(newHeadReader(conn, refuseLargeHead), func() int { return 1 }, paceWith(ctx))
 		cc, err := newClientConn(ctx, tunnel.WithReader(conn, in), socketWindow)
 		if err != nil {
 			return err
