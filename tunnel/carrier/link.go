@@ -187,6 +187,7 @@ func (s *session) receive(l *link, h flow.Header, body []byte) error {
 	err := s.flow.Receive(h, body)
 	if s.flow.GoingAway() && !wasGoingAway {
 		close(s.goingAway)
+		s.progress.notify()
 	}
 	if s.flow.CanOpen() != couldOpen || (s.flow.Flushed() && !wasFlushed) {
 		s.progress.notify()
