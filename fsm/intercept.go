@@ -260,7 +260,7 @@ func (t *tx) checkNamespaceBytes(session *commandv1.SessionRow, spec *commandv1.
 	limit := uint64(max(t.work.limits.GetInterceptsPerNamespace(), defaultInterceptsPerNamespace)) * bytesPerIntercept
 	if uint64(used+added) <= limit {
 		w, _ := t.work.Workload(namespace, spec.GetWorkload())
-		return t.checkCopies(namespace, added*t.work.countCopies(w), forUsers)
+		return t.checkCopies(namespace, added*countNodes(w), forUsers)
 	}
 	return overLimit("interceptsPerNamespace", "the ports, filters and metadata of the intercepts in namespace %q would exceed its limit of %d bytes", namespace, limit)
 }

@@ -31,9 +31,9 @@ const rewriteDivisor = 16
 // storedBytes returns the cost of replacing old, which may be nil, with s.
 func storedBytes(s, old *stored) int {
 	if old == nil {
-		return s.size + rowOverhead
+		return s.weight + rowOverhead
 	}
-	return max(s.size-old.size, 0) + (min(s.size, old.size)+rowOverhead)/rewriteDivisor
+	return max(s.weight-old.weight, 0) + (min(s.weight, old.weight)+rowOverhead)/rewriteDivisor
 }
 
 // previewID stands in for the ID that the leader stamps.

@@ -42,8 +42,7 @@ type Event struct {
 	Old, New proto.Message
 }
 
-// maxRingBytes bounds the canonical size of the rows that only the ring still holds. They take
-// up to five times as much memory.
+// maxRingBytes bounds the weight of the rows that only the ring still holds.
 const maxRingBytes = 16 << 20
 
 // minRingSpans keeps one large entry from making every reader start over.

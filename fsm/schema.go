@@ -176,7 +176,7 @@ var interceptKind = rowKind(
 			emit(keyPart(row.GetParent()))
 		}
 	},
-).chargedTo(interceptTenant).alsoCharged(chargeSpec)
+).chargedTo(interceptTenant).withOverhead(interceptOverhead).alsoCharged(chargeSpec)
 
 var nodeKind = rowKind(
 	TableNodes,
@@ -209,7 +209,7 @@ var workloadKind = rowKind(
 			}
 		}
 	},
-).chargedTo(workloadTenant)
+).chargedTo(workloadTenant).withOverhead(WorkloadOverhead)
 
 var identityKind = rowKind(
 	TableIdentities,

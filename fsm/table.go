@@ -74,6 +74,8 @@ type kind[R any] struct {
 	tenant func(R) string
 	// extra, if set, reports further bytes that a row counts for, by key of usage.
 	extra func(row R, add func(name string, bytes int))
+	// overhead, if set, estimates the memory of a row's lists and maps beyond their encoding.
+	overhead func(R) int
 	// silent suppresses events.
 	silent bool
 }
@@ -85,6 +87,9 @@ type stored struct {
 	row  any // an R in a table[R]
 	sum  sum
 	size int // bytes of the canonical form
+	// weight is size with the kind's overhead. Limits count it, because a few encoded bytes can
+	// take ten times as much memory.
+	weight int
 }
 
 // A table holds rows in key order, with their secondary indexes. Only the working
@@ -122,7 +127,10 @@ func (t *table[R]) get(key string) (R, bool) {
 // element and the replaced one, if any.
 func (t *table[R]) set(e *encoder, total *sum, key string, row R) (s, old *stored) {
 	el := e.element(t.kind.tag, key, func() { t.kind.encode(e, row) })
-	s = &stored{row: row, sum: el.sum, size: el.size}
+	s = &stored{row: row, sum: el.sum, size: el.size, weight: el.size}
+	if t.kind.overhead != nil {
+		s.weight += t.kind.overhead(row)
+	}
 	old, _ = t.rows.Set(key, s)
 	t.dirty = true
 	total.add(s.sum)

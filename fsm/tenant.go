@@ -36,6 +36,34 @@ func elementMemory(spec *commandv1.InterceptSpec) int {
 	return elements * elementOverhead
 }
 
+func interceptOverhead(row *commandv1.InterceptRow) int { return elementMemory(row.GetSpec()) }
+
+// The memory of a decoded message in a workload, and of a string in a list, beyond their encoding.
+const messageOverhead, stringOverhead = 128, 16
+
+// WorkloadOverhead estimates the bytes of memory that a decoded row takes beyond its encoding.
+func WorkloadOverhead(row *commandv1.WorkloadRow) int {
+	messages, texts := 0, len(row.GetHolders())
+	addContainers := func(containers []*commandv1.Container) {
+		for _, c := range containers {
+			messages += 1 + len(c.GetPorts())
+		}
+	}
+	addContainers(row.GetKubernetes().GetContainers())
+	for _, pod := range row.GetPods() {
+		messages++
+		texts += len(pod.GetServices())
+		addContainers(pod.GetContainers())
+	}
+	for _, service := range row.GetKubernetes().GetServices() {
+		messages += 1 + len(service.GetPorts()) + len(service.GetRoutes())
+		for _, route := range service.GetRoutes() {
+			texts += len(route.GetHosts()) + len(route.GetPaths()) + len(route.GetAddresses())
+		}
+	}
+	return messages*messageOverhead + texts*stringOverhead
+}
+
 // specsKey returns the key of usage for the specMemory of a workload. It is no tenant's name.
 func specsKey(namespace, workload string) string { return "\x00" + namespace + "\x00" + workload }
 
@@ -48,17 +76,21 @@ func (r *Root) measureSpecs(namespace string) (once, copies int) {
 		if ok {
 			w, _ := r.Workload(namespace, name)
 			once += bytes
-			copies += bytes * r.countCopies(w)
+			copies += bytes * countNodes(w)
 		}
 		return ok
 	})
 	return once, copies
 }
 
-// countCopies returns an upper bound for the number of nodes that get the intercepts of w, which
-// may be nil.
-func (r *Root) countCopies(w *commandv1.WorkloadRow) int {
-	return min(len(w.GetPods()), r.nodes.rows.Len())
+// countNodes returns the number of nodes that have a pod of w, which may be nil.
+func countNodes(w *commandv1.WorkloadRow) (n int) {
+	for i, pod := range w.GetPods() {
+		if i == 0 || pod.GetNode() != w.GetPods()[i-1].GetNode() {
+			n++
+		}
+	}
+	return n
 }
 
 // checkCopies rejects a command that adds to the copies of measureSpecs, if they would then
@@ -78,11 +110,10 @@ func (t *tx) checkCopies(namespace string, added int, factor uint64) *commandv1.
 // checkMorePods is checkCopies for replacing the workload old, which may be nil, with row.
 func (t *tx) checkMorePods(old, row *commandv1.WorkloadRow) *commandv1.Result {
 	specs := t.work.intercepts.usedBy(specsKey(row.GetNamespace(), row.GetName()))
-	return t.checkCopies(row.GetNamespace(), specs*(t.work.countCopies(row)-t.work.countCopies(old)), forPods)
+	return t.checkCopies(row.GetNamespace(), specs*(countNodes(row)-countNodes(old)), forPods)
 }
 
 func chargeSpec(row *commandv1.InterceptRow, add func(name string, bytes int)) {
-	add(interceptTenant(row), elementMemory(row.GetSpec()))
 	add(specsKey(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload()), specMemory(row.GetSpec()))
 }
 
@@ -113,6 +144,11 @@ func (k *kind[R]) chargedTo(tenantOf func(R) string) *kind[R] {
 	return k
 }
 
+func (k *kind[R]) withOverhead(overhead func(R) int) *kind[R] {
+	k.overhead = overhead
+	return k
+}
+
 func (k *kind[R]) alsoCharged(extra func(R, func(string, int))) *kind[R] {
 	k.extra = extra
 	return k
@@ -130,7 +166,7 @@ func (t *table[R]) charge(s *stored, sign int) {
 			t.usage.Delete(name)
 		}
 	}
-	add(t.kind.tenant(s.row.(R)), s.size+rowOverhead)
+	add(t.kind.tenant(s.row.(R)), s.weight+rowOverhead)
 	if t.kind.extra != nil {
 		t.kind.extra(s.row.(R), add)
 	}

@@ -3,8 +3,12 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -167,12 +171,9 @@ func cmdHold(session string, nodes int) *commandv1.Command {
 
 func TestInterceptsCountOnceForEachNode(t *testing.T) {
 	t.Parallel()
-	const nodes, size = 30, 4000
+	const size = 4000
 	r := newFixture(t, Options{})
 	r.limitTenants(40 * size)
-	for i := range nodes {
-		r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: fmt.Sprint("node-", i)}}}})
-	}
 	r.mustApply(cmdHold("", 10))
 	r.identity = "spiffe://c/client/alice"
 	session := r.mustApply(cmdArriveClient("a")).GetSession().GetId()
@@ -203,4 +204,32 @@ func TestHoldersCountAgainstTheirNamespace(t *testing.T) {
 	r.limitTenants(2 * rowOverhead)
 	r.fill(t, func(i int) *commandv1.Command { return cmdHold(sessions[i], 0) })
 	r.mustApply(cmdHold(sessions[0], 0)) // adds nothing
+}
+
+// It is not parallel, because it measures the heap.
+func TestWritesCostWhatTheyTakeInMemory(t *testing.T) {
+	heap := func() int {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	const n = 40_000
+	for name, k := range map[string]*commandv1.KubernetesWorkload{
+		"paths":      {Services: []*commandv1.Service{{Routes: []*commandv1.Route{{Paths: slices.Repeat([]string{"/"}, 4*n)}}}}},
+		"ports":      {Containers: []*commandv1.Container{{Ports: slices.Repeat([]*commandv1.ContainerPort{{Port: 1}}, n)}}},
+		"containers": {Containers: slices.Repeat([]*commandv1.Container{{Name: "a"}}, n)},
+	} {
+		cmd := cmdHold("", 0)
+		cmd.Version, cmd.GetHoldWorkload().GetWorkload().Kubernetes = CommandVersion, k
+		p, err := newFixture(t, Options{}).m.Root().Preview(cmd, 0)
+		heap() // empties the pools
+		before := heap()
+		decoded := proto.CloneOf(cmd)
+		if memory := heap() - before; err != nil || memory > 3*p.Stored/2 {
+			t.Errorf("%s: %d bytes of memory cost %d bytes of writes: %v, %v", name, memory, p.Stored, p.Result, err)
+		}
+		runtime.KeepAlive(decoded)
+		runtime.KeepAlive(cmd)
+	}
 }

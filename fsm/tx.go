@@ -101,7 +101,7 @@ func put[R any](t *tx, tb *table[R], row R) {
 			Old: rowMessage(old), New: rowMessage(s),
 		})
 		if old != nil {
-			t.replaced += old.size
+			t.replaced += old.weight
 		}
 	}
 }
@@ -117,7 +117,7 @@ func drop[R any](t *tx, tb *table[R], key string) int {
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Delete, Old: rowMessage(old),
 		})
-		t.replaced += old.size
+		t.replaced += old.weight
 	}
 	return old.size
 }
