@@ -15,6 +15,9 @@ import (
 // minSweep is the number of unused cgroups that are not worth a sweep.
 const minSweep = 1024
 
+// maxAskedIDs bounds the containers that one refresh asks the runtime for by ID.
+const maxAskedIDs = 1024
+
 // containerID matches the IDs that Kubernetes runtimes, Docker and Podman generate.
 var containerID = regexp.MustCompile(`[0-9a-f]{64}`)
 
@@ -100,7 +103,7 @@ func (c *cgroups) add(id uint64, at time.Duration) *group {
 }
 
 // addChain is like add, but returns nil if that takes more than the given number of new groups,
-// or has for an ancestor.
+// or if add has given up on an ancestor.
 func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
 	switch g := c.byID[id]; {
 	case g == unknownGroup:
@@ -128,6 +131,26 @@ func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
 	}
 	c.byID[id] = g
 	return g
+}
+
+// listContainerIDs returns at most maxAskedIDs of the IDs in the names of groups, in which parents
+// precede their children. The outermost come first, because a container names the cgroups below it.
+func listContainerIDs(groups []*group) []string {
+	var byDepth [][]string
+	depths := make(map[*group]int) // the IDs in a group's path
+	for _, g := range groups {
+		depth := depths[g.parent]
+		if depth == len(byDepth) {
+			byDepth = append(byDepth, nil)
+		}
+		if id := containerID.FindString(g.Name); id != "" {
+			byDepth[depth] = append(byDepth[depth], id)
+			depth++
+		}
+		depths[g] = depth
+	}
+	ids := slices.Concat(byDepth...)
+	return ids[:min(len(ids), maxAskedIDs)]
 }
 
 // settle finds the owners of groups, which were all seen before entries were listed.

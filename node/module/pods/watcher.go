@@ -184,12 +184,7 @@ func (w *watcher) runSource(ctx context.Context, s *source, refresh func(context
 func (w *watcher) refreshContainers(ctx context.Context) (again bool, err error) {
 	w.mu.Lock()
 	groups := slices.Clone(w.index.cgroups.unsettled)
-	var ids []string
-	for _, g := range groups {
-		if id := containerID.FindString(g.Name); id != "" {
-			ids = append(ids, id)
-		}
-	}
+	ids := listContainerIDs(groups)
 	w.mu.Unlock()
 	listing, err := w.directory.List(ctx, ids)
 	if err != nil {
