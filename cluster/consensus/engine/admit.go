@@ -148,6 +148,9 @@ func isRepair(cmd *commandv1.Command) bool {
 	return isRelease(cmd)
 }
 
+// maxDebtSeconds limits how long one command can use up its tenant's budget.
+const maxDebtSeconds = 30
+
 // budgets limits the rate at which this server proposes for each tenant. The burst is one
 // second, so that no tenant can fill the leader's queue. It is safe for concurrent use.
 type budgets struct {
@@ -172,7 +175,14 @@ func (b *budgets) spend(ctx context.Context, tenant string, size int, limit uint
 	waitCtx, cancel := context.WithTimeout(ctx, maxBudgetWait)
 	defer cancel()
 	// WaitN fails at once if the wait would outlast the context.
-	err := b.limiter(tenant, perSecond).WaitN(waitCtx, min(size+commandOverhead, perSecond))
+	limiter, cost := b.limiter(tenant, perSecond), size+commandOverhead
+	err := limiter.WaitN(waitCtx, min(cost, perSecond))
+	if err == nil {
+		// The tenant's next commands wait for what exceeds the burst.
+		for debt := min(cost-perSecond, maxDebtSeconds*perSecond); debt > 0; debt -= perSecond {
+			limiter.ReserveN(time.Now(), min(debt, perSecond))
+		}
+	}
 	if err == nil || ctx.Err() != nil {
 		return ctx.Err()
 	}
