@@ -139,7 +139,7 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	if res := firstRejection(checkWorkloadSize(row), t.checkMorePods(old, row)); res != nil {
 		return res
 	}
-	if res := t.checkTenantBytes(workloadTenant(row), forPods); res != nil && weigh(row) > weigh(old) {
+	if res := t.checkTenantBytes(workloadTenant(row), forPods); res != nil && WorkloadMemory(row) > WorkloadMemory(old) {
 		return res
 	}
 	t.storeWorkload(row)
@@ -147,8 +147,6 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	t.recheckIntercepts(row.GetNamespace(), row.GetName(), nil)
 	return done()
 }
-
-func weigh(row *commandv1.WorkloadRow) int { return proto.Size(row) + WorkloadOverhead(row) }
 
 func (t *tx) dropWorkload(op *commandv1.DropWorkload) *commandv1.Result {
 	if res := t.leaderOnly("drop a workload"); res != nil {

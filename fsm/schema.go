@@ -209,7 +209,7 @@ var workloadKind = rowKind(
 			}
 		}
 	},
-).chargedTo(workloadTenant).withOverhead(WorkloadOverhead)
+).chargedTo(workloadTenant).withOverhead(workloadOverhead)
 
 var identityKind = rowKind(
 	TableIdentities,

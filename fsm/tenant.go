@@ -41,8 +41,10 @@ func interceptOverhead(row *commandv1.InterceptRow) int { return elementMemory(r
 // The memory of a decoded message in a workload, and of a string in a list, beyond their encoding.
 const messageOverhead, stringOverhead = 128, 16
 
-// WorkloadOverhead estimates the bytes of memory that a decoded row takes beyond its encoding.
-func WorkloadOverhead(row *commandv1.WorkloadRow) int {
+// WorkloadMemory estimates the bytes of memory that a decoded row takes. row may be nil.
+func WorkloadMemory(row *commandv1.WorkloadRow) int { return proto.Size(row) + workloadOverhead(row) }
+
+func workloadOverhead(row *commandv1.WorkloadRow) int {
 	messages, texts := 0, len(row.GetHolders())
 	addContainers := func(containers []*commandv1.Container) {
 		for _, c := range containers {

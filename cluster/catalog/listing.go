@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"trivet/cluster/auth/limits"
+	"trivet/fsm"
 	"trivet/internal/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -14,8 +15,8 @@ const (
 	// maxNamespaceCost bounds what one request or watch reads of a namespace, in the bytes that
 	// [Catalog.Read] reports. It allows for about eight thousand ordinary workloads.
 	maxNamespaceCost = 4 << 20
-	// costFactor converts a cost to memory, and partBytes is the memory of a workload, pod,
-	// Service or route in any of its forms.
+	// costFactor converts a cost to memory, and partBytes is the memory of a workload
+	// besides its contents.
 	costFactor, partBytes = 2, 256
 	// restFactor times the duration of an update passes before the next.
 	restFactor = 4
@@ -31,18 +32,12 @@ func Lookup(ctx context.Context, c Catalog, namespace, name string) (row *comman
 	return row, err
 }
 
-// SizeOf estimates the bytes of memory that rows do not share with their catalog.
+// SizeOf estimates the bytes of memory that a holder of rows keeps alive. That includes what they
+// share with a Kubernetes catalog, which can replace its objects at any time.
 func SizeOf(rows ...*commandv1.WorkloadRow) (size int) {
 	for _, row := range rows {
-		if row.GetKubernetes() == nil {
-			continue
-		}
-		size += partBytes * (1 + len(row.GetKubernetes().GetContainers()))
-		for _, pod := range row.GetPods() {
-			size += partBytes + 16*len(pod.GetServices())
-		}
-		for _, s := range row.GetKubernetes().GetServices() {
-			size += partBytes * (1 + len(s.GetRoutes()))
+		if row.GetKubernetes() != nil {
+			size += partBytes + fsm.WorkloadMemory(row)
 		}
 	}
 	return size

@@ -190,7 +190,8 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 		if op := diff(row, want); op != nil {
 			m.dirty.Insert(keyOf(row))
 			// Every server encodes the whole row again, which is much cheaper than storing it.
-			m.usedPacer.spend(row.GetNamespace(), now, proto.Size(op)+fsm.WorkloadOverhead(op.GetWorkload())+proto.Size(want)/16, perSecond)
+			written := max(proto.Size(op), fsm.WorkloadMemory(op.GetWorkload()))
+			m.usedPacer.spend(row.GetNamespace(), now, written+fsm.WorkloadMemory(want)/16, perSecond)
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}})
 		}
 	}
