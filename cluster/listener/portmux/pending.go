@@ -46,7 +46,8 @@ const handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
 // awaitTurn waits until c may use the CPU for its handshake. It waits for the rate during its
 // turn, so that the addresses share the rate equally.
 func (m *Mux) awaitTurn(c *conn) error {
-	if err := m.signers.Acquire(c.routing, admission.Source(c.RemoteAddr())); err != nil {
+	// All port-forwards come from one address.
+	if err := m.signers.AcquireFirst(c.routing, admission.Source(c.RemoteAddr())); err != nil {
 		return err
 	}
 	if err := m.handshakes.Wait(c.routing); err != nil {

@@ -29,7 +29,15 @@ func (r *RoundRobin[Owner, Item]) Push(owner Owner, item Item) {
 	r.len++
 }
 
-// Pop removes the oldest item of the next owner. The queue must not be empty.
+// PushFront is like Push, but puts item before the others of owner.
+func (r *RoundRobin[Owner, Item]) PushFront(owner Owner, item Item) {
+	r.Push(owner, item)
+	queue := r.queues[owner]
+	copy(queue[1:], queue)
+	queue[0] = item
+}
+
+// Pop removes the first item of the next owner. The queue must not be empty.
 func (r *RoundRobin[Owner, Item]) Pop() Item {
 	owner := r.order[0]
 	queue := r.queues[owner]
@@ -69,6 +77,16 @@ func NewTurns[Owner comparable](n int) *Turns[Owner] { return &Turns[Owner]{free
 
 // Acquire waits for a slot, which the caller must Release. It fails only if ctx is done.
 func (t *Turns[Owner]) Acquire(ctx context.Context, owner Owner) error {
+	return t.acquire(ctx, owner, t.waiting.Push)
+}
+
+// AcquireFirst is like Acquire, but passes the other waiters of owner. Use it if an owner stands
+// for many callers with deadlines: under a flood, the oldest ones have no time left to use a slot.
+func (t *Turns[Owner]) AcquireFirst(ctx context.Context, owner Owner) error {
+	return t.acquire(ctx, owner, t.waiting.PushFront)
+}
+
+func (t *Turns[Owner]) acquire(ctx context.Context, owner Owner, push func(Owner, chan struct{})) error {
 	t.mu.Lock()
 	if t.free > 0 {
 		t.free--
@@ -76,7 +94,7 @@ func (t *Turns[Owner]) Acquire(ctx context.Context, owner Owner) error {
 		return nil
 	}
 	granted := make(chan struct{})
-	t.waiting.Push(owner, granted)
+	push(owner, granted)
 	t.mu.Unlock()
 	select {
 	case <-granted:

@@ -67,3 +67,22 @@ func TestCanceledWaitersLeaveNothing(t *testing.T) {
 		t.Errorf("the queue still holds %+v", w)
 	}
 }
+
+func TestNewcomerPassesABacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turns, served := NewTurns[string](0), make(chan string, 10)
+		for _, waiter := range []string{"a1", "a2", "b1", "a3"} {
+			go func() {
+				if turns.AcquireFirst(t.Context(), waiter[:1]) == nil {
+					served <- waiter
+					turns.Release()
+				}
+			}()
+			synctest.Wait()
+		}
+		turns.Release()
+		if got := <-served + <-served + <-served + <-served; got != "a3b1a2a1" {
+			t.Errorf("order = %s, want a3b1a2a1", got)
+		}
+	})
+}
