@@ -204,3 +204,35 @@ func TestThrottledRequestsSkipFilters(t *testing.T) {
 		t.Errorf("while throttled, a matching request reached %q", got)
 	}
 }
+
+func TestCopiesAreChargedUntilTheirClientEndsThem(t *testing.T) {
+	t.Parallel()
+	const copies, least = 20, 16 << 10
+	answered, done := make(chan struct{}, copies), make(chan struct{})
+	laptop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		_, _ = io.WriteString(conn, "HTTP/1.1 204 No Content\r\n\r\n")
+		_, _ = io.Copy(io.Discard, conn)
+		answered <- struct{}{}
+		<-done
+	}))
+	defer laptop.Close()
+	defer close(done)
+	resources := newPoolOfFiles(1000)
+	cfg := forward.Config{Resources: resources, Carriers: startNativeClient(t, laptop.Listener.Addr().String()).node}
+	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: cfg})
+	r.activate(native, func(i *nodev1.Intercept) { i.Wiretap, i.HeaderFilters = true, map[string]string{"x-dev": "me"} })
+	caller := r.dial()
+	defer caller.Close()
+	_, _ = io.WriteString(caller, strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\nX-Dev: me\r\n\r\n", copies))
+	for range copies {
+		<-answered
+	}
+	if used, _ := resources.Usage(); used.Bytes < copies*least {
+		t.Errorf("%d copies that the client keeps open are charged %d bytes", copies, used.Bytes)
+	}
+}

@@ -164,6 +164,10 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 		if to.route.away.Load() {
 			return nil, errOwnerAway
 		}
+		// The tap pays for the copy, but its client decides whether the leg outlives that.
+		if !r.account.Take(fairshare.Bytes(connMemory), fairshare.Optional) {
+			return nil, errOpenLimit
+		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
 	app, err := r.pod.dialApp(ctx, r.dst, r.caller)
@@ -242,7 +246,7 @@ func (l *leg) Close() error {
 	return l.PipeConn.Close()
 }
 
-// admitLeg pays for a leg that is not a copy. A tap pays for its own.
+// admitLeg pays for a leg that is not a copy.
 func (r *requestRouter) admitLeg(l *leg) bool {
 	if !r.account.Take(fairshare.Bytes(connMemory), fairshare.Urgent) {
 		return false
@@ -254,7 +258,7 @@ func (r *requestRouter) admitLeg(l *leg) bool {
 	return true
 }
 
-// startLeg connects l. The caller must hold a pod reference.
+// startLeg connects l, and returns its connMemory when it has ended. The caller must hold a pod reference.
 func (r *requestRouter) startLeg(l *leg) net.Conn {
 	ctx, cancel := context.WithCancel(r.ctx)
 	c := &connection{forwarder: r.forwarder, inbound: r.inbound, leg: l, released: !r.pod.Acquire()}
@@ -268,9 +272,7 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 	r.legs.Go(func() {
 		defer cancel()
 		defer c.releasePod()
-		if !l.isCopy {
-			defer r.account.Give(fairshare.Bytes(connMemory))
-		}
+		defer r.account.Give(fairshare.Bytes(connMemory))
 		if l.counted {
 			defer r.forwarder.legs.Release(l.route.Client)
 		}
