@@ -154,11 +154,11 @@ func meterFrames(r *headReader, streams func() int, pay func(time.Duration)) *he
 	var unpaid time.Duration
 	r.onFrame = func(kind byte, size int) {
 		unpaid += frameWork
-		// For the first three, package net/http visits every stream.
+		// For frames of the connection, package net/http visits every stream.
 		switch kind {
 		case frameSettings:
 			unpaid += time.Duration(size/settingSize*streams()) * streamVisitWork
-		case frameWindowUpdate, frameGoAway:
+		case frameWindowUpdate, framePing, frameGoAway:
 			unpaid += time.Duration(streams()) * streamVisitWork
 		case frameHeaders, frameContinuation:
 			unpaid += time.Duration(size) * compressedByteWork
