@@ -42,7 +42,7 @@ func (s *Server) wireLogin(svc *services) *rbac.Reviewer {
 	client := s.cfg.Kubernetes.Client
 	reviewer := rbac.New(client)
 	signer := login.New(login.Config{
-		Client: client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: svc.authority.IssueLogin,
+		Client: client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.authority.IssueLogin,
 		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"), HasGrant: s.hasGrant,
 		Audit: func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error {
 			// A login is no RPC, so the engine cannot tell who asks.

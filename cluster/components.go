@@ -44,6 +44,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 	s.ports, err = listener.Open(listener.Config{
 		Main: cfg.Listen, Listener: cfg.Listener, Compat: cfg.Compat.Listen, Admin: cfg.Admin,
 		Source: cfg.Source, Quotas: cfg.Quotas, Limiter: s.limiter, VerifyServer: s.denyList.Verify, Logger: s.log,
+		IsTenantName: func(name string) bool { return s.authority.IsTenantName(name) },
 	})
 	if err != nil {
 		return nil, err

@@ -67,6 +67,7 @@ type Server struct {
 	health     *health.Checker
 
 	// Set by wireServices.
+	authority    *identity.Authority
 	access       *grants.Authorizer
 	catalog      catalog.Catalog
 	relay        *relay.Relay

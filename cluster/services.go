@@ -47,7 +47,6 @@ import (
 
 // services holds the request-serving components while they are wired together.
 type services struct {
-	authority *identity.Authority
 	guard     *roles.Guard
 	access    *grants.Authorizer
 	exchange  *rendezvous.Exchange
@@ -81,7 +80,7 @@ func (s *Server) wireServices() (err error) {
 	if in := cfg.installation(); in != nil {
 		authority.Root, authority.AuthenticateNode = in.Root(), in.AuthenticateNode
 	}
-	svc.authority, err = identity.New(authority)
+	s.authority, err = identity.New(authority)
 	if err != nil {
 		return err
 	}
@@ -141,7 +140,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, s.limiter.Run, svc.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
+	s.tasks = append(s.tasks, s.limiter.Run, s.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
 	return nil
 }
 
@@ -161,7 +160,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	inspector := leader.Inspector{Name: s.cfg.Name, System: s.leader.System(), IsLeader: s.replica.IsLeader, OnLeader: s.dir.TryLeader}
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
-		Health: s.health, Authority: svc.authority, View: s.view, Stopping: s.stopping, Logger: s.log,
+		Health: s.health, Authority: s.authority, View: s.view, Stopping: s.stopping, Logger: s.log,
 		Actors: inspector.Actors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access,
 		SupportFiles: []support.File{
 			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
@@ -193,7 +192,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		s.moduleAgents.register(g)
 	}
 	registerEnrollment := func(g grpc.ServiceRegistrar) {
-		operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(svc.authority, svc.guard))
+		operatorsvc.RegisterEnrollmentServer(g, enrollapi.New(s.authority, svc.guard))
 	}
 
 	h := listener.Handlers{

@@ -55,6 +55,8 @@ type Config struct {
 	// VerifyServer authorizes Raft and death watch connections, which bypass the
 	// gRPC interceptors.
 	VerifyServer func(pki.ID) error
+	// IsTenantName is as in [portmux.Options]. It is not called before Serve.
+	IsTenantName func(string) bool
 	Logger       *slog.Logger
 }
 
@@ -101,8 +103,8 @@ func Open(cfg Config) (*Ports, error) {
 		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
 	}), portmux.Options{
-		AnonymousALPN: pki.ALPNEnroll,
-		MaxPending:    maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
+		AnonymousALPN: pki.ALPNEnroll, IsTenantName: cfg.IsTenantName,
+		MaxPending: maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
 		OnReject: func(r portmux.Rejection) {
 			cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
 		},

@@ -21,6 +21,8 @@ type conn struct {
 	onClose func()
 	prefix  []byte // bytes left to replay; accessed only by the reader
 
+	// tenant is the server name in the ClientHello, if it passes Options.IsTenantName.
+	tenant string
 	// noALPN is set if the ClientHello offers no supported protocol.
 	noALPN bool
 

@@ -47,8 +47,8 @@ func (serverCreds) Info() credentials.ProtocolInfo            { return protocolI
 func (s serverCreds) Clone() credentials.TransportCredentials { return s }
 func (serverCreds) OverrideServerName(string) error           { return nil }
 
-// ClientCredentials returns gRPC client credentials that use a copy of conf. No
-// host name is sent or verified, so conf must authenticate the server.
+// ClientCredentials returns gRPC client credentials that use a copy of conf. The
+// dialed host name is neither sent nor verified, so conf must authenticate the server.
 //
 // If set, explain translates errors from the handshake and from the first read,
 // where TLS 1.3 reports a rejected client certificate. If its result has a

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"net/netip"
 	"runtime"
 	"slices"
 	"sync"
@@ -34,9 +33,9 @@ type Mux struct {
 	opts    Options
 	count   *counters
 	pending *gates
-	// signers lets source addresses take turns at the costly part of a handshake, and keeps
+	// signers lets parties take turns at the costly part of a handshake, and keeps
 	// half of the CPUs for established connections.
-	signers    *admission.Turns[netip.Addr]
+	signers    *admission.Turns[admission.Party]
 	handshakes *rate.Limiter
 	done       chan struct{} // closed by shutdown
 
@@ -67,7 +66,7 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 		opts:       opts,
 		count:      newCounters(),
 		pending:    newGates(opts.MaxPending),
-		signers:    admission.NewTurns[netip.Addr](signers),
+		signers:    admission.NewTurns[admission.Party](signers),
 		handshakes: rate.NewLimiter(rate.Limit(signers*handshakeRate), handshakeBurst),
 		done:       make(chan struct{}),
 		listeners:  make(map[string]*listener),

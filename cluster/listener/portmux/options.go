@@ -29,6 +29,10 @@ type Options struct {
 	// AnonymousALPN is a protocol whose peers count as having no certificate, because it
 	// accepts expired and revoked ones.
 	AnonymousALPN string
+	// IsTenantName, if set, reports whether the server name in a ClientHello stands for a tenant.
+	// Such a handshake then competes only with those of its tenant, and not with all from its
+	// address. A peer must be unable to make such names.
+	IsTenantName func(string) bool
 	// Admit, if set, may refuse a peer that has a certificate. After refusalDelay, a gRPC
 	// peer receives ResourceExhausted.
 	Admit func(tls.ConnectionState) error

@@ -37,17 +37,18 @@ func (g *gates) enter(c *conn, s stage) {
 	if c.release != nil {
 		defer c.release()
 	}
-	c.release = g[s].Admit(c.RemoteAddr(), c.evict)
+	c.release = g[s].AdmitTenant(c.RemoteAddr(), c.tenant, c.evict)
 }
 
 // Rate (per second) and burst of the handshakes of each signer.
 const handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
 
 // awaitTurn waits until c may use the CPU for its handshake. It waits for the rate during its
-// turn, so that the addresses share the rate equally.
+// turn, so that the parties share the rate equally.
 func (m *Mux) awaitTurn(c *conn) error {
-	// All port-forwards come from one address.
-	if err := m.signers.AcquireFirst(c.routing, admission.Source(c.RemoteAddr())); err != nil {
+	party := admission.Party{Source: admission.Source(c.RemoteAddr()), Tenant: c.tenant}
+	// An address can stand for many peers that name no tenant, such as those behind a NAT.
+	if err := m.signers.AcquireFirst(c.routing, party); err != nil {
 		return err
 	}
 	if err := m.handshakes.Wait(c.routing); err != nil {

@@ -3,7 +3,6 @@ package portmux
 import (
 	"crypto/tls"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,10 +23,10 @@ func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10
 func TestHandshakeFloodDelaysOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := New(nil, &tls.Config{MinVersion: tls.VersionTLS13}, Options{})
-		m.signers, m.handshakes = admission.NewTurns[netip.Addr](1), rate.NewLimiter(10, 1)
+		m.signers, m.handshakes = admission.NewTurns[admission.Party](1), rate.NewLimiter(10, 1)
 		var flooded atomic.Int32
-		handshake := func(host byte) {
-			c := &conn{Conn: fromAddress{host: host}, routing: t.Context()}
+		handshake := func(host byte, tenant string) {
+			c := &conn{Conn: fromAddress{host: host}, tenant: tenant, routing: t.Context()}
 			if err := m.awaitTurn(c); err != nil {
 				t.Error(err)
 			}
@@ -37,18 +36,35 @@ func TestHandshakeFloodDelaysOnlyItself(t *testing.T) {
 		defer flood.Wait()
 		for range 1000 {
 			flood.Go(func() {
-				handshake(1)
+				handshake(1, "")
 				flooded.Add(1)
 			})
 		}
 		synctest.Wait()
-		// All users of port-forwards have one address.
 		const users = 20
 		for range users {
-			handshake(2)
+			handshake(2, "")
 		}
 		if n := flooded.Load(); n > 3*users {
 			t.Errorf("the flood made %d handshakes while another address made %d", n, users)
+		}
+
+		// All users of port-forwards have one address. This tenant is not the newest there.
+		var tenant sync.WaitGroup
+		for range users {
+			tenant.Go(func() { handshake(1, "alice") })
+		}
+		synctest.Wait()
+		before := flooded.Load()
+		for range 1000 {
+			flood.Go(func() {
+				handshake(1, "")
+				flooded.Add(1)
+			})
+		}
+		tenant.Wait()
+		if n := flooded.Load() - before; n > 3*users {
+			t.Errorf("the flood made %d handshakes while a tenant at its address made %d", n, users)
 		}
 	})
 }

@@ -48,6 +48,9 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 		}
 		if c, ok := hello.Conn.(*conn); ok {
 			c.handshake.Yield()
+			if m.opts.IsTenantName != nil && m.opts.IsTenantName(hello.ServerName) {
+				c.tenant = hello.ServerName
+			}
 			m.pending.enter(c, stageHello)
 			if m.awaitTurn(c) != nil {
 				return nil, os.ErrDeadlineExceeded

@@ -182,6 +182,9 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	if t.ID.Role == RoleServer {
 		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)
 	}
+	if t.ID.IsKubernetes() {
+		tmpl.DNSNames = append([]string{ca.tenantNameFor(t.ID)}, t.DNS...)
+	}
 	if t.ID.Role.needsServerAuth() {
 		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
