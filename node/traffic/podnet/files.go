@@ -59,8 +59,8 @@ func etcLocations(pod *workload.Pod, name string) (out []location) {
 
 // open opens the file if it is regular. The pod could have put a FIFO, a device or a link
 // to /proc/kmsg there, and merely opening a device such as a watchdog has effects.
-func (p location) open() (*os.File, error) {
-	fail := func(err error) (*os.File, error) {
+func (p location) open() (*fsutil.UntrustedFile, error) {
+	fail := func(err error) (*fsutil.UntrustedFile, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
 	root, err := os.Open(p.root)
@@ -100,7 +100,7 @@ func readFirst(ctx context.Context, locations []location, parse func(io.Reader) 
 	for _, p := range locations {
 		f, err := p.open()
 		if err == nil {
-			err = parse(io.LimitReader(f, maxFile))
+			err = parse(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 		}
 		if err == nil {

@@ -168,7 +168,7 @@ func TestOpenStaysInRoot(t *testing.T) {
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
 		if f, err := (location{root: root, path: name}).open(); err == nil {
-			text, _ := io.ReadAll(f)
+			text, _ := io.ReadAll(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
 		}

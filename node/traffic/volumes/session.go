@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -178,8 +177,8 @@ func (s *session) open(name string) (*handle, error) {
 type handle struct {
 	session   *session
 	container workload.Container
-	name      string   // in the container
-	file      *os.File // nil for a virtual directory
+	name      string                // in the container
+	file      *fsutil.UntrustedFile // nil for a virtual directory
 	virtual   listing
 	cost      fairshare.Cost // held by the session's account
 }
