@@ -1,10 +1,14 @@
 package volumes
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"io"
 	"net"
+	"time"
+
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -12,6 +16,8 @@ const (
 	lengthSize = 4
 	// maxRequest fits a request with two paths of PATH_MAX bytes. Only writes are larger.
 	maxRequest = 9 << 10
+	// requestWork estimates the CPU time of a request outside its handler. Many reach none.
+	requestWork = 20 * time.Microsecond
 )
 
 var errLongRequest = errors.New("SFTP request is too long")
@@ -21,7 +27,7 @@ var errLongRequest = errors.New("SFTP request is too long")
 // crash on a read that guesses the handle of an open in progress.
 type serialConn struct {
 	io.ReadWriteCloser
-	done <-chan struct{}
+	ctx context.Context
 	// busy holds a value from a request until its response.
 	busy chan struct{}
 
@@ -30,9 +36,10 @@ type serialConn struct {
 	unsent int    // bytes of the current response
 }
 
-// newSerialConn wraps conn. Closing done interrupts a Read that waits for a response.
-func newSerialConn(conn io.ReadWriteCloser, done <-chan struct{}) *serialConn {
-	return &serialConn{ReadWriteCloser: conn, done: done, busy: make(chan struct{}, 1)}
+// newSerialConn wraps conn. The account of ctx pays for each request, and the end of ctx
+// interrupts a Read that waits for a response.
+func newSerialConn(ctx context.Context, conn io.ReadWriteCloser) *serialConn {
+	return &serialConn{ReadWriteCloser: conn, ctx: ctx, busy: make(chan struct{}, 1)}
 }
 
 func (c *serialConn) Read(p []byte) (n int, err error) {
@@ -59,10 +66,13 @@ func (c *serialConn) awaitRequest() ([]byte, error) {
 	if _, err := io.ReadFull(c.ReadWriteCloser, request[lengthSize:]); err != nil {
 		return nil, err
 	}
+	if fairshare.FromContext(c.ctx).Pace(c.ctx, requestWork) != nil {
+		return nil, net.ErrClosed
+	}
 	select {
 	case c.busy <- struct{}{}:
 		return request, nil
-	case <-c.done:
+	case <-c.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }

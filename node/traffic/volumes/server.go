@@ -73,7 +73,7 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 		defer cancel()
 		defer s.sessions.release(e.Owner)
 		handlers := sftp.Handlers{FileGet: h, FilePut: h, FileCmd: h, FileList: h}
-		_ = sftp.NewRequestServer(newSerialConn(conn, ctx.Done()), handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
+		_ = sftp.NewRequestServer(newSerialConn(ctx, conn), handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
 	}()
 	return closed, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +17,20 @@ import (
 func newPaidSession(ctx context.Context, dir string, pool *fairshare.Pool) *session {
 	ctx = fairshare.NewContext(ctx, pool.Open("mallory"))
 	return &session{Export: exportBare(dir), handles: NewServer(prometheus.NewRegistry()).handles, ctx: ctx, abort: func() {}}
+}
+
+func TestRequestsWithoutAHandlerAreCharged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		near, far := net.Pipe()
+		defer near.Close()
+		go near.Write(newPacket(packetClose, "unknown")) //nolint:errcheck // the read checks it
+		account := fairshare.NewPool(fairshare.Cost{}, 1e-8).Open("mallory")
+		if _, err := newSerialConn(fairshare.NewContext(ctx, account), far).awaitRequest(); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("a request beyond the rate: %v, want it to wait", err)
+		}
+	})
 }
 
 func TestRequestsAreCharged(t *testing.T) {
