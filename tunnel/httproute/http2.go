@@ -174,7 +174,7 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		c.resetStream(w, codeRefusedStream)
 	}
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(responseWriter{w, c, fairshare.Bytes(tunnelWindow)}, r, s)
+		u.respond(responseWriter{w, c}, r, s)
 		return
 	}
 	var d Decision

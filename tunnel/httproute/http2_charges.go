@@ -226,8 +226,11 @@ type response struct {
 	heads, data int
 }
 
+// memory returns the bytes of r that streamMemory does not cover.
+func (r *response) memory() int { return max(r.heads+r.data-includedHeadMemory, 0) }
+
 func (r *response) payLocked() error {
-	if !r.from.caller.raiseLocked(&r.charge, r.heads+r.data-includedHeadMemory) {
+	if !r.from.caller.raiseLocked(&r.charge, r.memory()) {
 		return errNoMemory
 	}
 	return nil
@@ -242,6 +245,7 @@ func (r *response) releaseLocked() {
 func (c *http2Conn) meterDestination(conn net.Conn) *clientConn {
 	cc := &clientConn{Conn: conn, caller: c, responses: map[uint32]*response{}}
 	cc.in = meterFrames(newHeadReader(conn, cc.payForHead), c.countStreams, c.spend)
+	cc.in.onData = cc.payForUnread
 	cc.frames = frameTracker{remaining: len(http2Preface), onFrame: cc.noteFrame}
 	return cc
 }
@@ -299,14 +303,29 @@ func (cc *clientConn) payForHead(h head) error {
 	return r.payLocked()
 }
 
-// payForUnread pays for more bytes of a body, up to its window.
-func (cc *clientConn) payForUnread(id uint32, size, window int) error {
+// payForUnread pays for more bytes of a body.
+func (cc *clientConn) payForUnread(id uint32, size int) error {
 	cc.caller.mu.Lock()
 	defer cc.caller.mu.Unlock()
 	r := cc.responses[id]
 	if r == nil {
 		return nil
 	}
-	r.data = min(r.data+size, window)
+	r.data = min(r.data+size, tunnelWindow) // size includes padding, which is never read
 	return r.payLocked()
+}
+
+// refundRead undoes payForUnread for n bytes of the latest response for s.
+func (c *http2Conn) refundRead(s *stream, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(s.responses) == 0 {
+		return
+	}
+	r := s.responses[len(s.responses)-1]
+	r.data = max(r.data-n, 0)
+	if excess := r.paid - r.memory(); excess > 0 {
+		c.opts.Account.Give(fairshare.Bytes(excess))
+		r.paid -= excess
+	}
 }

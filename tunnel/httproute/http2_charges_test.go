@@ -208,3 +208,27 @@ func TestTapKeepsNoLargeResponse(t *testing.T) {
 	dev.sendBlock(1, true, bomb("a", 250, ":status", "200"))
 	wait.Until(t, "the copy is dropped", func() bool { return f.dropped.Load() == 1 })
 }
+
+// The charge must not depend on what the handler is waiting for.
+func TestUnreadBodyIsChargedUntilRead(t *testing.T) {
+	const frames = socketWindow/maxFrameSize - 1
+	f := newFixture(t)
+	_, caller := f.startUnreading()
+	caller.sendHeaders(1, true, request()...)
+	app := f.accept(f.app, http2Preface).startFrames("")
+	app.await(http2.FrameHeaders)
+	app.sendHeaders(1, false, ":status", "200")
+	_ = app.WriteData(1, false, []byte("x"))
+	caller.await(http2.FrameHeaders)
+	before := f.used()
+	for range frames {
+		_ = app.WriteData(1, false, make([]byte, maxFrameSize))
+	}
+	app.sync()
+	// The handler may have taken one frame into its own buffer.
+	if got, want := f.used()-before, int64((frames-1)*maxFrameSize-includedHeadMemory); got < want {
+		t.Errorf("%d unread frames are charged %d bytes, want at least %d", frames, got, want)
+	}
+	_ = caller.WriteWindowUpdate(1, socketWindow)
+	wait.Until(t, "the open stream has given back what was read", func() bool { return f.used() <= before })
+}

@@ -54,7 +54,6 @@ type member struct {
 	raw     net.Conn
 	out     *batchConn  // wraps raw
 	wire    *clientConn // wraps out
-	window  int         // of each response, in bytes
 	streams int         // guarded by the pool's mutex
 }
 
@@ -107,7 +106,7 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, bod
 	body.commit()
 	p.answered.Store(true)
 	s.recordings.recordHTTP2Response(resp)
-	return copyResponse(responseWriter{w, p.conn, fairshare.Bytes(m.window)}, resp)
+	return copyResponse(responseWriter{w, p.conn}, resp, s)
 }
 
 // reserve returns a connection with room for one more stream.
@@ -169,20 +168,13 @@ func (p *pool) dial() (*member, error) {
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
-	wire.in.onData = func(stream uint32, size int) error {
-		if !conn.isFull() {
-			return nil
-		}
-		// The reader of the body is stuck behind its window update.
-		return wire.payForUnread(stream, size, window)
-	}
 	cc, err := newClientConn(p.ctx, wire, window)
 	if err != nil {
 		stop()
 		_ = conn.Close()
 		return nil, err
 	}
-	return &member{ClientConn: cc, raw: raw, out: conn, wire: wire, window: window}, nil
+	return &member{ClientConn: cc, raw: raw, out: conn, wire: wire}, nil
 }
 
 // A notifyingConn calls a function when it is closed.
@@ -231,8 +223,8 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 
 var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 
-// copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
-func copyResponse(w responseWriter, resp *http.Response) error {
+// copyResponse writes resp, the response for s, to w and closes it. Its errors wrap errCutResponse.
+func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 	defer resp.Body.Close()
 	header := w.Header()
 	header["Date"], header["Content-Type"], header["Content-Length"] = nil, nil, nil // suppresses the defaults
@@ -253,6 +245,7 @@ func copyResponse(w responseWriter, resp *http.Response) error {
 	for remaining := resp.ContentLength; ; {
 		n, err := resp.Body.Read(buf[:])
 		if n > 0 {
+			w.conn.refundRead(s, n)
 			remaining -= int64(n)
 			w.send(buf[:n], remaining != 0) // after a panic, the server may still be using buf
 		}

@@ -10,8 +10,8 @@ import (
 	"trivet/tunnel"
 )
 
-// What the parts of an HTTP/2 connection cost, in bytes. Flow-control windows are charged only
-// while they can fill up.
+// What the parts of an HTTP/2 connection cost, in bytes. The body of a response costs as much as
+// has arrived and has not been read.
 const (
 	// connMemory is for the buffers, tables and goroutines of one connection, to either side.
 	connMemory = 128 << 10
@@ -82,12 +82,10 @@ func measureHeader(header http.Header) (h head) {
 	return h
 }
 
-// A responseWriter pays for the window of a response while the caller keeps it waiting,
-// because the destination fills that window meanwhile.
+// A responseWriter pays for the heads of a response, and notes when the caller keeps it waiting.
 type responseWriter struct {
 	http.ResponseWriter
-	conn   *http2Conn
-	window fairshare.Cost
+	conn *http2Conn
 }
 
 // retain pays for encoding header. It aborts the handler if it fails.
@@ -100,10 +98,6 @@ func (w responseWriter) retain(header http.Header) {
 // send writes p, and optionally flushes. It aborts the handler if it fails.
 func (w responseWriter) send(p []byte, flush bool) {
 	c := w.conn
-	if !c.take(w.window) {
-		panic(http.ErrAbortHandler)
-	}
-	defer c.opts.Account.Give(w.window)
 	c.writing.Add(1)
 	defer c.writing.Add(-1)
 	if len(p) > 0 {

@@ -87,7 +87,7 @@ func (u *upgradedConn) respond(w responseWriter, r *http.Request, s *stream) {
 	}
 	u.dropNext.Store(true)
 	resp, err := cc.RoundTrip(newOutgoing(wire.chargeTo(r.Context(), s), r))
-	if err != nil || copyResponse(w, resp) != nil {
+	if err != nil || copyResponse(w, resp, s) != nil {
 		panic(http.ErrAbortHandler)
 	}
 }
