@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -32,8 +33,22 @@ func specMemory(spec *commandv1.InterceptSpec) int {
 }
 
 func elementMemory(spec *commandv1.InterceptSpec) int {
-	elements := len(spec.GetHeaderFilters()) + len(spec.GetPathFilters()) + len(spec.GetTelepresence().GetMetadata()) + len(spec.GetCatch().GetStatuses())
-	return elements * elementOverhead
+	return countElements(spec.ProtoReflect()) * elementOverhead
+}
+
+// countElements returns the length of all lists and maps in m and its singular messages.
+func countElements(m protoreflect.Message) (n int) {
+	for field, value := range m.Range {
+		switch {
+		case field.IsList():
+			n += value.List().Len()
+		case field.IsMap():
+			n += value.Map().Len()
+		case field.Message() != nil:
+			n += countElements(value.Message())
+		}
+	}
+	return n
 }
 
 func interceptOverhead(row *commandv1.InterceptRow) int { return elementMemory(row.GetSpec()) }

@@ -233,3 +233,17 @@ func TestWritesCostWhatTheyTakeInMemory(t *testing.T) {
 		runtime.KeepAlive(cmd)
 	}
 }
+
+func TestEveryListOfAnInterceptIsCounted(t *testing.T) {
+	const n = 1024
+	for name, spec := range map[string]*commandv1.InterceptSpec{
+		"service IPs":    {ServiceIps: make([][]byte, n)},
+		"pod ports":      {PodPorts: make([]string, n)},
+		"local ports":    {Telepresence: &commandv1.TelepresenceOptions{LocalPorts: make([]string, n)}},
+		"mechanism args": {Telepresence: &commandv1.TelepresenceOptions{MechanismArgs: make([]string, n)}},
+	} {
+		if got := specMemory(spec); got < n*stringOverhead {
+			t.Errorf("%d empty %s count as %d bytes", n, name, got)
+		}
+	}
+}
