@@ -65,6 +65,7 @@ func enrollConfig(src *Source, creds *Credentials) (*tls.Config, error) {
 		NextProtos:             []string{ALPNEnroll},
 		Time:                   src.now,
 		ClientAuth:             tls.RequestClientCert,
+		CurvePreferences:       serverCurves,
 		SessionTicketsDisabled: true,
 		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &cert, nil },
 		VerifyConnection: func(cs tls.ConnectionState) error {

@@ -40,6 +40,9 @@ func (p Policy) rolesFor(alpn string) []Role {
 	return p.Roles
 }
 
+// serverCurves omits the larger curves, with which a replayed ClientHello would cost ten times as much.
+var serverCurves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.SecP256r1MLKEM768, tls.CurveP256}
+
 // ServerConfig returns a configuration that requires and verifies client
 // certificates, except as described at [ALPNEnroll]. Changes to src apply from the
 // next handshake.
@@ -48,12 +51,11 @@ func (p Policy) rolesFor(alpn string) []Role {
 // CPU time on it as the peer likes. The price is that every rejected client gets the same alert.
 func ServerConfig(src *Source, p Policy) *tls.Config {
 	conf := &tls.Config{
-		MinVersion: tls.VersionTLS13,
-		NextProtos: slices.Clone(p.ALPN),
-		Time:       src.now,
-		ClientAuth: tls.RequireAnyClientCert,
-		// With a larger curve, a replayed ClientHello would cost ten times as much.
-		CurvePreferences: []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.SecP256r1MLKEM768, tls.CurveP256},
+		MinVersion:       tls.VersionTLS13,
+		NextProtos:       slices.Clone(p.ALPN),
+		Time:             src.now,
+		ClientAuth:       tls.RequireAnyClientCert,
+		CurvePreferences: serverCurves,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return &src.Credentials().cert, nil
 		},
