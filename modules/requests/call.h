@@ -44,6 +44,7 @@ struct call {
 	u32 fd;
 	u32 flags;
 	u32 messages; /* for MESSAGES, the length of the array of struct mmsghdr at data */
+	u16 visited;  /* the buffers that have been looked at, in all messages */
 	u8 form;
 	bool received;
 };

@@ -19,6 +19,9 @@
 #define SHORT_VECTOR 512
 #define SHORT_VECTOR_BUFFERS 4
 
+/* MAX_VISITED bounds the time without preemption. A batch can have a million empty buffers. */
+#define MAX_VISITED (4 * UIO_MAXIOV)
+
 /* emit_part emits the part of t that is in buffer i, and reports whether to continue. */
 __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 {
@@ -26,6 +29,9 @@ __noinline int emit_part(struct transfer *t, struct call *call, u64 i)
 
 	if (!t || !call)
 		return false;
+	if (call->visited >= MAX_VISITED)
+		return false;
+	call->visited++;
 	v = read_buffer(call, i);
 	if (!v.base && v.length)
 		return false;
