@@ -2,7 +2,13 @@ package kubernetes
 
 import (
 	"bytes"
+	"crypto/rsa"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/pem"
 	"fmt"
+	"math/big"
 	"strings"
 	"testing"
 
@@ -80,7 +86,9 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 		wantErr string
 	}{
 		{"another signer", func(r *signingRequest) { r.Spec.SignerName = "example.com/x" }, "the signer must be"},
-		{"padding", func(r *signingRequest) { r.Spec.Request = append(r.Spec.Request, bytes.Repeat([]byte("\n"), 1<<20)...) }, "too large"},
+		{"padding", func(r *signingRequest) { r.Spec.Request = append(r.Spec.Request, bytes.Repeat([]byte("\n"), 1<<20)...) }, "too-large"},
+		// The API server would check this signature, for minutes, before it asks a validating policy.
+		{"huge key", func(r *signingRequest) { r.Spec.Request = requestWithRSAKey(t, 64<<10) }, "too-large"},
 		{"annotation", func(r *signingRequest) { r.Annotations = map[string]string{"a": padding} }, "too large"},
 		{"managed fields", func(r *signingRequest) {
 			r.ManagedFields = []metav1.ManagedFieldsEntry{{
@@ -114,6 +122,25 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 	awaitLoginRights(t, prefix+"default", false)
 }
 
+// requestWithRSAKey returns a PEM signing request whose modulus and false signature have size bytes.
+func requestWithRSAKey(t *testing.T, size int) []byte {
+	t.Helper()
+	public, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).SetBytes(bytes.Repeat([]byte{0xff}, size)), E: 1<<31 - 1})
+	must(t, err)
+	type info struct { // RFC 2986, section 4
+		Version    int
+		Subject    pkix.RDNSequence
+		Key        asn1.RawValue
+		Attributes []asn1.RawValue `asn1:"tag:0"`
+	}
+	sha256WithRSA := pkix.AlgorithmIdentifier{Algorithm: asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 1, 11}}
+	der, err := asn1.Marshal([]any{
+		info{Key: asn1.RawValue{FullBytes: public}}, sha256WithRSA, asn1.BitString{Bytes: bytes.Repeat([]byte{1}, size), BitLength: 8 * size},
+	})
+	must(t, err)
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
+}
+
 func TestOtherSigningRequestsAreLeftAlone(t *testing.T) {
 	t.Parallel()
 	ns := newNamespace(t)
@@ -123,6 +150,7 @@ func TestOtherSigningRequestsAreLeftAlone(t *testing.T) {
 	t.Cleanup(func() { kubectl(t, "delete", "clusterrolebinding,clusterrole,csr", ns.name, "--ignore-not-found") })
 	req := newSigningRequest(t, ns.name)
 	req.Spec.SignerName = "example.com/x"
+	req.Spec.Request = append(req.Spec.Request, bytes.Repeat([]byte("\n"), 8<<10)...)
 	wait.For(t, timeout, "a user with a right of its own creates any request", func() error {
 		return impersonate(t, issuer).Create(t.Context(), kube.SigningRequests, "", req)
 	})

@@ -1,4 +1,11 @@
 {{- /* RBAC cannot limit the content or the number of objects, so these policies do. */ -}}
+{{- define "trivet.rightComesFromTrivet" -}}
+# The ClusterRole trivet-login does not pass this check, because it names no object.
+# Kubelets and others who have the right from elsewhere keep all of it.
+- name: right-comes-from-trivet
+  expression: >-
+    !authorizer.group('certificates.k8s.io').resource('certificatesigningrequests').name('any').check('create').allowed()
+{{- end -}}
 # A login is a signing request. No quota applies to those, and each can take 1.5 MiB of etcd.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -12,11 +19,7 @@ spec:
     resourceRules:
       - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
   matchConditions:
-    # The ClusterRole trivet-login does not pass this check, because it names no object.
-    # Kubelets and others who have the right from elsewhere keep all of it.
-    - name: right-comes-from-trivet
-      expression: >-
-        !authorizer.group('certificates.k8s.io').resource('certificatesigningrequests').name('any').check('create').allowed()
+    {{- include "trivet.rightComesFromTrivet" $ | nindent 4 }}
   variables:
     # Whoever controls a namespace can create ServiceAccounts, so those count as one user.
     - name: tenant
@@ -39,6 +42,30 @@ spec:
         size(object.spec.request) <= 2400 &&
         size('%s'.format([object.metadata])) <= 1024 + size(object.metadata.name)
       message: the request or its metadata is too large
+---
+# The API server checks a request's signature before it asks a validating policy, and that takes
+# minutes with a huge RSA key. Only mutating admission comes earlier, and it has no policies before
+# Kubernetes 1.36. So this webhook matches only large requests, which fail because nothing serves it.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata:
+  name: trivet-login
+  labels:
+    {{- include "trivet.labels" $ | nindent 4 }}
+webhooks:
+  - name: request-too-large.trivet.dev
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: Fail
+    timeoutSeconds: 1
+    clientConfig:
+      service: {namespace: {{ .Release.Namespace | quote }}, name: trivet-refuses-large-requests}
+    rules:
+      - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
+    matchConditions:
+      - name: too-large
+        expression: has(object.spec.request) && size(object.spec.request) > 2400
+      {{- include "trivet.rightComesFromTrivet" $ | nindent 6 }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
