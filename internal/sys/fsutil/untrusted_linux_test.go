@@ -71,7 +71,7 @@ func TestUntrustedFileIsNotCached(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer unix.Munmap(mapping)
+	defer func() { _ = unix.Munmap(mapping) }()
 	pages := make([]byte, size/os.Getpagesize())
 	if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&mapping[0])), size, uintptr(unsafe.Pointer(&pages[0]))); errno != 0 {
 		t.Fatal(errno)
