@@ -1,6 +1,7 @@
 package podapi
 
 import (
+	"bytes"
 	"errors"
 	"net"
 	"sync/atomic"
@@ -61,6 +62,7 @@ func (l limitedListener) Accept() (net.Conn, error) {
 			return &limitedConn{Conn: l.share.account.FlushOnClose(conn), share: l.share}, nil
 		}
 		_ = conn.Close()
+		l.share.spend(requestSteps)
 	}
 }
 
@@ -89,7 +91,10 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 }
 
 func (c *limitedConn) Write(p []byte) (int, error) {
-	c.releaseRequest()
+	// After an interim response, the server still holds the head and waits for the body.
+	if !bytes.HasPrefix(p, []byte("HTTP/1.1 100 ")) {
+		c.releaseRequest()
+	}
 	return c.Conn.Write(p)
 }
 

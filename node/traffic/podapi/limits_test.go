@@ -32,9 +32,11 @@ func TestUnfinishedRequestsAreChargedInBytes(t *testing.T) {
 		if _, err := io.ReadFull(conn, request); !errors.Is(err, want) {
 			t.Errorf("read %d = %v, want %v", i, err, want)
 		}
+		response := "HTTP/1.1 100 Continue\r\n\r\n"
 		if i == 0 {
-			_, _ = conn.Write([]byte("response"))
+			response = "HTTP/1.1 200 OK\r\n\r\n"
 		}
+		_, _ = conn.Write([]byte(response))
 	}
 	conn.Close()
 	if used, _ := pool.Usage(); used != (fairshare.Cost{}) {
