@@ -1,9 +1,14 @@
 package pki
 
 import (
+	"crypto/ecdsa"
 	"crypto/hmac"
+	"crypto/hpke"
 	"crypto/sha256"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/base64"
 	"encoding/hex"
 	"strings"
 )
@@ -15,8 +20,12 @@ import (
 //	PSEUDONYM.MAC.tenant.trivet
 //
 // An issuing CA gives each tenant one name, and nobody else can make one. It grants nothing: it
-// only selects the queue in which the handshake waits.
+// only selects the queue in which the handshake waits. Other users can read the certificate in its
+// signing request, and could fill that queue, so the name is encrypted to the certificate's key.
 const tenantDomain = ".tenant.trivet"
+
+// oidPseudonym is the X.520 pseudonym attribute. It holds the encrypted name in base64.
+var oidPseudonym = asn1.ObjectIdentifier{2, 5, 4, 65}
 
 // tenantName returns the tenant name with the given pseudonym.
 func (ca *CA) tenantName(pseudonym string) string {
@@ -40,12 +49,35 @@ func (ca *CA) mac(text string) string {
 	return hex.EncodeToString(h.Sum(nil)[:12])
 }
 
-// tenantNameIn returns the tenant name in leaf, or "".
-func tenantNameIn(leaf *x509.Certificate) string {
-	for _, name := range leaf.DNSNames {
-		if strings.HasSuffix(name, tenantDomain) {
-			return name
-		}
+// sealTenantName returns the attribute with the name of id's tenant that only the owner of pub can
+// read. It uses HPKE (RFC 9180).
+func (ca *CA) sealTenantName(id ID, pub *ecdsa.PublicKey) (attribute pkix.AttributeTypeAndValue, err error) {
+	key, err := pub.ECDH()
+	if err != nil {
+		return attribute, err
 	}
-	return ""
+	recipient, err := hpke.NewDHKEMPublicKey(key)
+	if err != nil {
+		return attribute, err
+	}
+	sealed, err := hpke.Seal(recipient, hpke.HKDFSHA256(), hpke.AES128GCM(), []byte(tenantDomain), []byte(ca.tenantNameFor(id)))
+	return pkix.AttributeTypeAndValue{Type: oidPseudonym, Value: base64.StdEncoding.EncodeToString(sealed)}, err
+}
+
+// openTenantName returns the tenant name in leaf, whose key is private, or "" if there is none.
+func openTenantName(leaf *x509.Certificate, private *ecdsa.PrivateKey) string {
+	sealed, err := base64.StdEncoding.DecodeString(subjectAttribute(leaf, oidPseudonym))
+	if err != nil || len(sealed) == 0 {
+		return ""
+	}
+	key, err := private.ECDH()
+	if err != nil {
+		return ""
+	}
+	recipient, err := hpke.NewDHKEMPrivateKey(key)
+	if err != nil {
+		return ""
+	}
+	name, _ := hpke.Open(recipient, hpke.HKDFSHA256(), hpke.AES128GCM(), []byte(tenantDomain), sealed) // a handshake works without it
+	return string(name)
 }

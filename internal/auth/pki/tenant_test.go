@@ -1,6 +1,7 @@
 package pki
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +15,15 @@ func TestTenantNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return ClientConfig(NewSource(creds), Policy{}).ServerName
+		name := ClientConfig(NewSource(creds), Policy{}).ServerName
+		stranger, err := newKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if bytes.Contains(creds.Leaf().Raw, []byte(name)) || openTenantName(creds.Leaf(), stranger) != "" {
+			t.Errorf("the certificate of %s shows the name %q without its key", user, name)
+		}
+		return name
 	}
 	alice, shop := announced("alice"), announced("system:serviceaccount:shop:a")
 	if other := announced("system:serviceaccount:shop:b"); other != shop || shop == alice {

@@ -89,7 +89,7 @@ func ClientConfig(src *Source, p Policy) *tls.Config {
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         slices.Clone(p.ALPN),
 		Time:               src.now,
-		ServerName:         tenantNameIn(src.Credentials().Leaf()),
+		ServerName:         src.Credentials().tenantName,
 		InsecureSkipVerify: true,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return &src.Credentials().cert, nil
