@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/ptr"
@@ -260,10 +261,19 @@ func setResource(v *carrierv1.DeclaredVariable, ref *corev1.ResourceFieldSelecto
 	if request, ok := resources.Requests[corev1.ResourceName(name)]; ok && list == "requests" {
 		amount = request
 	}
-	if !found && list == "limits" {
+	unlimited := !found && list == "limits"
+	if unlimited || isHuge(amount) || isHuge(ref.Divisor) {
 		v.Source = &carrierv1.DeclaredVariable_Field{Field: ref.Resource}
 		return
 	}
 	divisor := cmp.Or(ref.Divisor.MilliValue(), 1000)
 	v.Source = &carrierv1.DeclaredVariable_Value{Value: strconv.FormatInt((amount.MilliValue()+divisor-1)/divisor, 10)}
+}
+
+// isHuge reports, in constant time, whether q has far more digits than any real amount. Converting
+// such a quantity is costly, and thousands of variables can refer to one.
+func isHuge(q resource.Quantity) bool {
+	const maxBits, maxScale = 128, 32
+	decimal := q.AsDec()
+	return decimal.UnscaledBig().BitLen() > maxBits || decimal.Scale() > maxScale || decimal.Scale() < -maxScale
 }

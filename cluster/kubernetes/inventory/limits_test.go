@@ -13,6 +13,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	kruntime "k8s.io/apimachinery/pkg/runtime"
@@ -21,6 +22,7 @@ import (
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	carrierv1 "trivet/proto/trivet/carrier/v1"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -484,6 +486,20 @@ func TestHugeQuantityIsNotParsed(t *testing.T) {
 	}
 	fx.expect("sound", fx.find("sound").GetKubernetes().GetState(), "WORKLOAD_STATE_AVAILABLE")
 	fx.expect("huge", fx.find("huge").GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
+}
+
+func TestHugeQuantityIsNotConverted(t *testing.T) {
+	for _, tc := range []struct{ limit, divisor, want string }{
+		{"1Ti", "1Mi", `value: "1048576"`},
+		{strings.Repeat("9", 1000), "1", `field: "limits.memory"`},
+		{"1e2000000000", "1", `field: "limits.memory"`},
+		{"1Ti", "1e2000000000", `field: "limits.memory"`},
+	} {
+		v := new(carrierv1.DeclaredVariable)
+		setResource(v, &corev1.ResourceFieldSelector{Resource: "limits.memory", Divisor: resource.MustParse(tc.divisor)},
+			corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse(tc.limit)}})
+		expectProto(t, v, tc.want)
+	}
 }
 
 func TestHugeRolloutIsNotDecoded(t *testing.T) {
