@@ -9,6 +9,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"math/big"
+	"slices"
 	"strings"
 	"testing"
 
@@ -79,7 +80,7 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 	ns.kubectl(t, "create", "rolebinding", "all", "--clusterrole=trivet-developer", "--group", accounts)
 	awaitLoginRights(t, prefix+"default", true)
 
-	padding := strings.Repeat("x", 100_000)
+	padding := strings.Repeat("x", 2000)
 	for _, tt := range []struct {
 		name    string
 		change  func(*signingRequest)
@@ -89,6 +90,8 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 		{"padding", func(r *signingRequest) { r.Spec.Request = append(r.Spec.Request, bytes.Repeat([]byte("\n"), 1<<20)...) }, "too-large"},
 		// The API server would check this signature, for minutes, before it asks a validating policy.
 		{"huge key", func(r *signingRequest) { r.Spec.Request = requestWithRSAKey(t, 64<<10) }, "too-large"},
+		{"many usages", func(r *signingRequest) { r.Spec.Usages = slices.Repeat(r.Spec.Usages, 10_000) }, "too-large"},
+		{"many finalizers", func(r *signingRequest) { r.Finalizers = slices.Repeat([]string{"?"}, 10_000) }, "too-large"},
 		{"annotation", func(r *signingRequest) { r.Annotations = map[string]string{"a": padding} }, "too large"},
 		{"managed fields", func(r *signingRequest) {
 			r.ManagedFields = []metav1.ManagedFieldsEntry{{

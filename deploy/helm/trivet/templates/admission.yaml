@@ -43,9 +43,9 @@ spec:
         size('%s'.format([object.metadata])) <= 1024 + size(object.metadata.name)
       message: the request or its metadata is too large
 ---
-# The API server checks a request's signature before it asks a validating policy, and that takes
-# minutes with a huge RSA key. Only mutating admission comes earlier, and it has no policies before
-# Kubernetes 1.36. So this webhook matches only large requests, which fail because nothing serves it.
+# The API server validates a request before it asks a validating policy, and that takes minutes with
+# a huge RSA key or very many invalid fields. Only mutating admission comes earlier, and it has no policies
+# before Kubernetes 1.36. So this webhook matches only large requests, which fail because nothing serves it.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -64,7 +64,10 @@ webhooks:
       - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
     matchConditions:
       - name: too-large
-        expression: has(object.spec.request) && size(object.spec.request) > 2400
+        expression: >-
+          (has(object.spec.request) && size(object.spec.request) > 2400) ||
+          (has(object.spec.usages) && size(object.spec.usages) > 8) ||
+          size('%s'.format([object.metadata])) > 8192
       {{- include "trivet.rightComesFromTrivet" $ | nindent 6 }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
