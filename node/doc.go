@@ -1,8 +1,9 @@
 // Package node contains the node daemon's configuration and the entry points of its
-// four processes, which all run the same executable:
+// processes, which all run the same executable:
 //
 //	trivet node run      Run         package supervisor  restarts children, owns listeners
 //	  ├─ node traffic    RunTraffic  package traffic     intercepts and tunnels
+//	  │  └─ node lookup  RunLookup   package podfs       paths in pods (on demand)
 //	  ├─ node modules    RunModules  package module      modules and profiles (optional)
 //	  └─ node debug      RunDebug    package debug       logs, traces, images (optional)
 //

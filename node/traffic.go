@@ -3,9 +3,11 @@ package node
 import (
 	"context"
 	"os"
+	"os/exec"
 
 	"trivet/internal/sys/cgroup"
 	"trivet/node/traffic"
+	"trivet/node/traffic/podfs"
 )
 
 // RunTraffic runs the traffic process until ctx is done or the supervisor exits, and
@@ -18,6 +20,10 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 	cfg := env.cfg
 	logger, closeLog := cfg.forwardLogs(env.logger, env.level, trafficProcess)
 	defer closeLog()
+	tree, memory := openDividedCgroup()
+	if tree != nil {
+		defer tree.Close()
+	}
 	return traffic.RunProcess(ctx, traffic.ProcessConfig{
 		Supervisor:      env.supervisor,
 		Welcome:         env.welcome,
@@ -38,24 +44,37 @@ func RunTraffic(ctx context.Context, socket *os.File) error {
 		RowRetention:    cfg.Modules.Retention.Age.Duration(),
 		DebugEnabled:    cfg.Debug.Enabled,
 		DrainTimeout:    cfg.DrainTimeout.Duration(),
-		Memory:          trafficMemory(),
+		Memory:          memory,
+		Cgroup:          tree,
+		LookupCommand:   func() *exec.Cmd { return childCommand(nil, lookupProcess) },
 		Logger:          logger,
 		Level:           env.level,
 		Registry:        env.registry,
 	})
 }
 
-// trafficMemory returns the bytes of the cgroup's limit that the modules cannot take. If they
-// have no limit of their own, they are left half.
-func trafficMemory() int64 {
+// lookupProcess is the helper of a traffic process that looks up the files of pods.
+const lookupProcess = "lookup"
+
+// RunLookup is the entry point of that helper; see [podfs.Serve].
+func RunLookup(_ context.Context, socket *os.File) error { return podfs.Serve(socket) }
+
+// openDividedCgroup returns the node's cgroup, or nil unless the supervisor has divided it. It also
+// returns the bytes of its limit that the modules cannot take. If they have no limit of their own,
+// they are left half.
+func openDividedCgroup() (tree *cgroup.Subtree, memory int64) {
 	tree, err := cgroup.OpenSubtree()
 	if err != nil {
-		return cgroup.Unlimited
+		return nil, cgroup.Unlimited
 	}
-	defer tree.Close()
 	node, modules := tree.Limits()
-	if modules.Memory >= node.Memory {
-		return node.Memory / 2
+	memory = node.Memory - modules.Memory
+	if memory <= 0 {
+		memory = node.Memory / 2
 	}
-	return node.Memory - modules.Memory
+	if modules.Memory == cgroup.Unlimited {
+		tree.Close()
+		return nil, memory
+	}
+	return tree, memory
 }

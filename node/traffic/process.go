@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"os/exec"
 	"os/signal"
 	"sync"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
+	"trivet/internal/sys/cgroup"
 	"trivet/node/actortree"
 	"trivet/node/control"
 	"trivet/node/ipc"
@@ -68,6 +70,10 @@ type ProcessConfig struct {
 	OwnPod string
 	// Memory is the part of the node's memory limit that is left for this process, in bytes.
 	Memory int64
+	// Cgroup is the node's cgroup, or nil if it could not be divided. LookupCommand is as
+	// [podfs.Helpers.Command].
+	Cgroup        *cgroup.Subtree
+	LookupCommand func() *exec.Cmd
 
 	Logger   *slog.Logger
 	Level    *loglevel.Var
@@ -175,6 +181,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Resources: resources,
+		Resolver:      newResolver(cfg.Cgroup, cfg.LookupCommand, sources.Get),
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

@@ -131,10 +131,11 @@ func (s *Subtree) Enter(leaf Leaf) (err error) {
 	return err
 }
 
-// Remove deletes the limited child, unless it has processes.
+// Remove deletes the limited child and the leaves of tenants, unless they have processes.
 func (s *Subtree) Remove() {
+	s.RemoveTenants(nil)
 	for _, c := range s.controllers() {
-		for _, dir := range []Leaf{Shared, Capped, limitedChild} {
+		for _, dir := range []Leaf{Shared, Capped, limitedChild, tenantsChild} {
 			_ = c.dir.Remove(string(dir)) // controllers can share a hierarchy
 		}
 	}

@@ -16,6 +16,7 @@ import (
 
 	"trivet/internal/fairshare"
 	"trivet/internal/sys/fsutil"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -59,7 +60,7 @@ func etcLocations(pod *workload.Pod, name string) (out []location) {
 
 // open opens the file if it is regular. The pod could have put a FIFO, a device or a link
 // to /proc/kmsg there, and merely opening a device such as a watchdog has effects.
-func (p location) open() (*fsutil.UntrustedFile, error) {
+func (p location) open(lookup podfs.OpenFunc) (*fsutil.UntrustedFile, error) {
 	fail := func(err error) (*fsutil.UntrustedFile, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
@@ -71,9 +72,7 @@ func (p location) open() (*fsutil.UntrustedFile, error) {
 	if !workload.IsInContainer(p.pid, p.container) {
 		return fail(os.ErrNotExist)
 	}
-	fd, err := unix.Openat2(int(root.Fd()), p.path, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS,
-	})
+	fd, err := lookup(int(root.Fd()), p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {
 		return fail(err)
 	}
@@ -90,7 +89,7 @@ func (p location) open() (*fsutil.UntrustedFile, error) {
 }
 
 // readFirst calls parse on each readable location until it succeeds. The account of ctx pays.
-func readFirst(ctx context.Context, locations []location, parse func(io.Reader) error) error {
+func (n Network) readFirst(ctx context.Context, locations []location, parse func(io.Reader) error) error {
 	done, err := fairshare.FromContext(ctx).StartWork(ctx)
 	if err != nil {
 		return err
@@ -98,13 +97,14 @@ func readFirst(ctx context.Context, locations []location, parse func(io.Reader) 
 	defer done()
 	var errs []error
 	for _, p := range locations {
-		f, err := p.open()
+		f, err := p.open(n.paths.For(ctx, n.namespace))
 		if err == nil {
 			err = parse(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 		}
-		if err == nil {
-			return nil
+		// The file may exist, so the next location is no substitute.
+		if err == nil || errors.Is(err, podfs.ErrUnavailable) {
+			return err
 		}
 		errs = append(errs, err)
 	}

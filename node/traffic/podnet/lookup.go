@@ -55,7 +55,7 @@ func (n Network) Lookup(ctx context.Context, name string, candidates []string) (
 // LookupHosts returns the addresses of a name with a trailing dot in the pod's hosts
 // file, which need not exist.
 func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr) {
-	_ = readFirst(ctx, n.hosts, func(r io.Reader) error {
+	_ = n.readFirst(ctx, n.hosts, func(r io.Reader) error {
 		ips = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
 		return nil
 	})
@@ -82,7 +82,7 @@ func (n Network) LacksDomain(ctx context.Context, domain string, candidates []st
 }
 
 func (n Network) hasHostsIn(ctx context.Context, domain string) (found bool) {
-	_ = readFirst(ctx, n.hosts, func(r io.Reader) error {
+	_ = n.readFirst(ctx, n.hosts, func(r io.Reader) error {
 		found = len(parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })) > 0
 		return nil
 	})
@@ -93,7 +93,7 @@ func (n Network) hasHostsIn(ctx context.Context, domain string) (found bool) {
 // empty if there is none.
 func (n Network) ReadResolvConf(ctx context.Context) *dns.ClientConfig {
 	conf := new(dns.ClientConfig)
-	_ = readFirst(ctx, n.resolvers, func(r io.Reader) error {
+	_ = n.readFirst(ctx, n.resolvers, func(r io.Reader) error {
 		parsed := parseResolvConf(r)
 		if len(parsed.Servers) == 0 {
 			return errors.New("no nameserver in resolv.conf")

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"trivet/internal/sys/netns"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 	"trivet/tunnel"
 )
@@ -26,11 +27,20 @@ type Network struct {
 	pod *workload.Pod
 	// hosts and resolvers locate /etc/hosts and /etc/resolv.conf.
 	hosts, resolvers []location
+	// paths looks up these locations on behalf of namespace.
+	paths     *podfs.Resolver
+	namespace string
 }
 
 // Of returns the network of a pod.
 func Of(pod *workload.Pod) Network {
-	return Network{pod, etcLocations(pod, "hosts"), etcLocations(pod, "resolv.conf")}
+	return Network{pod: pod, hosts: etcLocations(pod, "hosts"), resolvers: etcLocations(pod, "resolv.conf")}
+}
+
+// WithResolver returns a copy of n that finds the pod's files with r, as name lookups should.
+func (n Network) WithResolver(r *podfs.Resolver) Network {
+	n.paths, n.namespace = r, n.pod.Namespace
+	return n
 }
 
 // DialContext connects from the pod to a literal address; network is "tcp" or

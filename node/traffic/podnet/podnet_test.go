@@ -19,6 +19,7 @@ import (
 
 	"trivet/internal/fairshare"
 	"trivet/internal/sys/netns"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 	"trivet/test/kit/dnstest"
 	"trivet/test/kit/netnstest"
@@ -167,7 +168,7 @@ func TestOpenStaysInRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
-		if f, err := (location{root: root, path: name}).open(); err == nil {
+		if f, err := (location{root: root, path: name}).open(podfs.Open); err == nil {
 			text, _ := io.ReadAll(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
@@ -203,7 +204,7 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range []location{{root: dir, path: "hosts"}, {root: "/", path: "proc/version"}} {
-		if _, err := p.open(); err == nil || !strings.Contains(err.Error(), "not a regular file") {
+		if _, err := p.open(podfs.Open); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 			t.Errorf("open(%s) = %v, want a refusal", p.path, err)
 		}
 	}

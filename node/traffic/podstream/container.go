@@ -109,7 +109,7 @@ func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1
 	if err != nil {
 		return err
 	}
-	files, err := s.cfg.Volumes.Snapshot(ctx, r.stream.Peer().ID.Tenant(), c, req.GetSkip())
+	files, err := s.cfg.Volumes.Snapshot(ctx, r.stream.Peer().ID.Tenant(), r.pod.Namespace, c, req.GetSkip())
 	if err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.Po
 	}
 	r.stream.Accept()
 	done, err := s.cfg.Volumes.Start(ctx, r.stream, volumes.Export{
-		Owner: r.stream.Peer().ID.Tenant(), Containers: map[string]workload.Container{"": c}, Annotate: true,
+		Owner: r.stream.Peer().ID.Tenant(), Namespace: r.pod.Namespace, Containers: map[string]workload.Container{"": c}, Annotate: true,
 	})
 	if err != nil {
 		return err

@@ -55,7 +55,7 @@ func (s *Server) serveLookup(ctx context.Context, st *carrier.Stream, pod *workl
 func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.Pod, name string, qtype uint16) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	network, req := podnet.Of(pod), st.Request().GetPod()
+	network, req := podnet.Of(pod).WithResolver(s.cfg.Resolver), st.Request().GetPod()
 	admission, err := s.askManager(ctx, st, req, network.Candidates(ctx, name))
 	if err != nil {
 		return nil, err

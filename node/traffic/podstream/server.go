@@ -25,6 +25,7 @@ import (
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
+	"trivet/node/traffic/podfs"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -56,6 +57,7 @@ type Config struct {
 	Manager   carriersvc.CarriersClient
 	Leases    *lease.Table
 	Volumes   *volumes.Server
+	Resolver  *podfs.Resolver // may be nil
 	Registry  prometheus.Registerer
 	Logger    *slog.Logger
 }

@@ -21,6 +21,7 @@ import (
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/podfs"
 	"trivet/node/traffic/podnet"
 	"trivet/node/traffic/telepresence/agentapi"
 	"trivet/node/traffic/volumes"
@@ -46,6 +47,7 @@ type Config struct {
 	Leases    *lease.Table
 	Forwarder *forward.Forwarder
 	Volumes   *volumes.Server
+	Resolver  *podfs.Resolver // may be nil
 	// Resources pays for what stock clients ask of a pod, by its namespace. It may be nil.
 	Resources *fairshare.Pool
 	Registry  prometheus.Registerer
@@ -86,8 +88,9 @@ func (a *Adapter) NewPod(pod *workload.Pod, session func() string, logger *slog.
 	p := &Pod{Adapter: a, pod: pod, account: a.cfg.Resources.Open(pod.Tenant()), session: session, logger: logger}
 	if p.APIPort() != 0 {
 		p.api = agentapi.New(agentapi.Config{
-			Network: podnet.Of(pod), Version: contractVersion, Clients: agentapi.NewAdmitter(a.cfg.Pool, a.cfg.Leases, pod.UID),
-			Dial: p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Account: p.account, OnEvict: a.evictions.Inc, Logger: logger,
+			Network: podnet.Of(pod).WithResolver(a.cfg.Resolver), Version: contractVersion,
+			Clients: agentapi.NewAdmitter(a.cfg.Pool, a.cfg.Leases, pod.UID),
+			Dial:    p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Account: p.account, OnEvict: a.evictions.Inc, Logger: logger,
 		})
 	}
 	return p

@@ -40,7 +40,7 @@ func (p *Pod) dialFromPod(ctx context.Context, network, address string) (net.Con
 	if network != "tcp" || SFTPPort(p.pod) == 0 {
 		return nil, fmt.Errorf("pod %s serves no volumes over %s", p.pod.Name, network)
 	}
-	export := volumes.Export{Owner: "namespace " + p.pod.Namespace, Containers: map[string]workload.Container{}}
+	export := volumes.Export{Owner: p.pod.Tenant(), Namespace: p.pod.Namespace, Containers: map[string]workload.Container{}}
 	for _, container := range p.pod.Containers {
 		export.Containers[MountPoint(container.Name)] = container
 	}

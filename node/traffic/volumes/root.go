@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/sys/fsutil"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -33,12 +34,8 @@ type ref struct {
 // A fileID identifies a file on one mount. Btrfs subvolumes differ only in device.
 type fileID struct{ mount, device, inode uint64 }
 
-func openRef(dir int, name string, resolve uint64) (*ref, error) {
-	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve}
-	fd, err := unix.Openat2(dir, name, how)
-	for n := 0; n < maxAttempts && (errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR)); n++ {
-		fd, err = unix.Openat2(dir, name, how)
-	}
+func openRef(open podfs.OpenFunc, dir int, name string, resolve uint64) (*ref, error) {
+	fd, err := open(dir, name, resolve)
 	if err != nil {
 		return nil, err
 	}
@@ -67,14 +64,15 @@ func (f *ref) id() fileID {
 // A root is a container's file system for the duration of one request.
 type root struct {
 	*ref
+	open    podfs.OpenFunc
 	user    user
 	volumes map[fileID]bool
 }
 
-func openRoot(c workload.Container) (*root, error) {
+func openRoot(open podfs.OpenFunc, c workload.Container) (*root, error) {
 	pid, id := c.PID(), c.ID()
 	proc := "/proc/" + strconv.Itoa(pid)
-	top, err := openRef(unix.AT_FDCWD, proc+"/root", 0)
+	top, err := openRef(podfs.Open, unix.AT_FDCWD, proc+"/root", 0)
 	switch {
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESRCH):
 		return nil, errNotRunning
@@ -83,40 +81,45 @@ func openRoot(c workload.Container) (*root, error) {
 	case err != nil:
 		return nil, fmt.Errorf("open the container's root: %w", err)
 	}
-	r := &root{ref: top, volumes: map[fileID]bool{}}
+	r := &root{ref: top, open: open, volumes: map[fileID]bool{}}
 	r.user, err = readUser(proc)
 	if err != nil || id == "" || !workload.IsInContainer(pid, id) {
 		r.close()
 		return nil, errNotRunning
 	}
 	for _, v := range c.Volumes() {
-		r.addVolume(v.GetPath(), c.IsBare())
+		// After any other error, only the requests for this volume fail.
+		if err := r.addVolume(v.GetPath(), c.IsBare()); errors.Is(err, podfs.ErrUnavailable) {
+			r.close()
+			return nil, err
+		}
 	}
 	return r, nil
 }
 
 // addVolume records the file at name, unless a link could have substituted another
 // directory for the volume.
-func (r *root) addVolume(name string, bare bool) {
+func (r *root) addVolume(name string, bare bool) error {
 	resolve := uint64(unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS)
 	if bare {
 		resolve |= unix.RESOLVE_NO_SYMLINKS
 	}
-	f, err := openRef(r.fd, name, resolve)
+	f, err := openRef(r.open, r.fd, name, resolve)
 	if err != nil {
-		return // requests for this volume fail
+		return err
 	}
 	defer f.close()
 	isMount := f.stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && f.stat.Mnt_id != r.stat.Mnt_id
 	if bare || isMount {
 		r.volumes[f.id()] = true
 	}
+	return nil
 }
 
 // resolve returns the file at name if it may be served. The caller must close it.
 func (r *root) resolve(name string) (*ref, error) {
 	for range maxAttempts {
-		f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+		f, err := openRef(r.open, r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 		if err != nil {
 			return nil, err
 		}
@@ -174,7 +177,11 @@ func (r *root) checkAncestors(f *ref) error {
 		if inside && !r.user.may(at, unix.X_OK) {
 			return unix.EACCES
 		}
-		if at, err = openRef(at.fd, part, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS); err != nil {
+		at, err = openRef(r.open, at.fd, part, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS)
+		if errors.Is(err, podfs.ErrUnavailable) {
+			return err
+		}
+		if err != nil {
 			return unix.EAGAIN
 		}
 		defer at.close()
@@ -191,7 +198,7 @@ func (r *root) checkAncestors(f *ref) error {
 // passesThrough reports whether name or one of its prefixes resolves to dir.
 func (r *root) passesThrough(name string, dir *ref) bool {
 	for ; name != "/"; name = path.Dir(name) {
-		if f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS); err == nil {
+		if f, err := openRef(r.open, r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS); err == nil {
 			f.close()
 			if f.id() == dir.id() {
 				return true

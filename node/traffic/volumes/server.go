@@ -11,6 +11,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rpc/admission"
 	"trivet/node/traffic/drops"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -27,6 +28,8 @@ const (
 type Export struct {
 	// Owner is the key under which sessions share limits.
 	Owner string
+	// Namespace is that of the containers.
+	Namespace string
 	// Containers maps an absolute directory, or "" for the root, to the container whose
 	// volumes appear below it. No directory may contain another.
 	Containers map[string]workload.Container
@@ -36,10 +39,13 @@ type Export struct {
 }
 
 // A Server serves the SFTP sessions of a node. It is safe for concurrent use.
-type Server struct{ sessions, handles *quota }
+type Server struct {
+	sessions, handles *quota
+	resolver          *podfs.Resolver
+}
 
-// NewServer returns a Server and registers its metrics.
-func NewServer(reg prometheus.Registerer) *Server {
+// NewServer returns a Server and registers its metrics. The resolver may be nil.
+func NewServer(resolver *podfs.Resolver, reg prometheus.Registerer) *Server {
 	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "trivet_node_sftp_open", Help: "SFTP resources in use, by kind (sessions, handles).",
 	}, []string{"kind"})
@@ -50,7 +56,7 @@ func NewServer(reg prometheus.Registerer) *Server {
 			open: open.WithLabelValues(kind), refused: drops.Counter(reg, "sftp_"+kind),
 		}
 	}
-	return &Server{newQuota("sessions", maxOwnerSessions, maxSessions), newQuota("handles", maxOwnerHandles, maxHandles)}
+	return &Server{newQuota("sessions", maxOwnerSessions, maxSessions), newQuota("handles", maxOwnerHandles, maxHandles), resolver}
 }
 
 // Start speaks SFTP version 3 on conn until the peer closes it, ctx is done or a volume
@@ -66,7 +72,7 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 		_ = conn.Close()
 		close(closed)
 	})
-	h := &session{Export: e, handles: s.handles, ctx: ctx, abort: cancel}
+	h := &session{Export: e, handles: s.handles, resolver: s.resolver, ctx: ctx, abort: cancel}
 	// A system call on a dead network volume cannot be interrupted, so this goroutine may
 	// outlive done. It keeps its share of the quota meanwhile.
 	go func() {

@@ -113,7 +113,7 @@ func connectTo(t *testing.T, s *Server, e Export) *sftp.Client {
 
 func connect(t *testing.T, e Export) *sftp.Client {
 	t.Helper()
-	return connectTo(t, NewServer(prometheus.NewRegistry()), e)
+	return connectTo(t, NewServer(nil, prometheus.NewRegistry()), e)
 }
 
 func read(c *sftp.Client, name string) (string, error) {
@@ -296,7 +296,7 @@ func TestAnnotations(t *testing.T) {
 }
 
 func TestLimits(t *testing.T) {
-	s, e := NewServer(prometheus.NewRegistry()), exportBare(t.TempDir())
+	s, e := NewServer(nil, prometheus.NewRegistry()), exportBare(t.TempDir())
 	s.sessions.units, s.handles.units = admission.NewQuota[string](1, maxSessions), admission.NewQuota[string](2, 3)
 	first := connectTo(t, s, e)
 	if _, err := s.Start(t.Context(), nil, e); !errtest.Is(err, "RESOURCE_EXHAUSTED: too many SFTP") {

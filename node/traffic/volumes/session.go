@@ -17,6 +17,7 @@ import (
 
 	"trivet/internal/fairshare"
 	"trivet/internal/sys/fsutil"
+	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -36,7 +37,8 @@ var errNoShare = errors.New("open files have used up their share of the node")
 // A session implements the handlers of an sftp.RequestServer, which cleans all paths.
 type session struct {
 	Export
-	handles *quota
+	handles  *quota
+	resolver *podfs.Resolver
 	// ctx carries the account that pays, and abort cancels it.
 	ctx   context.Context
 	abort func()
@@ -118,8 +120,12 @@ func (s *session) listVirtual(name string) (children []string, err error) {
 	return slices.Compact(children), nil
 }
 
-func resolve(c workload.Container, name string) (*ref, error) {
-	r, err := openTree(c)
+func (s *session) openTree(c workload.Container) (tree, error) {
+	return openTree(s.resolver.For(s.ctx, s.Namespace), c)
+}
+
+func (s *session) resolve(c workload.Container, name string) (*ref, error) {
+	r, err := s.openTree(c)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +148,7 @@ func (s *session) describePath(name string) (fs.FileInfo, error) {
 		_, err := s.listVirtual(name)
 		return &fileInfo{name: path.Base(name), mode: fs.ModeDir | 0o555}, err
 	}
-	f, err := resolve(c, inside)
+	f, err := s.resolve(c, inside)
 	if err != nil {
 		return nil, err
 	}
@@ -192,13 +198,16 @@ func (h *handle) open(name string) error {
 			if err := h.session.ctx.Err(); err != nil {
 				return err
 			}
-			if info, err := h.session.describePath(path.Join(name, child)); err == nil {
+			switch info, err := h.session.describePath(path.Join(name, child)); {
+			case err == nil:
 				h.virtual = append(h.virtual, info)
+			case errors.Is(err, podfs.ErrUnavailable):
+				return err
 			}
 		}
 		return err
 	}
-	f, err := resolve(h.container, h.name)
+	f, err := h.session.resolve(h.container, h.name)
 	if err != nil {
 		return err
 	}
@@ -241,7 +250,7 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 		return 0, err
 	}
 	defer end()
-	r, err := openTree(h.container)
+	r, err := h.session.openTree(h.container)
 	if err != nil {
 		return 0, err
 	}
@@ -255,14 +264,17 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 			if err := h.session.ctx.Err(); err != nil {
 				return 0, err
 			}
-			out[n] = h.describeEntry(r, entry)
+			out[n], err = h.describeEntry(r, entry)
+			if err != nil {
+				return 0, err
+			}
 			if out[n] != nil {
 				n++
 			}
 		}
 	}
 	// An exiting container loses its mounts, which must not look like deleted files.
-	dir, err := resolve(h.container, h.name)
+	dir, err := h.session.resolve(h.container, h.name)
 	if err != nil {
 		return 0, err
 	}
@@ -271,18 +283,21 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 }
 
 // describeEntry returns nil for an entry that is not listed.
-func (h *handle) describeEntry(r tree, entry fs.DirEntry) fs.FileInfo {
+func (h *handle) describeEntry(r tree, entry fs.DirEntry) (fs.FileInfo, error) {
 	isLink := entry.Type() == fs.ModeSymlink
 	f, err := r.resolve(path.Join(h.name, entry.Name()))
+	if errors.Is(err, podfs.ErrUnavailable) {
+		return nil, err
+	}
 	if err == nil {
 		defer f.close()
 		loops := isLink && f.isDir() && r.passesThrough(h.name, f)
 		if info, err := describe(entry.Name(), f, h.session.Annotate); err == nil && !loops {
-			return info
+			return info, nil
 		}
 	}
 	if deleted := !isLink && errors.Is(err, unix.ENOENT); deleted || !h.session.Annotate {
-		return nil
+		return nil, nil
 	}
-	return &fileInfo{name: entry.Name(), mode: fs.ModeSymlink}
+	return &fileInfo{name: entry.Name(), mode: fs.ModeSymlink}, nil
 }

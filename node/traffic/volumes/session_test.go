@@ -16,7 +16,7 @@ import (
 
 func newPaidSession(ctx context.Context, dir string, pool *fairshare.Pool) *session {
 	ctx = fairshare.NewContext(ctx, pool.Open("mallory"))
-	return &session{Export: exportBare(dir), handles: NewServer(prometheus.NewRegistry()).handles, ctx: ctx, abort: func() {}}
+	return &session{Export: exportBare(dir), handles: NewServer(nil, prometheus.NewRegistry()).handles, ctx: ctx, abort: func() {}}
 }
 
 func TestRequestsWithoutAHandlerAreCharged(t *testing.T) {
