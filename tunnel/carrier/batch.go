@@ -27,6 +27,7 @@ type batchConn struct {
 	handoffTo string
 	// handshake is set during the TLS handshake.
 	handshake *admission.Handshake
+	progress  admission.Progress
 
 	// TLS also writes from Read, to send alerts.
 	writeMu  sync.Mutex
@@ -46,7 +47,7 @@ func (b *batchConn) Read(p []byte) (int, error) {
 	if b.handshake != nil {
 		return b.handshake.Read(p, b.readBatched)
 	}
-	return b.readBatched(p)
+	return b.progress.Read(p, b.readBatched)
 }
 
 func (b *batchConn) readBatched(p []byte) (int, error) {

@@ -46,6 +46,7 @@ var errPaused = errs.Errorf(codes.Unavailable, "process was paused")
 type link struct {
 	conn         *batchConn
 	tls          *tls.Conn
+	in           io.Reader // reads from tls
 	peer         pki.ID
 	path         string
 	handshakeRTT time.Duration
@@ -156,7 +157,7 @@ func (s *session) readLoop(l *link) error {
 			_ = s.account.Pace(s.endpoint.ctx, unpaid)
 			unpaid = 0
 		}
-		if _, err := io.ReadFull(l.tls, header[:]); err != nil {
+		if _, err := io.ReadFull(l.in, header[:]); err != nil {
 			return err
 		}
 		h, err := flow.ParseHeader(&header)
@@ -165,7 +166,7 @@ func (s *session) readLoop(l *link) error {
 		}
 		unpaid += h.Work()
 		body = slices.Grow(body[:0], h.Size)[:h.Size]
-		if _, err := io.ReadFull(l.tls, body); err != nil {
+		if _, err := io.ReadFull(l.in, body); err != nil {
 			return err
 		}
 		if err := s.receive(l, h, body); err != nil {

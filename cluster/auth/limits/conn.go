@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"math/bits"
 	"net"
 	"syscall"
@@ -97,7 +98,11 @@ func (l *Limiter) meter(nc net.Conn) net.Conn {
 			c.prepaid = connBytes
 		}
 	}
-	c.plaintext, c.in, c.Holding = raw == nc, admission.NewFrameReader(nc, bufferBytes, c.admitFrame), l.newHolding(who)
+	var in io.Reader = nc
+	if below, ok := raw.(interface{ Watch(io.Reader) io.Reader }); ok {
+		in = below.Watch(nc) // see [admission.Progress]
+	}
+	c.plaintext, c.in, c.Holding = raw == nc, admission.NewFrameReader(in, bufferBytes, c.admitFrame), l.newHolding(who)
 	l.conns.Store(nc.RemoteAddr(), c)
 	// This bypasses TLS, whose farewell would block on a peer that does not read.
 	c.Attach(func() {

@@ -3,6 +3,7 @@ package portmux
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -33,6 +34,7 @@ type conn struct {
 	endTurn func()
 	// handshake is set during the TLS handshake.
 	handshake *admission.Handshake
+	progress  admission.Progress
 
 	release func() // stops counting the connection as pending
 	evicted atomic.Bool
@@ -73,8 +75,11 @@ func (c *conn) Read(p []byte) (int, error) {
 	if c.handshake != nil {
 		return c.handshake.Read(p, c.read)
 	}
-	return c.read(p)
+	return c.progress.Read(p, c.read)
 }
+
+// Watch is [admission.Progress.Watch] for the TLS connection above c.
+func (c *conn) Watch(conn io.Reader) io.Reader { return c.progress.Watch(conn) }
 
 func (c *conn) read(p []byte) (int, error) {
 	if len(c.prefix) > 0 {

@@ -24,7 +24,7 @@ type Options struct {
 	HandshakeTimeout time.Duration
 	// MaxPending limits the connections before a ClientHello, and separately those in
 	// the rest of the handshake; see package admission. Each uses a goroutine and 20 to
-	// 120 KiB. A quarter as many may stay open without a client certificate.
+	// 190 KiB. A quarter as many may stay open without a client certificate.
 	MaxPending int
 	// AnonymousALPN is a protocol whose peers count as having no certificate, because it
 	// accepts expired and revoked ones.

@@ -324,3 +324,15 @@ func TestBacklogFull(t *testing.T) {
 	}
 	echo(t, first, accept(t, l))
 }
+
+// The parsed form of many short entries is far larger, and would stay until the handshake ends.
+func TestLargeClientHelloIsRefused(t *testing.T) {
+	t.Parallel()
+	c, m := start(t, Options{})
+	for entries, accepted := range map[int]bool{100: true, 4000: false} {
+		conf := c.client(pki.RoleClient, append(slices.Repeat([]string{"x"}, entries), "h2")...)
+		if err := tls.Client(dial(t, m), conf).Handshake(); (err == nil) != accepted {
+			t.Errorf("a hello with %d protocols: %v", entries, err)
+		}
+	}
+}

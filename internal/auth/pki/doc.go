@@ -4,7 +4,7 @@
 // # Verification
 //
 // An identity is a single SPIFFE URI in a leaf certificate:
-// spiffe://<cluster>/<role>/<name>. Every handshake, including a resumed one, uses
+// spiffe://<cluster>/<role>/<name>. Every handshake uses
 // TLS 1.3 and verifies the peer's chain, validity period, extended key usage,
 // cluster and role. A rejection is an [errs.Error] with a reason and a hint;
 // [ExplainHandshake] produces one for the rejected side.

@@ -72,6 +72,9 @@ func enrollConfig(src *Source, creds *Credentials) (*tls.Config, error) {
 			if len(cs.PeerCertificates) == 0 {
 				return nil
 			}
+			if err := refuseStaples(cs); err != nil {
+				return err
+			}
 			return verifyRenewing(cs.PeerCertificates, creds, src.now())
 		},
 	}, nil

@@ -56,6 +56,8 @@ func ServerConfig(src *Source, p Policy) *tls.Config {
 		Time:             src.now,
 		ClientAuth:       tls.RequireAnyClientCert,
 		CurvePreferences: serverCurves,
+		// A ticket holds the client's certificate, and would need a large ClientHello.
+		SessionTicketsDisabled: true,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return &src.Credentials().cert, nil
 		},

@@ -231,72 +231,35 @@ func TestOldTLSIsRefused(t *testing.T) {
 	}
 }
 
-// resumableConfig returns a client configuration with a cached session.
-func resumableConfig(t *testing.T, server *tls.Config, client *Source, p Policy) *tls.Config {
-	t.Helper()
-	conf := ClientConfig(client, p)
-	conf.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-	conf.ServerName = "key-of-the-cache" // the default key, the address, changes on every handshake
-	if out := handshake(t, server, conf); out.serverErr != nil || out.clientErr != nil {
-		t.Fatalf("first handshake: server %v, client %v", out.serverErr, out.clientErr)
-	}
-	return conf
-}
-
-func TestResumedSessionIsVerifiedByServer(t *testing.T) {
-	t.Parallel()
-	ca, other := newTestCA(t, "prod"), newTestCA(t, "prod")
-	now := testNow
-	server := NewSource(issue(t, ca, RoleServer, "s1", IssuingTTL), WithClock(func() time.Time { return now }))
-	client := NewSource(issue(t, ca, RoleClient, "alice", time.Hour), WithClock(func() time.Time { return now }))
-	var denied error
-	conf := ServerConfig(server, Policy{Roles: Roles(), Names: func(ID) error { return denied }})
-
-	again := resumableConfig(t, conf, client, Policy{})
-	out := handshake(t, conf, again)
-	if out.serverErr != nil || !out.server.DidResume {
-		t.Fatalf("control: err %v, resumed %v, want a resumed session", out.serverErr, out.server.DidResume)
-	}
-	denied = errors.New("on the deny-list")
-	if out := handshake(t, conf, again); errs.Reason(out.serverErr) != ReasonRefused || out.clientErr == nil {
-		t.Errorf("denied identity resumed: server %v, client %v", out.serverErr, out.clientErr)
-	}
-	denied = nil
-
-	again = resumableConfig(t, conf, client, Policy{})
-	now = now.Add(2 * time.Hour)
-	out = handshake(t, conf, again)
-	if got := ExplainHandshake(out.serverErr, server); errs.Reason(got) != ReasonExpired {
-		t.Errorf("expired client resumed: %v, want %s", got, ReasonExpired)
-	}
-	if got := ExplainHandshake(out.clientErr, client); errs.Reason(got) != ReasonExpired {
-		t.Errorf("expired client resumed: client sees %v, want %s", got, ReasonExpired)
-	}
-	now = testNow
-
-	again = resumableConfig(t, conf, client, Policy{})
-	if err := server.Set(issue(t, other, RoleServer, "s1", 0)); err != nil {
-		t.Fatal(err)
-	}
-	again.VerifyConnection = nil // leave the rejection to the server
-	if out := handshake(t, conf, again); out.serverErr == nil {
-		t.Error("a session outlived the root that it was verified with")
-	}
-}
-
-func TestResumedSessionIsVerifiedByClient(t *testing.T) {
+func TestSessionsAreNotResumed(t *testing.T) {
 	t.Parallel()
 	ca := newTestCA(t, "prod")
-	server := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
-	client := NewSource(issue(t, ca, RoleClient, "alice", 0), clockAt(testNow))
-	var denied error
-	conf := ServerConfig(server, Policy{Roles: Roles()})
-	again := resumableConfig(t, conf, client, Policy{Names: func(ID) error { return denied }})
-	if out := handshake(t, conf, again); out.clientErr != nil || !out.client.DidResume {
-		t.Fatalf("control: err %v, resumed %v, want a resumed session", out.clientErr, out.client.DidResume)
+	server := ServerConfig(NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow)), Policy{Roles: Roles()})
+	client := ClientConfig(NewSource(issue(t, ca, RoleClient, "alice", 0), clockAt(testNow)), Policy{})
+	client.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	client.ServerName = "key-of-the-cache" // the default key, the address, changes on every handshake
+	for range 2 {
+		if out := handshake(t, server, client); out.serverErr != nil || out.server.DidResume {
+			t.Fatalf("err %v, resumed %v; want a full handshake", out.serverErr, out.server.DidResume)
+		}
 	}
-	denied = errors.New("unexpected peer")
-	if out := handshake(t, conf, again); errs.Reason(out.clientErr) != ReasonRefused {
-		t.Errorf("client: %v, want %s", out.clientErr, ReasonRefused)
+}
+
+func TestStaplesAreRefused(t *testing.T) {
+	t.Parallel()
+	ca := newTestCA(t, "prod")
+	src := NewSource(issue(t, ca, RoleServer, "s1", 0), clockAt(testNow))
+	for _, alpn := range []string{"h2", ALPNEnroll} {
+		conf := ClientConfig(src, Policy{ALPN: []string{alpn}})
+		conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			cert := src.Credentials().cert
+			cert.SignedCertificateTimestamps = [][]byte{{1}, {2}}
+			return &cert, nil
+		}
+		conf.VerifyConnection = nil
+		out := handshake(t, ServerConfig(src, Policy{ALPN: []string{"h2", ALPNEnroll}, Roles: Roles()}), conf)
+		if errs.Reason(out.serverErr) != ReasonInvalid {
+			t.Errorf("%s: %v, want %s", alpn, out.serverErr, ReasonInvalid)
+		}
 	}
 }

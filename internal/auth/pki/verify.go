@@ -86,11 +86,23 @@ func chainError(err error, certs []*x509.Certificate, now time.Time) error {
 	}
 }
 
-// verifyPeer checks a peer against p. Clients and servers call it for both full and
-// resumed handshakes.
+// refuseStaples rejects the data that TLS lets a peer attach to its certificate. trivet uses none,
+// and crypto/tls would keep it, at ten times its size, for the life of the connection.
+func refuseStaples(cs tls.ConnectionState) error {
+	if len(cs.SignedCertificateTimestamps) > 0 || len(cs.OCSPResponse) > 0 {
+		return errs.New(codes.Unauthenticated, ReasonInvalid, "the certificate comes with timestamps or an OCSP response").
+			WithHint("send only the certificate chain")
+	}
+	return nil
+}
+
+// verifyPeer checks a peer against p.
 func verifyPeer(cs tls.ConnectionState, creds *Credentials, p Policy, usage x509.ExtKeyUsage, now time.Time) error {
 	if len(cs.PeerCertificates) == 0 {
 		return noCertificate()
+	}
+	if err := refuseStaples(cs); err != nil {
+		return err
 	}
 	if err := verifyChain(cs.PeerCertificates, creds.roots, usage, now); err != nil {
 		return err

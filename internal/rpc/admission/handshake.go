@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"encoding/binary"
 	"errors"
 	"sync/atomic"
 )
@@ -9,6 +10,9 @@ const (
 	// maxHandshakeBytes admits a ClientHello and a chain whose leaf has 32 KiB of attributes.
 	// crypto/tls would accept 256 KiB.
 	maxHandshakeBytes = 48 << 10
+	// maxHelloBytes admits two ClientHellos with post-quantum key shares. crypto/tls keeps a parsed
+	// one, which can be 12 times as large, until the handshake ends.
+	maxHelloBytes = 6 << 10
 	// smallHandshakeBytes admits the handshake of a peer with a few groups.
 	smallHandshakeBytes = 8 << 10
 	// maxWaiting limits the large handshakes that wait for a turn. Closing one does not end its wait.
@@ -32,6 +36,35 @@ var errBusy = errors.New("too many large TLS handshakes")
 type Handshake struct {
 	received int
 	hasTurn  bool
+
+	// header is the start of a record's header, and bodyLeft the missing part of its body, in bytes.
+	header   []byte
+	bodyLeft int
+	// hellos is the size of the unencrypted handshake records, which in TLS 1.3 hold only hellos.
+	hellos int
+}
+
+// The layout of a record's header, from RFC 8446, section 5.1.
+const recordHeaderBytes, recordLengthOffset, handshakeRecord = 5, 3, 22
+
+// follow finds the record headers in the next part of the input.
+func (h *Handshake) follow(input []byte) {
+	for len(input) > 0 {
+		if h.bodyLeft > 0 {
+			n := min(h.bodyLeft, len(input))
+			h.bodyLeft, input = h.bodyLeft-n, input[n:]
+			continue
+		}
+		h.header, input = append(h.header, input[0]), input[1:]
+		if len(h.header) < recordHeaderBytes {
+			continue
+		}
+		h.bodyLeft = int(binary.BigEndian.Uint16(h.header[recordLengthOffset:]))
+		if h.header[0] == handshakeRecord {
+			h.hellos += h.bodyLeft
+		}
+		h.header = h.header[:0]
+	}
 }
 
 // Read calls read, which is that of the connection below TLS. It may then wait for a turn, which
@@ -44,6 +77,10 @@ func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) 
 	}
 	n, err := read(p[:min(len(p), left)])
 	h.received += n
+	h.follow(p[:n])
+	if h.hellos > maxHelloBytes {
+		return 0, ErrHandshakeTooLarge
+	}
 	if n > 0 && h.received > smallHandshakeBytes {
 		defer waiting.Add(-1)
 		if waiting.Add(1) > maxWaiting {

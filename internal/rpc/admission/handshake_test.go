@@ -3,7 +3,9 @@ package admission
 import (
 	"bytes"
 	"errors"
+	"io"
 	"testing"
+	"testing/iotest"
 )
 
 func TestHandshakeIsBounded(t *testing.T) {
@@ -22,6 +24,20 @@ func TestHandshakeIsBounded(t *testing.T) {
 		}
 		if hasTurn, isLarge := len(largeHandshakes) == 1, total > smallHandshakeBytes; hasTurn != isLarge {
 			t.Fatalf("after %d bytes: %d turns", total, len(largeHandshakes))
+		}
+	}
+}
+
+func TestHellosAreCountedAcrossRecordsAndReads(t *testing.T) {
+	hello := append([]byte{handshakeRecord, 3, 3, 4, 0}, make([]byte, 1<<10)...)
+	// The body of another record may look like a header.
+	other := []byte{23, 3, 3, 0, 5, handshakeRecord, 3, 3, 255, 255}
+	for records, want := range map[int]error{6: nil, 7: ErrHandshakeTooLarge} {
+		var h Handshake
+		peer := iotest.OneByteReader(bytes.NewReader(bytes.Repeat(append(other, hello...), records)))
+		_, err := io.ReadAll(readerFunc(func(p []byte) (int, error) { return h.Read(p, peer.Read) }))
+		if !errors.Is(err, want) {
+			t.Errorf("%d KiB of hellos: %v, want %v", records, err, want)
 		}
 	}
 }
