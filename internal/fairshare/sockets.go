@@ -74,7 +74,12 @@ func (a *Account) FlushSocket(conn net.Conn) {
 	if a == nil || tcp == nil {
 		return
 	}
-	if usage, open := measureSocket(tcp); !open || a.mayOrphan(usage.undelivered) || resetsOnClose(tcp) {
+	usage, open := measureSocket(tcp)
+	if !open {
+		return
+	}
+	if a.mayOrphan(usage.undelivered) || resetsOnClose(tcp) {
+		dropReceived(tcp, usage)
 		return
 	}
 	for a.parent != nil {
@@ -107,10 +112,25 @@ func (a *Account) mayOrphan(n int) bool {
 }
 
 // DropUnsent prepares for closing a TCP connection that no tenant pays for. If the peer has kept
-// data from being sent, the kernel then resets the connection instead of keeping that for minutes.
+// data from being sent or read, the kernel then resets the connection instead of keeping that for minutes.
 func DropUnsent(conn net.Conn) {
-	if tcp := unwrapTCP(conn); tcp != nil && hasUnsent(tcp) {
+	tcp := unwrapTCP(conn)
+	if tcp == nil {
+		return
+	}
+	if hasUnsent(tcp) {
 		_ = tcp.SetLinger(0)
+	}
+	usage, _ := measureSocket(tcp)
+	dropReceived(tcp, usage)
+}
+
+// dropReceived makes closing conn a reset if it holds received data. Linux does that by itself
+// only for data that could be read, and a closed socket would keep what follows a gap. Once the
+// peer's FIN has arrived there is no gap, and the FIN itself takes memory.
+func dropReceived(conn tcpConn, usage socketUsage) {
+	if usage.memory > usage.undelivered && !hasReceivedFIN(conn) {
+		_ = conn.SetLinger(0)
 	}
 }
 
@@ -214,6 +234,7 @@ func (s *socket) update() (open bool) {
 	switch stalled := s.flushing && time.Since(s.movedAt) > flushTimeout; {
 	case !open:
 	case s.flushing && usage.undelivered == 0:
+		dropReceived(s.conn, usage)
 		_ = s.conn.Close()
 	case !stalled && (cost == Cost{} || s.account.Take(cost, Urgent)):
 		return true

@@ -1,6 +1,7 @@
 package fairshare
 
 import (
+	"errors"
 	"net"
 	"os"
 	"strconv"
@@ -17,16 +18,23 @@ const unsentBytes = 256 << 10
 
 // measureSocket returns the usage of conn, or false if it is closed.
 func measureSocket(conn syscall.Conn) (usage socketUsage, open bool) {
-	open = control(conn, func(fd uintptr) {
-		var info [unix.SK_MEMINFO_VARS]uint32
-		size := uint32(unsafe.Sizeof(info))
-		// Every supported kernel has the option, for which package unix has no function.
-		_, _, _ = unix.RawSyscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO, uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
-		usage.undelivered = int(info[unix.SK_MEMINFO_WMEM_QUEUED])
-		usage.memory = usage.undelivered + int(info[unix.SK_MEMINFO_RMEM_ALLOC])
-	})
+	open = control(conn, func(fd uintptr) { usage = measureDescriptor(fd) })
 	return usage, open
 }
+
+func measureDescriptor(fd uintptr) (usage socketUsage) {
+	var info [unix.SK_MEMINFO_VARS]uint32
+	size := uint32(unsafe.Sizeof(info))
+	// Every supported kernel has the option, for which package unix has no function.
+	_, _, _ = unix.RawSyscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO, uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+	usage.undelivered = int(info[unix.SK_MEMINFO_WMEM_QUEUED])
+	usage.memory = usage.undelivered + int(info[unix.SK_MEMINFO_RMEM_ALLOC])
+	return usage
+}
+
+// SocketMemory returns the bytes that the buffers of a socket take in the kernel, including
+// data that has arrived out of order.
+func SocketMemory(fd uintptr) int { return measureDescriptor(fd).memory }
 
 // machineTCPBytes returns the memory of the TCP sockets in all network namespaces, or 0 if that
 // is unknown.
@@ -51,6 +59,19 @@ func hasUnsent(conn syscall.Conn) bool {
 	var n int
 	control(conn, func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), unix.SIOCOUTQNSD) })
 	return n > 0
+}
+
+func hasReceivedFIN(conn syscall.Conn) (received bool) {
+	control(conn, func(fd uintptr) {
+		poll := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
+		for {
+			if _, err := unix.Poll(poll, 0); !errors.Is(err, unix.EINTR) {
+				break
+			}
+		}
+		received = poll[0].Revents&unix.POLLRDHUP != 0
+	})
+	return received
 }
 
 func limitUnsent(conn syscall.Conn) {

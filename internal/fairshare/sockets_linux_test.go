@@ -3,10 +3,13 @@ package fairshare
 import (
 	"errors"
 	"io"
+	"math"
 	"net"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"trivet/test/kit/wait"
 )
@@ -149,6 +152,51 @@ func TestDropUnsent(t *testing.T) {
 		}
 		for err := ours.SetWriteDeadline(time.Now().Add(time.Second)); err == nil && !hasUnsent(unwrapTCP(ours)); {
 			_, err = ours.Write(make([]byte, 4<<10))
+		}
+	}
+}
+
+// sendBehindGap has theirs send data of which the first byte never reaches ours.
+func sendBehindGap(t *testing.T, ours, theirs net.Conn) {
+	dropSmall := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_LEN},
+		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: 2 << 10, Jt: 1},
+		{Code: unix.BPF_RET | unix.BPF_K},
+		{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32},
+	}
+	control(unwrapTCP(ours), func(fd uintptr) {
+		_ = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(dropSmall)), Filter: &dropSmall[0]})
+	})
+	// MSG_EOR keeps a retransmission from merging the two.
+	control(unwrapTCP(theirs), func(fd uintptr) {
+		_ = unix.Sendto(int(fd), []byte{1}, unix.MSG_EOR, nil)
+		_ = unix.Sendto(int(fd), make([]byte, 16<<10), unix.MSG_EOR, nil)
+	})
+	wait.For(t, wait.Timeout, "the data has arrived", func() error {
+		if usage, _ := measureSocket(unwrapTCP(ours)); usage.memory < 16<<10 {
+			return errors.New("the socket is empty")
+		}
+		return nil
+	})
+}
+
+func TestClosedSocketKeepsNoDataBehindAGap(t *testing.T) {
+	account := NewPool(Cost{Bytes: 4 << 20, Files: 1000}, 1).Open("mallory")
+	for name, prepare := range map[string]func(net.Conn){"FlushSocket": account.FlushSocket, "DropUnsent": DropUnsent} {
+		ours, theirs := connect(t)
+		sendBehindGap(t, ours, theirs)
+		prepare(ours)
+		ours.Close()
+		if _, err := theirs.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("after %s, the peer reads %v, want a reset", name, err)
+		}
+
+		// An unread FIN is no such data.
+		ours, theirs = connect(t)
+		_ = unwrapTCP(theirs).CloseWrite()
+		prepare(ours)
+		if resetsOnClose(unwrapTCP(ours)) {
+			t.Errorf("after %s, closing resets a peer that has only finished", name)
 		}
 	}
 }

@@ -13,6 +13,8 @@ func resetsOnClose(syscall.Conn) bool { return false }
 
 func hasUnsent(syscall.Conn) bool { return false }
 
+func hasReceivedFIN(syscall.Conn) bool { return false }
+
 func limitUnsent(syscall.Conn) {}
 
 func duplicate(syscall.Conn) tcpConn { return nil }

@@ -7,9 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"trivet/internal/auth/pki"
+	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 )
 
@@ -157,12 +156,7 @@ func (h *Holding) inspect() {
 	h.limiter.mu.Unlock()
 	var n int
 	for _, socket := range sockets {
-		// These fail only for a closed socket.
-		_ = socket.Control(func(fd uintptr) {
-			in, _ := unix.IoctlGetUint32(int(fd), unix.SIOCINQ)
-			out, _ := unix.IoctlGetUint32(int(fd), unix.SIOCOUTQ)
-			n += queuedFactor * int(in+out)
-		})
+		_ = socket.Control(func(fd uintptr) { n += fairshare.SocketMemory(fd) }) // fails only for a closed socket
 	}
 	h.limiter.mu.Lock()
 	defer h.limiter.mu.Unlock()

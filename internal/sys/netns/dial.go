@@ -68,7 +68,7 @@ func (h *Handle) dial(ctx context.Context, network, address string, control Cont
 			return err
 		}
 		if strings.HasPrefix(network, "tcp") {
-			_ = c.Control(func(fd uintptr) { LimitReadBuffer(int(fd)) }) // fails only for a closed socket
+			_ = c.Control(func(fd uintptr) { LimitSocket(int(fd)) }) // fails only for a closed socket
 		}
 		if control != nil {
 			return control(network, address, c)

@@ -20,9 +20,14 @@ const Backlog = 65535
 // as this process's, and a pod may raise its net.ipv4.tcp_rmem to gigabytes.
 const tcpReadBytes = 256 << 10
 
-// LimitReadBuffer is for a TCP socket that was not made by [Listen] or [Dial]. It must precede
-// the handshake, which announces the window.
-func LimitReadBuffer(fd int) {
+// finTimeoutSeconds is Linux's default for how long a closed socket waits for its peer's FIN. With
+// a longer net.ipv4.tcp_fin_timeout, which a pod may set, the kernel keeps the whole socket.
+const finTimeoutSeconds = 60
+
+// LimitSocket keeps the settings of a namespace from enlarging the memory of a TCP socket that was
+// not made by [Listen] or [Dial]. It must precede the handshake, which announces the window.
+func LimitSocket(fd int) {
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_LINGER2, finTimeoutSeconds) // fails only for another kind of socket
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, tcpReadBytes) != nil {
 		// Without CAP_NET_ADMIN, settle for net.core.rmem_max.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, tcpReadBytes)
@@ -135,7 +140,7 @@ func (s listenSpec) prepare(fd, family int) error {
 			return fmt.Errorf("set SO_REUSEPORT: %w", err)
 		}
 	}
-	LimitReadBuffer(fd)
+	LimitSocket(fd)
 	sa, err := Sockaddr(s.addr)
 	if err != nil {
 		return err

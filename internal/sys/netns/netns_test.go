@@ -210,7 +210,8 @@ func TestNamespaceCannotEnlargeReadBuffers(t *testing.T) {
 	netnstest.Require(t)
 	ns := netnstest.New(t).NS
 	err := ns.Do(func() error {
-		return os.WriteFile("/proc/sys/net/ipv4/tcp_rmem", []byte("4096 1073741824 1073741824"), 0)
+		return errors.Join(os.WriteFile("/proc/sys/net/ipv4/tcp_rmem", []byte("4096 1073741824 1073741824"), 0),
+			os.WriteFile("/proc/sys/net/ipv4/tcp_fin_timeout", []byte("1000000"), 0))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -235,6 +236,9 @@ func TestNamespaceCannotEnlargeReadBuffers(t *testing.T) {
 		_ = raw.Control(func(fd uintptr) {
 			if size, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF); err != nil || size > 512<<10 {
 				t.Errorf("the %s socket can receive %d bytes, %v; want at most 512 KiB", name, size, err)
+			}
+			if seconds, err := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_LINGER2); err != nil || seconds != 60 {
+				t.Errorf("once closed, the %s socket waits %d s for a FIN, %v; want 60", name, seconds, err)
 			}
 		})
 	}

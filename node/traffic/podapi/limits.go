@@ -61,6 +61,7 @@ func (l limitedListener) Accept() (net.Conn, error) {
 			l.share.account.WatchSocket(conn)
 			return &limitedConn{Conn: l.share.account.FlushOnClose(conn), share: l.share}, nil
 		}
+		fairshare.DropUnsent(conn)
 		_ = conn.Close()
 		l.share.spend(requestSteps)
 	}

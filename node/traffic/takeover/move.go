@@ -84,7 +84,7 @@ func (s Socket) newTwin() (_ Socket, remote unix.Sockaddr, _ error) {
 	}); err != nil {
 		return 0, nil, err
 	}
-	netns.LimitReadBuffer(fd)
+	netns.LimitSocket(fd)
 	twin := Socket(fd)
 	if err := cmp.Or(twin.set(unix.TCP_REPAIR, unix.TCP_REPAIR_ON), unix.Bind(fd, local)); err != nil {
 		twin.Close()
