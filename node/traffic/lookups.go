@@ -1,9 +1,9 @@
 package traffic
 
 import (
-	"os/exec"
+	"errors"
 
-	"trivet/internal/sys/cgroup"
+	"trivet/internal/fairshare"
 	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
@@ -12,20 +12,29 @@ import (
 // bytes. A file takes about 1.3 KiB, and Linux frees those that no pod uses.
 const namespaceLookupMemory, lookupMemory = 32 << 20, 128 << 20
 
-// newResolver returns the resolver for the paths of pods, whose helpers run command in tree.
-// It returns nil if tree is nil.
-func newResolver(tree *cgroup.Subtree, command func() *exec.Cmd, workloads func() (*workload.Set, <-chan struct{})) *podfs.Resolver {
-	if tree == nil {
+var errNoShareForHelper = errors.New("the namespace has used up its share of the node's memory")
+
+// newResolver returns the resolver for the paths of pods, or nil if cfg has no cgroup.
+func newResolver(cfg ProcessConfig, resources *fairshare.Pool, workloads func() (*workload.Set, <-chan struct{})) *podfs.Resolver {
+	if cfg.Cgroup == nil {
 		return nil
 	}
-	return podfs.NewResolver(podfs.Helpers{Command: command, Confine: func(namespace string, pid int) error {
+	confine := func(namespace string, pid int) (release func(), err error) {
 		// A namespace without pods keeps nothing in memory.
 		present := []string{namespace}
 		set, _ := workloads()
 		for _, w := range set.Workloads {
 			present = append(present, w.Namespace)
 		}
-		tree.RemoveTenants(present)
-		return tree.Confine(pid, namespace, namespaceLookupMemory, lookupMemory)
-	}})
+		cfg.Cgroup.RemoveTenants(present)
+		if err := cfg.Cgroup.Confine(pid, namespace, namespaceLookupMemory, lookupMemory); err != nil {
+			return nil, err
+		}
+		account, cost := resources.Open(workload.NamespaceTenant(namespace)), fairshare.Bytes(podfs.HelperMemory)
+		if !account.Take(cost, fairshare.Normal) {
+			return nil, errNoShareForHelper
+		}
+		return func() { account.Give(cost) }, nil
+	}
+	return podfs.NewResolver(podfs.Helpers{Command: cfg.LookupCommand, Confine: confine})
 }

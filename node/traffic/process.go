@@ -181,7 +181,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Resources: resources,
-		Resolver:      newResolver(cfg.Cgroup, cfg.LookupCommand, sources.Get),
+		Resolver:      newResolver(cfg, resources, sources.Get),
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

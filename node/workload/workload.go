@@ -167,4 +167,7 @@ func (p *Pod) report() *nodev1.Pod {
 }
 
 // Tenant returns the name under which the pod shares limits with the rest of its namespace.
-func (p *Pod) Tenant() string { return "namespace " + p.Namespace }
+func (p *Pod) Tenant() string { return NamespaceTenant(p.Namespace) }
+
+// NamespaceTenant returns the tenant of the pods in a namespace.
+func NamespaceTenant(namespace string) string { return "namespace " + namespace }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"sync"
@@ -17,6 +18,9 @@ import (
 // file. So replies need no order, and a helper that dies fails its requests by closing them.
 const flagsSize = 8
 
+// ready is the first packet of a helper.
+const ready = "ready"
+
 // A result is the content of a reply.
 type result struct {
 	Errno uint64
@@ -24,27 +28,36 @@ type result struct {
 	Work time.Duration
 }
 
-var errNoMemory = errors.New("its pods keep too many files in use")
+var errNoMemory = errors.New("pods keep too many files in use")
 
 func (hs Helpers) start(namespace string) (*os.File, error) {
 	ours, theirs, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
-	defer theirs.Close()
 	cmd := hs.Command()
 	cmd.ExtraFiles = []*os.File{theirs}
-	if err := cmd.Start(); err != nil {
+	cmd.Env = append(cmd.Environ(), "GOMAXPROCS=2", "GOGC=25")
+	err = cmd.Start()
+	theirs.Close()
+	if err != nil {
 		ours.Close()
 		return nil, err
 	}
-	defer func() {
-		go cmd.Wait() //nolint:errcheck // lookups notice the exit
+	var release func()
+	_, _, err = receive(int(ours.Fd()), len(ready))
+	if err == nil {
+		release, err = hs.Confine(namespace, cmd.Process.Pid)
+	}
+	if err != nil {
+		ours.Close()
+		_ = cmd.Wait() // it exits on reading that
+		return nil, fmt.Errorf("start a helper process: %w", err)
+	}
+	go func() {
+		_ = cmd.Wait() // lookups notice a failure
+		release()
 	}()
-	if err := hs.Confine(namespace, cmd.Process.Pid); err != nil {
-		ours.Close()
-		return nil, err
-	}
 	return ours, nil
 }
 
@@ -86,6 +99,9 @@ func (h *helper) ask(dir int, name string, resolve uint64) (fd int, res result, 
 // Serve is the main function of a helper. It returns when the other end of socket is closed.
 func Serve(socket *os.File) error {
 	defer socket.Close()
+	if err := send(int(socket.Fd()), []byte(ready)); err != nil {
+		return err
+	}
 	var meter workMeter
 	for {
 		request, fds, err := receive(int(socket.Fd()), flagsSize+unix.PathMax)

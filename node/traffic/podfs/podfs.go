@@ -30,6 +30,9 @@ const (
 	lostWork = 100 * time.Millisecond
 )
 
+// HelperMemory is the private memory of an idle helper, in bytes.
+const HelperMemory = 12 << 20
+
 // ErrUnavailable means that a lookup failed for a reason that says nothing about the path.
 var ErrUnavailable = errors.New("the node cannot look up more files for the pod's namespace")
 
@@ -53,8 +56,9 @@ func Open(dir int, name string, resolve uint64) (fd int, err error) {
 type Helpers struct {
 	// Command returns an unstarted command that calls [Serve] with descriptor 3.
 	Command func() *exec.Cmd
-	// Confine moves a helper into the cgroup of a namespace.
-	Confine func(namespace string, pid int) error
+	// Confine moves a helper into the cgroup of a namespace. The memory with which it has started,
+	// about [HelperMemory], stays in the old one. release is called when the helper has exited.
+	Confine func(namespace string, pid int) (release func(), err error)
 }
 
 // A Resolver owns the helpers of a process. It is safe for concurrent use. A nil Resolver has no

@@ -38,7 +38,10 @@ func must(t *testing.T, err error) {
 
 // newResolver returns a Resolver whose helpers exit with the test.
 func newResolver(t *testing.T, confine func(namespace string, pid int) error) *Resolver {
-	r := NewResolver(Helpers{Command: func() *exec.Cmd { return exec.Command(os.Args[0], helperArg) }, Confine: confine})
+	r := NewResolver(Helpers{
+		Command: func() *exec.Cmd { return exec.Command(os.Args[0], helperArg) },
+		Confine: func(namespace string, pid int) (func(), error) { return func() {}, confine(namespace, pid) },
+	})
 	t.Cleanup(func() { stopHelpers(r) })
 	return r
 }
