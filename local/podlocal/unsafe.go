@@ -15,7 +15,7 @@ var unsafeNames = []string{
 	// The local user, session and file system layout.
 	"_", "PATH", "HOME", "USER", "LOGNAME", "HOSTNAME", "PWD", "OLDPWD", "TMPDIR", "TMP", "TEMP",
 	"TERM", "TERMCAP", "TERMINFO*", "DISPLAY", "WAYLAND_*", "XAUTHORITY", "XDG_*", "DBUS_*",
-	"SYSTEMD_*", "TMUX*", "TRIVET_*",
+	"SYSTEMD_*", "TMUX*", "TRIVET_*", "PREFIX", "DESTDIR",
 
 	// Naming conventions for search paths, installation roots, options and hooks. See also
 	// [followsUnsafeConvention].
@@ -66,6 +66,9 @@ var unsafeNames = []string{
 	"UVICORN_ENV_FILE", "SPRING_MAIN_SOURCES", "LOGGING_CONFIG", "LOG4J*_CONFIGURATION*",
 	"OTEL_JAVAAGENT_EXTENSIONS", "OTEL_JAVAAGENT_CONFIGURATION_FILE", "OTEL_DOTNET_AUTO_PLUGINS",
 	"GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES",
+
+	// A log with a chosen path and pattern can append to any file.
+	"LOGGING_FILE", "LOGGING_FILE_NAME", "LOG_FILE",
 
 	// The JVM and .NET.
 	"JAVA_*", "JAVACMD", "JDK_*", "JVM_*", "MAVEN_*", "MVNW_*", "GRADLE_*", "ORG_GRADLE_*", "ANT_*",

@@ -70,7 +70,8 @@ func TestVerdicts(t *testing.T) {
 			PYTHON_VERSION=3 | PYTHON_SHA256=1 | GPG_KEY=7169605F62C751356D054A26A821E680E5FA6305 | PYTHONPATH=/app | PIP_NO_CACHE_DIR=1 | GOPATH=/go | GOTOOLCHAIN=local | GEM_HOME=/g
 			PERL5LIB=/app/lib | RUBYLIB=/app/lib | BUNDLE_APP_CONFIG=/g | BUNDLE_GEMFILE=/v/Gemfile | LD_PRELOAD=/v/a.so | LD_PRELOAD=true | DOTNET_RUNNING_IN_CONTAINER=true | PHP_CFLAGS=-O2
 			PYENV_VERSION=../../v | UV_INDEX_URL=http://a | SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt`,
-		withheld: `ENV=/v/rc | ENV=./rc | ENV=gradlew | ENV=$HOME | ENV=~ | LD_AUDIT=a.so | LD_DEBUG_OUTPUT=/a | LD_32_PRELOAD=a | LD_ORIGIN_PATH=/v
+		withheld: `PREFIX=/v | LOGGING_FILE_NAME=${user.home}/.zshrc | logging.file.name=/a
+			ENV=/v/rc | ENV=./rc | ENV=gradlew | ENV=$HOME | ENV=~ | LD_AUDIT=a.so | LD_DEBUG_OUTPUT=/a | LD_32_PRELOAD=a | LD_ORIGIN_PATH=/v
 			GIT_SSH_COMMAND=id | GIT_CONFIG_KEY_0=core.pager | GIT_CONFIG_COUNT=1 | GIT_EXEC_PATH=/v | GIT_DIR=/v | GIT_SSL_KEY=/v | GIT_SHALLOW_FILE=/v
 			SSH_ASKPASS=/v | DOCKER_HOST=ssh://a | DOTNET_STARTUP_HOOKS=/v | DOTNET_GCName=a.so | DOTNET_GCPath=/v | DOTNET_ENVIRONMENT=../a
 			JAVA_OPTS=-Xmx1g -javaagent:/v | JAVA_OPTS=-Xmx1g;id | JAVA_OPTS=-XX:OnError=id | JAVA_OPTS=-XX:OnOutOfMemoryError=id | JDK_JAVA_OPTIONS=@/v
