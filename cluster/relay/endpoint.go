@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/auth/ticket"
+	"trivet/internal/fairshare"
 )
 
 const (
@@ -121,6 +122,7 @@ func (e *endpoint) linger() {
 	if e.tcp.CloseWrite() == nil {
 		_, _ = io.CopyN(io.Discard, e.tcp, lingerBytes)
 	}
+	fairshare.DropUnsent(e.tcp)
 	e.close()
 }
 

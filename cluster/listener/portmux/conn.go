@@ -55,6 +55,12 @@ func (c *conn) interrupt() {
 	_ = c.Conn.Close()
 }
 
+// discard closes a rejected connection.
+func (c *conn) discard() {
+	fairshare.DropUnsent(c.Conn)
+	_ = c.Close()
+}
+
 // yieldTurn keeps a peer from holding a turn while the handshake waits for it.
 func (c *conn) yieldTurn() {
 	if c.endTurn != nil {

@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
@@ -280,6 +279,12 @@ func (m *Mux) disown(c *conn) {
 
 // reject counts and closes a connection.
 func (m *Mux) reject(c *conn, reason Reason, err error) {
+	m.report(c, reason, err)
+	c.discard()
+}
+
+// report counts the rejection of a connection.
+func (m *Mux) report(c *conn, reason Reason, err error) {
 	select {
 	case <-m.done:
 		// Shutdown is the real cause of any error by now.
@@ -293,6 +298,4 @@ func (m *Mux) reject(c *conn, reason Reason, err error) {
 	if m.opts.OnReject != nil {
 		m.opts.OnReject(Rejection{Remote: c.RemoteAddr(), Reason: reason, Err: err})
 	}
-	fairshare.DropUnsent(c.Conn)
-	_ = c.Close()
 }

@@ -2,12 +2,15 @@ package portmux
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"io"
 	"net"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
@@ -334,5 +337,24 @@ func TestLargeClientHelloIsRefused(t *testing.T) {
 		if err := tls.Client(dial(t, m), conf).Handshake(); (err == nil) != accepted {
 			t.Errorf("a hello with %d protocols: %v", entries, err)
 		}
+	}
+}
+
+func TestRejectedCertificateIsNotKeptWhileDraining(t *testing.T) {
+	t.Parallel()
+	conf, parsed := newCluster(t).server(), make(chan weak.Pointer[x509.Certificate], 1)
+	verify := conf.VerifyConnection
+	conf.VerifyConnection = func(state tls.ConnectionState) error {
+		parsed <- weak.Make(state.PeerCertificates[0])
+		return verify(state)
+	}
+	m := New(listen(t), conf, Options{})
+	serve(t, m)
+	foreign := newCluster(t).client(pki.RoleClient, "h2")
+	foreign.VerifyConnection = nil
+	_, _ = io.Copy(io.Discard, dialTLS(t, m, foreign).NetConn()) // until the server begins to drain
+	runtime.GC()
+	if (<-parsed).Value() != nil {
+		t.Error("the certificate is still in memory")
 	}
 }

@@ -213,11 +213,12 @@ func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
 // unread data sends a reset that can discard the alert, so it half-closes and
 // drains briefly first.
 func (m *Mux) rejectAndDrain(c *conn, reason Reason, err error) {
+	// This comes first, because err can hold the peer's parsed certificate, of several MiB.
+	m.report(c, reason, err)
+	defer c.discard()
 	if reason == ReasonTimeout || reason == ReasonPeerClosed || c.CloseWrite() != nil {
-		m.reject(c, reason, err)
 		return
 	}
-	defer m.reject(c, reason, err)
 	if c.SetReadDeadline(time.Now().Add(lingerTime)) == nil {
 		_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)
 	}

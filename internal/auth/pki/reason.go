@@ -56,7 +56,7 @@ func describeCert(cert *x509.Certificate) string {
 	if cn := cert.Subject.CommonName; cn != "" {
 		return fmt.Sprintf("certificate of %.64q", cn)
 	}
-	return "certificate with serial " + cert.SerialNumber.String()
+	return fmt.Sprintf("certificate with serial %.20x", cert.SerialNumber.Bytes()) // a peer's can be huge
 }
 
 // checkValidity returns an error if cert is not valid at now. subject names the
