@@ -81,6 +81,14 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 	awaitLoginRights(t, prefix+"default", true)
 
 	padding := strings.Repeat("x", 2000)
+	manage := func(fields string) func(*signingRequest) {
+		return func(r *signingRequest) {
+			r.ManagedFields = []metav1.ManagedFieldsEntry{{
+				Manager: "x", Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "certificates.k8s.io/v1",
+				FieldsType: "FieldsV1", FieldsV1: metav1.NewFieldsV1(fields),
+			}}
+		}
+	}
 	for _, tt := range []struct {
 		name    string
 		change  func(*signingRequest)
@@ -93,12 +101,10 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 		{"many usages", func(r *signingRequest) { r.Spec.Usages = slices.Repeat(r.Spec.Usages, 10_000) }, "too-large"},
 		{"many finalizers", func(r *signingRequest) { r.Finalizers = slices.Repeat([]string{"?"}, 10_000) }, "too-large"},
 		{"annotation", func(r *signingRequest) { r.Annotations = map[string]string{"a": padding} }, "too large"},
-		{"managed fields", func(r *signingRequest) {
-			r.ManagedFields = []metav1.ManagedFieldsEntry{{
-				Manager: "x", Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "certificates.k8s.io/v1",
-				FieldsType: "FieldsV1", FieldsV1: metav1.NewFieldsV1(`{"f:` + padding + `": {}}`),
-			}}
-		}, "too large"},
+		{"managed fields", manage(`{"f:` + padding + `": {}}`), "too large"},
+		{"deep managed fields", manage(strings.Repeat(`{"f:a": `, 4) + "{}" + strings.Repeat("}", 4)), "too-large"},
+		// The API server would copy this key for each level if it formatted the metadata.
+		{"deep and large", manage(strings.Repeat(`{"f:a": `, 2000) + `{"f:` + strings.Repeat("x", 1<<20) + `": {}}` + strings.Repeat("}", 2000)), "too-large"},
 		{"finalizer", func(r *signingRequest) { r.Finalizers = []string{"example.com/keep"} }, "when the request is deleted"},
 		{"generated name", func(r *signingRequest) { r.Name, r.GenerateName = "", "trivet-" }, "the name must be"},
 		{"one name too many", func(r *signingRequest) { r.Name = name(64) }, "the name must be"},
