@@ -3,11 +3,13 @@ package fsm
 import (
 	"strings"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 // rowOverhead approximates the memory of a row beyond its encoding, in bytes. It makes the
@@ -60,7 +62,7 @@ const messageOverhead, stringOverhead = 128, 16
 func WorkloadMemory(row *commandv1.WorkloadRow) int { return proto.Size(row) + workloadOverhead(row) }
 
 func workloadOverhead(row *commandv1.WorkloadRow) int {
-	messages, texts := 0, len(row.GetHolders())
+	messages, texts, specs := 0, len(row.GetHolders()), 0
 	addContainers := func(containers []*commandv1.Container) {
 		for _, c := range containers {
 			messages += 1 + len(c.GetPorts())
@@ -71,6 +73,7 @@ func workloadOverhead(row *commandv1.WorkloadRow) int {
 		messages++
 		texts += len(pod.GetServices())
 		addContainers(pod.GetContainers())
+		specs += decodingOverhead(podSpecType, pod.GetSpec()) // on the pod's node and its server
 	}
 	for _, service := range row.GetKubernetes().GetServices() {
 		messages += 1 + len(service.GetPorts()) + len(service.GetRoutes())
@@ -78,7 +81,29 @@ func workloadOverhead(row *commandv1.WorkloadRow) int {
 			texts += len(route.GetHosts()) + len(route.GetPaths()) + len(route.GetAddresses())
 		}
 	}
-	return messages*messageOverhead + texts*stringOverhead
+	return messages*messageOverhead + texts*stringOverhead + specs
+}
+
+var podSpecType = (*nodev1.PodSpec)(nil).ProtoReflect().Descriptor()
+
+// decodingOverhead estimates the bytes that decoding adds to an encoded message of the given type.
+func decodingOverhead(message protoreflect.MessageDescriptor, encoded []byte) (bytes int) {
+	for len(encoded) > 0 {
+		number, wireType, size := protowire.ConsumeField(encoded)
+		if size < 0 {
+			break // it cannot be decoded
+		}
+		switch field := message.Fields().ByNumber(number); {
+		case field == nil || wireType != protowire.BytesType:
+		case field.Message() != nil:
+			value, _ := protowire.ConsumeBytes(encoded[protowire.SizeTag(number):])
+			bytes += messageOverhead + decodingOverhead(field.Message(), value)
+		case field.IsList():
+			bytes += stringOverhead
+		}
+		encoded = encoded[size:]
+	}
+	return bytes
 }
 
 // specsKey returns the key of usage for the specMemory of a workload. It is no tenant's name.

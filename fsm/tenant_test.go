@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	commandv1 "trivet/proto/trivet/command/v1"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
 func serviceAccount(namespace string, i int) string {
@@ -245,5 +247,19 @@ func TestEveryListOfAnInterceptIsCounted(t *testing.T) {
 		if got := specMemory(spec); got < n*stringOverhead {
 			t.Errorf("%d empty %s count as %d bytes", n, name, got)
 		}
+	}
+}
+
+// A mount of five bytes takes twenty times as much on its node.
+func TestPodSpecsCountAsDecoded(t *testing.T) {
+	const mounts = 4096
+	volumes := slices.Repeat([]*nodev1.VolumeMount{{Path: "/"}}, mounts)
+	spec, err := proto.Marshal(&nodev1.PodSpec{Containers: []*nodev1.ContainerSpec{{Volumes: volumes}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := mounts * int(reflect.TypeFor[nodev1.VolumeMount]().Size())
+	if got := WorkloadMemory(&commandv1.WorkloadRow{Pods: []*commandv1.Pod{{Spec: spec}}}); got < want || got > 2*want {
+		t.Errorf("a spec of %d bytes counts as %d, want about %d", len(spec), got, want)
 	}
 }

@@ -3,6 +3,7 @@ package control
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -167,9 +168,22 @@ func (s *FenceStore) persist(desired *nodev1.DesiredState) error {
 		return err
 	}
 	defer lock.Close()
-	stored := new(nodev1.DesiredState)
-	if old, err := os.ReadFile(s.path); err == nil && protojson.Unmarshal(old, stored) == nil && compareFences(stored.GetFence(), desired.GetFence()) > 0 {
+	if stored, err := readFence(s.path); err == nil && compareFences(stored, desired.GetFence()) > 0 {
 		return nil
 	}
 	return fsutil.WriteFile(s.path, append(data, '\n'), 0o600)
+}
+
+// readFence returns the fence of the state in a file, without decoding the specs of all pods.
+func readFence(path string) (*nodev1.Fence, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var state struct{ Fence json.RawMessage }
+	if err := json.Unmarshal(data, &state); err != nil {
+		return nil, err
+	}
+	fence := new(nodev1.Fence)
+	return fence, protojson.Unmarshal(state.Fence, fence)
 }

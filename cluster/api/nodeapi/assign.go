@@ -58,6 +58,10 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 	return out
 }
 
+// maxPodsOnNode bounds the pods of a workload whose state each of its intercepts repeats. No node
+// runs that many, but any number can be bound to one.
+const maxPodsOnNode = 1024
+
 // appendIntercepts appends those of rows that node must know. They are intercepts of w.
 func appendIntercepts(
 	out []*nodev1.Intercept, root *fsm.Root, node string, w *commandv1.WorkloadRow, rows iter.Seq[*commandv1.InterceptRow],
@@ -70,6 +74,7 @@ func appendIntercepts(
 	if len(pods) == 0 {
 		return out
 	}
+	pods = pods[:min(len(pods), maxPodsOnNode)]
 	ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
 	defaults := make(map[string]string) // containers, by Service
 	for row := range rows {
