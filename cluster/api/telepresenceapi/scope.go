@@ -47,9 +47,10 @@ func (n namespaces) has(ns string) bool {
 	if n.scope == nil {
 		return slices.Contains(n.names, ns)
 	}
+	// A namespace that the watch has excluded must stay out, because its cache key omits it.
 	ok := n.scope(ns)
-	n.seen.LoadOrStore(ns, ok)
-	return ok
+	first, _ := n.seen.LoadOrStore(ns, ok)
+	return ok && first.(bool)
 }
 
 // String lists the namespaces that the watch has included so far, for use in cache keys.
