@@ -67,7 +67,9 @@ func (n *Node) Serve(conn net.Conn, handshakeDone func()) error {
 		handshakeDone()
 	}
 	if err != nil {
-		fairshare.DropUnsent(conn)
+		if !errors.Is(err, errHandedOff) {
+			fairshare.DropUnsent(conn)
+		}
 		return err
 	}
 	s.account.WatchSocket(l.conn.Conn)

@@ -285,8 +285,14 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	c.current, c.upstreams[d.To] = u, u
 	c.workers.Go(func() {
 		meter := meterReader(u.in, c.opts.Account)
-		defer meter.Shrink()
 		c.forwardResponses(u, meter)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if u == c.current && c.ending != endNotYet {
+			c.lastMeter = meter
+		} else {
+			meter.Shrink()
+		}
 	})
 }
 
@@ -486,4 +492,5 @@ func (c *http1Conn) closeUpstreams() {
 			tunnel.Reset(u.conn)
 		}
 	}
+	clear(c.upstreams) // nobody pays for their buffers anymore
 }

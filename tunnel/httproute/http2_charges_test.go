@@ -232,3 +232,54 @@ func TestUnreadBodyIsChargedUntilRead(t *testing.T) {
 	_ = caller.WriteWindowUpdate(1, socketWindow)
 	wait.Until(t, "the open stream has given back what was read", func() bool { return f.used() <= before })
 }
+
+func TestEndedUpstreamsAreNotKept(t *testing.T) {
+	const upstreams = 20
+	f := newFixture(t)
+	caller := f.call("").startFrames(http2Preface)
+	var apps []peer
+	for i := range uint32(upstreams + 1) {
+		caller.sendHeaders(1+2*i, true, request()...)
+		conn := f.accept(f.app, http2Preface)
+		app := framePeer{http2.NewFramer(conn, conn), t}
+		_ = app.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1})
+		app.await(http2.FrameHeaders)
+		app.sync()
+		apps = append(apps, conn)
+	}
+	before := heap() - f.used()
+	// The first keeps the caller's connection open. The others end in the middle of a long name.
+	for _, conn := range apps[1:] {
+		app := http2.NewFramer(conn, conn)
+		_ = app.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0, 0x7f, 0xff, 0xff, 0x1f}})
+		for range 30 {
+			_ = app.WriteContinuation(1, false, make([]byte, maxFrameSize))
+		}
+		_ = conn.CloseWrite()
+		conn.awaitClose()
+	}
+	wait.For(t, wait.Timeout, "the memory is charged or free", func() error {
+		if each := (heap() - f.used() - before) / upstreams; each > 256<<10 {
+			return fmt.Errorf("each connection has left %d KiB", each>>10)
+		}
+		return nil
+	})
+}
+
+func TestTrailersAreLimited(t *testing.T) {
+	var names, fields []string
+	for i := range maxTrailers + 1 {
+		names, fields = append(names, fmt.Sprint("t", i)), append(fields, fmt.Sprint("t", i), "")
+	}
+	t.Run("declared", func(t *testing.T) {
+		_, client, server := startStream(t)
+		server.sendHeaders(1, true, ":status", "200", "trailer", strings.Join(names, ","))
+		client.expectReset(1, http2.ErrCodeInternal)
+	})
+	t.Run("sent", func(t *testing.T) {
+		_, client, server := startStream(t)
+		server.sendHeaders(1, false, ":status", "200")
+		server.sendHeaders(1, true, fields...)
+		client.expectReset(1, http2.ErrCodeInternal)
+	})
+}

@@ -48,6 +48,8 @@ func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, err erro
 		c.resetStream(w, codeRefusedStream)
 	case errors.Is(err, errNoMemory):
 		c.resetStream(w, codeEnhanceYourCalm)
+	case errors.Is(err, errTooManyTrailers):
+		panic(http.ErrAbortHandler)
 	case isReset:
 		c.resetStream(w, reset.Code)
 	case strings.Contains(err.Error(), "header list larger than"):

@@ -27,7 +27,11 @@ const (
 	tunnelWindow = 512 << 10
 	// maxAttempts limits how often a request is sent to a server that refuses it unseen.
 	maxAttempts = 32
+	// maxTrailers limits the names in a response's trailers. Package net/http compares each with all others.
+	maxTrailers = 256
 )
+
+var errTooManyTrailers = fmt.Errorf("%w: it has more than %d trailers", errCutResponse, maxTrailers)
 
 // A pool holds a caller's HTTP/2 connections to one destination. It has more than one
 // while the server's stream limit is reached or an old connection drains.
@@ -51,10 +55,13 @@ type pool struct {
 // A member is a connection of a pool.
 type member struct {
 	*http.ClientConn
-	raw     net.Conn
-	out     *batchConn  // wraps raw
-	wire    *clientConn // wraps out
-	streams int         // guarded by the pool's mutex
+	raw  net.Conn
+	out  *batchConn  // wraps raw
+	wire *clientConn // wraps out
+	// The pool's mutex guards the remaining fields.
+	streams int
+	// refund is set once the connection has ended. Its buffers stay in memory until it has no streams.
+	refund func()
 }
 
 // hasRoom reports whether the server allows another stream. The pool's mutex must be held.
@@ -114,7 +121,7 @@ func (p *pool) reserve(ctx context.Context) (*member, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, m := range slices.Backward(p.members) {
-		if !isStale(m.raw) && m.hasRoom() {
+		if m.refund == nil && !isStale(m.raw) && m.hasRoom() {
 			m.streams++
 			return m, nil
 		}
@@ -143,6 +150,14 @@ func (p *pool) release(m *member) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m.streams--
+	p.dropIfEndedLocked(m)
+}
+
+func (p *pool) dropIfEndedLocked(m *member) {
+	if m.refund != nil && m.streams == 0 {
+		p.members = slices.DeleteFunc(p.members, func(other *member) bool { return other == m })
+		m.refund()
+	}
 }
 
 func (p *pool) dial() (*member, error) {
@@ -158,23 +173,29 @@ func (p *pool) dial() (*member, error) {
 	conn := newBatchConn(raw)
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
 	wire := p.conn.meterDestination(notifyingConn{conn, stop})
+	m := &member{raw: raw, out: conn, wire: wire}
 	p.conn.workers.Go(func() {
 		conn.flushLoop()
-		wire.release()
-		p.conn.opts.Account.Give(cost)
 		p.mirrorClose()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		m.refund = func() {
+			wire.release()
+			p.conn.opts.Account.Give(cost)
+		}
+		p.dropIfEndedLocked(m)
 	})
 	window := tunnelWindow
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
-	cc, err := newClientConn(p.ctx, wire, window)
+	m.ClientConn, err = newClientConn(p.ctx, wire, window)
 	if err != nil {
 		stop()
 		_ = conn.Close()
 		return nil, err
 	}
-	return &member{ClientConn: cc, raw: raw, out: conn, wire: wire}, nil
+	return m, nil
 }
 
 // A notifyingConn calls a function when it is closed.
@@ -226,6 +247,9 @@ var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 // copyResponse writes resp, the response for s, to w and closes it. Its errors wrap errCutResponse.
 func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 	defer resp.Body.Close()
+	if len(resp.Trailer) > maxTrailers {
+		return errTooManyTrailers
+	}
 	header := w.Header()
 	header["Date"], header["Content-Type"], header["Content-Length"] = nil, nil, nil // suppresses the defaults
 	maps.Copy(header, resp.Header)
@@ -256,6 +280,9 @@ func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 		}
 	}
 	copyBuffers.Put(buf)
+	if len(resp.Trailer) > maxTrailers {
+		return errTooManyTrailers
+	}
 	w.retain(resp.Trailer)
 	for name, values := range resp.Trailer {
 		header[http.TrailerPrefix+name] = values

@@ -25,9 +25,11 @@ func TestPoolSurvivesLowerStreamLimit(t *testing.T) {
 	p := newPool(c, Decision{To: f.app})
 	const streams = 3
 	for range streams {
-		if _, err := p.reserve(ctx); err != nil {
+		m, err := p.reserve(ctx)
+		if err != nil {
 			t.Fatal(err)
 		}
+		defer p.release(m)
 	}
 	m := p.members[0]
 
@@ -50,7 +52,9 @@ func TestPoolSurvivesLowerStreamLimit(t *testing.T) {
 	}
 	wg.Wait()
 
-	if next, err := p.reserve(ctx); err != nil || next == m {
-		t.Errorf("reserve() = the full connection or an error (%v), want a new connection", err)
+	next, err := p.reserve(ctx)
+	if err != nil || next == m {
+		t.Fatalf("reserve() = the full connection or an error (%v), want a new connection", err)
 	}
+	p.release(next)
 }

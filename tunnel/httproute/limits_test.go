@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"trivet/internal/http/http1"
 	"trivet/test/kit/wait"
 )
 
@@ -103,5 +104,17 @@ func TestIdleConnectionKeepsNoPeakMemory(t *testing.T) {
 		t.Errorf("an idle connection holds %d KiB", each>>10)
 	} else {
 		t.Logf("an idle connection holds %d KiB", each>>10)
+	}
+}
+
+func TestUpgradedConnectionPaysForItsBuffer(t *testing.T) {
+	f, request := newFixture(t), "GET / HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+	caller := f.call(request)
+	app := f.accept(f.app, request)
+	app.pass(caller, "HTTP/1.1 101\r\nUpgrade: websocket\r\nA: "+strings.Repeat("a", 8<<10)+"\r\n\r\n")
+	caller.pass(app, "ping")
+	app.pass(caller, "pong")
+	if used := f.used(); used < http1.MaxHead {
+		t.Errorf("the connection pays for %d bytes, want the buffer of %d", used, http1.MaxHead)
 	}
 }

@@ -108,6 +108,9 @@ type session struct {
 	opts   Options
 	// workers tracks all goroutines.
 	workers sync.WaitGroup
+	// lastMeter, if a worker sets it, pays for the buffer of the last HTTP/1 upstream. That lives
+	// as long as the session, also after a switch of protocols.
+	lastMeter *readerMeter
 }
 
 // Serve takes ownership of caller and routes its traffic until it ends and all copies
@@ -139,6 +142,9 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 		tunnel.Reset(caller)
 	}
 	s.workers.Wait()
+	if s.lastMeter != nil {
+		s.lastMeter.Shrink()
+	}
 }
 
 // closeCaller ends the connection after the data written so far. It reads the

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"trivet/internal/fairshare"
@@ -24,6 +26,13 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		c.pod.spliced.Store(c, false)
 		defer c.pod.spliced.Delete(c)
 	}
+	caller, refund, ok := c.withReplay()
+	if !ok {
+		c.releasePod()
+		tunnel.Reset(c.conn)
+		return outcomeReset, reasonOpenLimit
+	}
+	defer refund()
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
@@ -34,8 +43,32 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	c.splice(ctx, tunnel.WithPrefix(c.conn, bytes.Join(c.replay, nil)), app)
+	c.splice(ctx, caller, app)
 	return outcomeApp, cause
+}
+
+// withReplay returns the connection with c.replay before its input, or false if the pod cannot
+// afford that. The pod pays until the data has been read, or refund is called.
+func (c *connection) withReplay() (caller net.Conn, refund func(), ok bool) {
+	if c.replay == nil {
+		return c.conn, func() {}, true
+	}
+	data := c.replay[0]
+	c.replay = nil
+	cost := fairshare.Bytes(cap(data))
+	if !c.account.Take(cost, fairshare.Urgent) {
+		return nil, nil, false
+	}
+	refund = sync.OnceFunc(func() { c.account.Give(cost) })
+	return tunnel.WithReader(c.conn, io.MultiReader(bytes.NewReader(data), onRead(refund), c.conn)), refund, true
+}
+
+// An onRead is an empty reader that calls itself.
+type onRead func()
+
+func (f onRead) Read([]byte) (int, error) {
+	f()
+	return 0, io.EOF
 }
 
 func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
