@@ -94,7 +94,7 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 func (c *limitedConn) Write(p []byte) (int, error) {
 	// After an interim response, the server still holds the head and waits for the body.
 	if !bytes.HasPrefix(p, []byte("HTTP/1.1 100 ")) {
-		c.releaseRequest()
+		defer c.releaseRequest()
 	}
 	return c.Conn.Write(p)
 }

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"io"
 	"log"
+	"math"
 	"net"
 	"net/http"
 	"os"
@@ -21,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/fairshare"
+	"trivet/tunnel"
 )
 
 const (
@@ -144,11 +146,19 @@ func adoptSocket(fd int) (net.Conn, error) {
 	return net.FileConn(f)
 }
 
+// responderHelloBytes bounds a ClientHello, which takes up to 17 times as much once parsed.
+const responderHelloBytes = 16 << 10
+
 func serveProbes(conn net.Conn) {
 	buffered := bufio.NewReader(conn)
 	conn = peekedConn{conn, buffered}
 	if first, err := buffered.Peek(1); err == nil && first[0] == tlsHandshake {
-		conn = tls.Server(conn, &tls.Config{
+		in := &io.LimitedReader{R: buffered, N: responderHelloBytes}
+		conn = tls.Server(tunnel.WithReader(conn, in), &tls.Config{
+			VerifyConnection: func(tls.ConnectionState) error {
+				in.N = math.MaxInt64 // the hellos have arrived
+				return nil
+			},
 			NextProtos:     []string{"h2", "http/1.1"},
 			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return selfSigned() },
 		})

@@ -218,6 +218,7 @@ func (l *redirectedListener) Accept() (net.Conn, error) {
 			return steal.WithOriginalDst(c, dst), nil
 		}
 		l.direct.Add(1)
+		_ = c.SetLinger(0) // nobody would pay for a closed socket that lingers
 		c.Close()
 	}
 }

@@ -2,7 +2,6 @@ package sklookup
 
 import (
 	"errors"
-	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -168,17 +167,20 @@ func TestEstablishedConnectionsAreNotTouched(t *testing.T) {
 	}
 }
 
-func TestConnectionsToTheListenerItselfAreClosed(t *testing.T) {
+func TestConnectionsToTheListenerItselfAreReset(t *testing.T) {
 	r := newFixture(t)
 	r.StartApp(t, "tcp", ":8080", "app")
 	stealtest.Serve(t, r.backend.Listener(), "steal")
 	r.arm(t, 8080)
-	conn := r.Dial(t, r.V4(r.backend.listener.ownPort))
-	if err := conn.SetReadDeadline(time.Now().Add(stealtest.Timeout)); err != nil {
-		t.Fatal(err)
+	// After a FIN, the kernel could keep the peer's data for minutes.
+	conn, err := netns.Dial(t.Context(), r.Downstream.NS, "tcp", r.V4(r.backend.listener.ownPort).String(), nil)
+	if err == nil {
+		defer conn.Close()
+		_ = conn.SetReadDeadline(time.Now().Add(stealtest.Timeout))
+		_, err = conn.Read(make([]byte, 1))
 	}
-	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("Read() = %v, want EOF or a reset", err)
+	if !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the connection ended with %v, want a reset", err)
 	}
 	if got := r.Responder(t, r.V4(8080)); got != "steal" {
 		t.Errorf("next connection: responder = %s, want steal", got)
