@@ -1,7 +1,6 @@
 package podfs
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,20 +12,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A request is one packet. It holds the resolve flags and the name, and passes two descriptors:
-// the directory, and a socket for the reply. The reply holds a result, and on success passes the
-// file. So replies need no order, and a helper that dies fails its requests by closing them.
-const flagsSize = 8
+// An operation is a system call that a helper makes on a descriptor.
+type operation uint32
 
-// ready is the first packet of a helper.
-const ready = "ready"
+const (
+	opOpen operation = iota // openat2(2) of the name; Arg holds the resolve flags
+	opRead                  // pread(2); Arg is the offset
+	opList                  // getdents64(2)
+)
 
-// A result is the content of a reply.
-type result struct {
+// A request begins a packet, whose rest is a name. The packet passes two descriptors: the subject,
+// and a socket for the reply. So replies need no order, and a helper that dies fails its requests
+// by closing them.
+type request struct {
+	Op operation
+	// Size is the most data that the result may have, in bytes.
+	Size uint32
+	Arg  uint64
+}
+
+// A reply begins a packet, which also holds the result.
+type reply struct {
 	Errno uint64
 	// Work is the helper's CPU time since its previous reply.
 	Work time.Duration
 }
+
+// A result has one descriptor for opOpen, and otherwise data.
+type result struct {
+	files []int
+	data  []byte
+}
+
+// ready is the first packet of a helper.
+const ready = "ready"
 
 var errNoMemory = errors.New("pods keep too many files in use")
 
@@ -55,45 +74,41 @@ func (hs Helpers) start(namespace string) (*os.File, error) {
 		return nil, fmt.Errorf("start a helper process: %w", err)
 	}
 	go func() {
-		_ = cmd.Wait() // lookups notice a failure
+		_ = cmd.Wait() // requests notice a failure
 		release()
 	}()
 	return ours, nil
 }
 
-// ask has h look up a path. An error means that h has failed.
-func (h *helper) ask(dir int, name string, resolve uint64) (fd int, res result, err error) {
+// ask sends a request to h. An error means that h has failed.
+func (h *helper) ask(req request, fd int, name string) (rep reply, res result, err error) {
 	socket, err := h.socket()
 	if err != nil {
-		return -1, res, err
+		return rep, res, err
 	}
 	ours, theirs, err := socketPair()
 	if err != nil {
-		return -1, res, err
+		return rep, res, err
 	}
 	defer ours.Close()
 	// A name of PathMax bytes is still too long.
-	request := append(binary.NativeEndian.AppendUint64(nil, resolve), name[:min(len(name), unix.PathMax)]...)
-	err = send(int(socket.Fd()), request, dir, int(theirs.Fd()))
+	err = send(int(socket.Fd()), encode(req, []byte(name[:min(len(name), unix.PathMax)])), fd, int(theirs.Fd()))
 	theirs.Close()
 	if err != nil {
-		return -1, res, err
+		return rep, res, err
 	}
-	reply, fds, err := receive(int(ours.Fd()), binary.Size(res))
+	packet, files, err := receive(int(ours.Fd()), binary.Size(rep)+int(req.Size))
 	if errors.Is(err, io.EOF) {
-		return -1, res, errNoMemory // nothing else kills a helper
+		return rep, res, errNoMemory // nothing else kills a helper
 	}
 	if err != nil {
-		return -1, res, err
+		return rep, res, err
 	}
-	_, _ = binary.Decode(reply, binary.NativeEndian, &res) // the helper is this program
-	switch {
-	case res.Errno != 0:
-		return -1, res, nil
-	case len(fds) == 0:
-		return -1, res, unix.EMFILE
+	res = result{files, decode(packet, &rep)}
+	if req.Op == opOpen && rep.Errno == 0 && len(files) == 0 {
+		return rep, res, unix.EMFILE
 	}
-	return fds[0], res, nil
+	return rep, res, nil
 }
 
 // Serve is the main function of a helper. It returns when the other end of socket is closed.
@@ -104,7 +119,7 @@ func Serve(socket *os.File) error {
 	}
 	var meter workMeter
 	for {
-		request, fds, err := receive(int(socket.Fd()), flagsSize+unix.PathMax)
+		packet, fds, err := receive(int(socket.Fd()), binary.Size(request{})+unix.PathMax)
 		switch {
 		case errors.Is(err, io.EOF):
 			return nil
@@ -114,23 +129,51 @@ func Serve(socket *os.File) error {
 			return unix.EMFILE
 		}
 		// One volume may hang while the others work.
-		go answer(request, fds[0], fds[1], &meter)
+		go answer(packet, fds[0], fds[1], &meter)
 	}
 }
 
-func answer(request []byte, dir, replyTo int, meter *workMeter) {
+func answer(packet []byte, subject, replyTo int, meter *workMeter) {
 	defer unix.Close(replyTo)
-	defer unix.Close(dir)
-	var files []int
-	var errno unix.Errno
-	fd, err := Open(dir, string(request[flagsSize:]), binary.NativeEndian.Uint64(request))
-	if !errors.As(err, &errno) {
-		defer unix.Close(fd)
-		files = []int{fd}
+	defer unix.Close(subject)
+	var req request
+	name := decode(packet, &req)
+	res, err := perform(req, subject, string(name))
+	errno, _ := errors.AsType[unix.Errno](err)
+	_ = send(replyTo, encode(reply{uint64(errno), meter.lap()}, res.data), res.files...) // the caller sees the socket close
+	for _, fd := range res.files {
+		unix.Close(fd)
 	}
-	var reply bytes.Buffer
-	_ = binary.Write(&reply, binary.NativeEndian, result{uint64(errno), meter.lap()})
-	_ = send(replyTo, reply.Bytes(), files...) // the caller sees the socket close
+}
+
+// perform makes the system call of req. An error is a [unix.Errno].
+func perform(req request, fd int, name string) (result, error) {
+	if req.Op == opOpen {
+		file, err := Open(fd, name, req.Arg)
+		if err != nil {
+			return result{}, err
+		}
+		return result{files: []int{file}}, nil
+	}
+	buf := make([]byte, req.Size)
+	n, err := ignoringEINTR(func() (int, error) {
+		if req.Op == opList {
+			return unix.Getdents(fd, buf)
+		}
+		return unix.Pread(fd, buf, int64(req.Arg))
+	})
+	return result{data: buf[:max(n, 0)]}, err
+}
+
+// encode returns a packet. Neither it nor decode can fail, because both ends are this program.
+func encode(header any, rest []byte) []byte {
+	packet, _ := binary.Append(nil, binary.NativeEndian, header)
+	return append(packet, rest...)
+}
+
+func decode(packet []byte, header any) (rest []byte) {
+	n, _ := binary.Decode(packet, binary.NativeEndian, header)
+	return packet[n:]
 }
 
 // A workMeter measures the CPU time of this process.

@@ -1,8 +1,8 @@
-// Package podfs looks up paths that a pod controls.
+// Package podfs looks up and reads the files that a pod controls.
 //
-// Linux charges an inode to the cgroup that looks it up first, and the pod can then keep it in
-// memory for as long as it runs. So this process resolves only paths that are already cached. It
-// leaves the others to a helper process for each namespace, whose cgroup has a limit of its own.
+// Linux charges an inode or a page to the cgroup that caches it first, and the pod can then keep it
+// in memory for as long as it runs. So this process does only what adds nothing to those caches. It
+// leaves the rest to a helper process for each namespace, whose cgroup has a limit of its own.
 package podfs
 
 import (
@@ -33,8 +33,8 @@ const (
 // HelperMemory is the private memory of an idle helper, in bytes.
 const HelperMemory = 12 << 20
 
-// ErrUnavailable means that a lookup failed for a reason that says nothing about the path.
-var ErrUnavailable = errors.New("the node cannot look up more files for the pod's namespace")
+// ErrUnavailable means that a call failed for a reason that says nothing about the file.
+var ErrUnavailable = errors.New("the node cannot read more files for the pod's namespace")
 
 // An OpenFunc returns an O_PATH descriptor for name, which the caller must close. Its arguments
 // are those of openat2(2). An error is a [unix.Errno] or wraps [ErrUnavailable].
@@ -62,7 +62,7 @@ type Helpers struct {
 }
 
 // A Resolver owns the helpers of a process. It is safe for concurrent use. A nil Resolver has no
-// helpers and resolves every path itself.
+// helpers and does their work itself.
 type Resolver struct {
 	helpers Helpers
 
@@ -78,48 +78,62 @@ func NewResolver(helpers Helpers) *Resolver {
 // For returns the OpenFunc for the pods of a namespace. The account of ctx pays for the helper's
 // CPU time. Like the system call, a lookup on a dead file system blocks regardless of ctx.
 func (r *Resolver) For(ctx context.Context, namespace string) OpenFunc {
-	if r == nil {
-		return Open
-	}
-	account := fairshare.FromContext(ctx)
+	helper := r.callerFor(ctx, namespace)
 	return func(dir int, name string, resolve uint64) (int, error) {
 		fd, err := unix.Openat2(dir, name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve | resolveCached})
 		if !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINVAL) {
 			return fd, err
 		}
-		// One request can need many lookups, so each waits until the earlier ones are paid for.
+		res, err := helper(request{Op: opOpen, Arg: resolve}, dir, name)
+		if err != nil {
+			return -1, err
+		}
+		return res.files[0], nil
+	}
+}
+
+// A caller has a request performed on a descriptor. Its errors are those of an [OpenFunc].
+type caller func(req request, fd int, name string) (result, error)
+
+func (r *Resolver) callerFor(ctx context.Context, namespace string) caller {
+	if r == nil {
+		return perform
+	}
+	account := fairshare.FromContext(ctx)
+	return func(req request, fd int, name string) (result, error) {
+		// One SFTP request can need many calls, so each waits until the earlier ones are paid for.
 		if err := account.Pace(ctx, 0); err != nil {
-			return -1, fmt.Errorf("%w: %w", ErrUnavailable, err)
+			return result{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
 		h := r.acquire(namespace)
 		defer r.release(h)
-		fd, result, err := h.ask(dir, name, resolve)
+		rep, res, err := h.ask(req, fd, name)
 		if err != nil {
 			r.discard(h)
 			account.Charge(lostWork)
-			return -1, fmt.Errorf("%w: %w", ErrUnavailable, err)
+			return result{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
-		account.Charge(result.Work)
-		switch errno := unix.Errno(result.Errno); errno {
+		account.Charge(rep.Work)
+		switch errno := unix.Errno(rep.Errno); errno {
 		case 0:
-			return fd, nil
+			return res, nil
 		case unix.ENOMEM:
-			return -1, fmt.Errorf("%w: %w", ErrUnavailable, errNoMemory)
+			return result{}, fmt.Errorf("%w: %w", ErrUnavailable, errNoMemory)
 		default:
-			return -1, errno
+			return result{}, errno
 		}
 	}
 }
 
-// A helper is the process that resolves the paths of one namespace.
+// A helper is the process that serves one namespace.
 type helper struct {
 	namespace string
 	// socket starts the process on its first call. Closing the result ends it.
 	socket func() (*os.File, error)
 
 	// These fields are guarded by Resolver.mu.
-	lookups int // in progress
-	idle    *time.Timer
+	calls int // in progress
+	idle  *time.Timer
 }
 
 func (r *Resolver) acquire(namespace string) *helper {
@@ -131,14 +145,14 @@ func (r *Resolver) acquire(namespace string) *helper {
 		h.idle = time.AfterFunc(idleTimeout, func() { r.stopIfIdle(h) })
 		r.current[namespace] = h
 	}
-	h.lookups++
+	h.calls++
 	return h
 }
 
 func (r *Resolver) release(h *helper) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	h.lookups--
+	h.calls--
 	if r.current[h.namespace] == h {
 		h.idle.Reset(idleTimeout)
 	} else {
@@ -146,7 +160,7 @@ func (r *Resolver) release(h *helper) {
 	}
 }
 
-// discard makes later lookups start another helper.
+// discard makes later calls start another helper.
 func (r *Resolver) discard(h *helper) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -158,7 +172,7 @@ func (r *Resolver) discard(h *helper) {
 func (r *Resolver) stopIfIdle(h *helper) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h.lookups > 0 {
+	if h.calls > 0 {
 		return
 	}
 	if r.current[h.namespace] == h {

@@ -60,8 +60,8 @@ func etcLocations(pod *workload.Pod, name string) (out []location) {
 
 // open opens the file if it is regular. The pod could have put a FIFO, a device or a link
 // to /proc/kmsg there, and merely opening a device such as a watchdog has effects.
-func (p location) open(lookup podfs.OpenFunc) (*fsutil.UntrustedFile, error) {
-	fail := func(err error) (*fsutil.UntrustedFile, error) {
+func (p location) open(ctx context.Context, paths *podfs.Resolver, namespace string) (*podfs.File, error) {
+	fail := func(err error) (*podfs.File, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
 	root, err := os.Open(p.root)
@@ -72,7 +72,7 @@ func (p location) open(lookup podfs.OpenFunc) (*fsutil.UntrustedFile, error) {
 	if !workload.IsInContainer(p.pid, p.container) {
 		return fail(os.ErrNotExist)
 	}
-	fd, err := lookup(int(root.Fd()), p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+	fd, err := paths.For(ctx, namespace)(int(root.Fd()), p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {
 		return fail(err)
 	}
@@ -85,7 +85,7 @@ func (p location) open(lookup podfs.OpenFunc) (*fsutil.UntrustedFile, error) {
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG || fsutil.IsKernelFileSystem(&mount) {
 		return fail(errors.New("not a regular file"))
 	}
-	return fsutil.OpenUntrusted("/proc/self/fd/" + strconv.Itoa(fd))
+	return paths.Reopen(ctx, namespace, fd)
 }
 
 // readFirst calls parse on each readable location until it succeeds. The account of ctx pays.
@@ -97,7 +97,7 @@ func (n Network) readFirst(ctx context.Context, locations []location, parse func
 	defer done()
 	var errs []error
 	for _, p := range locations {
-		f, err := p.open(n.paths.For(ctx, n.namespace))
+		f, err := p.open(ctx, n.paths, n.namespace)
 		if err == nil {
 			err = parse(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
@@ -112,7 +112,7 @@ func (n Network) readFirst(ctx context.Context, locations []location, parse func
 }
 
 // parseHosts returns the addresses of the matching names in a hosts file.
-func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr) {
+func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr, err error) {
 	lines := bufio.NewScanner(r)
 	for len(out) < maxHostAddresses && lines.Scan() {
 		line, _, _ := strings.Cut(lines.Text(), "#")
@@ -131,5 +131,8 @@ func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr) {
 			}
 		}
 	}
-	return out
+	if errors.Is(lines.Err(), podfs.ErrUnavailable) {
+		return nil, lines.Err()
+	}
+	return out, nil // other errors are the file's fault
 }

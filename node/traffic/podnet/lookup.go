@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"trivet/internal/dnsutil"
+	"trivet/node/traffic/podfs"
 )
 
 // maxSearch is the limit of Kubernetes for a search list.
@@ -34,7 +35,11 @@ func (n Network) Candidates(ctx context.Context, name string) []string {
 // else those of the first of its candidates that the pod's name servers know. An unknown
 // name yields no addresses and no error.
 func (n Network) Lookup(ctx context.Context, name string, candidates []string) ([]netip.Addr, error) {
-	ips, servers := n.LookupHosts(ctx, name), n.ReadResolvConf(ctx).Servers
+	ips, err := n.LookupHosts(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	servers := n.ReadResolvConf(ctx).Servers
 	var firstErr error
 	for _, candidate := range candidates {
 		if len(ips) > 0 {
@@ -54,12 +59,15 @@ func (n Network) Lookup(ctx context.Context, name string, candidates []string) (
 
 // LookupHosts returns the addresses of a name with a trailing dot in the pod's hosts
 // file, which need not exist.
-func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr) {
-	_ = n.readFirst(ctx, n.hosts, func(r io.Reader) error {
-		ips = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
-		return nil
+func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr, err error) {
+	err = n.readFirst(ctx, n.hosts, func(r io.Reader) (err error) {
+		ips, err = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
+		return err
 	})
-	return ips
+	if errors.Is(err, podfs.ErrUnavailable) {
+		return nil, err
+	}
+	return ips, nil
 }
 
 // LacksDomain reports whether no name in a domain is in the pod's hosts file, or is found
@@ -83,8 +91,9 @@ func (n Network) LacksDomain(ctx context.Context, domain string, candidates []st
 
 func (n Network) hasHostsIn(ctx context.Context, domain string) (found bool) {
 	_ = n.readFirst(ctx, n.hosts, func(r io.Reader) error {
-		found = len(parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })) > 0
-		return nil
+		ips, err := parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })
+		found = len(ips) > 0
+		return err
 	})
 	return found
 }

@@ -19,7 +19,6 @@ import (
 
 	"trivet/internal/fairshare"
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 	"trivet/test/kit/dnstest"
 	"trivet/test/kit/netnstest"
@@ -168,7 +167,7 @@ func TestOpenStaysInRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
-		if f, err := (location{root: root, path: name}).open(podfs.Open); err == nil {
+		if f, err := (location{root: root, path: name}).open(t.Context(), nil, ""); err == nil {
 			text, _ := io.ReadAll(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
@@ -180,7 +179,8 @@ func FuzzPodFiles(f *testing.F) {
 	f.Add("nameserver 10.0.0.1\nnameserver ::1 x\n", "a")
 	f.Add("10.0.0.1 a b # c\n", "b")
 	f.Fuzz(func(t *testing.T, text, name string) {
-		for _, ip := range parseHosts(strings.NewReader(text), func(host string) bool { return host == name }) {
+		ips, _ := parseHosts(strings.NewReader(text), func(host string) bool { return host == name })
+		for _, ip := range ips {
 			if !ip.IsValid() || ip.Zone() != "" || ip.Is4In6() {
 				t.Errorf("%v", ip)
 			}
@@ -204,7 +204,7 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range []location{{root: dir, path: "hosts"}, {root: "/", path: "proc/version"}} {
-		if _, err := p.open(podfs.Open); err == nil || !strings.Contains(err.Error(), "not a regular file") {
+		if _, err := p.open(t.Context(), nil, ""); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 			t.Errorf("open(%s) = %v, want a refusal", p.path, err)
 		}
 	}
@@ -213,7 +213,8 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 func TestHugeFilesAreNotRetained(t *testing.T) {
 	file := []location{writeFile(t, t.TempDir(), "both", strings.Repeat("nameserver ::1\n::1 a\n", 40_000))}
 	n := Network{hosts: file, resolvers: file}
-	if hosts, servers := len(n.LookupHosts(t.Context(), "a")), cap(n.ReadResolvConf(t.Context()).Servers); hosts != maxHostAddresses || servers > maxResolvConf {
+	ips, _ := n.LookupHosts(t.Context(), "a")
+	if hosts, servers := len(ips), cap(n.ReadResolvConf(t.Context()).Servers); hosts != maxHostAddresses || servers > maxResolvConf {
 		t.Errorf("retained %d addresses and %d name servers", hosts, servers)
 	}
 }
@@ -224,7 +225,8 @@ func TestReadingFilesIsCharged(t *testing.T) {
 		account := fairshare.NewPool(fairshare.Cost{}, 1e-6).Open("mallory")
 		ctx, cancel := context.WithTimeout(fairshare.NewContext(t.Context(), account), time.Minute)
 		defer cancel()
-		if first, second := n.LookupHosts(ctx, "b"), n.LookupHosts(ctx, "b"); len(first) != 1 || len(second) != 0 {
+		first, _ := n.LookupHosts(ctx, "b")
+		if second, _ := n.LookupHosts(ctx, "b"); len(first) != 1 || len(second) != 0 {
 			t.Errorf("found %v and then %v, want the second lookup to wait for the first to be paid for", first, second)
 		}
 	})

@@ -69,7 +69,10 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 		}
 	}
 	if len(ips) == 0 && usePod {
-		ips = network.LookupHosts(ctx, name)
+		ips, err = network.LookupHosts(ctx, name)
+		if err != nil {
+			return nil, err
+		}
 	}
 	if len(ips) > 0 {
 		return dnsutil.AddressResponse(name, qtype, ips), nil

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/fairshare"
-	"trivet/internal/sys/fsutil"
 	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
@@ -183,8 +182,8 @@ func (s *session) open(name string) (*handle, error) {
 type handle struct {
 	session   *session
 	container workload.Container
-	name      string                // in the container
-	file      *fsutil.UntrustedFile // nil for a virtual directory
+	name      string      // in the container
+	file      *podfs.File // nil for a virtual directory
 	virtual   listing
 	cost      fairshare.Cost // held by the session's account
 }
@@ -212,8 +211,8 @@ func (h *handle) open(name string) error {
 		return err
 	}
 	defer f.close()
-	h.file, err = fsutil.OpenUntrusted(f.procPath())
-	return errors.Unwrap(err) // drop the node's path
+	h.file, err = h.session.resolver.Reopen(h.session.ctx, h.session.Namespace, f.fd)
+	return err
 }
 
 func (h *handle) Close() error {
@@ -283,21 +282,21 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 }
 
 // describeEntry returns nil for an entry that is not listed.
-func (h *handle) describeEntry(r tree, entry fs.DirEntry) (fs.FileInfo, error) {
-	isLink := entry.Type() == fs.ModeSymlink
-	f, err := r.resolve(path.Join(h.name, entry.Name()))
+func (h *handle) describeEntry(r tree, entry podfs.Entry) (fs.FileInfo, error) {
+	isLink := entry.MayBeLink
+	f, err := r.resolve(path.Join(h.name, entry.Name))
 	if errors.Is(err, podfs.ErrUnavailable) {
 		return nil, err
 	}
 	if err == nil {
 		defer f.close()
 		loops := isLink && f.isDir() && r.passesThrough(h.name, f)
-		if info, err := describe(entry.Name(), f, h.session.Annotate); err == nil && !loops {
+		if info, err := describe(entry.Name, f, h.session.Annotate); err == nil && !loops {
 			return info, nil
 		}
 	}
 	if deleted := !isLink && errors.Is(err, unix.ENOENT); deleted || !h.session.Annotate {
 		return nil, nil
 	}
-	return &fileInfo{name: entry.Name(), mode: fs.ModeSymlink}, nil
+	return &fileInfo{name: entry.Name, mode: fs.ModeSymlink}, nil
 }
