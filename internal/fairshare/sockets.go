@@ -125,6 +125,15 @@ func DropUnsent(conn net.Conn) {
 	dropReceived(tcp, usage)
 }
 
+// FixReadBuffer stops or resumes the growth of a TCP connection's receive buffer. Fix it while no
+// tenant pays, or the peer can make it grow to several MiB with segments out of order. It has no
+// effect before Linux 5.14. Fixing the buffer of the listener would limit the window for good.
+func FixReadBuffer(conn net.Conn, fixed bool) {
+	if tcp := unwrapTCP(conn); tcp != nil {
+		lockReadBuffer(tcp, fixed)
+	}
+}
+
 // dropReceived makes closing conn a reset if it holds received data. Linux does that by itself
 // only for data that could be read, and a closed socket would keep what follows a gap. Once the
 // peer's FIN has arrived there is no gap, and the FIN itself takes memory.

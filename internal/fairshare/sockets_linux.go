@@ -74,6 +74,14 @@ func hasReceivedFIN(conn syscall.Conn) (received bool) {
 	return received
 }
 
+func lockReadBuffer(conn syscall.Conn, locked bool) {
+	var locks int
+	if locked {
+		locks = unix.SOCK_RCVBUF_LOCK
+	}
+	control(conn, func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_BUF_LOCK, locks) })
+}
+
 func limitUnsent(conn syscall.Conn) {
 	control(conn, func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)

@@ -2,6 +2,7 @@ package fairshare
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"net"
@@ -200,3 +201,30 @@ func TestClosedSocketKeepsNoDataBehindAGap(t *testing.T) {
 		}
 	}
 }
+
+func TestFixedReadBufferGrowsOnlyAfterward(t *testing.T) {
+	ours, theirs := connect(t)
+	option := func(name int) (value int, err error) {
+		control(unwrapTCP(ours), func(fd uintptr) { value, err = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, name) })
+		return value, err
+	}
+	if _, err := option(unix.SO_BUF_LOCK); err != nil {
+		t.Skip("needs Linux 5.14: ", err)
+	}
+	go func() { _, _ = io.Copy(theirs, zeros{}) }()
+	for _, fixed := range []bool{true, false} {
+		FixReadBuffer(ours, fixed)
+		before, _ := option(unix.SO_RCVBUF)
+		wait.For(t, wait.Timeout, "the buffer grows only if it is not fixed", func() error {
+			_, _ = io.CopyN(io.Discard, ours, 32<<20)
+			if after, _ := option(unix.SO_RCVBUF); (after == before) != fixed {
+				return fmt.Errorf("fixed %t: it went from %d to %d bytes", fixed, before, after)
+			}
+			return nil
+		})
+	}
+}
+
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) { return len(p), nil }

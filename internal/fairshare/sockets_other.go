@@ -15,6 +15,8 @@ func hasUnsent(syscall.Conn) bool { return false }
 
 func hasReceivedFIN(syscall.Conn) bool { return false }
 
+func lockReadBuffer(syscall.Conn, bool) {}
+
 func limitUnsent(syscall.Conn) {}
 
 func duplicate(syscall.Conn) tcpConn { return nil }

@@ -40,8 +40,15 @@ type conn struct {
 	evicted atomic.Bool
 }
 
-// Authenticated protects the connection from eviction.
-func (c *conn) Authenticated() { c.release() }
+// Authenticated protects the connection from eviction, and lets its buffer grow.
+func (c *conn) Authenticated() {
+	c.release()
+	fairshare.FixReadBuffer(c.Conn, false)
+}
+
+func (c *conn) party() admission.Party {
+	return admission.Party{Source: admission.Source(c.RemoteAddr()), Tenant: c.tenant}
+}
 
 func (c *conn) evict() {
 	c.evicted.Store(true)

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/admission"
 )
@@ -247,6 +248,7 @@ func isTemporary(err error) bool {
 // admit starts routing nc, or rejects it.
 func (m *Mux) admit(nc net.Conn) {
 	m.count.accepted.Add(1)
+	fairshare.FixReadBuffer(nc, true)
 	c := &conn{Conn: nc, open: &m.count.open}
 	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
 	m.count.open.Add(1)

@@ -46,9 +46,8 @@ const handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
 // awaitTurn waits until c may use the CPU for its handshake. It waits for the rate during its
 // turn, so that the parties share the rate equally.
 func (m *Mux) awaitTurn(c *conn) error {
-	party := admission.Party{Source: admission.Source(c.RemoteAddr()), Tenant: c.tenant}
 	// An address can stand for many peers that name no tenant, such as those behind a NAT.
-	if err := m.signers.AcquireFirst(c.routing, party); err != nil {
+	if err := m.signers.AcquireFirst(c.routing, c.party()); err != nil {
 		return err
 	}
 	if err := m.handshakes.Wait(c.routing); err != nil {

@@ -50,6 +50,7 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 			c.handshake.Yield()
 			if m.opts.IsTenantName != nil && m.opts.IsTenantName(hello.ServerName) {
 				c.tenant = hello.ServerName
+				c.handshake.Party = c.party()
 			}
 			m.pending.enter(c, stageHello)
 			if m.awaitTurn(c) != nil {
@@ -142,7 +143,7 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
-	c.handshake = new(admission.Handshake)
+	c.handshake = &admission.Handshake{Party: c.party(), Context: c.routing}
 	err := tc.Handshake()
 	c.handshake.Yield()
 	c.handshake = nil
@@ -184,7 +185,7 @@ func (m *Mux) handshake(c *conn) {
 		return
 	default:
 		m.trackCertificate(c, state)
-		c.release()
+		c.Authenticated()
 	}
 	if reason, ok := m.deliver(c, l, tc); !ok {
 		m.reject(c, reason, nil)

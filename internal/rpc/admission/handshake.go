@@ -1,9 +1,12 @@
 package admission
 
 import (
+	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
-	"sync/atomic"
+	"math"
+	"os"
 )
 
 const (
@@ -15,18 +18,18 @@ const (
 	maxHelloBytes = 6 << 10
 	// smallHandshakeBytes admits the handshake of a peer with a few groups.
 	smallHandshakeBytes = 8 << 10
-	// maxWaiting limits the large handshakes that wait for a turn. Closing one does not end its wait.
+	// maxWaiting limits the large handshakes of a party that wait for a turn.
 	maxWaiting = 512
 )
 
 // ErrHandshakeTooLarge means that a peer has sent more than any valid TLS handshake needs.
 var ErrHandshakeTooLarge = errors.New("TLS handshake is too large")
 
-// largeHandshakes has an element for each large handshake whose input is being parsed.
-var largeHandshakes = make(chan struct{}, 2)
+// largeHandshakes has a slot for each large handshake whose input is being parsed.
+var largeHandshakes = NewTurns[Party](2)
 
-// waiting counts those that wait to be added.
-var waiting atomic.Int32
+// waiting counts those that wait for one.
+var waiting = NewQuota[Party](maxWaiting, math.MaxInt)
 
 var errBusy = errors.New("too many large TLS handshakes")
 
@@ -34,6 +37,11 @@ var errBusy = errors.New("too many large TLS handshakes")
 // can be 75 times its size, so the input has a limit, and a process parses only a few large
 // ones at a time. The zero value is ready for use by one goroutine.
 type Handshake struct {
+	// Party has the turns, which go to each party in turn. Context, if set, ends the wait for one.
+	// Set both or neither: closing the connection does not end the wait.
+	Party   Party
+	Context context.Context
+
 	received int
 	hasTurn  bool
 
@@ -82,11 +90,13 @@ func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) 
 		return 0, ErrHandshakeTooLarge
 	}
 	if n > 0 && h.received > smallHandshakeBytes {
-		defer waiting.Add(-1)
-		if waiting.Add(1) > maxWaiting {
+		if !waiting.TryAcquire(h.Party) {
 			return 0, errBusy
 		}
-		largeHandshakes <- struct{}{}
+		defer waiting.Release(h.Party)
+		if largeHandshakes.Acquire(cmp.Or(h.Context, context.Background()), h.Party) != nil {
+			return 0, os.ErrDeadlineExceeded
+		}
 		h.hasTurn = true
 	}
 	return n, err
@@ -96,6 +106,6 @@ func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) 
 func (h *Handshake) Yield() {
 	if h.hasTurn {
 		h.hasTurn = false
-		<-largeHandshakes
+		largeHandshakes.Release()
 	}
 }

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
 	"testing"
 	"testing/iotest"
+	"testing/synctest"
 )
 
 func TestHandshakeIsBounded(t *testing.T) {
@@ -17,13 +19,13 @@ func TestHandshakeIsBounded(t *testing.T) {
 		n, err := h.Read(buf, peer.Read)
 		total += n
 		if err != nil {
-			if !errors.Is(err, ErrHandshakeTooLarge) || total != maxHandshakeBytes || len(largeHandshakes) != 0 {
-				t.Errorf("after %d bytes, with %d turns: %v", total, len(largeHandshakes), err)
+			if !errors.Is(err, ErrHandshakeTooLarge) || total != maxHandshakeBytes || turnsInUse() != 0 {
+				t.Errorf("after %d bytes, with %d turns: %v", total, turnsInUse(), err)
 			}
 			return
 		}
-		if hasTurn, isLarge := len(largeHandshakes) == 1, total > smallHandshakeBytes; hasTurn != isLarge {
-			t.Fatalf("after %d bytes: %d turns", total, len(largeHandshakes))
+		if hasTurn, isLarge := turnsInUse() == 1, total > smallHandshakeBytes; hasTurn != isLarge {
+			t.Fatalf("after %d bytes: %d turns", total, turnsInUse())
 		}
 	}
 }
@@ -40,4 +42,37 @@ func TestHellosAreCountedAcrossRecordsAndReads(t *testing.T) {
 			t.Errorf("%d KiB of hellos: %v, want %v", records, err, want)
 		}
 	}
+}
+
+func turnsInUse() int {
+	largeHandshakes.mu.Lock()
+	defer largeHandshakes.mu.Unlock()
+	return 2 - largeHandshakes.free
+}
+
+func TestFloodOfLargeHandshakesDelaysOnlyItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		served := make(chan string)
+		start := func(tenant string) {
+			h := Handshake{Party: Party{Tenant: tenant}, Context: t.Context()}
+			defer h.Yield()
+			large := make([]byte, 2*smallHandshakeBytes)
+			if _, err := h.Read(large, bytes.NewReader(large).Read); err == nil {
+				served <- tenant
+			}
+		}
+		for range 2 * maxWaiting {
+			go start("mallory")
+		}
+		synctest.Wait()
+		go start("alice")
+		var order []string
+		for range maxWaiting + 3 {
+			synctest.Wait()
+			order = append(order, <-served)
+		}
+		if i := slices.Index(order, "alice"); i < 0 || i > 4 {
+			t.Errorf("the other tenant had turn %d", i)
+		}
+	})
 }

@@ -78,6 +78,7 @@ func (n *Native) acceptLoop(ctx context.Context, d *Direct) {
 // ServeConn serves a direct client connection in the background. It evicts another
 // if too many handshakes are pending.
 func (n *Native) ServeConn(conn net.Conn) {
+	fairshare.FixReadBuffer(conn, true)
 	pending, stopWaiting := context.WithCancel(context.Background())
 	release := n.handshakes.Admit(conn.RemoteAddr(), func() {
 		n.rejected.Add(1)
@@ -99,7 +100,10 @@ func (n *Native) ServeConn(conn net.Conn) {
 			return // evicted
 		}
 		start := time.Now()
-		err := n.Serve(conn, release)
+		err := n.Serve(conn, func() {
+			release()
+			fairshare.FixReadBuffer(conn, false)
+		})
 		n.cfg.Logger.Debug("direct carrier closed", "client", conn.RemoteAddr(), "after", time.Since(start), "err", err)
 	})
 }
