@@ -103,6 +103,7 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 		{"annotation", func(r *signingRequest) { r.Annotations = map[string]string{"a": padding} }, "too large"},
 		{"managed fields", manage(`{"f:` + padding + `": {}}`), "too large"},
 		{"deep managed fields", manage(strings.Repeat(`{"f:a": `, 4) + "{}" + strings.Repeat("}", 4)), "too-large"},
+		{"wide managed fields", manage(`{"f:1": {}, "f:2": {}, "f:3": {}, "f:4": {}, "f:5": {}, "f:6": {}, "f:7": {}, "f:8": {}, "f:9": {}}`), "too-large"},
 		// The API server would copy this key for each level if it formatted the metadata.
 		{"deep and large", manage(strings.Repeat(`{"f:a": `, 2000) + `{"f:` + strings.Repeat("x", 1<<20) + `": {}}` + strings.Repeat("}", 2000)), "too-large"},
 		{"finalizer", func(r *signingRequest) { r.Finalizers = []string{"example.com/keep"} }, "when the request is deleted"},

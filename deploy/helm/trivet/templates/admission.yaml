@@ -64,12 +64,16 @@ webhooks:
       - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
     matchConditions:
       # Formatting takes time in proportion to size times depth, and only fieldsV1 can be deep.
+      # A loop takes quadratic time, so each follows a check of its length.
       - name: too-large
         expression: >-
           (has(object.spec.request) && size(object.spec.request) > 2400) ||
           (has(object.spec.usages) && size(object.spec.usages) > 8) ||
-          (has(object.metadata.managedFields) && object.metadata.managedFields.exists(m, has(m.fieldsV1) &&
-            m.fieldsV1.exists(a, m.fieldsV1[a].exists(b, m.fieldsV1[a][b].exists(c, size(m.fieldsV1[a][b][c]) > 0))))
+          (has(object.metadata.managedFields) && (size(object.metadata.managedFields) > 4 ||
+            object.metadata.managedFields.exists(m, has(m.fieldsV1) && (size(m.fieldsV1) > 8 ||
+              m.fieldsV1.exists(a, size(m.fieldsV1[a]) > 16 ||
+                m.fieldsV1[a].exists(b, size(m.fieldsV1[a][b]) > 16 ||
+                  m.fieldsV1[a][b].exists(c, size(m.fieldsV1[a][b][c]) > 0))))))
           ? true : size('%s'.format([object.metadata])) > 8192)
       {{- include "trivet.rightComesFromTrivet" $ | nindent 6 }}
 ---
