@@ -31,7 +31,8 @@ func newResolver(cfg ProcessConfig, resources *fairshare.Pool, workloads func() 
 			return nil, err
 		}
 		account, cost := resources.Open(workload.NamespaceTenant(namespace)), fairshare.Bytes(podfs.HelperMemory)
-		if !account.Take(cost, fairshare.Normal) {
+		// A pod cannot multiply this cost, and it must fit even while other tenants hold most memory.
+		if !account.Take(cost, fairshare.Urgent) {
 			return nil, errNoShareForHelper
 		}
 		return func() { account.Give(cost) }, nil

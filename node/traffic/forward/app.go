@@ -50,7 +50,7 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 // withReplay returns the connection with c.replay before its input, or false if the pod cannot
 // afford that. The pod pays until the data has been read, or refund is called.
 func (c *connection) withReplay() (caller net.Conn, refund func(), ok bool) {
-	if c.replay == nil {
+	if len(c.replay) == 0 || len(c.replay[0]) == 0 {
 		return c.conn, func() {}, true
 	}
 	data := c.replay[0]
