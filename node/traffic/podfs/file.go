@@ -126,7 +126,8 @@ func (f *File) ReadDir(n int) (entries []Entry, err error) {
 			record := f.entries[:binary.NativeEndian.Uint16(f.entries[lengthOffset:])]
 			f.entries = f.entries[len(record):]
 			name, _, _ := bytes.Cut(record[nameOffset:], []byte{0})
-			if kind := record[typeOffset]; string(name) != "." && string(name) != ".." {
+			kind := record[typeOffset]
+			if string(name) != "." && string(name) != ".." {
 				entries = append(entries, Entry{string(name), kind == unix.DT_LNK || kind == unix.DT_UNKNOWN})
 			}
 		}
