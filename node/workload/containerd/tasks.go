@@ -25,10 +25,14 @@ const shimWait = 500 * time.Millisecond
 func (s *Source) findProcesses(ctx context.Context) (pids map[key]int, complete bool, err error) {
 	pids = map[key]int{}
 	for _, ns := range s.cfg.Namespaces {
-		listCtx, cancel := context.WithTimeout(ctx, shimWait)
+		deadline := time.Now().Add(shimWait)
+		listCtx, cancel := context.WithDeadline(ctx, deadline)
 		running, err := s.store.listTasks(listCtx, ns)
 		cancel()
-		if status.Code(err) == codes.DeadlineExceeded {
+		// After the deadline containerd skips the remaining tasks without an error, and that
+		// answer can arrive before this process's timer has fired.
+		partial := err == nil && !time.Now().Before(deadline)
+		if partial || status.Code(err) == codes.DeadlineExceeded {
 			return s.askEachShim(ctx)
 		}
 		if err != nil {
