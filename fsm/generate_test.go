@@ -9,6 +9,7 @@ import (
 )
 
 // The value pools are small so that commands often affect the same rows.
+// Tests that share generators must not be parallel: package rapid names them lazily, with a race.
 var (
 	genIdentity = rapid.SampledFrom([]string{
 		"", "", "spiffe://c/client/alice", "spiffe://c/client/bob", "spiffe://c/node/n1", "spiffe://c/operator/olga",

@@ -42,7 +42,6 @@ func countUsage(root *Root) usageCounts {
 
 // Usage may exceed a limit that was lowered, but must not grow further.
 func TestLimitsAreEnforced(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		now := epoch

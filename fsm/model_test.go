@@ -110,7 +110,6 @@ func (m *model) removeSessions(ids ...string) {
 // TestSessionsAndInterceptsFollowTheModel applies the same random steps to the
 // machine and the model.
 func TestSessionsAndInterceptsFollowTheModel(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		s := &modelRun{
 			m: New(Options{RingSize: 32}),

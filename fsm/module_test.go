@@ -162,7 +162,6 @@ func (f *fleet) check() {
 // runs that bundle, and that the nodes converge, despite an unreliable network,
 // restarts and changes to the module.
 func TestStaleReportsAreIgnored(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		f := &fleet{t: t, m: New(Options{}), now: epoch, runs: map[string]string{}, seen: map[string]uint64{}}
 		nodes := []string{"n1", "n2", "n3"}

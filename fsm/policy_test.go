@@ -64,7 +64,6 @@ func evaluatePolicies(policies map[string]*commandv1.PolicyRow, identity string,
 // TestPoliciesFollowTheModel compares CheckPolicy and CreateIntercept with
 // evaluatePolicies.
 func TestPoliciesFollowTheModel(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		apply := func(identity string, c *commandv1.Command) *commandv1.Result {

@@ -11,7 +11,6 @@ import (
 )
 
 func TestPreviewPredictsApply(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		now := epoch

@@ -16,7 +16,6 @@ import (
 // TestRandomCommands checks that the state stays valid, does not depend on batching
 // or snapshots, and can be reconstructed from events.
 func TestRandomCommands(t *testing.T) {
-	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{RingSize: 16})
 		f := &follower{cursor: m.Watch(0), rows: map[string]string{}}
