@@ -25,6 +25,8 @@ type batchConn struct {
 	// handoffTo names the receiving process, writes are dropped.
 	recorded  []byte
 	handoffTo string
+	// isServer is set at the node's end of a direct or relayed connection.
+	isServer bool
 	// handshake is set during the TLS handshake.
 	handshake *admission.Handshake
 	progress  admission.Progress
@@ -86,6 +88,9 @@ func (b *batchConn) Write(p []byte) (int, error) {
 	}
 	if !b.batching && b.handshake != nil {
 		b.handshake.Yield() // the peer can block the write
+		if b.isServer {
+			b.handshake.LimitAlert(b.Conn)
+		}
 	}
 	if !b.batching || b.buffered+len(p) > batchSize {
 		if err := b.flushLocked(); err != nil {

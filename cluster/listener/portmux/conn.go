@@ -79,6 +79,9 @@ func (c *conn) yieldTurn() {
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
 	c.yieldTurn()
+	if c.handshake != nil {
+		c.handshake.LimitAlert(c.Conn)
+	}
 	return c.Conn.Write(p)
 }
 

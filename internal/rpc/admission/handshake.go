@@ -6,7 +6,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"net"
 	"os"
+	"time"
 )
 
 const (
@@ -20,6 +22,8 @@ const (
 	smallHandshakeBytes = 8 << 10
 	// maxWaiting limits the large handshakes of a party that wait for a turn.
 	maxWaiting = 512
+	// alertTimeout allows for a busy scheduler. An honest peer never blocks the write.
+	alertTimeout = 100 * time.Millisecond
 )
 
 // ErrHandshakeTooLarge means that a peer has sent more than any valid TLS handshake needs.
@@ -50,10 +54,12 @@ type Handshake struct {
 	bodyLeft int
 	// hellos is the size of the unencrypted handshake records, which in TLS 1.3 hold only hellos.
 	hellos int
+	// encrypted is set once an encrypted record has begun.
+	encrypted bool
 }
 
 // The layout of a record's header, from RFC 8446, section 5.1.
-const recordHeaderBytes, recordLengthOffset, handshakeRecord = 5, 3, 22
+const recordHeaderBytes, recordLengthOffset, handshakeRecord, encryptedRecord = 5, 3, 22, 23
 
 // follow finds the record headers in the next part of the input.
 func (h *Handshake) follow(input []byte) {
@@ -71,6 +77,7 @@ func (h *Handshake) follow(input []byte) {
 		if h.header[0] == handshakeRecord {
 			h.hellos += h.bodyLeft
 		}
+		h.encrypted = h.encrypted || h.header[0] == encryptedRecord
 		h.header = h.header[:0]
 	}
 }
@@ -100,6 +107,15 @@ func (h *Handshake) Read(p []byte, read func([]byte) (int, error)) (int, error) 
 		h.hasTurn = true
 	}
 	return n, err
+}
+
+// LimitAlert is for a server to call before each write to conn. Once the client has sent more than
+// hellos, a write can only be an alert. The client could block it, and its parsed certificate would
+// stay in memory meanwhile.
+func (h *Handshake) LimitAlert(conn net.Conn) {
+	if h.encrypted {
+		_ = conn.SetWriteDeadline(time.Now().Add(alertTimeout)) // the write fails too
+	}
 }
 
 // Yield ends the turn, if any. Call it before waiting for anything, and when the handshake ends.

@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"net"
 	"slices"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
+	"time"
 )
 
 func TestHandshakeIsBounded(t *testing.T) {
@@ -73,6 +75,22 @@ func TestFloodOfLargeHandshakesDelaysOnlyItself(t *testing.T) {
 		}
 		if i := slices.Index(order, "alice"); i < 0 || i > 4 {
 			t.Errorf("the other tenant had turn %d", i)
+		}
+	})
+}
+
+func TestPeerCannotBlockAnAlert(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for record, want := range map[byte]time.Duration{handshakeRecord: time.Minute, encryptedRecord: alertTimeout} {
+			conn, _ := net.Pipe()
+			start := time.Now()
+			_ = conn.SetDeadline(start.Add(time.Minute))
+			var h Handshake
+			_, _ = h.Read(make([]byte, 16), bytes.NewReader([]byte{record, 3, 3, 0, 1, 0}).Read)
+			h.LimitAlert(conn)
+			if _, err := conn.Write([]byte{0}); err == nil || time.Since(start) != want {
+				t.Errorf("after a record of type %d, a write ended with %v in %v, want a timeout in %v", record, err, time.Since(start), want)
+			}
 		}
 	})
 }
