@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 	"errors"
+	"time"
 
 	"trivet/internal/errs"
 	"trivet/node/traffic/steal"
@@ -62,6 +63,9 @@ func (c *connection) serveCarrier(ctx context.Context, id tunnel.ConnID, routesC
 	}
 }
 
+// flowEndTimeout is how long a client may take to end the stream of a flow whose route has ended.
+const flowEndTimeout = 5 * time.Second
+
 // spliceStream copies between the connection and st until they close or the intercept
 // is removed. If st never reached the client, it sets c.replay and leaves the
 // connection open.
@@ -73,6 +77,8 @@ func (c *connection) spliceStream(ctx context.Context, st *carrier.Stream) error
 	conn := c.conn
 	if c.protocol == steal.UDP {
 		defer c.closeWithRoute()()
+		// A flow holds its pod's sockets until the stream ends, which the client could put off forever.
+		defer context.AfterFunc(c.to.ctx, func() { time.AfterFunc(flowEndTimeout, func() { st.Reset(errStopped) }) })()
 		conn = carrier.NewDatagrams(conn, c.idleTimeout)
 	}
 	err := carrier.Splice(c.to.interceptCtx, st, conn)
