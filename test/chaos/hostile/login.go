@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 
 	certificatesv1 "k8s.io/api/certificates/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -34,7 +35,9 @@ func signingRequests(name string, count int, signer string, padding int) Attack 
 				return err
 			}
 			err = r.Kubernetes.Create(ctx, kube.SigningRequests, "", request)
-			if err == nil || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsAlreadyExists(err) {
+			// The chart's webhook refuses by failing.
+			tooLarge := err != nil && strings.Contains(err.Error(), "request-too-large.trivet.dev")
+			if err == nil || tooLarge || apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsAlreadyExists(err) {
 				r.landed.Store(true)
 			}
 			return err
