@@ -90,7 +90,7 @@ const streamWorkers = 64
 func (h Handlers) newMainServer() *grpc.Server {
 	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval)
 	h.Main(g)
-	healthpb.RegisterHealthServer(g, memberHealth{health.NewServer(), h.Members, h.AccessHeaders})
+	healthpb.RegisterHealthServer(g, &memberHealth{Server: health.NewServer(), members: h.Members, access: h.AccessHeaders})
 	// Only this endpoint offers reflection, as the others accept anonymous callers.
 	reflection.Register(g)
 	return g.Server

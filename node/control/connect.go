@@ -22,6 +22,7 @@ func NewPool(servers []string, learned *serverpool.AddressBook, certs *pki.Sourc
 		Credentials: serverpool.MutualTLS(certs),
 		// Fail fast: inbound connections and shutdown must not wait for the manager.
 		OutageTimeout: -1,
+		Heartbeats:    true,
 		Logger:        logger,
 	})
 }

@@ -100,7 +100,13 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		return errs.Status(g.recordDenial(id, info.FullMethod, err))
 	}
 	chain := Chain(ctx)
-	err = next(srv, &guardedStream{callerStream{ss, ctx}, func() error { return g.checkRevocation(id, chain, info.FullMethod) }})
+	check := func() error { return g.checkRevocation(id, chain, info.FullMethod) }
+	if info.FullMethod == healthService+"Watch" {
+		// Heartbeats stand for health checks, from which a node learns that it must reconnect.
+		state, _ := tlsState(ctx) // authorize has read it
+		check = func() error { return cmp.Or(g.checkCaller(id, chain), g.checkExpiry(id, state)) }
+	}
+	err = next(srv, &guardedStream{callerStream{ss, ctx}, check})
 	var cause *errs.Error
 	if errors.As(context.Cause(ctx), &cause) && cause.Reason == ReasonDenied {
 		err = cause

@@ -259,6 +259,17 @@ func TestExpiryIsCheckedOnEachCall(t *testing.T) {
 	}
 }
 
+func TestExpiryEndsHeartbeats(t *testing.T) {
+	ctx := callerContext(t, "spiffe://test/node/node-1")
+	err := new(Guard).Stream(nil, fakeStream{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: healthService + "Watch"}, func(_ any, s grpc.ServerStream) error {
+		Chain(ctx)[0].NotAfter = time.Now().Add(-time.Second)
+		return s.SendMsg(nil)
+	})
+	if errs.Reason(err) != pki.ReasonExpired {
+		t.Errorf("Stream() = %v, want CERT_EXPIRED", err)
+	}
+}
+
 func TestRevocationDuringCallWithholdsResponse(t *testing.T) {
 	var revoked error
 	g := &Guard{Revoked: func([]*x509.Certificate) error { return revoked }}

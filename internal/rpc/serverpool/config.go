@@ -69,6 +69,8 @@ type Config struct {
 	PingAfter time.Duration
 	// PingTimeout bounds a health check, in addition to the network's delay.
 	PingTimeout time.Duration
+	// Heartbeats replaces most health checks by the stream of [HeartbeatService].
+	Heartbeats bool
 	// Dialer opens the connections. The default is [dialer.TCP].
 	Dialer dialer.Dialer
 	// AddMetadata, if set, is applied to the context of every RPC.

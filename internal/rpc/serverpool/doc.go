@@ -22,7 +22,8 @@
 //
 // A hung server closes no connections, so the pool sends a health check whenever
 // a connection has been silent for a second. gRPC keepalives are too slow for
-// this: their minimum interval is ten seconds.
+// this: their minimum interval is ten seconds. Nodes are many and always connected,
+// so they listen to heartbeats instead, which cost a server far less.
 //
 // Every RPC carries the highest state revision seen in any response, so reads
 // are monotonic across servers.

@@ -71,6 +71,7 @@ func (c *Conn) detectHang() bool {
 	cfg := &c.pool.cfg
 	ticker := time.NewTicker(cfg.PingAfter)
 	defer ticker.Stop()
+	missedHeartbeat := false
 	for {
 		select {
 		case <-c.Retired():
@@ -78,6 +79,10 @@ func (c *Conn) detectHang() bool {
 		case <-ticker.C:
 		}
 		timeout := cfg.PingTimeout + min(4*c.rtt+c.uploadDelay(), maxNetworkDelay)
+		if missedHeartbeat {
+			timeout -= cfg.PingTimeout / 2 // that much has passed since it was due
+			missedHeartbeat = false
+		}
 		ctx, cancel := context.WithTimeout(c.active, timeout)
 		err := c.ping(ctx)
 		cancel()
@@ -93,6 +98,8 @@ func (c *Conn) detectHang() bool {
 			c.server.closeData()
 		case err != nil:
 			c.retire(err)
+		case cfg.Heartbeats:
+			missedHeartbeat = c.followHeartbeats()
 		}
 	}
 }
@@ -118,6 +125,11 @@ func (c *Conn) ping(ctx context.Context) error {
 	}
 	c.rtt, c.delivered = max(time.Since(start), c.rtt/2), written
 	c.pool.rtt.Store(int64(c.rtt))
+	return c.applyHealth(ctx, resp, header)
+}
+
+// applyHealth records what the server has said of itself and of the cluster.
+func (c *Conn) applyHealth(ctx context.Context, resp *healthpb.HealthCheckResponse, header metadata.MD) error {
 	c.serving.Store(resp.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING)
 	if err := c.syncAccess(ctx, header); err != nil {
 		return err

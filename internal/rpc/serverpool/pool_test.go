@@ -255,3 +255,25 @@ func TestSlowUploadIsNotAHang(t *testing.T) {
 		t.Errorf("Status() = %v with %d hangs, want success and none", err, pool.Hangs())
 	}
 }
+
+func TestMissedHeartbeat(t *testing.T) {
+	t.Parallel()
+	m := fakemanager.New(t, 2)
+	// The standard Watch sends only the first heartbeat.
+	m.Servers[0].Health.SetServingStatus(serverpool.HeartbeatService, healthpb.HealthCheckResponse_SERVING)
+	pool, err := serverpool.New(serverpool.Config{Servers: m.Addresses(), Credentials: serverpool.MutualTLS(m.Credentials(pki.RoleNode, "node-1")), Heartbeats: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer pool.Close()
+	conn, err := pool.Current(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	wait.Until(t, "the pool listens again", func() bool { return len(m.Calls("Watch")) > 1 })
+	if err := conn.Cause(); err != nil {
+		t.Fatalf("a server that answers health checks was retired: %v", err)
+	}
+	m.Server(conn.Server).Hang()
+	wantRetired(t, conn, "UNAVAILABLE: has not responded")
+}
