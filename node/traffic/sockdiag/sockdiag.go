@@ -67,6 +67,9 @@ func Listener(ns *netns.Handle, addr netip.AddrPort) (s Socket, err error) {
 // Connections returns the connections to port whose peer may still expect a response.
 func Connections(ns *netns.Handle, port uint16) ([]Socket, error) {
 	inbound, inErr := dump(ns, established|closeWait, port, 0)
+	if inErr == nil && len(inbound) == 0 {
+		return nil, nil // a dump walks the connections of all namespaces, which takes milliseconds
+	}
 	outbound, outErr := dump(ns, established|finWait, 0, port)
 	if err := cmp.Or(inErr, outErr); err != nil {
 		return nil, fmt.Errorf("list connections on port %d: %w", port, err)
