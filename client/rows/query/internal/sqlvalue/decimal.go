@@ -24,11 +24,12 @@ func newDecimal(n int64) Decimal { return Decimal{big.NewInt(n), 0} }
 
 func pow10(n int) *big.Int { return new(big.Int).Exp(big.NewInt(10), big.NewInt(int64(n)), nil) }
 
-var decimalSyntax = regexp.MustCompile(`^([-+]?\d{0,1000})(?:\.(\d{0,1000}))?(?:[eE]([-+]?\d{1,3}))?$`)
+// decimalSyntax does not count to maxDigits, because compiling that would slow the start of every command.
+var decimalSyntax = regexp.MustCompile(`^([-+]?\d*)(?:\.(\d*))?(?:[eE]([-+]?\d{1,3}))?$`)
 
 func parseDecimal(s string) (Decimal, bool) {
 	m := decimalSyntax.FindStringSubmatch(s)
-	if m == nil {
+	if m == nil || len(strings.TrimLeft(m[1], "+-")) > maxDigits || len(m[2]) > maxDigits {
 		return Decimal{}, false
 	}
 	coefficient, ok := new(big.Int).SetString(m[1]+m[2], 10)
