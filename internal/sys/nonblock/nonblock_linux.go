@@ -6,15 +6,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Read is read(2).
-func Read(fd int, p []byte) (int, error) { return transfer(unix.SYS_READ, fd, p) }
+// Read reads from a socket. Unlike read(2), recv(2) skips the checks of the file layer.
+func Read(fd int, p []byte) (int, error) { return transfer(unix.SYS_RECVFROM, fd, p) }
 
-// Write is write(2).
-func Write(fd int, p []byte) (int, error) { return transfer(unix.SYS_WRITE, fd, p) }
+// Write writes to a socket.
+func Write(fd int, p []byte) (int, error) { return transfer(unix.SYS_SENDTO, fd, p) }
 
 func transfer(trap uintptr, fd int, p []byte) (int, error) {
 	for {
-		n, _, errno := unix.RawSyscall(trap, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)))
+		n, _, errno := unix.RawSyscall6(trap, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), 0, 0, 0)
 		if errno != unix.EINTR {
 			return result(n, errno)
 		}
