@@ -29,7 +29,7 @@ const (
 	// forwardStagger is the delay that a hung server adds to a command on Kubernetes,
 	// where users cannot reorder the servers. It is that of RFC 8305.
 	forwardStagger = 250 * time.Millisecond
-	// preparedCarriers is the number of port-forwards that a new session opens for its
+	// preparedCarriers is the number of connections that a new session opens for its
 	// carriers, before it knows how many nodes it needs.
 	preparedCarriers = 2
 )

@@ -68,7 +68,7 @@ type Options struct {
 	PingTimeout time.Duration
 	// Dialer opens all connections to servers, relays and nodes. The default honors
 	// HTTPS_PROXY, ALL_PROXY and NO_PROXY. On Kubernetes, the servers and their relays
-	// are reached by port-forward instead.
+	// are reached through the API server instead.
 	Dialer Dialer
 	// PrepareRoute, if set, announces that a node is about to be reached by this route. If
 	// that takes a relay, the pool connects to it while it connects to the server.

@@ -12,6 +12,19 @@ import (
 	"trivet/test/kit/wait"
 )
 
+// The port for stock peers may take the API server's address for that of a node's agent.
+func TestPodProxyReachesOnlyTheMainPort(t *testing.T) {
+	t.Parallel()
+	ns := newNamespace(t)
+	user := "proxy-" + ns.name
+	ns.kubectl(t, "create", "rolebinding", "proxy", "--clusterrole=trivet-developer", "--user", user)
+	awaitLoginRights(t, user, true)
+	for _, name := range []string{"traffic-manager-0", "traffic-manager-0:7401", "traffic-manager-0:8081"} {
+		request := impersonate(t, user).REST(kube.Pods).Get().Namespace(kubetest.Namespace).Resource("pods").Name(name).SubResource("proxy")
+		wantRefused(t, name, request.Do(t.Context()).Error(), "forbidden")
+	}
+}
+
 // TestPortForwardFailover breaks each part of the laptop's only path in turn.
 func TestPortForwardFailover(t *testing.T) {
 	needs.Long(t)
@@ -28,6 +41,23 @@ func TestPortForwardFailover(t *testing.T) {
 	i := u.intercept(t, "web", "-w", "web", "-p", local.port)
 	must(t, checkBody(t.Context(), url, "laptop"))
 	resume()
+
+	t.Run("pod proxy blocked", func(t *testing.T) {
+		onControl := func(args ...string) string {
+			out, err := cluster.Run(t.Context(), kubetest.Control, args...)
+			must(t, err)
+			return out
+		}
+		if onControl("ss", "-Htn", "state", "established", "dport", "7400") == "" {
+			t.Error("the API server has no connection to a server, so the command does not use the pod proxy")
+		}
+		finish := startDownload(t, url, "laptop")
+		onControl("nft", "table ip firewall { chain output { type filter hook output priority 0; tcp dport 7400 drop; }; }")
+		defer onControl("nft", "delete table ip firewall")
+		finish()
+		awaitBody(t, url, "laptop")
+		harness.JSON[struct{}](t, u.trivet(t, "workload", "list", "-o", "json"))
+	})
 
 	t.Run("relay deleted", func(t *testing.T) {
 		finish := startDownload(t, url, "laptop")

@@ -19,7 +19,7 @@ import (
 // accepts requests before it has loaded its RBAC rules and ServiceAccounts.
 const startupGrace = 30 * time.Second
 
-// A Dialer reaches the servers of an installation by port-forward. It implements
+// A Dialer reaches the servers of an installation through the API server. It implements
 // [dialer.Dialer].
 type Dialer struct {
 	*Login
@@ -47,7 +47,7 @@ func (l *Login) NewDialer(other dialer.Dialer) *Dialer {
 }
 
 // Connect combines [Cluster.Login] and [Login.NewDialer]. It is faster, because it
-// prepares the port-forwards for n connections to the first server meanwhile.
+// prepares n connections to the first server meanwhile.
 func (c *Cluster) Connect(ctx context.Context, req Request, other dialer.Dialer, n int) (*Dialer, error) {
 	d := &Dialer{forwarder: kubeforward.New(c.client.Load), other: other}
 	var err error

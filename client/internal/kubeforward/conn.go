@@ -29,7 +29,7 @@ const (
 	linger = 100 * time.Millisecond
 )
 
-// A conn is the only connection of a tunnel. Two goroutines copy between the tunnel and
+// A conn is the only connection of a port-forward. Two goroutines copy between the tunnel and
 // a synchronous pipe, which provides deadlines and backpressure.
 type conn struct {
 	net.Conn          // the caller's end of the pipe
@@ -49,6 +49,9 @@ type conn struct {
 // accept the streams: that says nothing about the port, and the runtime handles a stream's
 // frames in order. A refusal is reported by the first Read.
 func connect(t *tunnel, target Target) (net.Conn, error) {
+	if t.proxied != nil {
+		return t.proxied, nil
+	}
 	c := &conn{target: target, tunnel: t, out: bufio.NewWriterSize(t, frameHeaderSize+frameSize)}
 	var err error
 	c.framer, err = spdy.NewFramer(c.out, t)

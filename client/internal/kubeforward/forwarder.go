@@ -21,7 +21,7 @@ import (
 const (
 	// dialTimeout is shorter than that of a server pool, whose error is less specific.
 	dialTimeout = 8 * time.Second
-	// maxSpares and spareLifetime bound the port-forwards that are opened in advance.
+	// maxSpares and spareLifetime bound the tunnels that are opened in advance.
 	maxSpares     = 4
 	spareLifetime = 5 * time.Second
 )
@@ -31,11 +31,13 @@ var errTimeout = fmt.Errorf("no response within %s", dialTimeout)
 // A Target is a numeric TCP port of a pod.
 type Target struct{ Namespace, Pod, Port string }
 
-// A Forwarder opens port-forwards. It is safe for concurrent use.
+// A Forwarder opens connections to servers. It is safe for concurrent use.
 type Forwarder struct {
 	client func() *kube.Client
 	// useSPDY is set once SPDY has worked where a WebSocket did not.
 	useSPDY atomic.Bool
+	// proxyFailedAt is when a connection through the pod proxy last ended before its first byte.
+	proxyFailedAt atomic.Pointer[time.Time]
 
 	ctx    context.Context // lifetime of the spares
 	cancel context.CancelFunc
@@ -51,7 +53,7 @@ type spare struct {
 	tunnel chan *tunnel // closed after the handover, a failure or spareLifetime
 }
 
-// New returns a Forwarder that calls client for the credentials of each port-forward.
+// New returns a Forwarder that calls client for the credentials of each connection.
 // The caller must close it.
 func New(client func() *kube.Client) *Forwarder {
 	f := &Forwarder{client: client}
@@ -59,7 +61,7 @@ func New(client func() *kube.Client) *Forwarder {
 	return f
 }
 
-// Close releases the port-forwards that were prepared but not used.
+// Close releases the connections that were prepared but not used.
 func (f *Forwarder) Close() {
 	f.mu.Lock()
 	f.cancel()
@@ -67,7 +69,7 @@ func (f *Forwarder) Close() {
 	f.wg.Wait()
 }
 
-// Prepare starts a port-forward in the background, which saves an imminent Dial to target
+// Prepare starts a connection in the background, which saves an imminent Dial to target
 // its three round trips. It does nothing if several are already waiting.
 func (f *Forwarder) Prepare(target Target) {
 	f.mu.Lock()
@@ -85,6 +87,9 @@ func (f *Forwarder) Prepare(target Target) {
 		t, err := f.open(ctx, target)
 		if err != nil {
 			return // Dial tries again and reports the error
+		}
+		if t.proxied != nil {
+			defer time.AfterFunc(proxySpareLifetime, cancel).Stop()
 		}
 		select {
 		case s.tunnel <- t:
@@ -128,7 +133,40 @@ func (f *Forwarder) Dial(ctx context.Context, target Target) (net.Conn, error) {
 	return connect(t, target)
 }
 
+// open prefers the pod proxy, and races it with a port-forward if it does not answer at once. Many
+// clusters block the proxy, so the error is always that of the port-forward.
 func (f *Forwarder) open(ctx context.Context, target Target) (*tunnel, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var proxied *tunnel
+	proxyDone := make(chan struct{})
+	go func() {
+		defer close(proxyDone)
+		proxied = f.openProxy(ctx, target)
+		if proxied != nil {
+			cancel()
+		}
+	}()
+	select {
+	case <-proxyDone:
+		if proxied != nil {
+			return proxied, nil
+		}
+	case <-time.After(proxyHeadStart):
+	}
+	forwarded, err := f.openPortForward(ctx, target)
+	cancel()
+	<-proxyDone
+	if proxied == nil {
+		return forwarded, err
+	}
+	if err == nil {
+		_ = forwarded.Close()
+	}
+	return proxied, nil
+}
+
+func (f *Forwarder) openPortForward(ctx context.Context, target Target) (*tunnel, error) {
 	client := f.client()
 	url := client.REST(kube.Pods).Get().Namespace(target.Namespace).Resource("pods").Name(target.Pod).SubResource("portforward").URL().String()
 	var refusal error

@@ -59,8 +59,16 @@ func servePod(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-func newForwarder(t *testing.T, handler http.HandlerFunc) *Forwarder {
-	server := httptest.NewServer(handler)
+// newForwarder returns a Forwarder for a cluster that refuses the pod proxy.
+func newForwarder(t *testing.T, portForward http.HandlerFunc) *Forwarder {
+	return newForwarderWithProxy(t, portForward, http.NotFound)
+}
+
+func newForwarderWithProxy(t *testing.T, portForward, proxy http.HandlerFunc) *Forwarder {
+	mux := http.NewServeMux()
+	mux.Handle("/api/v1/namespaces/trivet/pods/server-0/portforward", portForward)
+	mux.Handle("GET /api/v1/namespaces/trivet/pods/server-0:1/proxy/", proxy)
+	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
 	client, err := kube.NewClient(&rest.Config{Host: server.URL})
 	if err != nil {
@@ -90,6 +98,49 @@ func checkEcho(t *testing.T, conn net.Conn) {
 	if _, err := io.ReadFull(conn, got); err != nil || !bytes.Equal(got, want) {
 		t.Fatalf("echo differs; error = %v", err)
 	}
+}
+
+func hang(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+
+func acceptUpgrade(w http.ResponseWriter) net.Conn {
+	conn, _, _ := http.NewResponseController(w).Hijack()
+	_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: trivet\r\n\r\n")
+	return conn
+}
+
+func TestUselessProxyIsSkipped(t *testing.T) {
+	var forwarding atomic.Bool
+	f := newForwarderWithProxy(t, func(w http.ResponseWriter, r *http.Request) {
+		if forwarding.Load() {
+			servePod(w, r)
+		} else {
+			hang(w, r)
+		}
+	}, func(w http.ResponseWriter, _ *http.Request) { acceptUpgrade(w).Close() })
+	_, _ = io.ReadAll(dial(t, f, echo))
+	forwarding.Store(true)
+	checkEcho(t, dial(t, f, echo))
+}
+
+func TestEitherPathSuffices(t *testing.T) {
+	proxyEcho := func(w http.ResponseWriter, _ *http.Request) {
+		conn := acceptUpgrade(w)
+		defer conn.Close()
+		_, _ = io.Copy(conn, conn)
+	}
+	t.Run("proxy", func(t *testing.T) { checkEcho(t, dial(t, newForwarderWithProxy(t, hang, proxyEcho), echo)) })
+	t.Run("port-forward", func(t *testing.T) { checkEcho(t, dial(t, newForwarderWithProxy(t, servePod, hang), echo)) })
+	t.Run("late proxy", func(t *testing.T) {
+		racing := make(chan struct{})
+		f := newForwarderWithProxy(t, func(w http.ResponseWriter, r *http.Request) {
+			close(racing)
+			hang(w, r)
+		}, func(w http.ResponseWriter, r *http.Request) {
+			<-racing
+			proxyEcho(w, r)
+		})
+		checkEcho(t, dial(t, f, echo))
+	})
 }
 
 func TestConnectionsAreIndependent(t *testing.T) {

@@ -24,11 +24,13 @@ import (
 // maxErrorSize limits the text that is read from an error response, in bytes.
 const maxErrorSize = 16 << 10
 
-// A tunnel is an upgraded connection to the API server that carries SPDY frames.
+// A tunnel is an upgraded connection to the API server.
 type tunnel struct {
 	io.ReadWriteCloser
 	// socket is the connection beneath. Closing it interrupts all I/O.
 	socket net.Conn
+	// proxied is set if the tunnel carries the pod's bytes as they are, and not in SPDY frames.
+	proxied *proxyConn
 }
 
 type upgradeFunc func(ctx context.Context, config *rest.Config, url string) (io.ReadWriteCloser, error)
@@ -77,6 +79,11 @@ func refusalCause(err error) error {
 
 // upgradeSPDY uses net/http, because client-go's upgrader does not expose the connection.
 func upgradeSPDY(ctx context.Context, config *rest.Config, url string) (io.ReadWriteCloser, error) {
+	header := http.Header{"Upgrade": {"SPDY/3.1"}, httpstream.HeaderProtocolVersion: {protocols.PortForwardV1Name}}
+	return upgradeHTTP(ctx, config, http.MethodPost, url, header)
+}
+
+func upgradeHTTP(ctx context.Context, config *rest.Config, method, url string, header http.Header) (io.ReadWriteCloser, error) {
 	tlsConfig, err := rest.TLSConfigFor(config)
 	if err != nil {
 		return nil, err
@@ -91,13 +98,12 @@ func upgradeSPDY(ctx context.Context, config *rest.Config, url string) (io.ReadW
 	if err != nil {
 		return nil, err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, nil)
+	req, err := http.NewRequestWithContext(ctx, method, url, nil)
 	if err != nil {
 		return nil, err
 	}
+	req.Header = header
 	req.Header.Set("Connection", "Upgrade")
-	req.Header.Set("Upgrade", "SPDY/3.1")
-	req.Header.Set(httpstream.HeaderProtocolVersion, protocols.PortForwardV1Name)
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return nil, err

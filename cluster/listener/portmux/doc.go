@@ -7,6 +7,9 @@
 // to its raw handler. All others are closed and counted by [Reason]. Authentication
 // is left to the caller's tls.Config.
 //
+// Either kind may follow an HTTP upgrade, which is how the Kubernetes API server passes on
+// a connection. The upgrade grants nothing, and counts toward the time to route.
+//
 // # Limits
 //
 // The accept loop does no connection I/O and survives resource exhaustion.

@@ -84,6 +84,9 @@ func (m *Mux) route(c *conn) func(net.Conn) {
 		return nil
 	}
 	v, err := m.peek(c)
+	if v.reason == ReasonHTTP && acceptUpgrade(c) {
+		v, err = m.peek(c)
+	}
 	if err != nil {
 		m.reject(c, ioReason(err, ReasonPeerClosed), err)
 		return nil

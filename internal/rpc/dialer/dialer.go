@@ -7,6 +7,10 @@ import (
 	"net"
 )
 
+// UpgradeProtocol is the token of the HTTP/1.1 upgrade (RFC 9110, section 7.8) by which a client
+// reaches a server's main port through a reverse proxy. The connection then starts like a new one.
+const UpgradeProtocol = "trivet"
+
 // A Dialer opens the connections for RPCs, carriers, enrollment and health checks.
 // It must be safe for concurrent use.
 type Dialer interface {

@@ -79,6 +79,14 @@ rules:
       - traffic-manager-{{ . }}
       {{- end }}
     verbs: [get, create]
+  # A faster path to one of the ports that a port-forward reaches.
+  - apiGroups: [""]
+    resources: [pods/proxy]
+    resourceNames:
+      {{- range until (int .Values.server.replicas) }}
+      - traffic-manager-{{ . }}:7400
+      {{- end }}
+    verbs: [get]
   {{- if .Values.telepresence.namespaces }}
   # Stock Telepresence clients find the servers through their Service.
   - apiGroups: [""]
