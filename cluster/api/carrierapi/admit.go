@@ -35,9 +35,15 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 	}
 	now, stream, node := time.Now(), req.GetStream(), roles.Caller(ctx).Name
 	keys, verb := s.cfg.Keys(now), carrier.VerbOf(stream)
-	g, err := ticket.VerifyPodGrant(keys.GrantKeys(node), stream.GetGrant(), now)
+	g, err := ticket.VerifyPodGrant(keys.GrantKeys(node), stream.GetGrant(), time.Time{}) // the expiry is checked below
 	if err != nil || g.Node != node || !keys.VerifySeal(g, req.GetUser()) || !slices.Contains(g.Verbs, verb) {
 		return nil, errs.Errorf(codes.PermissionDenied, "invalid pod grant")
+	}
+	if !now.Before(g.Expires) {
+		// The node has just accepted the grant, so this server's clock may be the wrong one. This
+		// code makes the node ask another.
+		return nil, errs.Errorf(codes.Unavailable, "access to the pod has expired by the server's clock, but not by the node's").
+			WithHint("check the clocks with `trivet doctor`")
 	}
 	var resp *carrierv1.AdmitPodStreamResponse
 	err = limits.Delegate(ctx, g.Client, "", func(ctx context.Context) (err error) {
