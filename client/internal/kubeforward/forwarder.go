@@ -38,6 +38,8 @@ type Forwarder struct {
 	useSPDY atomic.Bool
 	// proxyFailedAt is when a connection through the pod proxy last ended before its first byte.
 	proxyFailedAt atomic.Pointer[time.Time]
+	// proxyAnswerTimeout is how long such a connection may wait for that byte.
+	proxyAnswerTimeout time.Duration
 
 	ctx    context.Context // lifetime of the spares
 	cancel context.CancelFunc
@@ -56,7 +58,7 @@ type spare struct {
 // New returns a Forwarder that calls client for the credentials of each connection.
 // The caller must close it.
 func New(client func() *kube.Client) *Forwarder {
-	f := &Forwarder{client: client}
+	f := &Forwarder{client: client, proxyAnswerTimeout: defaultProxyAnswerTimeout}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
 	return f
 }

@@ -109,17 +109,54 @@ func acceptUpgrade(w http.ResponseWriter) net.Conn {
 }
 
 func TestUselessProxyIsSkipped(t *testing.T) {
-	var forwarding atomic.Bool
-	f := newForwarderWithProxy(t, func(w http.ResponseWriter, r *http.Request) {
-		if forwarding.Load() {
-			servePod(w, r)
-		} else {
-			hang(w, r)
-		}
-	}, func(w http.ResponseWriter, _ *http.Request) { acceptUpgrade(w).Close() })
-	_, _ = io.ReadAll(dial(t, f, echo))
-	forwarding.Store(true)
-	checkEcho(t, dial(t, f, echo))
+	read := func(conn net.Conn) { _, _ = io.ReadAll(conn) }
+	write := func(conn net.Conn) { _, _ = io.Copy(conn, rand.Reader) }
+	hangUp := func(net.Conn) {}
+	for _, tc := range []struct {
+		name            string
+		timeout         time.Duration
+		gateway, client func(net.Conn)
+	}{
+		{"closed during a read", time.Hour, hangUp, read},
+		{"closed during a write", time.Hour, hangUp, write},
+		{"silent", time.Millisecond, read, read},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var forwarding atomic.Bool
+			f := newForwarderWithProxy(t, func(w http.ResponseWriter, r *http.Request) {
+				if forwarding.Load() {
+					servePod(w, r)
+				} else {
+					hang(w, r)
+				}
+			}, func(w http.ResponseWriter, _ *http.Request) {
+				conn := acceptUpgrade(w)
+				defer conn.Close()
+				tc.gateway(conn)
+			})
+			f.proxyAnswerTimeout = tc.timeout
+			tc.client(dial(t, f, echo))
+			forwarding.Store(true)
+			checkEcho(t, dial(t, f, echo))
+		})
+	}
+}
+
+func TestWorkingProxyIsKept(t *testing.T) {
+	f := newForwarderWithProxy(t, hang, func(w http.ResponseWriter, _ *http.Request) {
+		conn := acceptUpgrade(w)
+		defer conn.Close()
+		_, _ = io.CopyN(conn, conn, 1)
+	})
+	dial(t, f, echo).Close() // as the loser of a race between servers is
+	answered := dial(t, f, echo)
+	_, _ = io.WriteString(answered, "x")
+	if got, err := io.ReadAll(answered); string(got) != "x" || err != nil {
+		t.Fatalf("read %q, %v, want \"x\"", got, err)
+	}
+	if f.proxyFailedAt.Load() != nil {
+		t.Error("further dials skip the proxy")
+	}
 }
 
 func TestEitherPathSuffices(t *testing.T) {

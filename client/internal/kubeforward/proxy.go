@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"k8s.io/client-go/rest"
@@ -24,6 +23,9 @@ const (
 	// proxySpareLifetime leaves most of the five seconds that a server allows for a handshake.
 	// Unlike a spare port-forward, a proxied connection has already reached the server.
 	proxySpareLifetime = 2 * time.Second
+	// defaultProxyAnswerTimeout is those five seconds. It leaves a call, which has fifteen, the time
+	// to dial again.
+	defaultProxyAnswerTimeout = 5 * time.Second
 	// proxyPause is how long dials skip the proxy after it has opened a useless connection.
 	proxyPause = time.Minute
 )
@@ -40,7 +42,9 @@ func (f *Forwarder) openProxy(ctx context.Context, target Target) *tunnel {
 		return nil
 	}
 	// Servers never speak first, so net/http has buffered nothing of the socket's data.
-	t.proxied = &proxyConn{Conn: t.socket, forwarder: f}
+	c := &proxyConn{Conn: t.socket, forwarder: f}
+	c.silence = time.AfterFunc(f.proxyAnswerTimeout, c.giveUp)
+	t.ReadWriteCloser, t.proxied = c, c
 	return t
 }
 
@@ -48,30 +52,51 @@ func upgradeProxy(ctx context.Context, config *rest.Config, url string) (io.Read
 	return upgradeHTTP(ctx, config, http.MethodGet, url, http.Header{"Upgrade": {dialer.UpgradeProtocol}})
 }
 
-// A proxyConn is a connection through the pod proxy.
+// A proxyConn is a connection through the pod proxy. If the server never answers, it fails and
+// further dials use port-forwards: a gateway may have accepted an upgrade that it cannot carry,
+// or a flood may have evicted the silent connection.
 type proxyConn struct {
 	net.Conn
 	forwarder *Forwarder
-	answered  atomic.Bool
+	// silence calls giveUp, unless the server's first byte or Close stops it first.
+	silence *time.Timer
 }
 
-// Read makes further dials use port-forwards if the server never answers. A gateway may have
-// accepted an upgrade that it cannot carry, or a flood may have evicted the silent connection.
 func (c *proxyConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		c.answered.Store(true)
+		c.silence.Stop()
 	}
-	endedByPeer := err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrDeadlineExceeded)
-	if endedByPeer && !c.answered.Load() {
-		c.forwarder.proxyFailedAt.Store(new(time.Now()))
-	}
+	c.checkError(err)
 	return n, err
 }
 
-// Close skips the closing alert of TLS, which would wait for a stalled API server.
+func (c *proxyConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.checkError(err)
+	return n, err
+}
+
+// checkError gives up at once if the peer has ended the connection without an answer.
+func (c *proxyConn) checkError(err error) {
+	endedByPeer := err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrDeadlineExceeded)
+	if endedByPeer && c.silence.Stop() {
+		c.giveUp()
+	}
+}
+
+func (c *proxyConn) giveUp() {
+	c.forwarder.proxyFailedAt.Store(new(time.Now()))
+	_ = closeSocket(c.Conn)
+}
+
 func (c *proxyConn) Close() error {
-	socket := c.Conn
+	c.silence.Stop()
+	return closeSocket(c.Conn)
+}
+
+// closeSocket skips the closing alert of TLS, which would wait for a stalled API server.
+func closeSocket(socket net.Conn) error {
 	for {
 		layer, ok := socket.(*tls.Conn)
 		if !ok {
