@@ -3,6 +3,10 @@ export CGO_ENABLED := 0
 # Every target uses the same flags so that all of them share the build cache. The linker
 # strips binaries and tests of their DWARF, which takes a seventh of the compiler's time.
 export GOFLAGS := $(GOFLAGS) -trimpath -gcflags=all=-dwarf=false
+# The compiler spends less time on garbage with a larger heap. On a few cores, which the other
+# packages keep busy, its own threads cost a tenth of its time and gain nothing.
+FEW_CORES := $(filter 1 2 3 4,$(shell getconf _NPROCESSORS_ONLN))
+GOFLAGS += '-toolexec=env GOGC=800 GOMEMLIMIT=2GiB $(if $(FEW_CORES),GOMAXPROCS=1)'
 
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
@@ -15,9 +19,8 @@ LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/
 build: trivet ## Build bin/trivet and, for Linux, bin/trivet-bench
 	[ "$$(go env GOOS)" != linux ] || go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet-bench
 
-# Collecting garbage less often saves the compiler a seventh of its time on large packages.
 trivet: ## Build only bin/trivet
-	GOGC=800 GOMEMLIMIT=2GiB go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet
+	go build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/trivet
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-16s %s\n", $$1, $$2}' Makefile
