@@ -8,6 +8,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"trivet/internal/auth/ticket"
+	"trivet/internal/rpc/dialer"
 )
 
 // manyConnections exceeds what a tenant without a grant may hold under the chart.
@@ -48,6 +49,8 @@ var OnServer = slices.Concat(onTLS, []Attack{
 	{Name: "sessions and intercepts", Count: 100, run: (*raid).churnIntercepts},
 	connections("idle logins", manyConnections, (*raid).openAPI, http2.ClientPreface+emptySettings),
 	connections("unfinished relay tickets", manyConnections, (*raid).openTCP, partialTicket),
+	drip("slow upgrades", manyConnections, (*raid).openTCP, partialField),
+	connections("idle upgrades", manyConnections, (*raid).openTCP, partialHead+"Upgrade: "+dialer.UpgradeProtocol+"\r\n\r\n"),
 	connections("idle enrollments", manyConnections, (*raid).openEnrollment, http2.ClientPreface+emptySettings),
 }, frameFloods("", (*raid).openAPI, versionMethod), frameFloods("enrollment: ", (*raid).openEnrollment, enrollMethod))
 
