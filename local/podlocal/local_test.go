@@ -221,6 +221,7 @@ func TestUnsafeRealPaths(t *testing.T) {
 	t.Setenv("HOME", dir+"/home")
 	t.Setenv("PATH", dir+"/link/bin")
 	t.Setenv("PYTHONPATH", dir+"/python")
+	t.Setenv("PREFIX", "") // build tools set it to /usr
 	t.Chdir(dir + "/src/project")
 	h := inspectHost()
 	for names, safe := range map[string]bool{

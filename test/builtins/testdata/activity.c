@@ -396,6 +396,8 @@ static void do_disk(char *device)
 
 int main(int argc, char **argv)
 {
+	/* The tests expect particular descriptors, so close those that a wrapper such as perf has leaked. */
+	syscall(SYS_close_range, 3, ~0U, 0);
 #define SCENARIO(name) if (!strcmp(argv[1], #name)) return do_##name(argv[2]), 0
 	SCENARIO(nothing);
 	SCENARIO(execveat);
