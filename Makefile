@@ -69,8 +69,8 @@ test-long: ## Run the tests that "make test" leaves out, and short fuzzing (need
 
 test-all: test test-long ## Run test and test-long (needs root)
 
-proof: trivet ## Run the long failure tests in docs/design/proofs.md (needs root)
-	bash .ci/proof
+proof: trivet ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some (needs root)
+	bash .ci/proof $(PARTS)
 
 fuzz: ## Run every fuzz target for FUZZTIME (default 5m)
 	bash .ci/fuzz
