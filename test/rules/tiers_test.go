@@ -57,6 +57,9 @@ func TestLongTestsAreFound(t *testing.T) {
 		for _, file := range files {
 			source += readFile(t, filepath.Join(strings.TrimPrefix(path, "trivet/"), filepath.Base(file)))
 		}
+		if !strings.Contains(source, "needs.Long(") {
+			continue // testFunc is slow
+		}
 		tests, long := testFunc.FindAllString(source, -1), 0
 		for _, test := range tests {
 			long += strings.Count(test, "\n\tneeds.Long(t)")

@@ -128,6 +128,7 @@ func (f *fixture) awaitCPU(t *testing.T, name string, cpu time.Duration) {
 }
 
 func TestPrograms(t *testing.T) {
+	needs.Long(t)
 	needs.Root(t)
 	needs.Programs(t, "gcc", "objcopy", "go", "javac", "java", "node", "/usr/bin/python3", "sqlite3", "xz")
 	files := t.TempDir()

@@ -19,6 +19,7 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/errtest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/streamrpc"
@@ -40,6 +41,7 @@ func (f *fixture) connectWithSmallWindows(t *testing.T, name string) *grpc.Clien
 }
 
 func TestUnreadResponsesAreCharged(t *testing.T) {
+	needs.Long(t)
 	f, _ := newObserved(t)
 	f.Service.OpenReflection()
 	ctx, cancel := context.WithCancel(t.Context())

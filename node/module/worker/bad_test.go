@@ -46,6 +46,7 @@ func archive(t *testing.T, name, manifest string) []byte {
 // TestBadModules checks that each faulty module fails with a clear message, leaks
 // no kernel objects and does not affect a healthy module.
 func TestBadModules(t *testing.T) {
+	needs.Long(t)
 	rows := make(chan struct{}, 1)
 	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	public, private, err := ed25519.GenerateKey(nil)
