@@ -74,7 +74,10 @@ func (i *Instance) readUsage() (usage, error) {
 // detaches the programs. It has its own goroutine so that a blocked sink cannot keep
 // a runaway program attached.
 func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
-	defer func() { err = errors.Join(err, i.probe.Detach()) }()
+	defer func() {
+		i.detachingAt.Store(int64(readMonotonic()))
+		err = errors.Join(err, i.probe.Detach())
+	}()
 	budget := i.budget()
 	ticker := time.NewTicker(budgetWindow / checksPerWindow)
 	defer ticker.Stop()

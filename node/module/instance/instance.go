@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -59,6 +60,10 @@ type Instance struct {
 	stop    context.CancelFunc
 	done    chan struct{}
 	warned  sync.Map
+	// Programs are attached and detached one by one. All of them run between these times, which
+	// are those of readMonotonic. detachingAt is zero until then.
+	attachedAt  time.Duration
+	detachingAt atomic.Int64
 
 	// After Start, only run accesses these fields.
 	outputs   []*output   // one for each table
@@ -102,7 +107,7 @@ func Start(ctx context.Context, cfg Config) (*Instance, error) {
 		return nil, errors.Join(err, i.release())
 	}
 	run, stop := context.WithCancel(context.WithoutCancel(ctx))
-	i.stop = stop
+	i.stop, i.attachedAt = stop, readMonotonic()
 	detached := make(chan error, 1)
 	go func() {
 		defer stop()

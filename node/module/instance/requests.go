@@ -192,12 +192,19 @@ func (c *requestConverter) mayHaveMissed(r *requests.Request) bool {
 	return c.overflow.Lookup(r.Cgroup, &last) == nil && r.Time <= last
 }
 
+// wasWatched reports whether all programs were attached for as long as r waited. Otherwise one of
+// them may have seen the end of its connection, and none its response.
+func (c *requestConverter) wasWatched(r *requests.Request) bool {
+	detachingAt := time.Duration(c.instance.detachingAt.Load())
+	return r.Time >= c.instance.attachedAt && (detachingAt == 0 || r.Time+r.Latency < detachingAt)
+}
+
 func (c *requestConverter) appendRow(r *requests.Request) {
 	if r.Outcome == requests.Unanswered {
 		if c.cause == causeSampling {
 			return
 		}
-		if c.cause == causeLoss || (c.cause == causeTime && c.mayHaveMissed(r)) {
+		if c.cause == causeLoss || !c.wasWatched(r) || (c.cause == causeTime && c.mayHaveMissed(r)) {
 			r.Outcome, r.Status = requests.Undecoded, requests.StatusLost
 		}
 	}

@@ -110,6 +110,28 @@ func newTestConverter() (*requestConverter, func(cgroup uint64, kind uint8, data
 	}
 }
 
+func TestRequestsAreUnansweredOnlyWhileAllProgramsRun(t *testing.T) {
+	t.Parallel()
+	const attachedAt, detachingAt = 10, 20
+	for _, tc := range []struct {
+		start, end time.Duration
+		want       requests.Outcome
+	}{
+		{attachedAt - 1, attachedAt + 1, requests.Undecoded},
+		{attachedAt, detachingAt - 1, requests.Unanswered},
+		{attachedAt, detachingAt, requests.Undecoded},
+	} {
+		c, _ := newTestConverter()
+		c.instance.attachedAt = attachedAt
+		c.instance.detachingAt.Store(detachingAt)
+		r := requests.Request{Time: tc.start, Latency: tc.end - tc.start, Outcome: requests.Unanswered}
+		c.appendRow(&r)
+		if r.Outcome != tc.want {
+			t.Errorf("a request that waited from %d to %d is %s, want %s", tc.start, tc.end, r.Outcome, tc.want)
+		}
+	}
+}
+
 // Each of these fields moves all entries of a large header table, and none yields a row.
 func TestSamplerChargesDecoding(t *testing.T) {
 	t.Parallel()
