@@ -102,6 +102,9 @@ func TestCatchAndReplay(t *testing.T) {
 	if out := want("requests replay "+id, true, "fail with 8000 bytes"); !strings.Contains(out, "was 500 after") || !strings.Contains(out, "now 200 after") {
 		t.Errorf("the replay does not compare the statuses:\n%s", out)
 	}
+	// That replay is now the newest request.
+	want("requests show last is:caught -o json", true, `"state": "dropped"`)
+	want("requests show last is:caught status:2xx", false, "no captured request matches")
 
 	hungUp := catch(port)
 	_ = hungUp.Signal(syscall.SIGHUP)

@@ -54,16 +54,32 @@ func listMatches(ctx context.Context, a *cli.App, h *inspector.History, filter s
 	return l.Matches, err
 }
 
-// selectRequest returns the history and the ID for which an argument stands.
-func selectRequest(ctx context.Context, a *cli.App, argument string) (*inspector.History, string, error) {
-	h, err := openHistory(ctx, a)
-	if err != nil || argument != "last" {
-		return h, argument, err
+// lastHelp is part of the help of the commands that call selectRequest.
+const lastHelp = `"last" is the newest request that was intercepted, caught or replayed. With a
+FILTER, as for "trivet requests list", it is the newest that matches.`
+
+// checkSelection accepts an ID, or "last" and a filter.
+func checkSelection(cmd *cobra.Command, args []string) error {
+	if len(args) > 0 && args[0] == "last" {
+		return nil
 	}
-	all, err := listMatches(ctx, a, h, "")
+	return cli.OneArg("an ID or last")(cmd, args)
+}
+
+// selectRequest returns the history and the ID for which args stand.
+func selectRequest(ctx context.Context, a *cli.App, args []string) (*inspector.History, string, error) {
+	h, err := openHistory(ctx, a)
+	if err != nil || args[0] != "last" {
+		return h, args[0], err
+	}
+	filter := strings.Join(args[1:], " ")
+	all, err := listMatches(ctx, a, h, filter)
 	// A process that does not answer may have a later request.
 	if err := cmp.Or(err, errors.Join(h.Errors...)); err != nil {
 		return nil, "", err
+	}
+	if len(all) == 0 && filter != "" {
+		return nil, "", errs.Errorf(codes.NotFound, "no captured request matches %q", filter).WithHint("see all with 'trivet requests list'")
 	}
 	if len(all) == 0 {
 		return nil, "", errs.Errorf(codes.NotFound, "no requests have been captured").
@@ -105,13 +121,14 @@ is:replay. After --, a leading - negates a word.`,
 func newShowCmd(a *cli.App) *cobra.Command {
 	var reveal, curl bool
 	cmd := &cobra.Command{
-		Use:   "show ID|last",
+		Use:   "show ID|last [FILTER...]",
 		Short: "Show a captured request and its response",
+		Long:  "Show a captured request and its response.\n\n" + lastHelp,
 		Example: `  trivet requests show last
   trivet requests show last --reveal --curl`,
-		Args: cli.OneArg("an ID or last"),
+		Args: checkSelection,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			h, id, err := selectRequest(cmd.Context(), a, args[0])
+			h, id, err := selectRequest(cmd.Context(), a, args)
 			if err != nil {
 				return err
 			}
@@ -148,19 +165,21 @@ func printCurl(a *cli.App, h *inspector.History, id string, reveal bool) error {
 func newReplayCmd(a *cli.App) *cobra.Command {
 	var address string
 	cmd := &cobra.Command{
-		Use:   "replay ID|last",
+		Use:   "replay ID|last [FILTER...]",
 		Short: "Send a captured request to your process again",
 		Long: `Send a captured request, with its real credentials, to the process that now
 intercepts its workload and port on this machine, or to the address that --to
 names. Print the original status and the new response. The original caller sees
 nothing, but your process repeats any side effects.
 
+` + lastHelp + `
+
 The command waits for up to 10 minutes, which leaves time for a breakpoint. It
 fails if the request cannot be delivered or the response is cut off. It succeeds
 for any HTTP status.`,
 		Example: `  trivet requests replay last
-  trivet requests replay last --to 8080`,
-		Args: cli.OneArg("an ID or last"),
+  trivet requests replay last is:caught --to 8080`,
+		Args: checkSelection,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if a.Flags.Timeout > 0 {
@@ -168,7 +187,7 @@ for any HTTP status.`,
 				ctx, cancel = context.WithTimeout(ctx, a.Flags.Timeout)
 				defer cancel()
 			}
-			h, id, err := selectRequest(ctx, a, args[0])
+			h, id, err := selectRequest(ctx, a, args)
 			if err != nil {
 				return err
 			}
