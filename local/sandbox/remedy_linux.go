@@ -17,6 +17,9 @@ func suggestRemedy(root fs.FS, err error) string {
 	}
 	inContainer := slices.ContainsFunc([]string{".dockerenv", "run/.containerenv"}, func(path string) bool { return begins(path, "") })
 	switch {
+	case strings.Contains(err.Error(), tunPath+": permission denied"):
+		// The device exists, so a container has it already.
+		return "an administrator can run 'chmod 0666 " + tunPath + "'"
 	case begins("proc/self/attr/current", "docker-default"):
 		return "for namespaces, start this container with " + containerFlags + " --security-opt apparmor=unconfined (runArgs in devcontainer.json)"
 	case inContainer:

@@ -27,5 +27,8 @@ func TestSuggestRemedy(t *testing.T) {
 				t.Errorf("%s, %s: got %q, want %q", tc.name, cause, got, tc.want)
 			}
 		}
+		if got := suggestRemedy(tc.root, errors.New("open /dev/net/tun: permission denied")); !strings.Contains(got, "chmod 0666") {
+			t.Errorf("%s: got %q for a device that only root may open", tc.name, got)
+		}
 	}
 }
