@@ -161,7 +161,7 @@ func TestTimeoutAndNoServer(t *testing.T) {
 		t.Errorf("no leader: exit %d, %q", code, stderr)
 	}
 	fx.Manager.Server("s1").Kill()
-	if _, stderr, code := fx.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(stderr, "no server can be reached") {
+	if _, stderr, code := fx.Run("node", "list", "--timeout", "30s"); code != 6 || !strings.Contains(stderr, "the server cannot be reached") {
 		t.Errorf("no server: exit %d, %q", code, stderr)
 	}
 }

@@ -101,7 +101,7 @@ func (r *run) readdressAtOnce(ctx context.Context) error {
 	reconfigureUser := func(u *user) error { return errors.Join(u.process.Kill(), r.writeContext(u), u.process.Start()) }
 	return sequence(ctx,
 		apply(r.killServer, r.servers...), apply(r.assignAddress, r.servers...), apply(r.startWithPeers, r.servers...), r.awaitServers,
-		r.diagnoses("address", "no server can be reached"), apply(r.writeContext, r.operator), r.diagnoses("connected", r.nodes[0].Name),
+		r.diagnoses("address", "be reached"), apply(r.writeContext, r.operator), r.diagnoses("connected", r.nodes[0].Name),
 		apply(reconfigureNode, r.nodes...), r.awaitNodes, apply(reconfigureUser, r.users...))
 }
 
@@ -171,7 +171,7 @@ func (r *run) restoreOnFreshServers(ctx context.Context) error {
 		n.mayLoseEvents = true // an empty cluster has no modules
 	}
 	startFresh := func(s *server) error { return errors.Join(os.RemoveAll(s.Config.Credentials), r.startWithPeers(s)) }
-	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "no server can be reached"), apply(startFresh, r.servers...), r.awaitServers,
+	return sequence(ctx, apply(r.destroyServer, r.servers...), r.diagnoses("address", "be reached"), apply(startFresh, r.servers...), r.awaitServers,
 		pause(restoreDelay), r.command("operator", "snapshot", "restore", file, "--yes"), r.awaitModel, r.useFeatures)
 }
 

@@ -187,7 +187,11 @@ func newOutage(failures, learned []error) *outage {
 	for _, err := range learned {
 		messages, hint = append(messages, err.Error()), cmp.Or(hint, errs.From(err).Hint)
 	}
-	o.err = errs.New(codes.Unavailable, ReasonNoServer, "no server can be reached: %s", strings.Join(messages, "; ")).
+	summary := "no server can be reached"
+	if len(messages) == 1 {
+		summary = "the server cannot be reached" // a pool for one server knows nothing of the others
+	}
+	o.err = errs.New(codes.Unavailable, ReasonNoServer, "%s: %s", summary, strings.Join(messages, "; ")).
 		WithHint("%s", cmp.Or(hint, "check that the servers are running and that the addresses are correct (trivet context show)"))
 	return o
 }

@@ -92,3 +92,14 @@ func TestOverlappingSubnets(t *testing.T) {
 		t.Errorf("checkOverlaps() = %+v, want one warning with the flag", got)
 	}
 }
+
+func TestPointToPods(t *testing.T) {
+	findings := []Finding{
+		{Kind: "server", Check: "reachable", Level: "critical", Hint: "add a peer"},
+		{Kind: "server", Check: "address", Level: "critical", Hint: "list the peers"},
+	}
+	pointToPods(findings, "tools")
+	if !strings.Contains(findings[0].Hint, "kubectl -n tools get pods") || findings[1].Hint != "list the peers" {
+		t.Errorf("got %v, want a new hint only for the server that is down", findings)
+	}
+}

@@ -61,9 +61,6 @@ func Diagnose(ctx context.Context, c client.Context, servers *cli.Servers) []Fin
 			continue
 		}
 		f := describeError(s.Address, "address", s.Err)
-		if k := c.Kubernetes; k != nil {
-			f.Hint = fmt.Sprintf("check the server with `kubectl -n %s get pods`", k.ManagerNamespace)
-		}
 		if best.Err == nil {
 			f.Level = "warning" // the membership decides whether a server is missing
 		}
@@ -73,8 +70,23 @@ func Diagnose(ctx context.Context, c client.Context, servers *cli.Servers) []Fin
 	ctx, cancel := context.WithTimeout(ctx, 2*servers.ProbeTimeout())
 	defer cancel()
 	findings = append(findings, fetchFindings(ctx, best)...)
+	if k := c.Kubernetes; k != nil {
+		pointToPods(findings, k.ManagerNamespace)
+	}
 	sortFindings(findings)
 	return findings
+}
+
+// pointToPods replaces the hints for servers that are down. Kubernetes restarts them, so the
+// cause is in their pods.
+func pointToPods(findings []Finding, namespace string) {
+	for i, f := range findings {
+		silent := f.Check == "reachable" && f.Level == "critical"
+		unreachable := f.Check == "address" && f.Kind == "context"
+		if silent || unreachable {
+			findings[i].Hint = fmt.Sprintf("check the server with `kubectl -n %s get pods`", namespace)
+		}
+	}
 }
 
 func fetchFindings(ctx context.Context, s cli.Server) (findings []Finding) {
