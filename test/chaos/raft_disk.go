@@ -36,8 +36,10 @@ func (r *run) fillDisk(ctx context.Context) error {
 	s := r.pickServer()
 	r.logf("  fill the disk of %s", s.Name)
 	s.mayExit = true
-	hitsLimit := r.within(snapshotTimeout, CheckFault, r.logs(s, "no space left on device"))
-	return sequence(ctx, apply(disk.Fill, r.diskOf(s)), r.holdAvailable, hitsLimit, apply(disk.RemoveBallast, r.diskOf(s)))
+	fill, complains := apply(disk.Fill, r.diskOf(s)), r.logs(s, "no space left on device")
+	// The server frees its reserve and old snapshots, which can leave it enough space for good.
+	hitsLimit := r.within(snapshotTimeout, CheckFault, func(ctx context.Context) error { return sequence(ctx, fill, complains) })
+	return sequence(ctx, fill, r.holdAvailable, hitsLimit, apply(disk.RemoveBallast, r.diskOf(s)))
 }
 
 // withFaults injects faults into s while f runs, and checks that s hit them.
