@@ -58,7 +58,9 @@ func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := r.run(ctx, "profile", "--node", devNode, "--for", "1s", "-o", "json"); err != nil { // starts the worker
+	// Start the worker, and have it read this program. The benchmark runs just as a measurement
+	// begins, so its first sample would otherwise move that part of the warm-up into a round.
+	if _, err := r.run(ctx, "profile", "--node", devNode, "--pid", fmt.Sprint(os.Getpid()), "--for", "1s", "-o", "json"); err != nil {
 		return nil, err
 	}
 	stats, err := ebpf.EnableStats(unix.BPF_STATS_RUN_TIME)
