@@ -142,6 +142,12 @@ func (r *tunnelRun) runSuite(ctx context.Context, s tunnelSuite) (err error) {
 			return err
 		}
 	}
+	if s.firewall {
+		// The rule stays, so these suites come last.
+		if _, err := r.kube.cluster.Run(ctx, kubetest.Control, "nft", dropPodProxy); err != nil {
+			return err
+		}
+	}
 	beds, subjects := r.newTestbeds(s)
 	defer func() { err = errors.Join(err, launch.StopAll(beds)) }()
 	err = forEachTestbed(beds, true, func(t *testbed) error {

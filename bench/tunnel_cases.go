@@ -56,6 +56,8 @@ type tunnelSuite struct {
 	link netsim.Rule
 	// kubernetes replaces "trivet dev" by a cluster of which the laptop reaches only the API server.
 	kubernetes bool
+	// firewall keeps that API server from the servers' pods, which leaves trivet with port-forwards.
+	firewall bool
 	// direct adds the direct path of each build.
 	direct bool
 	// others are the subjects to measure beside trivet.
@@ -104,7 +106,7 @@ func tunnelSuites(short, all bool) []tunnelSuite {
 		suites = slices.Concat(suites, stressSuites(window, longWindow), filterSuites(2*window), runSuites(int(1024*window.Seconds())))
 	}
 	// Kubernetes comes last, because it uses CPU time until the end of the run.
-	return append(suites, apiServerSuites(window)...)
+	return slices.Concat(suites, apiServerSuites(window, false), apiServerSuites(window, true))
 }
 
 // loopbackSuites compares both paths with other tunnels on one host.
@@ -134,7 +136,11 @@ func loopbackSuites(window time.Duration) []tunnelSuite {
 }
 
 // apiServerSuites compares the path through the API server with "kubectl port-forward".
-func apiServerSuites(window time.Duration) []tunnelSuite {
+func apiServerSuites(window time.Duration, firewall bool) []tunnelSuite {
+	name := "API server"
+	if firewall {
+		name += " behind a firewall"
+	}
 	asFast := atLeast(metricRate, 1).times(subjectKubectl)
 	// kubectl's callers are on the laptop, so its connections point the other way.
 	send := func(direction, forKubectl byte) tunnelLoad {
@@ -146,13 +152,14 @@ func apiServerSuites(window time.Duration) []tunnelSuite {
 		}
 	}
 	return []tunnelSuite{{
-		name: "API server, requests", kubernetes: true, nginx: true, others: []string{subjectKubectl}, programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
-		cases: []tunnelCase{{"API server, requests", runWrk(window, "-c64"), []targetSpec{asFast, noFailures}}},
+		name: name + ", requests", kubernetes: true, firewall: firewall, nginx: true,
+		others: []string{subjectKubectl}, programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
+		cases: []tunnelCase{{name + ", requests", runWrk(window, "-c64"), []targetSpec{asFast, noFailures}}},
 	}, {
-		name: "API server, bulk", kubernetes: true, others: []string{subjectKubectl}, metrics: bulkMetrics,
+		name: name + ", bulk", kubernetes: true, firewall: firewall, others: []string{subjectKubectl}, metrics: bulkMetrics,
 		cases: []tunnelCase{
-			{"API server, download", send(inbound, outbound), []targetSpec{asFast}},
-			{"API server, upload", send(outbound, inbound), []targetSpec{asFast}},
+			{name + ", download", send(inbound, outbound), []targetSpec{asFast}},
+			{name + ", upload", send(outbound, inbound), []targetSpec{asFast}},
 		},
 	}}
 }

@@ -14,6 +14,9 @@ import (
 	"trivet/test/kit/kubetest"
 )
 
+// dropPodProxy is an nftables rule set that drops a host's packets to the servers' main port.
+const dropPodProxy = "table ip firewall { chain output { type filter hook output priority 0; tcp dport 7400 drop; }; }"
+
 // kubectlReady matches the output of "kubectl port-forward" once it listens.
 var kubectlReady = regexp.MustCompile(`Forwarding from`)
 

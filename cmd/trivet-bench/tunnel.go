@@ -23,7 +23,8 @@ own, and requires root. The default cases take about ten minutes:
 
   wrk         HTTP requests per second on 64 connections, on one, and on new ones
   bulk        one stream in each direction
-  API server  requests, a download and an upload on a temporary Kubernetes
+  API server  requests, a download and an upload on a temporary Kubernetes, also
+              behind a firewall that keeps it from pods
 
 The first two compare the relayed and the direct path with ssh -R, chisel and frp.
 The third compares with kubectl port-forward, and must run in the source tree.
