@@ -27,6 +27,12 @@ type adapter struct {
 	// restored is called after Raft has restored a snapshot. It may be nil.
 	restored func()
 
+	// storing is held from a snapshot's Persist to its Release, and during a restore. It is
+	// taken before mu.
+	storing sync.Mutex
+	// restores counts the restores. Writers hold storing and mu.
+	restores uint64
+
 	// mu serializes Raft's calls with swap and applyThrough.
 	mu sync.Mutex
 	// failed blocks further entries and snapshots, because the state is missing an
@@ -37,7 +43,10 @@ type adapter struct {
 	last atomic.Pointer[Position]
 }
 
-var errFailed = errors.New("this replica could not apply an earlier entry")
+var (
+	errFailed     = errors.New("this replica could not apply an earlier entry")
+	errSuperseded = errors.New("a newer snapshot was restored meanwhile")
+)
 
 // Apply implements raft.FSM. It skips entries that the state already contains,
 // because of a swap or a commit notice.
@@ -82,18 +91,21 @@ func (a *adapter) Snapshot() (raft.FSMSnapshot, error) {
 	if a.failed {
 		return nil, errFailed
 	}
-	return &snapshot{a.machine.Snapshot()}, nil
+	return &snapshot{adapter: a, state: a.machine.Snapshot(), restores: a.restores}, nil
 }
 
 // Restore replaces the state with a snapshot's. On failure the old state stays
 // and Raft reports the error.
 func (a *adapter) Restore(r io.ReadCloser) error {
 	defer r.Close()
+	a.storing.Lock()
+	defer a.storing.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err := a.machine.Restore(r); err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
 	}
+	a.restores++
 	a.failed = false
 	a.last.Store(nil)
 	a.publish(a.machine.Root().Position().Index)
@@ -149,11 +161,29 @@ func (a *adapter) swap(fetch func(have *fsm.Root) (io.ReadCloser, error)) error 
 	return nil
 }
 
-type snapshot struct{ s *fsm.Snapshot }
+// A snapshot is a captured state that Raft is about to store.
+//
+// Raft takes the snapshot that it stored or restored last for its latest, whatever their indexes.
+// If an older one ended after a restore, a leader could not replicate past the restored index,
+// and a follower would vote as if it had never received it. So a snapshot ends first, or fails.
+type snapshot struct {
+	adapter *adapter
+	state   *fsm.Snapshot
+	// restores is the adapter's count at the capture.
+	restores uint64
+	// locked reports that the snapshot holds adapter.storing.
+	locked bool
+}
 
 // Persist streams the snapshot into the sink.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
-	if _, err := s.s.WriteTo(sink); err != nil {
+	// The capture cannot take this lock: Raft then waits for its main loop, which a restore blocks.
+	s.adapter.storing.Lock()
+	s.locked = true
+	if s.restores != s.adapter.restores {
+		return errSuperseded
+	}
+	if _, err := s.state.WriteTo(sink); err != nil {
 		// The write error is the one worth reporting.
 		_ = sink.Cancel()
 		return fmt.Errorf("write snapshot %s: %w", sink.ID(), err)
@@ -161,5 +191,9 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-// Release implements raft.FSMSnapshot.
-func (s *snapshot) Release() {}
+// Release implements raft.FSMSnapshot. Raft calls it once it has recorded the snapshot as its latest.
+func (s *snapshot) Release() {
+	if s.locked {
+		s.adapter.storing.Unlock()
+	}
+}

@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -35,15 +38,58 @@ func (m *member) appendUncommitted(t *testing.T, term, index uint64) {
 	}
 }
 
-func TestUncommittedEntriesPastASnapshot(t *testing.T) {
-	restore := func(t *testing.T, leader *member) error {
-		var state bytes.Buffer
-		size, err := leader.machine.Snapshot().WriteTo(&state)
-		if err != nil {
-			return err
-		}
-		return leader.RestoreState(testContext(t), leader.Applied(), size, &state)
+// restore replaces the cluster's state by a copy of itself.
+func restore(t *testing.T, leader *member) error {
+	var state bytes.Buffer
+	size, err := leader.machine.Snapshot().WriteTo(&state)
+	if err != nil {
+		return err
 	}
+	return leader.RestoreState(testContext(t), leader.Applied(), size, &state)
+}
+
+// A restore leaves a hole in the log. A leader that took an older snapshot for its latest could
+// not name the entry before the hole, and would never replicate again.
+func TestSnapshotOvertakenByRestore(t *testing.T) {
+	captured, resume := make(chan struct{}), make(chan struct{})
+	holdSnapshot := sync.OnceFunc(func() {
+		close(captured)
+		<-resume
+	})
+	logger := slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.MessageKey && a.Value.String() == "starting snapshot up to" {
+			holdSnapshot()
+		}
+		return a
+	}}))
+	c := newTestCluster(t, func(c *Config) { c.Logger = logger })
+	leader := c.leader(t)
+	leader.write(t, "before", 3)
+	taken := make(chan error, 1)
+	go func() { taken <- leader.Snapshot() }()
+	select {
+	case <-captured:
+	case err := <-taken:
+		t.Fatalf("Snapshot() = %v without the log record that holds it", err)
+	}
+
+	// This follower needs the restored snapshot only after the older one has ended.
+	behind := c.follower(t)
+	behind.stop(t)
+	err := restore(t, leader)
+	close(resume)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := <-taken; err == nil {
+		t.Error("a snapshot of the state before the restore was stored after it")
+	}
+	behind.restart(t)
+	leader.write(t, "after", 1)
+	c.checkConverged(t)
+}
+
+func TestUncommittedEntriesPastASnapshot(t *testing.T) {
 	compact := func(_ *testing.T, leader *member) error { return leader.Snapshot() }
 	for _, tc := range []struct {
 		name     string
