@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -46,6 +47,9 @@ type Digest [sha256.Size]byte
 
 // String returns the digest in the form "sha256:<hex>".
 func (d Digest) String() string { return "sha256:" + hex.EncodeToString(d[:]) }
+
+// LogValue implements [slog.LogValuer]. A JSON log would otherwise list the bytes.
+func (d Digest) LogValue() slog.Value { return slog.StringValue(d.String()) }
 
 // ParseDigest is the inverse of String.
 func ParseDigest(s string) (d Digest, err error) {
