@@ -72,7 +72,7 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var cores, all, p50, p99 []float64
+	var cores, all, rates, p50, p99 []float64
 	for round := range o.Rounds {
 		c0, err := processCPU(t.procs[leader])
 		if err != nil {
@@ -99,7 +99,8 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 		lat := h.stopRecording()
 		cores, all = append(cores, (c1-c0).Seconds()/elapsed), append(all, (a1-a0).Seconds()/elapsed)
 		p50, p99 = append(p50, percentile(lat, 50)), append(p99, percentile(lat, 99))
-		fmt.Fprintf(o.Progress, "round %d: leader used %.2f cores, %.0f heartbeats per second\n", round+1, cores[round], float64(len(lat))/elapsed)
+		rates = append(rates, float64(len(lat))/elapsed)
+		fmt.Fprintf(o.Progress, "round %d: leader used %.2f cores, %.0f heartbeats per second\n", round+1, cores[round], rates[round])
 	}
 	if now, err := t.leader(ctx); err != nil || now != leader {
 		return nil, errors.Join(err, errors.New("leader changed during the measurement; the machine is too busy"))
@@ -111,14 +112,19 @@ func Sessions(ctx context.Context, o SessionsOptions) (res *Result, err error) {
 	name := fmt.Sprintf("%d sessions over %d connections", o.Sessions, o.Connections)
 	used := res.Add(name, "leader CPU", "cores", cores)
 	res.Add(name, "total server CPU", "cores", all)
+	rate := res.Add(name, "heartbeats", "/s", rates)
 	res.Add(name, "heartbeat, p50", "ms", p50)
 	res.Add(name, "heartbeat, p99", "ms", p99)
 	perSession := res.Add(name, "leader memory per session", "bytes", []float64{float64(after-before) / float64(o.Sessions)})
 	gone := res.Add(name, "sessions lost", "sessions", []float64{lost})
 	failed := res.Add(name, "failed heartbeats", "calls", []float64{float64(h.failed.Load())})
+	// A machine that cannot carry the load says nothing about its cost.
+	minRate := 0.95 * float64(o.Sessions) / 2 * (1/heartbeatV220.Seconds() + 1/heartbeatV230.Seconds())
+	fullRate := rate.Median >= minRate
 	res.Targets = append(
 		res.Targets,
-		Target{Name: "leader CPU", Want: "< 1 core", Got: used.Median, Met: used.Median < targetLeaderCores},
+		Target{Name: "heartbeats per second", Want: fmt.Sprintf(">= %.0f", minRate), Got: rate.Median, Met: fullRate},
+		Target{Name: "leader CPU", Want: "< 1 core at that rate", Got: used.Median, Met: fullRate && used.Median < targetLeaderCores},
 		Target{Name: "memory per session", Want: "< 4096 bytes", Got: perSession.Median, Met: perSession.Median < targetSessionBytes},
 		Target{Name: "sessions lost", Want: "0", Got: gone.Median, Met: gone.Median == 0 && failed.Median == 0},
 	)
