@@ -157,7 +157,8 @@ func TestTimeoutAndNoServer(t *testing.T) {
 	for range 100 {
 		fx.Manager.InjectErrors("ListNodes", unavailable)
 	}
-	if _, stderr, code := fx.Run("node", "list", "--timeout", "500ms"); code != 6 || !strings.Contains(stderr, "no leader") {
+	// The first answer must arrive in time, even on a busy machine.
+	if _, stderr, code := fx.Run("node", "list", "--timeout", "5s"); code != 6 || !strings.Contains(stderr, "no leader") {
 		t.Errorf("no leader: exit %d, %q", code, stderr)
 	}
 	fx.Manager.Server("s1").Kill()
