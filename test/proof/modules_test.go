@@ -15,6 +15,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"trivet/internal/actor"
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
 	"trivet/node/module/deploy"
@@ -82,6 +83,7 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 			t.Fatalf("cycle %d: %v", n, r)
 		}
 	}
+	fillRegistry(t, m.Actors)
 	kernel := bpftest.List(t)
 	for n := range warmupCycles {
 		cycle(n)
@@ -102,6 +104,21 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 		t.Errorf("Wait4() = %v, want ECHILD: child processes remain", err)
 	}
 	bpftest.WantGone(t, kernel)
+}
+
+// fillRegistry starts and stops so many actors that more cannot grow the heap. protoactor-go
+// hashes their IDs to 32,768 maps, each of which keeps 288 bytes from its first use.
+func fillRegistry(t *testing.T, actors *actor.System) {
+	t.Helper()
+	for range 200_000 {
+		g, err := actor.SpawnGroup(actors, "filler", actor.GroupPolicy{})
+		if err == nil {
+			err = g.Stop(t.Context())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // resourceUsage counts the resources of a process. heap is in bytes.
