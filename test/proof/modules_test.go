@@ -27,6 +27,7 @@ import (
 	"trivet/test/kit/bpftest"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/rowtest"
 	"trivet/test/kit/wait"
 )
 
@@ -84,6 +85,7 @@ func TestModuleCyclesDoNotLeak(t *testing.T) {
 		}
 	}
 	fillRegistry(t, m.Actors)
+	fillCompressors(rows)
 	kernel := bpftest.List(t)
 	for n := range warmupCycles {
 		cycle(n)
@@ -118,6 +120,18 @@ func fillRegistry(t *testing.T, actors *actor.System) {
 		if err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// fillCompressors makes each of the store's few compressors, which take turns, allocate its
+// history of 1 MiB. They do so for their first block over 64 KiB, which is rare in short runs.
+func fillCompressors(rows *sqlite.Store) {
+	columns := rowtest.ParseColumns("text:text")
+	table := rows.Open(sink.Schema{Module: "filler", Columns: columns})
+	defer table.Close()
+	for range 16 {
+		table.Append(rowtest.NewBlock(columns, strings.Repeat("x", sink.BlockBytes/2)))
+		rows.Flush()
 	}
 }
 
