@@ -3,7 +3,6 @@ package node_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"strings"
@@ -19,18 +18,14 @@ import (
 	"trivet/proto/metropolis/logentry"
 	"trivet/test/kit/metricdoc"
 	"trivet/test/kit/peersim"
+	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 )
 
 // enableDebug enables the debug process and returns a client for it.
 func (r *fixture) enableDebug() debugsvc.NodeDebugServiceClient {
 	r.t.Helper()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	address := free.Addr().String()
-	free.Close()
+	address := tcptest.ReserveAddr(r.t)
 	f, err := os.OpenFile(r.config, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		r.t.Fatal(err)

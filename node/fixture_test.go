@@ -36,6 +36,7 @@ import (
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
+	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 )
 
@@ -255,12 +256,7 @@ func newProxyFixture(t *testing.T) *fixture {
 		t.Fatal(err)
 	}
 	app := serveGreeting(t, ln, "app")
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxyAddr := free.Addr().String()
-	free.Close()
+	proxyAddr := tcptest.ReserveAddr(t)
 	r := newFixture(t, steal.NameProxy, "ip: 10.1.2.3", fmt.Sprintf(", listen: %q, app: %q", proxyAddr, app))
 	r.dial = func(int) (net.Conn, error) { return net.DialTimeout("tcp", proxyAddr, 5*time.Second) }
 	return r
@@ -378,7 +374,12 @@ func (r *fixture) expectGreeting(family int, want string) {
 // awaitGreeting reconnects until the greeting is want.
 func (r *fixture) awaitGreeting(want string) {
 	r.t.Helper()
-	wait.Until(r.t, "greeting "+want, func() bool { return r.greeting(4) == want })
+	wait.For(r.t, wait.Timeout, "greeting "+want, func() error {
+		if got := r.greeting(4); got != want {
+			return fmt.Errorf("got %q", got)
+		}
+		return nil
+	})
 }
 
 func (r *fixture) trafficPID() int { return r.pid("traffic") }

@@ -30,6 +30,7 @@ import (
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	"trivet/test/kit/needs"
+	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 )
 
@@ -299,12 +300,7 @@ func TestStopTimeout(t *testing.T) {
 
 func TestProxyListenerSurvivesRestart(t *testing.T) {
 	t.Parallel()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := free.Addr().String()
-	free.Close()
+	addr := tcptest.ReserveAddr(t)
 	r := start(t, nil, "proxy="+addr, "beat")
 	r.awaitReady()
 	first := r.pid()

@@ -19,6 +19,7 @@ import (
 	"trivet/node/traffic/forward"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
+	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/compat"
 )
@@ -270,12 +271,7 @@ func TestHeldLimitFallsBackToApp(t *testing.T) {
 
 func TestUnreachableAppResetsConnection(t *testing.T) {
 	t.Parallel()
-	dead, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dead.Close()
-	r := newFixture(t, fixtureOptions{app: dead.Addr().String(), forwarder: forward.Config{HoldTimeout: 100 * time.Millisecond}})
+	r := newFixture(t, fixtureOptions{app: tcptest.ReserveAddr(t), forwarder: forward.Config{HoldTimeout: 100 * time.Millisecond}})
 	r.activate()
 	r.expectDialReset()
 	r.awaitCount("reset", "app_unreachable", 1)

@@ -125,12 +125,7 @@ func TestCreateFollowsAndCleansUp(t *testing.T) {
 func TestCreateTextOutput(t *testing.T) {
 	t.Parallel()
 	fx := clitest.New(t, 1, NewCommand)
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := strconv.Itoa(lis.Addr().(*net.TCPAddr).Port)
-	_ = lis.Close()
+	const port = "9" // nothing listens on it
 	run := fx.Start("intercept", "create", "api", "--workload", "web", "--port", port)
 	line := func(prefix string) {
 		t.Helper()
