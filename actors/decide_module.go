@@ -130,7 +130,7 @@ func (m *modulePlan) planWave() {
 		return
 	case p.Nodes == 0:
 		// No working version is at stake, and nodes can join late.
-		m.advance("no connected node matched the selector")
+		m.advance("nodes start the module when they connect and match its selector")
 		return
 	}
 
