@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -28,16 +27,10 @@ const (
 // SampleAnswer is the prefix of the sample's responses.
 const SampleAnswer = "sample app"
 
-// RunSample runs the sample HTTP/1 and h2c server until ctx is done. It describes each
-// request in its response, echoes the body of POST /echo and serves the gRPC health
-// service. POST /order has a bug to find. If set, nsPath is the network namespace to listen in and group is the cgroup
-// to join.
-func RunSample(ctx context.Context, nsPath, group, address string) error {
-	if group != "" {
-		if err := joinCgroup(group); err != nil {
-			slog.Warn("cannot join cgroup; source addresses may not be preserved", "err", err)
-		}
-	}
+// RunSample runs the workload of tests and benchmarks, an HTTP/1 and h2c server, until ctx is
+// done. It describes each request in its response, echoes the body of POST /echo and serves the
+// gRPC health service. If set, nsPath is the network namespace to listen in.
+func RunSample(ctx context.Context, nsPath, address string) error {
 	ln, err := sampleListener(ctx, nsPath, address)
 	if err != nil {
 		return fmt.Errorf("sample: %w", err)
@@ -92,7 +85,9 @@ func sampleListener(ctx context.Context, nsPath, address string) (net.Listener, 
 	return netns.Listen(ctx, ns, "tcp", address)
 }
 
-func joinCgroup(group string) error {
+// JoinCgroup moves this process into the named cgroup, which it creates if necessary. Like a
+// container, a sample needs its own cgroup for source addresses to be preserved.
+func JoinCgroup(group string) error {
 	dir, err := cgroup.Make(group)
 	if err != nil {
 		return err

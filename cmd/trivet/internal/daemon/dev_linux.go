@@ -124,20 +124,3 @@ func startInGuest(ctx context.Context, r guestRequest, progress progressFunc) (*
 	}
 	return c, reply, nil
 }
-
-func newSampleCmd(*cli.App) *cobra.Command {
-	var ns, group, listen string
-	cmd := &cobra.Command{
-		Use:    "sample",
-		Short:  "Run the sample workload used by dev and demo",
-		Hidden: true,
-		Args:   cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return devenv.RunSample(cmd.Context(), ns, group, listen)
-		},
-	}
-	cmd.Flags().StringVar(&ns, "netns", "", "Network namespace `path`")
-	cmd.Flags().StringVar(&group, "cgroup", "", "Name of the cgroup to join")
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:8080", "Listen `address`")
-	return cmd
-}
