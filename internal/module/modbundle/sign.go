@@ -36,7 +36,7 @@ func Verify(trusted []ed25519.PublicKey, d Digest, signature []byte) (ed25519.Pu
 	}
 	return nil, errs.Errorf(codes.PermissionDenied, "bundle %s %s", d, problem).
 		WithHint("run `trivet module sign` with a key listed under modules.trust in the server and node configuration; " +
-			"on Kubernetes, set the chart value modules.trustedKeys or modules.allowUnsigned")
+			"on Kubernetes, the keys are the chart value modules.trustedKeys")
 }
 
 // Trust is a server's policy for accepting bundles.
