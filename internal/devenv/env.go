@@ -49,9 +49,6 @@ type Options struct {
 	Dir string
 	// Servers is 1, 3 or 5; Nodes is 0 or 1.
 	Servers, Nodes int
-	// Listen fixes the API addresses of new servers and of the node, by name. The
-	// default is a free loopback port.
-	Listen map[string]string
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
 	// Sinks configures the destinations of module rows. Its paths must be absolute.
@@ -189,9 +186,6 @@ func (e *Env) configureServers(o Options) error {
 		return err
 	}
 	_, err = e.NewServers(o.Servers, func(i int, s *launch.Server) error {
-		if address := o.Listen[s.Name]; address != "" {
-			s.Config.Listen, s.Config.Advertise = address, address
-		}
 		// A server from an earlier run keeps its address, which is part of the Raft state.
 		if old, err := config.Load[cluster.ConfigFile](e.ConfigPath(s.Name)); err == nil {
 			s.Config, s.AdminAddr = *old, old.Admin
@@ -328,7 +322,7 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 		}
 	}
 	conf := e.NodeConfig(nodeName, e.Addresses, e.Path("workloads.yaml"))
-	conf["listen"], conf["admin"], conf["steal"] = cmp.Or(o.Listen[nodeName], "127.0.0.1:0"), addrs[0], e.StealBackend
+	conf["listen"], conf["admin"], conf["steal"] = "127.0.0.1:0", addrs[0], e.StealBackend
 	conf["debug"] = debug.Settings{Enabled: true, AllowOperators: true}
 	conf["modules"] = node.ModulesConfig{Enabled: o.Modules, AllowUnsigned: o.Modules, SinkSettings: o.Sinks, Limits: modpolicy.Limits{AllowPrivileged: o.Modules}}
 	_, err = e.Issue(provision.NodesDir, nodeName)

@@ -101,11 +101,7 @@ func (r release) checkImage(t *testing.T, arch string) {
 	if arch != runtime.GOARCH {
 		return
 	}
-	// The CLI of the release must recognize the image as its own.
-	dir := t.TempDir()
-	run(t, dir, `tar -xf "$1" trivet`, filepath.Join(r.dir, "trivet_"+r.version+"_linux_"+arch+".tar.gz"))
-	demo := run(t, dir, `env "$@" ./trivet demo --docker`, docker.Env...)
-	expect(t, "the demo", demo, "using the image "+tag+"\n", "Demo passed.")
+	expect(t, "the image's version", docker.Run(t, "run", "--rm", tag, "version"), "v"+r.version)
 }
 
 func (r release) checkChart(t *testing.T) {

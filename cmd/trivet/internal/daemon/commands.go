@@ -8,8 +8,9 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 )
 
-func linuxCommands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newGuestCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
+// Commands returns the commands of this package.
+func Commands() []cli.Factory {
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
 }
 
 // newModuleCmd extends the portable module command.

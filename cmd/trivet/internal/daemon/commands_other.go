@@ -10,7 +10,8 @@ import (
 	"trivet/internal/render"
 )
 
-func linuxCommands() []cli.Factory { return render.Map(linuxOnly, newPlaceholder) }
+// Commands returns a placeholder for each command that requires Linux.
+func Commands() []cli.Factory { return render.Map(linuxOnly, newPlaceholder) }
 
 // CheckModule returns an error: loading eBPF programs requires Linux.
 func CheckModule(context.Context, *cli.App, *modbundle.Bundle) error {

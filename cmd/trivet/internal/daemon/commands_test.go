@@ -28,7 +28,16 @@ func TestEveryCommandHasAPlaceholder(t *testing.T) {
 			t.Errorf("%v: exit %d, %s; want an unsupported command", args, code, stderr)
 		}
 	}
-	for _, newCommand := range linuxCommands() {
+	for _, newCommand := range Commands() {
 		check(newCommand(f.NewApp(io.Discard, io.Discard)))
+	}
+}
+
+func TestLocalClusterPlaceholdersPointToCompose(t *testing.T) {
+	f := &clitest.Fixture{T: t, Commands: render.Map(linuxOnly, newPlaceholder)}
+	for _, command := range []string{"dev", "demo"} {
+		if _, stderr, _ := f.Run(command); !strings.Contains(stderr, "docker compose up") {
+			t.Errorf("trivet %s printed %q, want a hint to use Compose", command, stderr)
+		}
 	}
 }

@@ -1,7 +1,6 @@
 // Package daemon implements the commands that require Linux: the server and node
 // daemons, the development cluster, local module runs and the offline tools. On
-// other systems, the development cluster runs in a container, and the rest are
-// placeholders that return an error.
+// other systems, they are placeholders that return an error.
 package daemon
 
 import (
@@ -16,12 +15,9 @@ import (
 	"trivet/internal/errs"
 )
 
-// Commands returns the commands of this package.
-func Commands() []cli.Factory { return append(linuxCommands(), newDevCmd, newDemoCmd) }
-
 // linuxOnly lists the commands that have a placeholder on other systems.
 var linuxOnly = []string{
-	"config", "module run", "node run",
+	"config", "demo", "dev", "module run", "node run",
 	"operator recover", "operator snapshot cat", "operator snapshot inspect", "operator snapshot list", "operator state", "server",
 }
 
@@ -47,8 +43,11 @@ func newPlaceholder(path string) cli.Factory {
 }
 
 func unsupportedError(command string) error {
-	return errs.Errorf(codes.Unimplemented, "trivet %s is not supported on %s", command, runtime.GOOS).
-		WithHint("run it on a Linux host, virtual machine or container")
+	err := errs.Errorf(codes.Unimplemented, "trivet %s is not supported on %s", command, runtime.GOOS)
+	if command == "dev" || command == "demo" {
+		return err.WithHint("for a local cluster, run this in trivet's source directory: docker compose up")
+	}
+	return err.WithHint("run it on a Linux host, virtual machine or container")
 }
 
 // extendGroup returns a group that is merged into the portable command of that name.

@@ -1,3 +1,5 @@
+//go:build linux
+
 package daemon
 
 import (
@@ -24,20 +26,20 @@ and catches a request. It then intercepts the workload, and kills servers and th
 node's traffic process. With one server dead, it replays the request on the local
 process and traces the node's kernel.
 
-With --docker, and on macOS and Windows, all of this runs in the container that
-"trivet dev --docker" would use.
-
 Exits with code 1 if a step fails. Steps that need root or a missing kernel
 feature are skipped, with the reason.`,
 		Args: cli.NoArgs,
 	}
-	docker := addDockerFlag(cmd)
 	dir := cmd.Flags().String("dir", "", "Keep state and logs in this `directory` (default: a temporary one)")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app, *dir, *docker) }
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app, *dir) }
 	return cmd
 }
 
-func runDemo(ctx context.Context, app *cli.App, dir string, docker bool) (err error) {
+func runDemo(ctx context.Context, app *cli.App, dir string) error {
+	executable, err := os.Executable()
+	if err != nil {
+		return err
+	}
 	out := app.Out
 	if app.Printer().Format.Structured() {
 		out = app.Err
@@ -51,26 +53,17 @@ func runDemo(ctx context.Context, app *cli.App, dir string, docker bool) (err er
 	if err != nil {
 		return err
 	}
-	var report *demo.Report
-	if docker {
-		report, err = demoInDocker(ctx, app, dir, out)
-	} else {
-		report, err = demoNatively(ctx, dir, out)
-	}
-	stepFailed := err == nil && !report.OK
-	if temporary && !stepFailed {
+	report := demo.Run(ctx, demo.Options{Dir: dir, Exe: executable, Out: out})
+	if temporary && report.OK {
 		defer os.RemoveAll(dir)
-	} else if err == nil {
+	} else {
 		fmt.Fprintf(out, "Logs are in %s\n", dir)
-	}
-	if err != nil {
-		return err
 	}
 	err = render.Object(app.Printer(), report, func(w io.Writer) error {
 		report.Summarize(w)
 		return nil
 	})
-	if err == nil && stepFailed {
+	if err == nil && !report.OK {
 		err = cli.ExitStatus(1)
 	}
 	return err

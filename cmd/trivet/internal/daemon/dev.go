@@ -1,3 +1,5 @@
+//go:build linux
+
 package daemon
 
 import (
@@ -7,7 +9,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -15,6 +18,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/ui"
 	"trivet/console"
+	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/rows/pgdb"
@@ -27,9 +31,9 @@ const (
 	contextFile = "context.yaml"
 	// lockFile is locked while the cluster runs.
 	lockFile = "dev.lock"
-	// containerFile has the name of the cluster's container, if it has one.
-	containerFile = "container"
 )
+
+const devStartTimeout = time.Minute
 
 // devOptions describes a development cluster.
 type devOptions struct {
@@ -38,35 +42,6 @@ type devOptions struct {
 	Servers, Nodes int
 	Postgres       pgdb.Settings
 	Prometheus     bool
-	// Listen, if not nil, has the API address of each server and of the node, by name.
-	Listen map[string]string
-}
-
-// devStatus describes a development cluster that has started. It is empty without a node.
-type devStatus struct {
-	// SampleAddr and MetricsAddr are the addresses of the sample and of the node's metrics.
-	SampleAddr, MetricsAddr string
-	// ModulesReason and StealReason explain what the kernel or the user's privileges rule out.
-	ModulesReason, StealReason string
-}
-
-// A devCluster runs on this machine or in a container.
-type devCluster struct {
-	devStatus
-	// supervise returns when its context is done or the cluster has failed.
-	supervise func(context.Context) error
-	close     func() error
-}
-
-// A progressFunc prints one line. It may be called concurrently.
-type progressFunc = func(format string, args ...any)
-
-func printLines(w io.Writer) progressFunc {
-	return func(format string, args ...any) { fmt.Fprintf(w, format+"\n", args...) }
-}
-
-func addDockerFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().Bool("docker", runtime.GOOS != "linux", "Run the cluster in a Docker container (always outside Linux)")
 }
 
 func newDevCmd(app *cli.App) *cobra.Command {
@@ -80,23 +55,17 @@ Starts servers, a node and a sample workload with mutual TLS, and runs until
 interrupted. Processes that exit are restarted.
 
 The working directory has a log for each process, and the shell script "env",
-which sets TRIVET_CONFIG, PATH and SAMPLE_URL.
-
-With --docker, and on macOS and Windows, the cluster runs in a container, which is
-removed with the cluster's state when the command ends. The image is
-$TRIVET_IMAGE, one of this version that Docker already has, or one made from this
-program or its checkout.`,
+which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
 		Args: cli.NoArgs,
 	}
-	docker := addDockerFlag(cmd)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDev(cmd.Context(), app, o, *docker) }
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDev(cmd.Context(), app, o) }
 	cmd.PersistentFlags().StringVar(&o.Dir, "dir", ".trivet", "Working `directory` for state, credentials and logs")
 	f := cmd.Flags()
 	f.IntVar(&o.Servers, "servers", 3, "Number of servers: 1, 3 or 5")
 	f.IntVar(&o.Nodes, "nodes", 1, "Number of nodes: 0 or 1")
 	f.StringVar(&o.Postgres.URLFile, "postgres-url-file", "", "Export module rows to the PostgreSQL database whose URL is in this `file`")
 	f.BoolVar(&o.Prometheus, "prometheus", false, "Export metrics from module rows on the node's metrics endpoint")
-	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
+	cmd.AddCommand(newDevKillCmd(&o.Dir))
 	return cmd
 }
 
@@ -121,7 +90,7 @@ func (o *devOptions) complete() (err error) {
 	return err
 }
 
-func runDev(ctx context.Context, app *cli.App, o devOptions, docker bool) error {
+func runDev(ctx context.Context, app *cli.App, o devOptions) error {
 	if err := o.complete(); err != nil {
 		return err
 	}
@@ -130,24 +99,24 @@ func runDev(ctx context.Context, app *cli.App, o devOptions, docker bool) error 
 		return err
 	}
 	defer lock.Close()
-	var c *devCluster
-	if docker {
-		c, err = startInDocker(ctx, app, o)
-	} else {
-		c, err = startNatively(ctx, o, printLines(app.Err))
-	}
+	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
+	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: o.Nodes, Modules: true, Operator: true, Progress: progress}
+	options.Sinks.Postgres, options.Sinks.Prometheus.Enabled = o.Postgres, o.Prometheus
+	startCtx, cancel := context.WithTimeout(ctx, devStartTimeout)
+	defer cancel()
+	env, err := devenv.Start(startCtx, options)
 	if err != nil {
 		return err
 	}
-	if err := printNextSteps(app, o, c.devStatus); err != nil {
-		return errors.Join(err, c.close())
+	if err := printNextSteps(app, o, env); err != nil {
+		return errors.Join(err, env.Close())
 	}
 	stopConsole := startConsole(ctx, app, filepath.Join(o.Dir, contextFile))
 	fmt.Fprintln(app.Err, "\nPress Ctrl-C to stop.")
-	err = c.supervise(ctx)
+	err = env.Supervise(ctx, progress)
 	fmt.Fprintln(app.Err, "stopping")
 	stopConsole()
-	return errors.Join(err, c.close())
+	return errors.Join(err, env.Close())
 }
 
 // claimDir creates a cluster's working directory, and keeps other clusters out of it until
@@ -160,23 +129,30 @@ func claimDir(dir string) (io.Closer, error) {
 	if errors.Is(err, fsutil.ErrLocked) {
 		return nil, errs.Errorf(codes.AlreadyExists, "a cluster is already running in %s", dir).WithHint("stop it, or choose another --dir")
 	}
-	if err == nil {
-		os.Remove(filepath.Join(dir, containerFile)) // left by a crash
-	}
 	return lock, err
 }
 
-func printNextSteps(app *cli.App, o devOptions, s devStatus) error {
+// writeShellScript saves a script that selects the cluster in dir, puts this program on
+// PATH and exports the NAME=VALUE pairs in variables. It returns the command that loads it.
+func writeShellScript(dir string, variables ...string) (string, error) {
 	executable, err := os.Executable()
 	if err != nil {
-		return err
+		return "", err
 	}
-	setup := shellSetup{executable: executable, variables: []string{"TRIVET_CONFIG=" + filepath.Join(o.Dir, contextFile)}}
-	sampleURL := "http://" + s.SampleAddr
+	sh := shell.POSIX
+	variables = append(variables, "TRIVET_CONFIG="+filepath.Join(dir, contextFile))
+	script := fmt.Sprintf("%s\n[ \"$(command -v trivet)\" = %s ] || export PATH=%s:\"$PATH\"\n",
+		sh.Export(variables...), sh.Quote(executable), sh.Quote(filepath.Dir(executable)))
+	path := filepath.Join(dir, "env")
+	return "source " + sh.Quote(path), os.WriteFile(path, []byte(script), 0o600)
+}
+
+func printNextSteps(app *cli.App, o devOptions, env *devenv.Env) error {
+	var sampleURL string
 	if o.Nodes > 0 {
-		setup.variables = append(setup.variables, "SAMPLE_URL="+sampleURL)
+		sampleURL = strings.TrimSuffix(env.URLs[0], "/")
 	}
-	source, err := setup.write(o.Dir, runtime.GOOS, shell.Current())
+	source, err := writeShellScript(o.Dir, "SAMPLE_URL="+sampleURL)
 	if err != nil {
 		return err
 	}
@@ -184,33 +160,19 @@ func printNextSteps(app *cli.App, o devOptions, s devStatus) error {
 	if o.Nodes == 0 {
 		return nil
 	}
-	curl := "curl"
-	if runtime.GOOS == "windows" {
-		curl = "curl.exe" // in PowerShell 5, curl is another command
-	}
-	fmt.Fprintf(app.Out, "  trivet workload list\n  trivet intercept create sample --port 9090:http%s\n  %s %s/\n",
-		comment("forward to local port 9090"), curl, sampleURL)
-	if s.ModulesReason == "" {
-		fmt.Fprintf(app.Out, "  trivet module deploy requests\n  %s -d quantity=0 %s/order\n  trivet top%s\n",
-			curl, sampleURL, comment("find that failing request"))
+	fmt.Fprintf(app.Out, "  trivet workload list\n  trivet intercept create sample --port 9090:http   # forward to local port 9090\n  curl %s/\n", sampleURL)
+	if env.ModulesReason == "" {
+		fmt.Fprintf(app.Out, "  trivet module deploy requests\n  curl -d quantity=0 %s/order\n  trivet top   # find that failing request\n", sampleURL)
 	} else {
-		fmt.Fprintf(app.Err, "\nModules are unavailable: %s\n", s.ModulesReason)
+		fmt.Fprintf(app.Err, "\nModules are unavailable: %s\n", env.ModulesReason)
 	}
 	if o.Prometheus {
-		fmt.Fprintf(app.Out, "  %s http://%s/metrics\n", curl, s.MetricsAddr)
+		fmt.Fprintf(app.Out, "  curl http://%s/metrics\n", env.Node.AdminAddr)
 	}
-	if s.StealReason != "" {
-		fmt.Fprintf(app.Err, "\nThe node is using the proxy backend: %s\n", s.StealReason)
+	if env.StealReason != "" {
+		fmt.Fprintf(app.Err, "\nThe node is using the proxy backend: %s\n", env.StealReason)
 	}
 	return nil
-}
-
-// comment returns text as the end of a command line in the user's shell.
-func comment(text string) string {
-	if shell.Current() == shell.Cmd {
-		return "   & rem " + text
-	}
-	return "   # " + text
 }
 
 // startConsole serves the web console until stop is called. It returns after printing the

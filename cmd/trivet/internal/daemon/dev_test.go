@@ -20,18 +20,3 @@ func TestDevRefusesUnsupportedSizes(t *testing.T) {
 		}
 	}
 }
-
-func TestDockerRefusesADatabaseOnTheLoopback(t *testing.T) {
-	f := &clitest.Fixture{T: t, Commands: Commands()}
-	t.Setenv("PATH", "") // keeps a cluster from starting
-	dir := t.TempDir()
-	for _, url := range []string{"postgres://localhost/db", "host=::1", "host=/run/postgresql"} {
-		if err := os.WriteFile(dir+"/url", []byte(url), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		_, stderr, code := f.Run("dev", "--docker", "--dir", dir, "--postgres-url-file", dir+"/url")
-		if code != render.ExitUsage || !strings.Contains(stderr, "host.docker.internal") {
-			t.Errorf("%s: exit %d, %s; want the name of the laptop", url, code, stderr)
-		}
-	}
-}
