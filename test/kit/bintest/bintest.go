@@ -1,0 +1,147 @@
+// Package bintest builds the programs that tests run as real processes. It needs only the
+// go command.
+package bintest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"trivet/internal/actor/blockcheck"
+)
+
+// Trivet is the import path of the trivet command.
+const Trivet = "trivet/cmd/trivet"
+
+// prebuiltEnv names the environment variable that holds the path of a prebuilt trivet.
+const prebuiltEnv = "TRIVET_BIN"
+
+// A Program is a main package and the way to build it.
+type Program struct {
+	// Package is an import path, and Tags a comma-separated list of build tags.
+	Package, Tags string
+	// Static turns cgo off, as in a release. Otherwise the program is built like the test,
+	// and shares its compiled packages.
+	Static bool
+}
+
+// built holds the builds of this test process.
+var built struct {
+	sync.Mutex
+	dir   string // set by Main
+	paths map[Program]string
+}
+
+// Main runs a package's tests and then removes the programs built for them. It fails if an
+// actor blocked in any process that the tests started. Packages that use [Build] must call
+// it from TestMain.
+func Main(m *testing.M) int {
+	code, err := run(m)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "FAIL:", err)
+		return 1
+	}
+	return code
+}
+
+func run(m *testing.M) (code int, err error) {
+	dir, err := os.MkdirTemp("", "trivet-bin-")
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	built.dir, built.paths = dir, make(map[Program]string)
+
+	report := filepath.Join(dir, "blocking")
+	if err := os.Setenv(blockcheck.ReportEnv, report); err != nil {
+		return 0, err
+	}
+	code = m.Run()
+	findings, _ := os.ReadFile(report) // created by the first finding
+	if len(findings) > 0 {
+		return code, errors.New(string(findings))
+	}
+	return code, nil
+}
+
+// Build returns the path of p's executable, building it on first use. For [Trivet] without
+// tags, it returns $TRIVET_BIN if that is set.
+func Build(t testing.TB, p Program) string {
+	t.Helper()
+	exe, err := p.findOrBuild()
+	if err != nil {
+		t.Fatalf("build %s: %v", p.Package, err)
+	}
+	return exe
+}
+
+func (p Program) findOrBuild() (string, error) {
+	if exe := os.Getenv(prebuiltEnv); exe != "" && p.Package == Trivet && p.Tags == "" {
+		if _, err := os.Stat(exe); err != nil {
+			return "", fmt.Errorf("%s: %w", prebuiltEnv, err)
+		}
+		return filepath.Abs(exe)
+	}
+	built.Lock()
+	defer built.Unlock()
+	if built.dir == "" {
+		return "", errors.New("TestMain must call bintest.Main")
+	}
+	if exe, ok := built.paths[p]; ok {
+		return exe, nil
+	}
+	if err := p.statSources(); err != nil {
+		return "", err
+	}
+	exe := filepath.Join(built.dir, fmt.Sprint(len(built.paths)), path.Base(p.Package))
+	if _, err := p.runGo("build", "-ldflags=-s -w", "-o", exe); err != nil {
+		return "", err
+	}
+	built.paths[p] = exe
+	return exe, nil
+}
+
+// sourcesTemplate makes "go list" print what a package of this module is built from. The
+// directory stands for files that are added later, and go.mod for all other modules.
+const sourcesTemplate = `{{if and .Module .Module.Main}}{{.Module.GoMod}}
+{{.Dir}}
+{{range .GoFiles}}{{$.Dir}}/{{.}}
+{{end}}{{range .SFiles}}{{$.Dir}}/{{.}}
+{{end}}{{range .EmbedFiles}}{{$.Dir}}/{{.}}
+{{end}}{{end}}`
+
+// statSources makes p's sources inputs of the test. "go test" reuses a result until a file
+// changes that the test process has looked at, and does not see what "go build" reads.
+func (p Program) statSources() error {
+	sources, err := p.runGo("list", "-deps", "-f", sourcesTemplate)
+	if err != nil {
+		return err
+	}
+	for line := range strings.Lines(sources) {
+		if _, err := os.Stat(strings.TrimSuffix(line, "\n")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// runGo applies a go command to p and returns its standard output.
+func (p Program) runGo(args ...string) (string, error) {
+	cmd := exec.Command("go", append(args, "-buildvcs=false", "-tags", p.Tags, p.Package)...)
+	if p.Static {
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	}
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", cmd, err, &stderr)
+	}
+	return string(out), nil
+}
