@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
@@ -441,14 +442,22 @@ func TestRestartedServerIsUnreadyUntilCaughtUp(t *testing.T) {
 	follower := c.Followers()[0]
 	c.Stop(follower)
 	// The leader's replication backoff grows while these writes fail to reach the follower.
-	var want uint64
-	for range 1000 {
-		resp, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		want = resp.GetRevision()
+	// They are concurrent so that they share the flushes of a slow disk.
+	var writers errgroup.Group
+	for range 20 {
+		writers.Go(func() error {
+			for range 50 {
+				if _, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"}); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	}
+	must(t, writers.Wait())
+	last, err := op.PutConfig(ctx, &operatorv1.PutConfigRequest{Key: "k"})
+	must(t, err)
+	want := last.GetRevision()
 	c.Restart(follower)
 	wait.Until(t, "restarted server is ready", follower.Server.Ready)
 	if got := follower.Server.Root().Revision(); got < want {

@@ -77,7 +77,7 @@ func TestAuthorizationMatrix(t *testing.T) {
 // isAuthorized calls method and reports whether it passed authorization, regardless
 // of the handler's result.
 func isAuthorized(conn *grpc.ClientConn, method string, streaming bool) (bool, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), clustertest.TestTimeout)
 	defer cancel()
 	var err error
 	if streaming {

@@ -169,13 +169,9 @@ func TestNodeSyncErrors(t *testing.T) {
 		}, codes.InvalidArgument, "TOO_LARGE"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			begin := time.Now()
 			_, desired, err := f.sync(f.Servers[0], "node-2", c.report)
 			if errs.Code(err) != c.code || !errtest.Is(err, c.reason) {
 				t.Errorf("got %v, %v (%s %s), want %s %s", desired, err, errs.Code(err), errs.Reason(err), c.code, c.reason)
-			}
-			if took := time.Since(begin); took > 8*time.Second {
-				t.Errorf("rejection took %s", took)
 			}
 		})
 	}

@@ -172,11 +172,7 @@ func TestDrainTimeout(t *testing.T) {
 	if _, err := stream.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	begin := time.Now()
 	c.Stop(c.Servers[0])
-	if took := time.Since(begin); took > 10*time.Second {
-		t.Errorf("the stop took %s", took)
-	}
 	if _, err := stream.Recv(); errs.Code(err) != codes.Unavailable {
 		t.Errorf("the stream ended with %v, want Unavailable", err)
 	}

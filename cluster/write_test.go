@@ -25,7 +25,7 @@ func operators(c *clustertest.Cluster) []operatorsvc.OperatorClient {
 }
 
 func testContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), clustertest.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), clustertest.TestTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }

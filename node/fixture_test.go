@@ -231,7 +231,7 @@ func newPodFixtureWith(t *testing.T, backend string, app func(*testing.T, *netns
 		if family == 6 {
 			ip = end.V6
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		return netns.Dial(ctx, downstream.NS, "tcp", netip.AddrPortFrom(ip, appPort).String(), nil)
 	}
@@ -258,7 +258,7 @@ func newProxyFixture(t *testing.T) *fixture {
 	app := serveGreeting(t, ln, "app")
 	proxyAddr := tcptest.ReserveAddr(t)
 	r := newFixture(t, steal.NameProxy, "ip: 10.1.2.3", fmt.Sprintf(", listen: %q, app: %q", proxyAddr, app))
-	r.dial = func(int) (net.Conn, error) { return net.DialTimeout("tcp", proxyAddr, 5*time.Second) }
+	r.dial = func(int) (net.Conn, error) { return net.DialTimeout("tcp", proxyAddr, testTimeout) }
 	return r
 }
 

@@ -24,7 +24,7 @@ import (
 // dialFrom makes the fixture connect to pod from the given namespace.
 func (r *fixture) dialFrom(from *netnstest.Namespace, pod netip.Addr) {
 	r.dial = func(int) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		return netns.Dial(ctx, from.NS, "tcp", netip.AddrPortFrom(pod, appPort).String(), nil)
 	}

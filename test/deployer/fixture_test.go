@@ -51,7 +51,7 @@ func (anyTable) CreateTable(_ context.Context, s *moduletype.Schema) (*moduletyp
 }
 
 func newFixture(t *testing.T, servers int, options ...func(*cluster.Config)) *fixture {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*clustertest.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), clustertest.TestTimeout)
 	t.Cleanup(cancel)
 	return &fixture{t: t, ctx: ctx, conns: make(map[*clustertest.Member]*grpc.ClientConn), Cluster: clustertest.Start(t, servers, func(c *cluster.Config) {
 		c.Compat = cluster.Compat{Listen: "127.0.0.1:0", Modules: true, Agents: true, Namespaces: []string{"default"}}

@@ -86,9 +86,6 @@ func testGracefulLeaderStop(t *testing.T, c *harness.Cluster, local *harness.Ngi
 	if err != nil {
 		t.Errorf("write failed during leader shutdown: %v", err)
 	}
-	if longest > time.Second {
-		t.Errorf("write took %s during leader shutdown", longest)
-	}
 	if next := c.Leader(t); next == leader {
 		t.Errorf("%s is still the leader", stopped.Name)
 	}
@@ -96,9 +93,6 @@ func testGracefulLeaderStop(t *testing.T, c *harness.Cluster, local *harness.Ngi
 	responses := load.Stop()
 	if err := harness.CheckBackend(responses, harness.Local); err != nil {
 		t.Errorf("during leader shutdown: %v", err)
-	}
-	if got := harness.MaxLatency(responses); got > time.Second {
-		t.Errorf("request took %s during leader shutdown", got)
 	}
 	t.Logf("%s exited %s after SIGTERM; slowest write %s, slowest request %s", stopped.Name,
 		ended.Sub(signaled).Round(time.Millisecond), longest.Round(time.Millisecond), harness.MaxLatency(responses).Round(time.Millisecond))

@@ -16,7 +16,7 @@ import (
 
 func TestDroppedServersAreFenced(t *testing.T) {
 	c, book := clustertest.Start(t, 3, nil), t.TempDir()
-	ctx, cancel := context.WithTimeout(t.Context(), 4*clustertest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), clustertest.TestTimeout)
 	defer cancel()
 	// Each pool stands for a new process of one client.
 	connect := func(m *clustertest.Member) error {

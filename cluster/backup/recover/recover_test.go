@@ -37,7 +37,7 @@ func put(ctx context.Context, t *testing.T, op operatorsvc.OperatorClient, value
 // Two of three servers are lost permanently.
 func TestRecoverSingleSurvivor(t *testing.T) {
 	c := clustertest.Start(t, 3, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), clustertest.TestTimeout)
 	defer cancel()
 	survivor := c.Leader()
 	id := survivor.Server.ID()

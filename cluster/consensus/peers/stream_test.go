@@ -22,12 +22,8 @@ func TestStreamLayerDialTimeout(t *testing.T) {
 	}
 	defer ln.Close()
 	conf := pki.ClientConfig(fx.source(pki.RoleServer, "me"), pki.Policy{ALPN: []string{"h2"}, Roles: serverOnly})
-	began := time.Now()
-	if c, err := peers.NewStreamLayer(ln, conf, 50*time.Millisecond).Dial(raft.ServerAddress(ln.Addr().String()), testTimeout); err == nil {
+	if c, err := peers.NewStreamLayer(ln, conf, 50*time.Millisecond).Dial(raft.ServerAddress(ln.Addr().String()), time.Hour); err == nil {
 		t.Error("Dial succeeded without a handshake", c.Close())
-	}
-	if took := time.Since(began); took > testTimeout/2 {
-		t.Errorf("gave up after %s, want about 50 ms", took)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 	"trivet/test/kit/wait"
@@ -259,15 +261,14 @@ func TestElectNowAfterTheLeaderIsGone(t *testing.T) {
 		}
 	})()
 	old.stop(t)
-	begin := time.Now()
 	if err := next.ElectNow(); err != nil {
 		t.Fatal(err)
 	}
-	next.waitLeader(t)
-	// The timeout is 2 s at least.
-	if took := time.Since(begin); took > 1500*time.Millisecond {
-		t.Errorf("election took %s, want less than the election timeout", took)
+	// Left to its timer, the server would remain a follower for another two seconds.
+	if next.raft.State() == raft.Follower {
+		t.Error("ElectNow started no election")
 	}
+	next.waitLeader(t)
 	select {
 	case <-changed:
 	default:

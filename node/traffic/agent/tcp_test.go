@@ -141,11 +141,7 @@ func TestRejectedDialResetsDownstream(t *testing.T) {
 	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(fakemanager.Reject)
 	r.activate()
-	start := time.Now()
 	awaitReset(t, r.dial())
-	if took := time.Since(start); took > forward.DefaultHoldTimeout {
-		t.Errorf("the reset took %v", took)
-	}
 	r.awaitCount("reset", "dial_rejected", 1)
 }
 

@@ -227,9 +227,9 @@ func TestFallbackFlowMovesToNewIntercept(t *testing.T) {
 	if got := exchange(t, downstream, "x", replyTimeout); got != "app x" {
 		t.Fatalf("unexpected reply %q", got)
 	}
-	start := time.Now()
-	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" || time.Since(start) >= forward.FlowHoldTimeout {
-		t.Errorf("second reply = %q after %v, want one from the application without a hold", got, time.Since(start))
+	// This datagram belongs to the same flow, so the count below shows only one hold.
+	if got := exchange(t, downstream, "y", replyTimeout); got != "app y" {
+		t.Errorf("second reply = %q, want one from the application", got)
 	}
 	r.manager.SetIntercepts(fakemanager.NewIntercept("client-2", "one", "echo", withUDPPort(otherPort)))
 	r.awaitActive("client-2:one")

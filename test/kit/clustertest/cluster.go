@@ -32,6 +32,10 @@ import (
 // test reaches it.
 const Timeout = 30 * time.Second
 
+// TestTimeout bounds a context that all steps of a test share. Their sum grows with the
+// number of steps and the load of the machine, so [Timeout] would be too short.
+const TestTimeout = 5 * time.Minute
+
 // A Cluster is a set of servers that stop when the test ends.
 type Cluster struct {
 	T  testing.TB

@@ -1,5 +1,5 @@
-// Package tcptest provides loopback sockets, and checks that a proxy preserves the behavior
-// of TCP. It requires Linux.
+//go:build linux
+
 package tcptest
 
 import (
@@ -43,13 +43,6 @@ func ReserveAddr(t testing.TB) string {
 	return fmt.Sprintf("127.0.0.1:%d", addr.(*unix.SockaddrInet4).Port)
 }
 
-// Pair returns the ends of a loopback connection, which are closed with the test.
-// The application's end has a deadline of [wait.Timeout].
-func Pair(t testing.TB) (app, proxy *net.TCPConn) {
-	t.Helper()
-	return dialPair(t, &net.Dialer{})
-}
-
 // connect returns two connections that are joined by proxy. Their receive buffers are
 // small, so that unread data stays with the proxy, where a reset can overtake it.
 func connect(t testing.TB, proxy Proxy) [2]*net.TCPConn {
@@ -63,29 +56,6 @@ func connect(t testing.TB, proxy Proxy) [2]*net.TCPConn {
 	b, proxyB := dialPair(t, d)
 	proxy(proxyA, proxyB)
 	return [2]*net.TCPConn{a, b}
-}
-
-func dialPair(t testing.TB, d *net.Dialer) (app, proxy *net.TCPConn) {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	a, err := d.Dial("tcp", ln.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { a.Close() })
-	b, err := ln.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { b.Close() })
-	if err := a.SetDeadline(time.Now().Add(wait.Timeout)); err != nil {
-		t.Fatal(err)
-	}
-	return a.(*net.TCPConn), b.(*net.TCPConn)
 }
 
 // awaitQueue polls the length of a kernel queue until ok accepts it, the connection

@@ -9,7 +9,7 @@ import (
 )
 
 // Timeout bounds [Until]. Only a failing test should reach it.
-const Timeout = 30 * time.Second
+const Timeout = time.Minute
 
 // Poll pauses for twice the duration of the last check, within these bounds, so that a
 // check that starts a process does not starve the system under test.

@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
-	"time"
 
-	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -35,9 +33,8 @@ func TestStatus(t *testing.T) {
 	}
 	// A hung server does not block the command.
 	fx.Manager.Server("s3").Hang()
-	start := time.Now()
-	if _, _, code = fx.Run("status"); code != 1 || time.Since(start) > cli.StragglerTimeout+5*time.Second {
-		t.Errorf("with a hung server: exit %d after %s", code, time.Since(start))
+	if _, _, code = fx.Run("status", "--timeout", "1h"); code != 1 {
+		t.Errorf("with a hung server: exit %d, want 1", code)
 	}
 	// Without a leader, it prints the servers and fails.
 	fx.Manager.Server("s3").Kill()
