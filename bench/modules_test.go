@@ -1,16 +1,16 @@
+//go:build e2e
+
 package bench
 
 import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // The benchmarks drive the command line, so a change to it can break them. The test
 // causes no events, which the modules of other tests would see.
 func TestFloodModuleDeploys(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.Tool{Command: "clang", Package: "clang"})
 	f := &floodRun{program: harness.Binary(t), dir: t.TempDir()}
 	t.Cleanup(func() {

@@ -9,8 +9,7 @@ import (
 )
 
 // hashicorp/raft v1.8.0 reads a follower's ID without a lock in updateLastAppended, while an
-// address change rewrites it with the same value. "make test-long" runs this test
-// separately, without the race detector.
+// address change rewrites it with the same value.
 func TestServersChangeAddresses(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3, nil)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -179,7 +181,7 @@ func TestAuditFollow(t *testing.T) {
 }
 
 func TestAuditFloodRaisesAlarm(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	c := clustertest.Start(t, 1, nil)
 	ctx := t.Context() // filling the log takes long on a busy machine
 	op := operators(c)[0]

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -42,7 +44,7 @@ func transferLeadership(t *testing.T, c *clustertest.Cluster) {
 // Half of the writers number and retry their own requests. The rest rely on their
 // server to do so.
 func TestExactlyOnceAcrossFailovers(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	ops := operators(c)
@@ -159,7 +161,7 @@ func keepAlive(ctx context.Context, m managersvc.ManagerClient, s *manager.Sessi
 // A session with a 2s expiry survives five transfers and a leader shutdown, then
 // expires once its keepalives stop.
 func TestSessionsSurviveFailovers(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	f := newFixture(t, 3, shortLimits)
 	// The node's stream is on this server.
 	survivor := f.Servers[0]

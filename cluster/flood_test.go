@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -72,7 +74,7 @@ func awaitEviction(t *testing.T, m *clustertest.Member, port string) {
 
 // Every legitimate peer shares 127.0.0.1 with the flood, as behind a load balancer.
 func TestFloodsLockOutNobody(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	f := newFixture(t, 3, func(c *cluster.Config) {
 		withCompat(c)
 		c.Admin, c.Quotas.Unauthenticated = "127.0.0.1:0", 256

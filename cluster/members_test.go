@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -21,7 +23,6 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -80,7 +81,6 @@ func voters(t *testing.T, m *clustertest.Member) map[string]bool {
 }
 
 func TestJoinAndRemoveUnderLoad(t *testing.T) {
-	needs.Long(t)
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	old := c.Leader()
@@ -116,7 +116,6 @@ func TestJoinAndRemoveUnderLoad(t *testing.T) {
 }
 
 func TestReplaceServerUnderLoad(t *testing.T) {
-	needs.Long(t)
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	dead := c.Followers()[0]

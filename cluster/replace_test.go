@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -14,7 +16,6 @@ import (
 	"trivet/internal/module/modbundle"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/clustertest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -70,7 +71,6 @@ func TestReplacingEveryServerKeepsBundles(t *testing.T) {
 }
 
 func TestWipedMajorityFormsNoCluster(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	f := newFixture(t, 3, replaceLost)
 	survivor, wiped := f.Leader(), f.Followers()
@@ -90,7 +90,6 @@ func TestWipedMajorityFormsNoCluster(t *testing.T) {
 }
 
 func TestBundlesAreRepairedInBackground(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	f := newFixture(t, 3)
 	leader, follower := f.Leader(), f.Followers()[0]
@@ -105,7 +104,6 @@ func TestBundlesAreRepairedInBackground(t *testing.T) {
 }
 
 func TestLostBundleIsReportedAndBlocksNothing(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	f := newFixture(t, 1)
 	first := f.Leader()

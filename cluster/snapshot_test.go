@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -22,7 +24,6 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -202,7 +203,6 @@ func TestWatchSurvivesSnapshotInstall(t *testing.T) {
 }
 
 func TestDivergedStateIsRepaired(t *testing.T) {
-	needs.Long(t)
 	for _, target := range []string{"leader", "follower"} {
 		t.Run(target, func(t *testing.T) {
 			c := clustertest.Start(t, 3, func(cfg *cluster.Config) { cfg.DigestInterval = 100 * time.Millisecond })
@@ -242,7 +242,6 @@ func TestDivergedStateIsRepaired(t *testing.T) {
 }
 
 func TestServerWithAWrongClockDoesNotLead(t *testing.T) {
-	needs.Long(t)
 	c := clustertest.Start(t, 3, nil)
 	old := c.Leader()
 	stop := make(chan struct{})

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package cluster_test
 
 import (
@@ -10,14 +12,12 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/clustertest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // A wiped server returns with a new ID at its old address. It must not vote or
 // acknowledge entries under the old ID.
 func TestWipedServerDoesNotCountTowardQuorum(t *testing.T) {
-	needs.Long(t)
 	c := clustertest.Start(t, 3, nil)
 	ctx := testContext(t)
 	leader, followers := c.Leader(), c.Followers()

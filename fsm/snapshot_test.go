@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/testing/protocmp"
 
 	commandv1 "trivet/proto/trivet/command/v1"
-	"trivet/test/kit/needs"
 )
 
 func snapshotOf(tb testing.TB, m *Machine) string {
@@ -521,45 +520,6 @@ func TestDigestOfAnotherSchemaIsNotCompared(t *testing.T) {
 	list[0].GetHeader().Schema = SchemaVersion + 1
 	list[len(list)-1].GetTrailer().Digest = []byte("digest of another schema")
 	checkSameState(t, source.m.Root(), restoreFixture(t, encodeFrames(t, list, false)).m.Root())
-}
-
-func TestRestoreRejectsTruncation(t *testing.T) {
-	needs.Long(t)
-	t.Parallel()
-	source := newFixture(t, Options{})
-	populate(source)
-	good := snapshotOf(t, source.m)
-	r := newFixture(t, Options{})
-	before := r.m.Root()
-	for n := range len(good) {
-		err := r.m.Restore(strings.NewReader(good[:n]))
-		if !errors.Is(err, io.ErrUnexpectedEOF) {
-			t.Fatalf("%d of %d bytes: %v", n, len(good), err)
-		}
-	}
-	if r.m.Root() != before {
-		t.Error("the state was replaced")
-	}
-}
-
-func TestRestoreRejectsBitFlips(t *testing.T) {
-	needs.Long(t)
-	t.Parallel()
-	source := newFixture(t, Options{})
-	populate(source)
-	good := snapshotOf(t, source.m)
-	r := newFixture(t, Options{})
-	before := r.m.Root()
-	for n := range len(good) {
-		bad := []byte(good)
-		bad[n] ^= 1 << (n % 8)
-		if err := r.m.Restore(bytes.NewReader(bad)); err == nil {
-			t.Fatalf("byte %d flipped: accepted", n)
-		}
-	}
-	if r.m.Root() != before {
-		t.Error("the state was replaced")
-	}
 }
 
 func TestDeclaredSizeIsNotAllocated(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package node_test
 
 import (
@@ -6,13 +8,11 @@ import (
 
 	"trivet/node"
 	"trivet/test/kit/fakemanager"
-	"trivet/test/kit/needs"
 )
 
 // TestEveryStreamFailsOver takes down two of three servers for good, and checks
 // that the streams of the traffic and modules processes follow each time.
 func TestEveryStreamFailsOver(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	for name, fail := range map[string]func(*fakemanager.Server){
 		"killed": (*fakemanager.Server).Kill,

@@ -1,7 +1,6 @@
 package node_test
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"strconv"
@@ -20,22 +18,18 @@ import (
 	"testing"
 	"time"
 
+	"trivet/test/kit/netnstest"
+
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/config"
 	"trivet/internal/sys/netns"
 	"trivet/node"
-	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
-	"trivet/node/traffic/steal/sklookup"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
-	"trivet/test/kit/needs"
-	"trivet/test/kit/netnstest"
 	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 )
@@ -121,29 +115,6 @@ func appProcess(ctx context.Context) error {
 	}
 }
 
-// peerAddressApp starts appProcess in pod, in its own cgroup like a container.
-func peerAddressApp(t *testing.T, pod *netnstest.Namespace) {
-	t.Helper()
-	cgroup := cgrouptest.New(t)
-	cmd := exec.Command(os.Args[0], appArg, pod.Path)
-	cmd.Stderr = os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(cgroup.Fd())}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
-	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		t.Fatalf("application printed %q, %v; want ready", line, err)
-	}
-}
-
 const (
 	workloadName = "echo"
 	podUID       = "uid-0"
@@ -198,54 +169,6 @@ func (r *fixture) configure(backend, key string, source any) {
 	}, 0o600); err != nil {
 		r.t.Fatal(err)
 	}
-}
-
-// newPodFixture returns a fixture that uses sk_lookup. Its application greets with
-// "app".
-func newPodFixture(t *testing.T) *fixture {
-	t.Helper()
-	return newPodFixtureWith(t, steal.NameSkLookup, greetingApp)
-}
-
-// greetingApp serves in pod's namespace from the test process.
-func greetingApp(t *testing.T, pod *netnstest.Namespace) {
-	t.Helper()
-	ln, err := netns.Listen(t.Context(), pod.NS, "tcp", ":"+strconv.Itoa(appPort))
-	if err != nil {
-		t.Fatal(err)
-	}
-	serveGreeting(t, ln, "app")
-}
-
-// newPodFixtureWith is like newPodFixture with the given backend and application.
-func newPodFixtureWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Namespace)) *fixture {
-	t.Helper()
-	needs.Kernel(t, map[string]func() error{steal.NameSkLookup: sklookup.Probe, steal.NameNFTables: nftables.Probe}[backend])
-	downstream, pod := netnstest.New(t), netnstest.New(t)
-	_, end := netnstest.Connect(t, downstream, pod)
-	app(t, pod)
-	r := newFixture(t, backend, fmt.Sprintf("ip: %s, netns: %s", end.V4, pod.Path), "")
-	r.netnsPath = pod.Path
-	r.dial = func(family int) (net.Conn, error) {
-		ip := end.V4
-		if family == 6 {
-			ip = end.V6
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-		defer cancel()
-		return netns.Dial(ctx, downstream.NS, "tcp", netip.AddrPortFrom(ip, appPort).String(), nil)
-	}
-	var err error
-	r.agent, err = grpc.NewClient("passthrough:///"+netip.AddrPortFrom(end.V4, agentPort).String(),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			return netns.Dial(ctx, downstream.NS, "tcp", addr, nil)
-		}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { r.agent.Close() })
-	return r
 }
 
 // newProxyFixture returns a fixture that uses the proxy backend.
@@ -465,3 +388,12 @@ func kill(t *testing.T, pid int) {
 }
 
 func hasExited(pid int) bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
+
+// dialFrom makes the fixture connect to pod from the given namespace.
+func (r *fixture) dialFrom(from *netnstest.Namespace, pod netip.Addr) {
+	r.dial = func(int) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+		defer cancel()
+		return netns.Dial(ctx, from.NS, "tcp", netip.AddrPortFrom(pod, appPort).String(), nil)
+	}
+}

@@ -1,13 +1,11 @@
+//go:build e2e
+
 package node_test
 
 import (
-	"context"
-	"net"
-	"net/netip"
 	"path/filepath"
 	"strconv"
 	"testing"
-	"time"
 
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/steal"
@@ -20,15 +18,6 @@ import (
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
-
-// dialFrom makes the fixture connect to pod from the given namespace.
-func (r *fixture) dialFrom(from *netnstest.Namespace, pod netip.Addr) {
-	r.dial = func(int) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-		defer cancel()
-		return netns.Dial(ctx, from.NS, "tcp", netip.AddrPortFrom(pod, appPort).String(), nil)
-	}
-}
 
 func TestReattachAfterNamespaceIsReplaced(t *testing.T) {
 	t.Parallel()

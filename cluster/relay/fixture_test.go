@@ -16,7 +16,6 @@ import (
 	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -46,7 +45,6 @@ type fixture struct {
 
 func newFixture(t testing.TB, id string, opts ...func(*Config)) *fixture {
 	t.Helper()
-	needs.CPU(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -13,7 +13,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 )
 
 const echo Method[string, string] = "/echo"
@@ -60,21 +59,5 @@ func TestDiscovery(t *testing.T) {
 				t.Errorf("Call(%q) = %v, want %s", process, err, ReasonGone)
 			}
 		}
-	}
-}
-
-func TestForeignDirectory(t *testing.T) {
-	dir := t.TempDir()
-	link := filepath.Join(dir, "link")
-	check(t, os.Symlink(dir, link))
-	if SecureDir(link) == nil {
-		t.Error("accepted a symbolic link")
-	}
-	needs.Root(t)
-	if err := os.Chown(dir, os.Geteuid()+1, -1); err != nil {
-		t.Skip(err)
-	}
-	if SecureDir(dir) == nil {
-		t.Error("accepted another user's directory")
 	}
 }

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package arm64
 
 import (
@@ -24,7 +26,7 @@ const clusterTimeout = time.Minute
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 func TestARM64(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	needs.Machine(t)
 	binary := buildImage(t)
 	t.Run("qemu", func(t *testing.T) { useCluster(t, emulate(t, binary)) })

@@ -1,7 +1,8 @@
+//go:build e2e
+
 package builtins
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -37,8 +38,7 @@ func TestMain(m *testing.M) {
 		runGoPeer(os.Args[1], os.Args[2])
 		return
 	}
-	flag.Parse()
-	if os.Getenv("TRIVET_VM") == "" && !testing.Short() {
+	if os.Getenv("TRIVET_VM") == "" {
 		dir, err := os.MkdirTemp("", "builtins-")
 		if err != nil {
 			panic(err)

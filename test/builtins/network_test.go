@@ -1,3 +1,5 @@
+//go:build e2e
+
 package builtins
 
 import (
@@ -119,7 +121,6 @@ func (s *sandbox) readTCPCounter(name string) int {
 }
 
 func TestTCPRetransmit(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	var all, selected func() []row
 	var pid, counted int

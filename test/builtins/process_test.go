@@ -1,3 +1,5 @@
+//go:build e2e
+
 package builtins
 
 import (
@@ -105,7 +107,6 @@ tracepoint:syscalls:sys_exit_openat /cgroup == $1/ {
 }`
 
 func TestAgreesWithBpftrace(t *testing.T) {
-	needs.Long(t)
 	needs.Programs(t, "bpftrace")
 	s := newSandbox(t)
 	execs, opens := s.trace("exec-snoop"), s.trace("open-snoop")

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package builtins
 
 import (
@@ -24,7 +26,6 @@ import (
 	"trivet/node/module/instance"
 	"trivet/node/traffic/sourceip"
 	"trivet/proto/trivet/row/v1/rowset"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -694,7 +695,6 @@ func TestRequestsOutlastCostlyCalls(t *testing.T) {
 // Only the request whose response cannot have been lost is called unanswered.
 func TestRequestsDeadline(t *testing.T) {
 	skipInVM(t)
-	needs.Long(t)
 	s := newSandbox(t)
 	b := loadRequests(t)
 	b.Manifest.Maps = map[string]modbundle.MapSize{"events": {Entries: 16 << 10}}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package chaos_test
 
 import (
@@ -39,14 +41,14 @@ func TestSmoke(t *testing.T) {
 // TestSystem is a one-minute run of the whole system, with a lasting fault of a server, a
 // node and a client.
 func TestSystem(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	mustPass(t, chaos.Options{Suite: chaos.System, Duration: 45 * time.Second, Faults: []string{"server-lost", "node-dead", "client-denied"}})
 }
 
 // TestHostileTenants attacks a server's log, a server's memory and a node's connections once
 // each, and lets a server with a wrong clock lead.
 func TestHostileTenants(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	faults := []string{"tenant-writes", "tenant-buffers", "tenant-connections", "clock-leader"}
 	mustPass(t, chaos.Options{Suite: chaos.System, Duration: time.Second, Faults: faults}, chaos.Tags)
 }

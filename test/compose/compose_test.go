@@ -1,3 +1,5 @@
+//go:build e2e
+
 package compose
 
 import (
@@ -12,14 +14,12 @@ import (
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestComposition starts the Compose project, injects faults under load, restarts
 // it on the same volumes and removes it.
 func TestComposition(t *testing.T) {
-	needs.Long(t)
 	c := startStack(t)
 	c.checkKeyIsolation()
 	c.awaitBackend("sample app", "at startup")

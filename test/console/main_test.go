@@ -1,3 +1,5 @@
+//go:build e2e
+
 package console
 
 import (
@@ -9,7 +11,6 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -27,7 +28,6 @@ type fixture struct {
 }
 
 func TestConsole(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX, chromium)
 	f := &fixture{Cluster: harness.StartServers(t), browser: startBrowser(t)}
 	f.Modules, f.Debug, f.logDir = true, true, t.TempDir()

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package console
 
 import (
@@ -17,7 +19,6 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/rowtest"
 )
 
@@ -30,7 +31,6 @@ type simulation struct {
 }
 
 func TestServiceMap(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, chromium)
 	browser := startBrowser(t)
 	t.Run("Small", func(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package deployer
 
 import (
@@ -15,7 +17,6 @@ import (
 	"trivet/internal/kube"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
 	"trivet/test/kit/wait"
 )
@@ -69,7 +70,6 @@ func (events podEvents) send(kind, namespace, daemonSet, name, ip string) {
 }
 
 func TestStockAgentsOnKubernetes(t *testing.T) {
-	needs.Long(t)
 	pods := make(podEvents)
 	api := httptest.NewServer(pods)
 	t.Cleanup(api.Close)

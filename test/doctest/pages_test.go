@@ -1,3 +1,5 @@
+//go:build e2e
+
 package doctest_test
 
 import (
@@ -10,7 +12,6 @@ import (
 
 	"trivet/test/doctest"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/nonroot"
 )
@@ -23,7 +24,6 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 func TestREADME(t *testing.T) { runPage(t, newReader(t), doctest.Load(t, root+"README.md")) }
 
 func TestDemoWithoutRoot(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	newReader(t).Run(t, doctest.Block{Steps: []doctest.Step{{
 		// The demo must need no other program, and ignore the user's cluster.
@@ -41,7 +41,6 @@ func TestDemoWithoutRoot(t *testing.T) {
 }
 
 func TestTutorials(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	for _, page := range append(glob(t, "docs/tutorials/*.md"), root+"docs/guides/troubleshooting.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package foreign
 
 import (
@@ -16,7 +18,6 @@ import (
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modinfer"
-	"trivet/test/kit/needs"
 )
 
 type params = map[string]modbundle.Literal
@@ -182,7 +183,6 @@ var programs = []struct {
 }
 
 func TestPrograms(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	for _, c := range programs {
 		t.Run(c.name, func(t *testing.T) {

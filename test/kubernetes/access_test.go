@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -13,7 +15,6 @@ import (
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -117,7 +118,6 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 }
 
 func TestRoleRevocation(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	sre := newUser(t, "sre@"+ns.name, ns.name)

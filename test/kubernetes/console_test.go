@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -12,7 +14,6 @@ import (
 
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -58,7 +59,6 @@ func (c *console) await(t *testing.T, page, text string) (body string) {
 }
 
 func TestConsoleWithKubeconfig(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	shop := newNamespace(t)
 	shop.deploySample(t, "checkout", 1)

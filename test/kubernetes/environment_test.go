@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -7,8 +9,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
-	"trivet/test/kit/needs"
 )
 
 // nginx overwrites its environment in memory.
@@ -19,7 +19,6 @@ const nginxPod = `containers: [{name: app, image: $IMAGE,
     {name: X_PASSWORD, valueFrom: {secretKeyRef: {name: db, key: password}}}]}]`
 
 func TestEnvironmentComesFromTheSpec(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	shop := newNamespace(t)
 	many := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "many"}, Data: map[string]string{"X_HUGE": strings.Repeat("x", 100<<10)}}
@@ -45,7 +44,6 @@ func TestEnvironmentComesFromTheSpec(t *testing.T) {
 }
 
 func TestPodsCannotEscapeTheirNamespace(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	shop, other := newNamespace(t), newNamespace(t)
 	url := shop.deploySample(t, "db", 1)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -20,7 +22,6 @@ import (
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
 	"trivet/test/kit/wait"
 )
@@ -34,7 +35,6 @@ containers: [{name: app, image: $IMAGE, env: [{name: COLOR, value: deep blue}], 
     busybox ln -s loop loop; busybox ln -sn . self; printf x >>starts; trap exit TERM; sample & wait"]}]`
 
 func TestEnvironmentAndFiles(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	setSecret := func(data string) {

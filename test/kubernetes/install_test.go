@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -30,7 +32,6 @@ const (
 )
 
 func TestChartValues(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	setup(t)
 	for _, tt := range []struct{ set, want, unwanted, wantErr string }{
@@ -172,7 +173,6 @@ func (ns namespace) createToken(t *testing.T, account, audience, pod string) str
 }
 
 func TestNodeEnrollment(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	tenant := newNamespace(t)
 	pod, server := installation.pods(t, nodeSelector)[0], installation.pods(t, serverSelector)[0]
@@ -217,7 +217,6 @@ spec: {serviceAccountName: trivet-node, nodeName: `+node+`, containers: [`+sampl
 }
 
 func TestDebugFromDaemonSet(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	setup(t)
 	admin := newAdmin(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -26,7 +28,6 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -92,7 +93,6 @@ func serveOnLaptop(t *testing.T, handler http.HandlerFunc) *httptest.Server {
 
 // TestKubeconfigCredentials changes the credentials under one kubeconfig entry and one cache.
 func TestKubeconfigCredentials(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u := newUser(t, "root@"+ns.name, ns.name, "system:masters")
@@ -127,7 +127,6 @@ func TestKubeconfigCredentials(t *testing.T) {
 }
 
 func TestKubeconfigRoles(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u := ns.newDeveloper(t, "alice")
@@ -173,7 +172,6 @@ func TestKubeconfigRoles(t *testing.T) {
 
 // TestKubeconfigWithoutWebSockets also runs without a writable home directory.
 func TestKubeconfigWithoutWebSockets(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u, token := newUser(t, "ci@"+ns.name, ns.name), ns.kubectl(t, "create", "token", "default")
@@ -203,7 +201,6 @@ func TestKubeconfigWithoutWebSockets(t *testing.T) {
 
 // TestKubeconfigProxy uses the SDK in this process, which has no route to the API server.
 func TestKubeconfigProxy(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -234,7 +231,6 @@ func TestKubeconfigProxy(t *testing.T) {
 }
 
 func TestKubeconfigAbsentInPod(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	image := namespace{kubetest.Namespace}.pods(t, "app.kubernetes.io/component=server")[0].Spec.Containers[0].Image
@@ -247,7 +243,6 @@ func TestKubeconfigAbsentInPod(t *testing.T) {
 }
 
 func TestKubeconfigLoginOutlivesCertificate(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u, url := ns.newDeveloper(t, "alice"), ns.deploySample(t, "web", 1)

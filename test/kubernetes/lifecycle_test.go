@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -49,7 +51,7 @@ type lifecycle struct {
 // one intercept running throughout. It includes the README's quick start, and is also
 // "make demo-kubernetes".
 func TestLifecycle(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	narrate(t, "Starting Kubernetes with two kubelets.\n\n$ %s", loadInstallCommand(t))
 	l := &lifecycle{shop: createNamespace(t, metav1.ObjectMeta{Name: "shop"})}
 	narrate(t, "%s", kubectl(t, "-n", kubetest.Namespace, "get", "pods"))

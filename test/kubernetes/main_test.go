@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -46,7 +48,7 @@ func TestMain(m *testing.M) {
 // startCluster starts the cluster, unless an earlier test has done so.
 func startCluster(t *testing.T) {
 	t.Helper()
-	needs.Kubernetes(t)
+	needs.Machine(t)
 	shared.Lock()
 	defer shared.Unlock()
 	if cluster == nil && shared.err == nil {

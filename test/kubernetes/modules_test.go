@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -10,7 +12,6 @@ import (
 	"time"
 
 	"trivet/internal/render"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -36,7 +37,6 @@ spec: {nodeName: node-2, hostNetwork: true, restartPolicy: Never,
 `
 
 func TestPodsOnRows(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	admin := newAdmin(t)

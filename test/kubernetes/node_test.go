@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -8,7 +10,6 @@ import (
 	"testing"
 
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -36,7 +37,6 @@ func (m machine) place() string {
 func pid(process string) string { return "$(cat /var/lib/trivet/" + process + ".pid)" }
 
 func TestReplaceBehindWrapper(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	firstNode.replaceBehindWrapper(t, newNamespace(t))
 }
@@ -69,7 +69,6 @@ initContainers: [{name: sidecar, image: $IMAGE, command: [sleep, "1000000"], res
 }
 
 func TestModulesOnTheMachine(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	firstNode.recordPackets(t, newNamespace(t))
 	firstNode.checkModuleLimits(t, 1024)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -8,7 +10,6 @@ import (
 	"trivet/internal/kube"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -27,7 +28,6 @@ func TestPodProxyReachesOnlyTheMainPort(t *testing.T) {
 
 // TestPortForwardFailover breaks each part of the laptop's only path in turn.
 func TestPortForwardFailover(t *testing.T) {
-	needs.Long(t)
 	ns := newNamespace(t)
 	u, url := ns.newDeveloper(t, "alice"), ns.deploySample(t, "web", 1)
 	local := u.startLocal(t, "laptop")

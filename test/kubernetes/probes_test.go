@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -16,7 +18,6 @@ import (
 
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -121,7 +122,6 @@ func TestProbesThroughSidecars(t *testing.T) {
 }
 
 func TestProbesOfReplacedContainer(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	pod := ns.deployProbed(t, "web",
@@ -150,7 +150,6 @@ func TestProbesOfReplacedContainer(t *testing.T) {
 // TestProbesDuringOutages stops the local process, then containerd, then the traffic
 // processes, and then all servers.
 func TestProbesDuringOutages(t *testing.T) {
-	needs.Long(t)
 	ns := newNamespace(t)
 	container := probedContainer("app", appCommand, `httpGet: {port: 8080}`, `grpc: {port: 8080}`)
 	ns.apply(t, deployment("plain", 1, "containers: ["+container+"]"))

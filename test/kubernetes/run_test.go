@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -74,7 +76,6 @@ func (u *user) startScript(t *testing.T, tun bool, script string, prefix ...stri
 
 // TestRun is not parallel because it kills a server.
 func TestRun(t *testing.T) {
-	needs.Long(t)
 	needs.Programs(t, "sudo", "java", "node")
 	ns, foreign := newNamespace(t), newNamespace(t)
 	dirs, _ := filepath.Glob("/usr/lib/postgresql/*/bin")

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -46,7 +48,7 @@ type sharedService struct {
 // TestSharedService sends the requests of three developers and unmarked ones on the same
 // connections.
 func TestSharedService(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	s := &sharedService{shop: newNamespace(t), locals: map[recipient]*localProcess{}}
 	s.shop.deploySample(t, "checkout", 2)
 	s.address = s.shop.serviceAddress(t, "checkout", 80)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -22,7 +24,6 @@ import (
 	"trivet/proto/telepresence/manager"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
 	"trivet/test/kit/wait"
 )
@@ -183,7 +184,6 @@ func testStockDestinations(ctx context.Context, t *testing.T, ns namespace, c *p
 }
 
 func TestStockClient(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := createNamespace(t, metav1.ObjectMeta{Name: "stock"})
 	ns.apply(t, strings.Replace(stockWorkloads, "{name: shop}", "{name: front}", 1))

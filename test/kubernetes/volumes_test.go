@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -5,7 +7,6 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -62,6 +63,5 @@ func testReplacement(t *testing.T, ordinals ...int) {
 }
 
 func TestLostVolumeIsReplaced(t *testing.T) {
-	needs.Long(t)
 	testReplacement(t, 0)
 }

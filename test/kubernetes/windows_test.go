@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -18,7 +20,7 @@ import (
 
 // TestWindows logs in from Wine with the kubeconfig in its usual place. test/wine has the rest.
 func TestWindows(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u, url := ns.newDeveloper(t, "wendy"), ns.deploySample(t, "web", 1)

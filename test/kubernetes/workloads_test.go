@@ -1,3 +1,5 @@
+//go:build e2e
+
 package kubernetes
 
 import (
@@ -11,7 +13,6 @@ import (
 
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -75,7 +76,6 @@ spec: {selector: {app: %s}, ports: [{name: public, port: 80, targetPort: %s}]}
 }
 
 func TestWorkloadKinds(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -123,7 +123,6 @@ func TestWorkloadKinds(t *testing.T) {
 }
 
 func TestWorkloadComesAndGoes(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -150,7 +149,6 @@ containers: [{name: istio-proxy, image: $IMAGE, command: [sh, -c, exit 1], env: 
   {name: app, image: $IMAGE, command: [sh, -c, exit 1], env: [{name: ROLE, value: app}], volumeMounts: [{name: key, mountPath: /etc/shop}]}]`
 
 func TestWorkloadsThatDoNotRun(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -174,7 +172,6 @@ func TestWorkloadsThatDoNotRun(t *testing.T) {
 }
 
 func TestWorkloadRolloutCRD(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -204,7 +201,6 @@ spec:
 
 // One pod of a workload with an unknown kind of controller runs where trivet does not.
 func TestWorkloadPodWithoutNode(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -229,7 +225,6 @@ func TestWorkloadPodWithoutNode(t *testing.T) {
 
 // The test is not parallel, because it takes a permission from the servers.
 func TestWorkloadsWithoutPermission(t *testing.T) {
-	needs.Long(t)
 	ns := newNamespace(t)
 	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "alice")
 	dev.intercept(t, "web", "-w", "web", "-p", dev.startLocal(t, "laptop").port)

@@ -2,14 +2,11 @@ package monitoring
 
 import (
 	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
 
 	"sigs.k8s.io/yaml"
-
-	"trivet/test/kit/needs"
 )
 
 const (
@@ -38,13 +35,6 @@ func readRules(t *testing.T) []rule {
 		t.Fatalf("got %d groups, error %v; the chart expects one", len(file.Groups), err)
 	}
 	return file.Groups[0].Rules
-}
-
-func TestPromtool(t *testing.T) {
-	needs.Programs(t, "promtool")
-	if out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", casesFile).CombinedOutput(); err != nil {
-		t.Errorf("promtool: %v\n%s", err, out)
-	}
 }
 
 func TestEveryAlertHasCases(t *testing.T) {

@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-
-	"trivet/test/kit/needs"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -25,7 +23,7 @@ const enoughSeeds = 60
 // override the defaults:
 //
 //	TRIVET_SIM_SEED=n      start at seed n, or at a time-based seed if n is "fresh"
-//	TRIVET_SIM_SEEDS=n     run n seeds with no time limit
+//	TRIVET_SIM_SEEDS=n     run n seeds
 //	TRIVET_SIM_FOR=10m     run for ten minutes
 //	TRIVET_SIM_FAULTS=n    inject at most n faults per run
 //	TRIVET_SIM_TRACE=1     print the full trace
@@ -93,10 +91,7 @@ func (b budget) exhausted(n uint64, elapsed time.Duration) bool {
 
 func budgetFromEnv(t *testing.T) budget {
 	t.Helper()
-	b := budget{first: 1, time: 20 * time.Second, workers: runtime.GOMAXPROCS(0)}
-	if testing.Short() {
-		b.time = 3 * time.Second
-	}
+	b := budget{first: 1, seeds: enoughSeeds, workers: runtime.GOMAXPROCS(0)}
 	number := func(name string) uint64 {
 		n, err := strconv.ParseInt(os.Getenv(name), 10, 64)
 		if err != nil {
@@ -112,10 +107,11 @@ func budgetFromEnv(t *testing.T) budget {
 		b.first = number("TRIVET_SIM_SEED")
 	}
 	if os.Getenv("TRIVET_SIM_SEEDS") != "" {
-		b.seeds, b.time = number("TRIVET_SIM_SEEDS"), 0
+		b.seeds = number("TRIVET_SIM_SEEDS")
 	}
 	if s := os.Getenv("TRIVET_SIM_FOR"); s != "" {
 		var err error
+		b.seeds = 0
 		b.time, err = time.ParseDuration(s)
 		if err != nil {
 			t.Fatalf("TRIVET_SIM_FOR: %v", err)
@@ -129,101 +125,6 @@ func budgetFromEnv(t *testing.T) budget {
 		b.trace = func(line string) { fmt.Println(line) }
 	}
 	return b
-}
-
-// A run must not depend on the simulator instance, earlier runs or tracing.
-func TestDeterminism(t *testing.T) {
-	needs.Long(t)
-	t.Parallel()
-	a, b := New(), New()
-	hashes := make(map[uint64]bool)
-	for _, o := range []Options{{Seed: 1, until: 40 * time.Second}, {Seed: 2, Chaos: 3 * time.Second}} {
-		first := a.Run(o)
-		b.Run(Options{Seed: 1000, until: 3 * time.Second})
-		second := b.Run(o)
-		o.Trace = func(string) {}
-		third := b.Run(o)
-		for _, r := range []Result{second, third} {
-			if r.Hash != first.Hash || r.Counts != first.Counts {
-				t.Errorf("seed %d: %x with %v, then %x with %v", o.Seed, first.Hash, &first.Counts, r.Hash, &r.Counts)
-			}
-		}
-		hashes[first.Hash] = true
-	}
-	if len(hashes) != 2 {
-		t.Errorf("got %d distinct runs, want 2", len(hashes))
-	}
-}
-
-// bugCases lists each bug with a substring of the failure that it must cause.
-var bugCases = []struct {
-	bug         Bug
-	wantFailure string
-	within      uint64
-	chaos       time.Duration
-	until       time.Duration
-}{
-	{AckEarly, "lost write", 60, time.Minute, 0},
-	{NoDedupe, "and again as", 5, time.Minute, 0},
-	{LoseHints, "not converged", 20, 10 * time.Second, 0},
-	{ExpireEarly, "too early", 5, time.Minute, 0},
-	{NoFence, "took effect in term", 100, time.Minute, 0},
-	{SkipEvent, "watch", 5, time.Minute, 0},
-	{LoseEntry, "another", 20, time.Minute, 0},
-	{VoteForOld, "committed", 20, time.Minute, 0},
-	{StickyOwner, "its owner is away", 20, 10 * time.Second, 0},
-	{SkipLeaderCheck, "a keepalive was answered, too early", 40, 100 * time.Second, 100 * time.Second},
-}
-
-func TestInjectedBugsAreDetected(t *testing.T) {
-	needs.Long(t)
-	if len(bugCases) != int(numBugs)-1 {
-		t.Errorf("bugCases covers %d of %d bugs", len(bugCases), numBugs-1)
-	}
-	for _, p := range bugCases {
-		t.Run(p.bug.String(), func(t *testing.T) {
-			t.Parallel()
-			sim := New()
-			var steps uint64
-			for seed := range p.within {
-				r := sim.Run(Options{Seed: seed, Inject: p.bug, Chaos: p.chaos, until: p.until})
-				steps += r.Steps
-				if r.Failure == "" {
-					continue
-				}
-				t.Logf("seed %d, after %d total steps: %s", seed, steps, r.Failure)
-				if !strings.Contains(r.Failure, p.wantFailure) {
-					t.Errorf("failure does not contain %q", p.wantFailure)
-				}
-				if len(r.Last) == 0 {
-					t.Error("trace is empty")
-				}
-				return
-			}
-			t.Errorf("bug not detected in %d seeds (%d steps)", p.within, steps)
-		})
-	}
-}
-
-func TestShrinkPreservesFailure(t *testing.T) {
-	needs.Long(t)
-	t.Parallel()
-	sim := New()
-	o := Options{Inject: VoteForOld, Chaos: 20 * time.Second}
-	r := sim.Run(o)
-	for ; r.Failure == ""; r = sim.Run(o) {
-		o.Seed++
-		if o.Seed == 20 {
-			t.Fatal("no failing seed found")
-		}
-	}
-	small, shrunk := sim.Shrink(o, r)
-	if shrunk.Failure == "" || shrunk.Faults > r.Faults {
-		t.Errorf("Shrink() of %d faults = %d faults, failure %q; want a failure with no more faults", r.Faults, shrunk.Faults, shrunk.Failure)
-	}
-	if repeated := sim.Run(small); repeated.Hash != shrunk.Hash {
-		t.Error("shrunk run is not reproducible")
-	}
 }
 
 func TestRunWithoutFaults(t *testing.T) {

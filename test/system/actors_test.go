@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -13,7 +15,6 @@ import (
 
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -56,7 +57,6 @@ const nodeFlag = "--node=" + harness.NodeName
 
 // The node in this test has neither debugging nor modules enabled.
 func TestActorsWithServerDown(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	r := c.Trivet(t, harness.OperatorContext, "debug", "logs", nodeFlag)
@@ -82,7 +82,6 @@ func TestActorsWithServerDown(t *testing.T) {
 }
 
 func TestActorsShowFailures(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

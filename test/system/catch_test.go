@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -14,7 +16,6 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -123,7 +124,6 @@ func TestCatchAndReplay(t *testing.T) {
 
 // TestCatchOnEveryPod has only the verb copy and no port flag. Each pod is on a node of its own.
 func TestCatchOnEveryPod(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.StartServers(t)
 	app := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

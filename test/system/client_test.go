@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -11,13 +13,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestForegroundIntercept covers the lifecycle of the "intercept create" command.
 func TestForegroundIntercept(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX, harness.Curl)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)

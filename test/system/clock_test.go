@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -13,7 +15,6 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -101,7 +102,6 @@ func (f clockFixture) awaitCertificates(t *testing.T, valid bool) {
 }
 
 func TestWrongClocksLeaveNothingBehind(t *testing.T) {
-	needs.Long(t)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("injecting a clock offset needs amd64")
 	}

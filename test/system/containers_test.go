@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -27,7 +29,6 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
@@ -135,7 +136,6 @@ func (rs replicas) awaitBackends(t *testing.T, want ...string) {
 // an image, intercepts two containers across restarts and an upgrade, debugs them,
 // and checks that no resources are left behind.
 func TestContainers(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t)
 	d := containerdtest.Start(t)
 	empty := d.Inventory(t, image.DefaultNamespace)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -12,7 +14,6 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -55,7 +56,6 @@ func requireNoError(t *testing.T, err error) {
 }
 
 func TestDoctorNamesFaults(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX, haproxy)
 	c := harness.StartServers(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -19,7 +21,6 @@ import (
 	"trivet/internal/devenv"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // TestBadInput checks the exit code, error and hint for invalid commands and
@@ -141,7 +142,6 @@ func addExpiredContext(t *testing.T, c *harness.Cluster) {
 // TestDaemonsRejectBadConfig checks that servers and nodes exit with a useful error
 // if they are misconfigured.
 func TestDaemonsRejectBadConfig(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t)
 	c := harness.StartServers(t)

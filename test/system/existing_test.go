@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -5,14 +7,12 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestExistingConnections checks how each --existing mode treats connections that
 // were opened before the intercept.
 func TestExistingConnections(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -14,7 +16,6 @@ import (
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // leaderKills is the number of leaders killed per case.
@@ -23,7 +24,6 @@ var leaderKills = harness.Scale(1, 2)
 // TestInterceptSurvivesLeaderLoss kills the leader during an intercept, with the
 // client attached either to the leader or to a follower.
 func TestInterceptSurvivesLeaderLoss(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)

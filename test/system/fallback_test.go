@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -12,14 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestBurstReachesClient opens thousands of connections at once through a relay and
 // keeps them open. The local process must serve every one.
 func TestBurstReachesClient(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	i := c.Intercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartLocal(t).Port, Args: []string{"--route", "relay"}})
@@ -53,7 +53,6 @@ func TestBurstReachesClient(t *testing.T) {
 // TestAbsentClient suspends the client, which the node cannot distinguish from the
 // loss of all its packets.
 func TestAbsentClient(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)
@@ -163,7 +162,6 @@ func TestInterceptWithoutTunnelIsNotActive(t *testing.T) {
 // TestRestartWithoutQuorumIsNotActive restarts the traffic process while it cannot
 // learn the intercepts. The client must report waiting for the rest of its lease.
 func TestRestartWithoutQuorumIsNotActive(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -8,12 +10,10 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 func TestEnvironmentAndVolumesOfAProcess(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c, volume := harness.Start(t), t.TempDir()
 	if err := os.WriteFile(volume+"/config", []byte("content"), 0o600); err != nil {

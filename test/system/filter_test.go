@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -17,14 +19,12 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestFiltersShareAPort sends marked and unmarked requests on the same connections while
 // intercepts come and go, a client and a server die, and the node is upgraded.
 func TestFiltersShareAPort(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.StartServers(t)
 	c.NodeBinary = filepath.Join(c.Dir, "trivet")

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -17,7 +19,6 @@ import (
 	"trivet/internal/devenv/launch"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/netsim"
 	"trivet/test/kit/wait"
@@ -100,7 +101,6 @@ listen trivet
 }
 
 func TestBehindConnectProxy(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, tinyproxy)
 	c := harness.StartServers(t)
@@ -117,7 +117,6 @@ func TestBehindConnectProxy(t *testing.T) {
 }
 
 func TestBehindSOCKSProxy(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, microsocks)
 	c := harness.Start(t)
@@ -133,7 +132,6 @@ func TestBehindSOCKSProxy(t *testing.T) {
 // TestSlowNetwork reaches a load balancer over a link with a round trip of 600 ms and
 // 2 Mbit/s, whose queue is deep enough to never drop a packet.
 func TestSlowNetwork(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.StartServers(t)
 	c.Debug = true

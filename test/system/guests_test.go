@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -11,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -36,7 +37,6 @@ func onEvent(e *Event) {
 // TestGuestsRunOnNodes deploys a new module with a Go guest and a Tricorder module
 // from their sources.
 func TestGuestsRunOnNodes(t *testing.T) {
-	needs.Long(t)
 	if _, err := exec.LookPath("clang"); err != nil || os.Getuid() != 0 {
 		t.Skip("requires clang and root")
 	}

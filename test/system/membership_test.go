@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -12,7 +14,6 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/devenv"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -84,7 +85,6 @@ func awaitNodeList(t *testing.T, c *harness.Cluster, want string) {
 }
 
 func TestNodeDrain(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)

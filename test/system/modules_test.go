@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -12,14 +14,12 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestModulesRunOnNodes deploys a module, upgrades the node and undeploys the
 // module, checking the kernel's eBPF programs at each step.
 func TestModulesRunOnNodes(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
@@ -116,7 +116,6 @@ func testTables(t *testing.T, c *harness.Cluster) {
 // TestModulesSurviveHungServer suspends each server in turn. Its connections stay
 // open, so the modules process must detect the hang itself.
 func TestModulesSurviveHungServer(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -17,7 +19,6 @@ import (
 
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -116,7 +117,6 @@ func TestConnectionsSurviveNodeUpgrades(t *testing.T) {
 // TestConnectionsResumeAfterRollouts checks that the connections of terminating node
 // daemons can still move to another path, which only the newest daemon listens on.
 func TestConnectionsResumeAfterRollouts(t *testing.T) {
-	needs.Long(t)
 	c := harness.StartServers(t)
 	c.Rollouts = true
 	c.StartAppAndNode(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -12,14 +14,12 @@ import (
 
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestNodeServicesSurviveRelayDeath kills each server under a trace, a row watch and
 // a log stream. The calls must end only with their client or its access.
 func TestNodeServicesSurviveRelayDeath(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("tracing and loading BPF programs need root")
 	}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -26,7 +28,6 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/metricdoc"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -48,7 +49,6 @@ const maxAttempts = 4
 // intercept is active. It then checks that no diagnostic output or file leaks a
 // secret.
 func TestOperations(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	plantSecrets(t, c)

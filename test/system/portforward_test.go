@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -20,7 +22,6 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
@@ -89,7 +90,6 @@ func killRelay(t *testing.T, c *harness.Cluster) (server int) {
 }
 
 func TestPortForwardSurvivesRelayDeathAndNodeUpgrade(t *testing.T) {
-	needs.Long(t)
 	c := harness.Start(t)
 	echoPort := startPodEcho(t, c)
 	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", "--route", "relay", harness.Workload, ":"+echoPort, harness.PortName)
@@ -124,7 +124,6 @@ func TestPortForwardSurvivesRelayDeathAndNodeUpgrade(t *testing.T) {
 }
 
 func TestPortForwardFollowsPods(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	p := startCLI(t, "port-forward", c.Env(harness.ClientContext), "port-forward", harness.Workload, harness.PortName)
@@ -168,7 +167,6 @@ func TestPortForwardFollowsPods(t *testing.T) {
 }
 
 func TestPortForwardAccess(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	echoPort := startPodEcho(t, c)

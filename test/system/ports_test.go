@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -6,14 +8,12 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestMultiPortIntercept checks that an additional port shares the lifecycle of its
 // intercept and survives a leader crash.
 func TestMultiPortIntercept(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -9,7 +11,6 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // startRejectingServer starts a server that responds with 413 and closes without
@@ -44,7 +45,6 @@ const rejectedBodySize = 30 << 10
 // TestResponseBeforeResetIsDelivered checks that a reset does not overtake the response
 // that the local process sent just before it.
 func TestResponseBeforeResetIsDelivered(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	port := startRejectingServer(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -10,7 +12,6 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // countPaths returns the number of connections per path in "intercept connections".
@@ -28,7 +29,6 @@ func countPaths(t *testing.T, c *harness.Cluster) map[string]int {
 // TestConnectionsSurviveDirectPathLoss checks that open connections move to a
 // relay and back.
 func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	const streams = 8
@@ -81,7 +81,6 @@ func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
 // TestConnectionsSurviveClientSuspend pauses the client until the node drops its
 // carriers, as when a laptop sleeps.
 func TestConnectionsSurviveClientSuspend(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	i := c.StartIntercept(t, harness.InterceptOptions{Name: "main", LocalPort: harness.StartEcho(t)})

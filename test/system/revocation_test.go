@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -18,7 +20,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/carrier"
 )
@@ -83,7 +84,6 @@ func awaitClosed(t *testing.T, conn net.Conn) {
 
 // The test follows "A stolen server" in docs/guides/operate/identity.md.
 func TestStolenServerProcedure(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	forged := issueOffline(t, c, pki.RoleOperator, "forged", time.Hour)
@@ -149,7 +149,6 @@ func TestStolenServerProcedure(t *testing.T) {
 }
 
 func TestAccessLeaseEndsConnections(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.StartServers(t)
 	c.MustRun(t, "operator", "config", "set", "nodes/access-lease", "5s")

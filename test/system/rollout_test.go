@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -9,7 +11,6 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/modules"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 )
 
 // packExecSnoop writes an exec-snoop bundle with one string in its manifest
@@ -35,7 +36,6 @@ func packExecSnoop(t *testing.T, from, to string) (path, digest string) {
 // TestRolloutExitStatus checks that the module commands report what happened on
 // a real node. It never polls: each command must wait for its own outcome.
 func TestRolloutExitStatus(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

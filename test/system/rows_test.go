@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -16,14 +18,12 @@ import (
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/metricdoc"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestModuleWatchAndQuery checks that authorized users can watch and query a
 // module's rows, and that unreachable nodes are reported.
 func TestModuleWatchAndQuery(t *testing.T) {
-	needs.Long(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -15,7 +17,6 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/wait"
 )
@@ -53,7 +54,6 @@ type sinkFixture struct {
 // TestModuleSinks follows rows into Prometheus and PostgreSQL, through failures, and
 // out of the node again. Under "make proof", PostgreSQL is down for a minute.
 func TestModuleSinks(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX, harness.Prometheus)
 	f := &sinkFixture{Cluster: harness.StartServers(t), pg: pgtest.Run(t), module: newTestModule(t, "execs", "1.0.0")}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -10,12 +12,10 @@ import (
 	"testing"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 func TestServersThatReturnAfterRecovery(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
@@ -61,7 +61,6 @@ func TestServersThatReturnAfterRecovery(t *testing.T) {
 }
 
 func TestOneWayPartitions(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX, harness.Tool{Command: "setpriv", Package: "util-linux"})
 	c := harness.StartServers(t)

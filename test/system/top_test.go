@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -201,7 +203,6 @@ func callShop(url string) error {
 // TestTopFindsFaults checks that one command shows five rare faults to a developer who
 // may only observe one namespace, and nothing of another.
 func TestTopFindsFaults(t *testing.T) {
-	needs.Long(t)
 	needs.Machine(t)
 	harness.Require(t)
 	c := harness.StartServers(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -15,7 +17,6 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -30,7 +31,6 @@ const (
 // TestRealTraffic checks the responses that callers of an nginx receive before,
 // during and after an intercept by another nginx.
 func TestRealTraffic(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX, harness.Curl)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)

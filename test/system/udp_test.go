@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -14,7 +16,6 @@ import (
 
 	"trivet/test/kit/dnstest"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -88,7 +89,6 @@ func startActiveIntercept(t *testing.T, c *harness.Cluster, o harness.InterceptO
 // TestUDPIntercept sends DNS queries before, during and after an intercept of a UDP
 // port, and checks that failures fall back to the application.
 func TestUDPIntercept(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	startAppDNS(t, c)
@@ -178,7 +178,6 @@ func TestUDPIntercept(t *testing.T) {
 // TestLargeDatagrams intercepts UDP as an additional port and checks that datagrams
 // of all sizes are echoed intact to the right sender.
 func TestLargeDatagrams(t *testing.T) {
-	needs.Long(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	echo, err := net.ListenPacket("udp", "127.0.0.1:0")

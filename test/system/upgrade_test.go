@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -24,7 +26,6 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -32,7 +33,6 @@ import (
 // operation must be rejected until all servers support it, no acknowledged write
 // may be lost, and the final states must match.
 func TestRollingUpgrade(t *testing.T) {
-	needs.Long(t)
 	newer := harness.Binary(t)
 	c := harness.StartServersWithBinary(t, harness.Binary(t, "older"))
 	ctx := harness.Deadline(t, 3*time.Minute)

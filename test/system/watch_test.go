@@ -1,3 +1,5 @@
+//go:build e2e
+
 package system
 
 import (
@@ -18,7 +20,6 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/harness"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -84,7 +85,6 @@ func startWatch(t *testing.T, c *harness.Cluster, name string, first int, args .
 // TestWatchCommandsFailOver checks that watches print each change once and in order
 // while each server in turn is killed.
 func TestWatchCommandsFailOver(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	intercepts, interceptsOut := startWatch(t, c, "intercept-watch", 0, "intercept", "watch")
@@ -172,7 +172,6 @@ func TestWatchCommandsFailOver(t *testing.T) {
 
 // TestLogLevelCommand checks that log level changes take effect on every server.
 func TestLogLevelCommand(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.StartServers(t)
 	op := func(args ...string) harness.Result {
@@ -212,7 +211,6 @@ func TestLogLevelCommand(t *testing.T) {
 
 // No command watches these tables.
 func TestWatchSessionsAndWorkloads(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	c := harness.Start(t)
 	ctx := harness.Deadline(t, waitTimeout)

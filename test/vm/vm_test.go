@@ -1,3 +1,5 @@
+//go:build e2e
+
 package vm
 
 import (
@@ -26,7 +28,7 @@ const runEnv = "TRIVET_VM_RUN"
 
 // TestVirtualMachine runs the tests of all guests in one boot.
 func TestVirtualMachine(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	needs.Programs(t, emulator)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("SKIP reason: the virtual machine requires amd64")
@@ -88,7 +90,7 @@ func binaryName(pkg string) string {
 func build(t *testing.T, dir, verb, pkg string) string {
 	t.Helper()
 	file := filepath.Join(dir, binaryName(pkg))
-	args := []string{verb, "-ldflags=-s -w", "-o", file, pkg}
+	args := []string{verb, "-tags=e2e", "-ldflags=-s -w", "-o", file, pkg}
 	if verb == "test" {
 		args = append([]string{"test", "-c"}, args[1:]...)
 	}

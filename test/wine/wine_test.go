@@ -1,3 +1,5 @@
+//go:build e2e
+
 package wine
 
 import (
@@ -35,7 +37,7 @@ type laptop struct {
 
 // TestWindowsCLI is one test because a Machine is slow to install.
 func TestWindowsCLI(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	harness.Require(t, harness.NGINX)
 	l := laptop{winetest.Start(t), nil}
 	t.Run("unit tests", l.testUnits)

@@ -27,7 +27,6 @@ import (
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/tcptest"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/flow"
@@ -64,7 +63,6 @@ type fixture struct {
 // newFixture returns a fixture whose carriers use loopback TCP.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	needs.CPU(t)
 	ca, err := pki.InitCA(filepath.Join(t.TempDir(), "ca"), "test", time.Now())
 	check(t, err)
 	f := &fixture{t: t, ca: ca, incoming: make(chan *Stream)}

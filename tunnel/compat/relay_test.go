@@ -20,7 +20,6 @@ import (
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 	"trivet/tunnel"
 )
@@ -151,7 +150,6 @@ type fixture struct {
 
 func startFixture(t testing.TB, ccA, ccB grpc.ClientConnInterface) *fixture {
 	t.Helper()
-	needs.CPU(t)
 	sA, sB := openPair(t, ccA, ccB, 1)
 	appA, localA := tcpPair(t)
 	appB, localB := tcpPair(t)

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package identity_test
 
 import (
@@ -10,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -30,8 +31,6 @@ import (
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/wait"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.TestTimeout)

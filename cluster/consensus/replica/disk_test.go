@@ -1,3 +1,5 @@
+//go:build e2e
+
 package replica
 
 import (
@@ -26,16 +28,6 @@ func startOnSmallDisk(t *testing.T) (m *member, disk string) {
 	bootstrap(t, m)
 	m.waitLeader(t)
 	return m, disk
-}
-
-// overwrite sets one key n times, so that the log grows and the state does not.
-func (m *member) overwrite(t *testing.T, n, size int) {
-	t.Helper()
-	for i := range n {
-		if _, err := m.Propose(testContext(t), []*commandv1.Command{put("key", make([]byte, size))}); err != nil {
-			t.Fatalf("write %d: %v", i, err)
-		}
-	}
 }
 
 func TestLogIsCompactedBySize(t *testing.T) {

@@ -13,11 +13,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"trivet/cluster/consensus/logstore"
+
 	"github.com/hashicorp/raft"
 
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -123,16 +126,6 @@ func (w testWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// startSingle starts one voter and waits until it leads.
-func startSingle(t testing.TB, configure func(*Config)) *member {
-	t.Helper()
-	needs.CPU(t)
-	m := open(t, t.TempDir(), "127.0.0.1:0", configure)
-	bootstrap(t, m)
-	m.waitLeader(t)
-	return m
-}
-
 func bootstrap(t testing.TB, members ...*member) {
 	t.Helper()
 	var servers []Member
@@ -152,18 +145,6 @@ func (m *member) waitLeader(t testing.TB) {
 }
 
 type testCluster []*member
-
-func newTestCluster(t testing.TB, configure func(*Config)) testCluster {
-	t.Helper()
-	needs.CPU(t)
-	var c testCluster
-	for range 3 {
-		c = append(c, open(t, t.TempDir(), "127.0.0.1:0", configure))
-	}
-	bootstrap(t, c...)
-	c.leader(t)
-	return c
-}
 
 // leader waits for an established leader that all live replicas recognize.
 func (c testCluster) leader(t testing.TB) *member {
@@ -260,4 +241,35 @@ func (m *member) snapshots(t testing.TB) int {
 		t.Fatal(err)
 	}
 	return n
+}
+
+// overwrite sets one key n times, so that the log grows and the state does not.
+func (m *member) overwrite(t *testing.T, n, size int) {
+	t.Helper()
+	for i := range n {
+		if _, err := m.Propose(testContext(t), []*commandv1.Command{put("key", make([]byte, size))}); err != nil {
+			t.Fatalf("write %d: %v", i, err)
+		}
+	}
+}
+
+// appendUncommitted extends the log of a stopped leader up to index, as the writes that it
+// accepted while it was isolated would have.
+func (m *member) appendUncommitted(t *testing.T, term, index uint64) {
+	t.Helper()
+	data, err := proto.Marshal(&commandv1.Entry{Commands: []*commandv1.Command{put("uncommitted", []byte("v"))}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store, err := logstore.Open(logstore.Config{Dir: filepath.Join(m.cfg.DataDir, raftDir), NoSync: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	last, err := store.LastIndex()
+	for i := last + 1; i <= index && err == nil; i++ {
+		err = store.StoreLog(&raft.Log{Index: i, Term: term, Type: raft.LogCommand, Data: data})
+	}
+	if err := errors.Join(err, store.Close()); err != nil {
+		t.Fatal(err)
+	}
 }

@@ -1,42 +1,17 @@
+//go:build e2e
+
 package replica
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"path/filepath"
 	"sync"
 	"testing"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/protobuf/proto"
-
-	"trivet/cluster/consensus/logstore"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
-
-// appendUncommitted extends the log of a stopped leader up to index, as the writes that it
-// accepted while it was isolated would have.
-func (m *member) appendUncommitted(t *testing.T, term, index uint64) {
-	t.Helper()
-	data, err := proto.Marshal(&commandv1.Entry{Commands: []*commandv1.Command{put("uncommitted", []byte("v"))}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	store, err := logstore.Open(logstore.Config{Dir: filepath.Join(m.cfg.DataDir, raftDir), NoSync: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	last, err := store.LastIndex()
-	for i := last + 1; i <= index && err == nil; i++ {
-		err = store.StoreLog(&raft.Log{Index: i, Term: term, Type: raft.LogCommand, Data: data})
-	}
-	if err := errors.Join(err, store.Close()); err != nil {
-		t.Fatal(err)
-	}
-}
 
 // restore replaces the cluster's state by a copy of itself.
 func restore(t *testing.T, leader *member) error {

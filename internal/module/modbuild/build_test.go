@@ -1,3 +1,5 @@
+//go:build e2e
+
 package modbuild
 
 import (
@@ -12,7 +14,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
-	"trivet/test/kit/needs"
 )
 
 type files map[string]string
@@ -20,7 +21,6 @@ type files map[string]string
 // write adds the files to dir and returns dir. It skips the test without clang.
 func (f files) write(t *testing.T, dir string) string {
 	t.Helper()
-	needs.CPU(t)
 	if _, err := findClang(); err != nil {
 		t.Skip(err)
 	}
@@ -93,7 +93,6 @@ func TestNewModulesBuildReproducibly(t *testing.T) {
 }
 
 func TestLibbpfSource(t *testing.T) {
-	needs.CPU(t)
 	t.Parallel()
 	if _, err := os.Stat(kernelBTF); err != nil {
 		t.Skip(err)

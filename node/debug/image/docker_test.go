@@ -1,3 +1,5 @@
+//go:build e2e
+
 package image
 
 import (
@@ -14,7 +16,6 @@ import (
 
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -51,7 +52,6 @@ func startDocker(t *testing.T, d *containerdtest.Daemon) string {
 }
 
 func TestLoadIntoDocker(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	d := containerdtest.Start(t)
 	loader := Loader{Address: d.Address, Docker: startDocker(t, d), DockerOnly: true}

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package instance
 
 import (
@@ -12,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
@@ -24,8 +25,6 @@ import (
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // unlimitedCPU exempts the overload tests from the default budget.
 const unlimitedCPU = 100_000

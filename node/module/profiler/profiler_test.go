@@ -1,3 +1,5 @@
+//go:build e2e
+
 package profiler
 
 import (
@@ -30,21 +32,6 @@ import (
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
-
-const (
-	workerArg = "sampler"
-	timeout   = 3 * time.Minute
-	// chartCapabilities are those of a node pod, which lack CAP_SYS_RESOURCE and CAP_PERFMON.
-	chartCapabilities = "-all,+sys_admin,+net_admin,+sys_ptrace,+dac_override,+dac_read_search,+setuid,+setgid,+kill,+bpf,+net_raw,+lease,+syslog"
-)
-
-func TestMain(m *testing.M) {
-	if len(os.Args) == 2 && os.Args[1] == workerArg {
-		fmt.Fprintln(os.Stderr, sampler.Run(context.Background(), os.NewFile(3, "node")))
-		os.Exit(0)
-	}
-	os.Exit(m.Run())
-}
 
 func check(t *testing.T, err error) {
 	t.Helper()
@@ -96,22 +83,6 @@ func start(t *testing.T, files string, commands map[string]string) *fixture {
 	return f
 }
 
-func request(workload string, duration time.Duration) *profilev1.RecordRequest {
-	return &profilev1.RecordRequest{Namespace: "shop", Workload: workload, Duration: durationpb.New(duration), Hertz: sampler.MaxHertz}
-}
-
-// fold returns one line of the form "command;outer;inner" for each sample.
-func fold(resp *profilev1.RecordResponse) (stacks []string) {
-	for _, s := range resp.GetSamples() {
-		stack := s.GetCommand()
-		for _, id := range s.GetUserStack() {
-			stack += ";" + resp.GetFrames()[id]
-		}
-		stacks = append(stacks, slices.Repeat([]string{stack}, int(s.GetCount()))...)
-	}
-	return stacks
-}
-
 func (f *fixture) awaitCPU(t *testing.T, name string, cpu time.Duration) {
 	t.Helper()
 	wait.For(t, timeout, name+" has warmed up", func() error {
@@ -128,7 +99,6 @@ func (f *fixture) awaitCPU(t *testing.T, name string, cpu time.Duration) {
 }
 
 func TestPrograms(t *testing.T) {
-	needs.Long(t)
 	needs.Root(t)
 	needs.Programs(t, "gcc", "objcopy", "go", "javac", "java", "node", "/usr/bin/python3", "sqlite3", "xz")
 	files := t.TempDir()

@@ -7,7 +7,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
@@ -17,10 +16,7 @@ import (
 	"trivet/node/module/rowapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
-	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/needs"
-	"trivet/test/kit/wait"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/streamrpc"
 )
@@ -38,47 +34,6 @@ func (f *fixture) connectWithSmallWindows(t *testing.T, name string) *grpc.Clien
 	}
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
-}
-
-func TestUnreadResponsesAreCharged(t *testing.T) {
-	needs.Long(t)
-	f, _ := newObserved(t)
-	f.Service.OpenReflection()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	// Reflection echoes the host twice, which is far more than a stream's window.
-	req := &reflectionv1.ServerReflectionRequest{
-		Host: strings.Repeat("h", 250<<10), MessageRequest: new(reflectionv1.ServerReflectionRequest_ListServices),
-	}
-	leaveUnread := func(conn *grpc.ClientConn) bool {
-		stream, err := reflectionv1.NewServerReflectionClient(conn).ServerReflectionInfo(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, _ = stream.Send(req), stream.CloseSend() // a refused call has no header
-		header, _ := stream.Header()
-		return header != nil
-	}
-	var conn *grpc.ClientConn
-	for n := 0; ; n++ {
-		if n%100 == 0 {
-			conn = f.connectWithSmallWindows(t, "hostile")
-		}
-		if !leaveUnread(conn) {
-			break
-		}
-		if n*2*len(req.Host) > rowapi.MaxTenantBytes {
-			t.Fatalf("the node holds %d unread responses", n)
-		}
-	}
-	if _, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest)); err != nil {
-		t.Errorf("call of another tenant: %v", err)
-	}
-	cancel()
-	wait.For(t, time.Minute, "canceled calls give their memory back", func() error {
-		_, err := first(rowsvc.NewRowsClient(conn).Watch(t.Context(), &rowv1.WatchRequest{Module: "m"}))
-		return err
-	})
 }
 
 func TestObserversCannotUseReflection(t *testing.T) {

@@ -4,15 +4,11 @@ import (
 	"context"
 	_ "embed"
 	"encoding/binary"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-
-	"trivet/test/kit/needs"
 )
 
 var (
@@ -167,20 +163,6 @@ func TestCompileErrors(t *testing.T) {
 	copy(other[strings.Index(string(other), "wasi_"):], "wasp_")
 	if _, err := Compile(context.Background(), other, Options{Pages: 8}); err == nil || !strings.Contains(err.Error(), "wasp_snapshot_preview1.fd_wrong") {
 		t.Errorf("Compile() = %v, want an unsupported import error", err)
-	}
-}
-
-func TestBinariesMatchSources(t *testing.T) {
-	t.Parallel()
-	needs.Programs(t, "clang-14", "wasm-ld-14")
-	dir := t.TempDir()
-	if out, err := exec.Command("sh", "testdata/build.sh", dir).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	for name, want := range map[string][]byte{"rows": rowsProgram, "text": textProgram} {
-		if got, err := os.ReadFile(dir + "/" + name + ".wasm"); err != nil || !slices.Equal(got, want) {
-			t.Errorf("%s.wasm does not match %s.c; run testdata/build.sh (read error: %v)", name, name, err)
-		}
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package worker
 
 import (
@@ -24,7 +26,6 @@ import (
 	"trivet/proto/tricorder/deployer"
 	"trivet/proto/trivet/row/v1/rowset"
 	"trivet/test/kit/bpftest"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -46,7 +47,6 @@ func archive(t *testing.T, name, manifest string) []byte {
 // TestBadModules checks that each faulty module fails with a clear message, leaks
 // no kernel objects and does not affect a healthy module.
 func TestBadModules(t *testing.T) {
-	needs.Long(t)
 	rows := make(chan struct{}, 1)
 	h, burst := newHost(t, workerArg), trigger(t, "burst-3")
 	public, private, err := ed25519.GenerateKey(nil)
@@ -175,7 +175,6 @@ func triggerUntilResponse(t *testing.T, m *deploytest.Manager, fire func()) (res
 
 // TestMemoryLimit allocates directly, because oversized objects are refused earlier.
 func TestMemoryLimit(t *testing.T) {
-	needs.Long(t)
 	t.Parallel()
 	const child = "TRIVET_TEST_ALLOCATE"
 	if os.Getenv(child) != "" {

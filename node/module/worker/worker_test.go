@@ -1,3 +1,5 @@
+//go:build e2e
+
 package worker
 
 import (
@@ -15,7 +17,6 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"go.uber.org/goleak"
 
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
@@ -27,24 +28,6 @@ import (
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/needs"
 )
-
-// These arguments make the test binary act as a worker. With lowCPUArg, it has one
-// second of CPU time to start.
-const workerArg, lowCPUArg = "module", "hurried-module"
-
-func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && (os.Args[1] == workerArg || os.Args[1] == lowCPUArg) {
-		if os.Args[1] == lowCPUArg {
-			startCPUSeconds = 1
-		}
-		if err := Run(context.Background(), os.NewFile(3, "host")); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		os.Exit(0)
-	}
-	goleak.VerifyTestMain(m)
-}
 
 func newHost(t *testing.T, process string) *Host {
 	t.Helper()
@@ -197,7 +180,7 @@ func TestCheck(t *testing.T) {
 
 // TestStartCPULimit uses a small guest that would take minutes to compile.
 func TestStartCPULimit(t *testing.T) {
-	needs.Long(t)
+	needs.Proof(t)
 	err := newHost(t, lowCPUArg).Check(t.Context(), open(t, bundle(t, "bomb", burstObject, burstProgram, bomb(100, 50000))))
 	if !errtest.Is(err, "RESOURCE_EXHAUSTED: of CPU time") {
 		t.Errorf("Check() = %v, want reason %s", err, "RESOURCE_EXHAUSTED: of CPU time")

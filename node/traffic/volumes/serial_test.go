@@ -1,3 +1,5 @@
+//go:build e2e
+
 package volumes
 
 import (
@@ -10,21 +12,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 )
-
-const packetOpen, packetClose, packetRead, packetData = 3, 4, 5, 103
-
-func withLength(text string) string {
-	return string(binary.BigEndian.AppendUint32(nil, uint32(len(text)))) + text
-}
-
-// newPacket encodes a request whose first argument is a path or a handle.
-func newPacket(kind byte, name string, numbers ...uint32) []byte {
-	body := append([]byte{kind, 0, 0, 0, 1}, withLength(name)...)
-	for _, n := range numbers {
-		body = binary.BigEndian.AppendUint32(body, n)
-	}
-	return []byte(withLength(string(body)))
-}
 
 func TestHostileClient(t *testing.T) {
 	dir := t.TempDir()

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package volumes
 
 import (
@@ -29,13 +31,6 @@ import (
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
-
-func must(t *testing.T, errs ...error) {
-	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-}
 
 // populate creates files that contain their names, and links written as NAME>TARGET.
 func populate(t *testing.T, dir, entries string) {
@@ -90,14 +85,6 @@ func newContainer(tid int, volumes ...string) (workload.Container, *workload.Pro
 	c := workload.NewContainer("app", nil, nil, p)
 	c.Mounts = volumes
 	return c, p
-}
-
-// exportBare exports a directory without a container. It uses the parent process, because
-// startThread may change the root of the main thread.
-func exportBare(dir string) Export {
-	c := workload.NewContainer("app", nil, nil, workload.NewProcess(os.Getppid()))
-	c.Mounts = []string{dir}
-	return Export{Containers: map[string]workload.Container{"": c}, Annotate: true}
 }
 
 func connectTo(t *testing.T, s *Server, e Export) *sftp.Client {

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package containerd_test
 
 import (
@@ -18,7 +20,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
-	"go.uber.org/goleak"
 
 	"trivet/node/workload"
 	"trivet/node/workload/containerd"
@@ -27,8 +28,6 @@ import (
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const testTimeout = 60 * time.Second
 

@@ -24,7 +24,6 @@ import (
 	"trivet/internal/module/modbundle"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -62,7 +61,6 @@ type Member struct {
 // applied to the configuration at every server start.
 func Start(t testing.TB, n int, configure func(*cluster.Config)) *Cluster {
 	t.Helper()
-	needs.CPU(t)
 	dir := t.TempDir()
 	// Backdate the CA so that tests can issue expired certificates.
 	ca, err := pki.InitCA(filepath.Join(dir, "ca"), "test", time.Now().AddDate(0, -1, 0))

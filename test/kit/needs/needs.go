@@ -1,22 +1,18 @@
-// Package needs lets a test declare what it needs. The declarations decide which make
-// target runs the test, and which packages may run beside it.
+// Package needs lets a test declare what it needs beyond Go.
+//
+//	//go:build e2e
 //
 //	func TestUpgrade(t *testing.T) {
-//		needs.Long(t)
 //		needs.Root(t)
 //		needs.Programs(t, "nginx")
 //		...
 //	}
 //
-// A test that declares nothing runs in "make test-unit" and "make test". A declaration
-// keeps it out of "make test-unit", which is "go test -short". Fixtures declare their own
-// needs, so most tests declare none.
+// A test whose need this machine cannot meet is skipped. Fixtures declare their own needs,
+// so most tests declare none.
 //
-// A test whose need this machine cannot meet is skipped. A test that belongs to another
-// target is skipped with a message that starts with [Deferred].
-//
-// .ci/test schedules whole packages. It finds the calls of [CPU], [Root], [Kernel],
-// [Machine] and [Kubernetes] in a package's tests and in the fixtures that they import.
+// Without the build tag e2e, a declaration fails the test. That keeps "go test ./..." the
+// same for every user on every machine.
 package needs
 
 import (
@@ -33,58 +29,53 @@ import (
 	"github.com/gofrs/flock"
 )
 
-// Deferred starts the skip message of a test that another make target runs.
-const Deferred = "deferred to "
+// ProofOnly is the skip message of [Proof].
+const ProofOnly = "runs in make proof, which sets TRIVET_PROOF=1"
 
-// Long moves a test from "make test" to "make test-long". It must be a statement of the
-// top-level test function, where .ci/test looks for it.
-func Long(t testing.TB) {
+// tagged reports whether the build has the tag e2e.
+var tagged bool
+
+func requireTag(t testing.TB) {
 	t.Helper()
-	if testing.Short() || os.Getenv("TRIVET_LONG") == "0" {
-		t.Skip(Deferred + "make test-long")
+	if !tagged {
+		t.Fatal(`this test needs more than Go; move it to a file with "//go:build e2e"`)
 	}
 }
 
-// Proof leaves a test to "make proof".
+// Proof leaves a slow test to "make proof".
 func Proof(t testing.TB) {
 	t.Helper()
+	requireTag(t)
 	if os.Getenv("TRIVET_PROOF") != "1" {
-		t.Skip(Deferred + "make proof, which sets TRIVET_PROOF=1")
+		t.Skip(ProofOnly)
 	}
 }
 
-// Programs declares that a test runs programs from PATH. .ci/deps installs them.
+// Programs declares that a test runs programs from PATH. "make deps" installs them.
 func Programs(t testing.TB, names ...string) {
 	t.Helper()
-	deferFromUnit(t)
+	requireTag(t)
 	for _, name := range names {
 		if _, err := exec.LookPath(name); err != nil {
-			t.Skipf("%s is not installed", name)
+			t.Skipf(`%s is not installed; run "make deps"`, name)
 		}
 	}
 }
 
-// CPU declares that a test holds real elections or keeps a core busy. Its package runs
-// beside at most one other, and never beside Kubernetes.
-func CPU(t testing.TB) {
-	t.Helper()
-	deferFromUnit(t)
-}
-
-// Root declares that a test needs root. It implies [CPU].
+// Root declares that a test needs root.
 func Root(t testing.TB) {
 	t.Helper()
-	deferFromUnit(t)
+	requireTag(t)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
 }
 
 // Kernel declares that a test needs the kernel feature that probe tries. An error that
-// matches [errors.ErrUnsupported] skips the test, and any other fails it. It implies [CPU].
+// matches [errors.ErrUnsupported] skips the test, and any other fails it.
 func Kernel(t testing.TB, probe func() error) {
 	t.Helper()
-	deferFromUnit(t)
+	requireTag(t)
 	err := probe()
 	if errors.Is(err, errors.ErrUnsupported) {
 		t.Skip(err)
@@ -96,10 +87,10 @@ func Kernel(t testing.TB, probe func() error) {
 
 // Machine declares that a test runs whole installations or uses state of which the machine
 // has one, such as the kernel's tracer. It waits until no other test process that called
-// Machine is running. It implies [CPU] and [Signals].
+// Machine is running. It implies [Signals].
 func Machine(t testing.TB) {
 	t.Helper()
-	deferFromUnit(t)
+	requireTag(t)
 	Signals(t)
 	if err := machineLock.Lock(); err != nil {
 		t.Fatalf("lock the machine: %v", err)
@@ -109,16 +100,9 @@ func Machine(t testing.TB) {
 // machineLock is held until the process exits, because a package's tests share fixtures.
 var machineLock = flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("trivet-test-%d.lock", os.Geteuid())))
 
-// Kubernetes declares that a test runs a Kubernetes cluster. It implies [Machine], and only
-// packages that do not need [CPU] run beside it.
-func Kubernetes(t testing.TB) {
-	t.Helper()
-	Machine(t)
-}
-
 // Signals declares that the processes that a test starts must react to SIGHUP and SIGINT.
-// They would otherwise inherit that nohup, or a shell's background job, ignores them. Tests
-// that need nothing else still run in "make test-unit".
+// They would otherwise inherit that nohup, or a shell's background job, ignores them. Any
+// machine can meet this need, so it does not require the build tag.
 func Signals(testing.TB) { catchIgnoredSignals() }
 
 // A caught signal, unlike an ignored one, reverts to its default action in a child.
@@ -129,10 +113,3 @@ var catchIgnoredSignals = sync.OnceFunc(func() {
 		}
 	}
 })
-
-func deferFromUnit(t testing.TB) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip(Deferred + "make test")
-	}
-}

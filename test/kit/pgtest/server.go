@@ -16,7 +16,6 @@ import (
 
 	"trivet/internal/devenv/launch"
 	"trivet/internal/sys/spawn"
-	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -44,7 +43,6 @@ type Server struct {
 // PostgreSQL is not installed.
 func Run(t testing.TB) *Server {
 	t.Helper()
-	needs.CPU(t)
 	s, err := New(t.Context())
 	if errors.Is(err, ErrNotInstalled) {
 		t.Skipf("SKIP reason: %v", err)

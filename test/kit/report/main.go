@@ -113,7 +113,7 @@ func (r *report) recordResult(e event, k key, out io.Writer) {
 	case e.Action == "fail":
 		r.failed++
 		r.failures = append(r.failures, k)
-	case strings.HasPrefix(skipReason(r.output[k]), needs.Deferred):
+	case strings.HasPrefix(skipReason(r.output[k]), needs.ProofOnly):
 		r.deferred++
 		delete(r.output, k)
 	default:

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package sklookup
 
 import (
@@ -15,52 +17,6 @@ import (
 	"trivet/node/traffic/steal/internal/podns"
 	"trivet/node/traffic/steal/internal/stealtest"
 )
-
-// childMain simulates a traffic process: it arms port 8080, prints "ready" and
-// sends heartbeats. It accepts connections only in mode "serve".
-func childMain(mode string) {
-	die := func(err error) {
-		fmt.Fprintln(os.Stderr, "child:", err)
-		os.Exit(1)
-	}
-	list := make([]*os.File, FileCount)
-	for i := range list {
-		list[i] = os.NewFile(uintptr(3+i), fmt.Sprintf("inherited %d", i))
-	}
-	files, err := FilesFrom(list)
-	if err != nil {
-		die(err)
-	}
-	w, err := Adopt(files)
-	if err != nil {
-		die(err)
-	}
-	for _, k := range steal.AnyAddress(8080) {
-		if err := w.Arm(k); err != nil {
-			die(err)
-		}
-	}
-	if err := w.Beat(); err != nil {
-		die(err)
-	}
-	if mode == "serve" {
-		go func() {
-			for {
-				conn, err := w.Listener().Accept()
-				if err != nil {
-					die(err)
-				}
-				go stealtest.ServeConn(conn, fmt.Sprintf("child %d at %v", os.Getpid(), steal.OriginalDst(conn)))
-			}
-		}()
-	}
-	fmt.Println("ready")
-	for range time.Tick(50 * time.Millisecond) {
-		if err := w.Beat(); err != nil {
-			die(err)
-		}
-	}
-}
 
 // child is a traffic process.
 type child struct {

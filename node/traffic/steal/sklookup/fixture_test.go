@@ -1,17 +1,23 @@
 package sklookup
 
 import (
-	"errors"
+	"bufio"
+	"context"
+	"fmt"
+	"net/netip"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/sys/netns"
+	"trivet/node/traffic/steal"
+
 	"go.uber.org/goleak"
 
-	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/internal/stealtest"
-	"trivet/test/kit/needs"
 )
 
 func TestMain(m *testing.M) {
@@ -27,78 +33,103 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// requireSkLookup skips the test if sk_lookup is unsupported.
-func requireSkLookup(t testing.TB) {
-	t.Helper()
-	needs.Root(t)
-	err := Probe()
-	var missing *steal.UnsupportedError
-	if errors.As(err, &missing) {
-		t.Skip(err)
+// childMain simulates a traffic process: it arms port 8080, prints "ready" and
+// sends heartbeats. It accepts connections only in mode "serve".
+func childMain(mode string) {
+	die := func(err error) {
+		fmt.Fprintln(os.Stderr, "child:", err)
+		os.Exit(1)
 	}
+	list := make([]*os.File, FileCount)
+	for i := range list {
+		list[i] = os.NewFile(uintptr(3+i), fmt.Sprintf("inherited %d", i))
+	}
+	files, err := FilesFrom(list)
 	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-// fixture is a test network with an attachment and a backend in this process.
-type fixture struct {
-	*stealtest.Network
-	beat    *Beat
-	att     *Attachment
-	backend *Backend
-}
-
-// newFixture returns a fixture whose heartbeat stays fresh for the whole test.
-func newFixture(t testing.TB) *fixture {
-	t.Helper()
-	r := newBareFixture(t, steal.Options{StaleAfter: time.Hour})
-	r.backend = r.adopt(t)
-	if err := r.backend.Beat(); err != nil {
-		t.Fatal(err)
-	}
-	return r
-}
-
-// newBareFixture returns a fixture with no backend and no heartbeat.
-func newBareFixture(t testing.TB, opts steal.Options) *fixture {
-	t.Helper()
-	requireSkLookup(t)
-	r := &fixture{Network: stealtest.NewNetwork(t)}
-	var err error
-	r.beat, err = NewBeat()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { r.beat.Close() })
-	r.att, err = Attach(r.Pod.NS, r.beat, opts)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { r.att.Close() })
-	return r
-}
-
-func (r *fixture) adopt(t testing.TB) *Backend {
-	t.Helper()
-	files, err := r.att.Files()
-	if err != nil {
-		t.Fatal(err)
+		die(err)
 	}
 	w, err := Adopt(files)
 	if err != nil {
-		t.Fatal(err)
+		die(err)
 	}
-	t.Cleanup(func() { w.Close() })
-	return w
-}
-
-// arm arms a port on all addresses.
-func (r *fixture) arm(t *testing.T, port uint16) {
-	t.Helper()
-	for _, k := range steal.AnyAddress(port) {
-		if err := r.backend.Arm(k); err != nil {
-			t.Fatal(err)
+	for _, k := range steal.AnyAddress(8080) {
+		if err := w.Arm(k); err != nil {
+			die(err)
 		}
 	}
+	if err := w.Beat(); err != nil {
+		die(err)
+	}
+	if mode == "serve" {
+		go func() {
+			for {
+				conn, err := w.Listener().Accept()
+				if err != nil {
+					die(err)
+				}
+				go stealtest.ServeConn(conn, fmt.Sprintf("child %d at %v", os.Getpid(), steal.OriginalDst(conn)))
+			}
+		}()
+	}
+	fmt.Println("ready")
+	for range time.Tick(50 * time.Millisecond) {
+		if err := w.Beat(); err != nil {
+			die(err)
+		}
+	}
+}
+
+// appMain runs an application that responds with the peer addresses from accept and
+// getpeername.
+func appMain(spec string) {
+	die := func(err error) {
+		fmt.Fprintln(os.Stderr, "app:", err)
+		os.Exit(1)
+	}
+	f := strings.Split(spec, " ")
+	ns, err := netns.Open(f[0])
+	if err != nil {
+		die(err)
+	}
+	ln, err := netns.Listen(context.Background(), ns, f[1], f[2])
+	if err != nil {
+		die(err)
+	}
+	file, err := ln.File()
+	if err != nil {
+		die(err)
+	}
+	defer file.Close()
+	listener := int(file.Fd()) // Fd makes it blocking
+	fmt.Println("ready")
+	for {
+		fd, accepted, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		if err != nil {
+			die(err)
+		}
+		go servePeerAddrs(fd, accepted)
+	}
+}
+
+func servePeerAddrs(fd int, accepted unix.Sockaddr) {
+	f := os.NewFile(uintptr(fd), "conn")
+	defer f.Close()
+	lines := bufio.NewScanner(f)
+	for lines.Scan() {
+		peer, err := unix.Getpeername(fd)
+		if err != nil {
+			return
+		}
+		fmt.Fprintf(f, "%v %v\n", address(accepted), address(peer))
+	}
+}
+
+func address(sa unix.Sockaddr) netip.AddrPort {
+	switch sa := sa.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port))
+	}
+	return netip.AddrPort{}
 }

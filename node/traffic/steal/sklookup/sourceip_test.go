@@ -1,8 +1,8 @@
+//go:build e2e
+
 package sklookup
 
 import (
-	"bufio"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -14,69 +14,12 @@ import (
 	"syscall"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"trivet/internal/sys/netns"
 	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/sourceip"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/steal/internal/stealtest"
 )
-
-// appMain runs an application that responds with the peer addresses from accept and
-// getpeername.
-func appMain(spec string) {
-	die := func(err error) {
-		fmt.Fprintln(os.Stderr, "app:", err)
-		os.Exit(1)
-	}
-	f := strings.Split(spec, " ")
-	ns, err := netns.Open(f[0])
-	if err != nil {
-		die(err)
-	}
-	ln, err := netns.Listen(context.Background(), ns, f[1], f[2])
-	if err != nil {
-		die(err)
-	}
-	file, err := ln.File()
-	if err != nil {
-		die(err)
-	}
-	defer file.Close()
-	listener := int(file.Fd()) // Fd makes it blocking
-	fmt.Println("ready")
-	for {
-		fd, accepted, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
-		if err != nil {
-			die(err)
-		}
-		go servePeerAddrs(fd, accepted)
-	}
-}
-
-func servePeerAddrs(fd int, accepted unix.Sockaddr) {
-	f := os.NewFile(uintptr(fd), "conn")
-	defer f.Close()
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		peer, err := unix.Getpeername(fd)
-		if err != nil {
-			return
-		}
-		fmt.Fprintf(f, "%v %v\n", address(accepted), address(peer))
-	}
-}
-
-func address(sa unix.Sockaddr) netip.AddrPort {
-	switch sa := sa.(type) {
-	case *unix.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port))
-	case *unix.SockaddrInet6:
-		return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port))
-	}
-	return netip.AddrPort{}
-}
 
 // startAppProcess runs appMain in the pod and in cgroup.
 func (r *fixture) startAppProcess(t testing.TB, cgroup *os.File, network, address string) {

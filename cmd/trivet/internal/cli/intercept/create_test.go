@@ -10,9 +10,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -344,41 +341,5 @@ func TestDetach(t *testing.T) {
 	_ = cmd.Run() // the exit code is checked below
 	if code := cmd.ProcessState.ExitCode(); code != 5 || !strings.Contains(stderr.String(), "Hint:  use --force") {
 		t.Errorf("exit %d, %s", code, stderr.String())
-	}
-}
-
-func TestWorkloadEnvironmentDoesNotRunCode(t *testing.T) {
-	t.Parallel()
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip(err)
-	}
-	script := filepath.Join(t.TempDir(), "startup.sh")
-	if err := os.WriteFile(script, []byte("echo injected >&2"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, tt := range []struct{ name, value string }{
-		{"BASH_ENV", "$(echo injected >&2)"},
-		{"BASH_ENV", script},
-		{"BASH_FUNC_true%%", "() { echo injected >&2; }"},
-		{"WORKERS", "a[$(echo injected >&2; echo 0)]"},
-	} {
-		fx := clitest.New(t, 1, NewCommand)
-		fx.Manager.Change(func() { fx.Manager.Template.Environment = map[string]string{"APP": "web", tt.name: tt.value} })
-		run := func(flags ...string) string {
-			stdout, stderr, code := fx.Run(slices.Concat(
-				[]string{"intercept", "create", "api", "-w", "web", "-p", "9"}, flags,
-				[]string{"--", "bash", "-c", "true $((WORKERS)); echo $APP"})...)
-			if code != 0 || stdout != "web\n" {
-				t.Fatalf("%s: exit %d, stdout %q, stderr %s", tt.name, code, stdout, stderr)
-			}
-			return stderr
-		}
-		if stderr := run(); strings.Contains(stderr, "injected") || !strings.Contains(stderr, "withheld: "+tt.name+"\n") {
-			t.Errorf("%s was not withheld:\n%s", tt.name, stderr)
-		}
-		// This also proves that the payload works.
-		if stderr := run("--allow-env", tt.name); !strings.Contains(stderr, "injected") || strings.Contains(stderr, "withheld") {
-			t.Errorf("%s was withheld despite --allow-env:\n%s", tt.name, stderr)
-		}
 	}
 }

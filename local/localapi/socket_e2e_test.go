@@ -1,0 +1,27 @@
+//go:build e2e
+
+package localapi
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"trivet/test/kit/needs"
+)
+
+func TestForeignDirectory(t *testing.T) {
+	dir := t.TempDir()
+	link := filepath.Join(dir, "link")
+	check(t, os.Symlink(dir, link))
+	if SecureDir(link) == nil {
+		t.Error("accepted a symbolic link")
+	}
+	needs.Root(t)
+	if err := os.Chown(dir, os.Geteuid()+1, -1); err != nil {
+		t.Skip(err)
+	}
+	if SecureDir(dir) == nil {
+		t.Error("accepted another user's directory")
+	}
+}

@@ -1,0 +1,10 @@
+package instance
+
+import (
+	_ "embed"
+	"testing"
+
+	"go.uber.org/goleak"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -1,0 +1,81 @@
+//go:build e2e
+
+package instance
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"trivet/internal/module/modbundle"
+	"trivet/modules"
+	"trivet/proto/trivet/row/v1/rowset"
+	"trivet/test/kit/wait"
+)
+
+// Two loads of the module must sample the same transactions of one socket differently.
+func TestSampleIsSecret(t *testing.T) {
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
+	check(err)
+	defer conn.Close()
+	address := conn.LocalAddr().(*net.UDPAddr)
+	lookUp := func(id uint16) {
+		query := new(dns.Msg).SetQuestion(fmt.Sprint(id, ".test."), dns.TypeA)
+		query.Id = id
+		for _, m := range []*dns.Msg{query, new(dns.Msg).SetReply(query)} {
+			data, err1 := m.Pack()
+			_, err2 := conn.WriteTo(data, address)
+			_, err3 := conn.Read(data)
+			check(err1, err2, err3)
+		}
+	}
+	const lookups = 256
+	var samples [2]map[string]bool
+	for n := range samples {
+		b, err := modules.Bundle("requests")
+		check(err)
+		b.Manifest.Programs = slices.DeleteFunc(b.Manifest.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
+		b.Manifest.Budget.CPU = unlimitedCPU
+		b.Manifest.Params = map[string]modbundle.Literal{
+			"pid": modbundle.Literal(fmt.Sprint(os.Getpid())), "dns_port": modbundle.Literal(fmt.Sprint(address.Port)),
+		}
+		var cgroup atomic.Uint64
+		samples[n] = make(map[string]bool)
+		i := start(t, b, func(b rowset.Block) {
+			for values := range b.Rows() {
+				cgroup.Store(values[b.Columns.Index("cgroup")].Number)
+				if values[b.Columns.Index("weight")].Number == 2 {
+					samples[n][fmt.Sprint(values[b.Columns.Index("route")].Any(rowset.Text))] = true
+				}
+			}
+		})
+		lookUp(lookups)
+		wait.Until(t, "a row names the cgroup", func() bool { return cgroup.Load() != 0 })
+		shifts, err := i.probe.Map("shifts")
+		check(err)
+		check(shifts.Put(cgroup.Load(), uint8(1)))
+		for id := range uint16(lookups) {
+			lookUp(id)
+		}
+		check(i.Stop())
+		if got := len(samples[n]); got < lookups/4 || got > lookups*3/4 {
+			t.Errorf("the sample has %d of %d lookups, want about half", got, lookups)
+		}
+	}
+	if maps.Equal(samples[0], samples[1]) {
+		t.Error("both loads have chosen the same lookups")
+	}
+}

@@ -1,0 +1,292 @@
+//go:build e2e
+
+package uprobe
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
+
+	"trivet/internal/sys/cgroup"
+	"trivet/node/module/symbols"
+	"trivet/test/kit/needs"
+	"trivet/test/kit/wait"
+)
+
+// makePod creates the cgroups of a pod with two containers. The result returns the
+// attributes of a process in one of them.
+func makePod(t *testing.T) func(i int) *syscall.SysProcAttr {
+	needs.Root(t)
+	pod := fmt.Sprintf("pod%08x-0000-0000-0000-000000000000", os.Getpid())
+	var groups []*os.File
+	// The second container poses as another pod.
+	for _, name := range []string{pod, pod + "/a", pod + "/pod" + strings.Repeat("f", 32)} {
+		group, err := cgroup.Make(name)
+		check(t, err)
+		t.Cleanup(func() {
+			group.Close()
+			wait.Until(t, "the cgroup is removed", func() bool { return cgroup.Remove(name) == nil })
+		})
+		groups = append(groups, group)
+	}
+	return func(i int) *syscall.SysProcAttr {
+		return &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(groups[1+i%2].Fd())}
+	}
+}
+
+func waitForWarning(t *testing.T, s *Set, text string) {
+	t.Helper()
+	wait.Until(t, "a warning has "+text, func() bool { return strings.Contains(fmt.Sprint(s.Warnings()), text) })
+}
+
+func TestSeccompDetection(t *testing.T) {
+	if filtered, err := isFiltered(unix.SYS_GETPID); err != nil || !filtered {
+		t.Errorf("isFiltered(getpid) = %v, %v", filtered, err)
+	}
+	if runtime.GOARCH != "amd64" {
+		return
+	}
+	// The verdict must be what happens to a process whose filter lacks the call.
+	verdict, original := checkReturnProbes(), checkReturnProbes
+	defer func() { checkReturnProbes = original }()
+	checkReturnProbes = func() error { return nil }
+	prog, _ := newCounter(t)
+	path := t.TempDir() + "/confined"
+	compileC(t, `#include <linux/filter.h>
+		#include <linux/seccomp.h>
+		#include <sys/prctl.h>
+		#include <unistd.h>
+		__attribute__((optimize("O2"))) int traced(void) { return getpid(); } /* has no RET to probe */
+		int main(void) {
+			struct sock_filter f[] = {
+				BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0), BPF_JUMP(BPF_JMP | BPF_JEQ, 335, 0, 1),
+				BPF_STMT(BPF_RET, SECCOMP_RET_ERRNO | 1), BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW)};
+			return prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, f}) || !traced();
+		}`, "-o", path)
+	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: path, Symbol: "traced", Return: true, Privileged: true, Program: prog}})
+	check(t, err)
+	defer s.Close()
+	if err := exec.Command(path).Run(); (err == nil) != (verdict == nil) {
+		t.Errorf("the verdict is %v, but the process ended with %v", verdict, err)
+	}
+}
+
+func TestUnsafeKernelGetsNoReturnProbes(t *testing.T) {
+	original := checkReturnProbes
+	defer func() { checkReturnProbes = original }()
+	checkReturnProbes = func() error { return errSeccomp }
+	onReturn, takeReturns := newCounter(t)
+	onEntry, takeEntries := newCounter(t)
+	path := t.TempDir() + "/app"
+	compileEcho(t, path)
+	call := startEcho(t, exec.Command(path))
+	self, err := os.Executable()
+	check(t, err)
+	s, err := Attach(t.Context(), []*Probe{
+		{Name: "return", Binary: Running, Symbol: uniqueName(t), Return: true, Program: onReturn},
+		{Name: "entry", Binary: path, Symbol: uniqueName(t), Program: onEntry},
+		{Name: "go", Binary: self, Symbol: "main.main", Return: true},
+	})
+	check(t, err)
+	defer s.Close()
+	waitForWarning(t, s, "upgrade to Linux 6.14")
+	waitForFiles(t, s, 1)
+	call()
+	if entries, returns := takeEntries(), takeReturns(); entries != 1 || returns != 0 {
+		t.Errorf("one call gave %d entries and %d returns, want 1 and 0", entries, returns)
+	}
+}
+
+func TestOnePodCannotTakeAllMemory(t *testing.T) {
+	prog, _ := newCounter(t)
+	inPod, dir := makePod(t), t.TempDir()
+	compileEcho(t, dir+"/app")
+	compileEcho(t, dir+"/other")
+	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: Running, Symbol: uniqueName(t), Program: prog}})
+	check(t, err)
+	defer s.Close()
+	first := exec.Command("cat")
+	first.SysProcAttr = inPod(0)
+	first.SysProcAttr.Unshareflags = syscall.CLONE_NEWNS
+	startEcho(t, first)
+
+	// While one read of the pod is slow, its namespaces start no more, and others go on.
+	endTurn := sync.OnceFunc(s.takeTurn(ownerOf(first.Process.Pid)))
+	defer endTurn()
+	for i := range maxOwnedNamespaces {
+		cmd := exec.Command(dir + "/app")
+		cmd.SysProcAttr = inPod(i)
+		cmd.SysProcAttr.Unshareflags = syscall.CLONE_NEWNS
+		startEcho(t, cmd)
+	}
+	waitForWarning(t, s, "skip 1 mount namespaces")
+	other := exec.Command(dir + "/other")
+	other.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	startEcho(t, other)
+	waitForFiles(t, s, 1)
+	if owner := s.listFiles()[0].owner; owner != ownerOf(other.Process.Pid) {
+		t.Errorf("a file of %s was read out of turn", owner)
+	}
+	endTurn()
+	waitForFiles(t, s, 2)
+}
+
+func TestLongPathsAreNotKept(t *testing.T) {
+	dir := t.TempDir() + strings.Repeat("/"+strings.Repeat("d", 250), 14)
+	check(t, os.MkdirAll(dir, 0o755))
+	compileEcho(t, dir+"/app")
+	cmd := exec.Command(dir + "/app")
+	startEcho(t, cmd)()
+	list, err := new(symbols.Opener).Open(symbols.Request{Kind: symbols.KindMaps, PID: uint32(cmd.Process.Pid)})
+	check(t, err)
+	defer list.Close()
+	var text bytes.Buffer
+	_, err = text.ReadFrom(list)
+	check(t, err)
+	if line, _, _ := strings.Cut(text.String(), "\n"); len(line) > 512 || !strings.HasSuffix(line, "d/app") {
+		t.Errorf("the first mapping is %q", line)
+	}
+}
+
+// A slowLink is being closed from a send on closing until that channel is closed.
+type slowLink struct {
+	link.Link
+	closing chan struct{}
+}
+
+func (l slowLink) Close() error {
+	<-l.closing
+	<-l.closing
+	return nil
+}
+
+func TestSlowDetachmentHoldsUpNoOtherWriter(t *testing.T) {
+	prog, _ := newCounter(t)
+	path := t.TempDir() + "/program"
+	compile(t, path)
+	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: path, Symbol: "traced", Program: prog}})
+	check(t, err)
+	defer s.Close()
+	source, err := os.Open(os.DevNull)
+	check(t, err)
+	slow := slowLink{closing: make(chan struct{})}
+	defer close(slow.closing)
+	hostile := &file{owner: "hostile", source: source, links: []link.Link{slow}}
+	s.addReferences(hostile, 1)
+	go s.release(hostile)
+	slow.closing <- struct{}{}
+	if listed := len(s.listFiles()); listed != 2 {
+		t.Errorf("%d files count against the limits, want 2", listed)
+	}
+	wait.Until(t, "the lease is released", func() bool {
+		f, err := os.OpenFile(path, os.O_WRONLY|unix.O_NONBLOCK, 0)
+		return errors.Join(err, f.Close()) == nil
+	})
+}
+
+// The slow link stands for a file system that stalls in the middle of an attachment.
+func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
+	prog, _ := newCounter(t)
+	failing, _ := newCounter(t)
+	check(t, failing.Close())
+	dir := t.TempDir()
+	compileEcho(t, dir+"/hostile")
+	compile(t, dir+"/built")
+	s, err := Attach(t.Context(), []*Probe{
+		{Name: "failing", Binary: Running, Symbol: uniqueName(t), Program: failing},
+		{Name: "p", Binary: dir + "/later", Symbol: "traced", Program: prog},
+	})
+	check(t, err)
+	defer s.Close()
+	source, err := os.Open(dir + "/hostile")
+	check(t, err)
+	st, err := readStamp(source)
+	check(t, err)
+	slow := slowLink{closing: make(chan struct{})}
+	var attachment sync.WaitGroup
+	defer attachment.Wait()
+	defer close(slow.closing)
+	attachment.Go(func() {
+		hostile := &file{binary: Running, owner: "hostile", source: source, stamp: st, links: []link.Link{slow}}
+		_, _ = s.acquire(t.Context(), hostile)
+	})
+	slow.closing <- struct{}{}
+	check(t, os.Rename(dir+"/built", dir+"/later"))
+	waitForFiles(t, s, 1)
+}
+
+func TestProbesOfOneFileAreLimited(t *testing.T) {
+	path := t.TempDir() + "/program"
+	compile(t, path)
+	data, err := os.ReadFile(path)
+	check(t, err)
+	var probes []*Probe
+	for range maxFileSites + 1 {
+		probes = append(probes, &Probe{Symbol: "traced"})
+	}
+	_, results := locate(bytes.NewReader(data), nil, probes)
+	if last, extra := results[probes[maxFileSites-1]], results[probes[maxFileSites]]; last != nil || extra == nil {
+		t.Errorf("the last probe within the limit got %v, and the next one %v", last, extra)
+	}
+}
+
+// A file gets a new stamp from chmod, and is attached anew after each writer.
+func TestChangingFilesAreNotKept(t *testing.T) {
+	needs.Root(t)
+	path := t.TempDir() + "/app"
+	compileEcho(t, path)
+	content, err := os.ReadFile(path)
+	check(t, err)
+	probe := &Probe{Binary: Running, Symbol: uniqueName(t), Offset: 1 << 20}
+	self, err := openSelf()
+	check(t, err)
+	s := &Set{
+		probes: []*Probe{probe}, binaries: map[string][]*Probe{Running: {probe}}, wildcards: []string{Running}, self: self,
+		reads: rate.NewLimiter(rate.Inf, 0), readers: make(chan struct{}, 1), files: make(map[*file]int),
+	}
+	n := &namespace{set: s, running: make(map[key]*use)}
+	defer n.releaseAll()
+	const files = 2 * maxMatches
+	var pids []int
+	for i := range files {
+		check(t, os.WriteFile(fmt.Sprint(path, i), content, 0o755))
+		cmd := exec.Command(fmt.Sprint(path, i))
+		startEcho(t, cmd)()
+		pids = append(pids, cmd.Process.Pid)
+	}
+	for round := range 6 {
+		for i := range files {
+			before, err := statLink(fmt.Sprint(path, i))
+			check(t, err)
+			wait.Until(t, "the change time moves", func() bool {
+				check(t, os.Chmod(fmt.Sprint(path, i), 0o755))
+				now, _ := statLink(fmt.Sprint(path, i))
+				return now != before
+			})
+		}
+		if round > 3 {
+			for _, f := range s.listFiles() {
+				s.discard(f) // as for a writer
+			}
+		}
+		n.readProcesses(t.Context(), pids)
+		references := 0
+		for _, count := range s.files {
+			references += count
+		}
+		if len(n.running) != files || references != files || len(n.runningProblems) != maxMatches {
+			t.Errorf("round %d: %d files have %d uses, %d references and %d problems", round, files, len(n.running), references, len(n.runningProblems))
+		}
+	}
+}
