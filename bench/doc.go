@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package bench benchmarks trivet with real processes. Each benchmark returns a
 // [Result] and asserts nothing. Absolute numbers depend on the machine, so compare
 // ratios within one run.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package cluster assembles one server of the trivet manager. It constructs the
 // components, connects them and owns their lifetimes. The logic is in subpackages:
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package node contains the node daemon's configuration and the entry points of its
 // processes, which all run the same executable:
 //

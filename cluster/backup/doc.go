@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package backup saves and restores snapshots of a running cluster, on request
 // ([Service]) and periodically ([Scheduler]). Package archive defines the file format.
 package backup

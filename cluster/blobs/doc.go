@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package blobs stores module bundles on a server's disk, addressed by digest. Their
 // metadata is in the replicated state.
 //

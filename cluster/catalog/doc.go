@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package catalog tells the API handlers which workloads and pods exist.
 //
 // Without Kubernetes, [Reported] reads the nodes' reports from the replicated state. On

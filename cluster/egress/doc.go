@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package egress authorizes and routes clients' connections into the cluster.
 //
 // A client may reach pod addresses and the subnets in the cluster's network

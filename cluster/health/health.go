@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package health evaluates a server's own health and acts on it.
 //
 // A [Checker] combines the checks of all components into readiness. [Fitness]

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package listener owns a server's network endpoints:
 //
 //   - the main port, which carries gRPC, enrollment, Raft and relay traffic;

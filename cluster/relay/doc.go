@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package relay connects clients to nodes that they cannot dial directly.
 //
 // A node keeps idle connections open to relays. A client dials a relay and names a

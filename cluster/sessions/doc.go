@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sessions holds the operations on sessions and intercepts that all of the
 // manager's APIs share: it finds the caller's session, checks grants, and proposes the
 // commands.

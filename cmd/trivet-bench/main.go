@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command trivet-bench runs trivet's benchmarks and chaos tests. It is not shipped
 // in the container image.
 package main

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package devenv runs a small cluster on the local machine: servers, a node and a
 // sample workload, each in its own process, with all files in one directory.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package actortree serves the supervision trees of a node's processes for
 // `trivet operator actors --node`.
 //

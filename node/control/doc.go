@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package control connects a node to the manager.
 //
 // Each process of a node has its own server pool, created by [NewPool] or

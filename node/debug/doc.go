@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package debug implements a node's debug process, which serves
 // metropolis.proto.api.NodeDebugService: logs, kernel traces, image loading and
 // kubeconfigs. [Process] wires it together. [Service] validates, authorizes and

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package ipc implements the protocol between the node's supervisor and its child
 // processes.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package module implements the modules process of a node.
 //
 // Package deploy receives assignments from the manager and runs one actor per

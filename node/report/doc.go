@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package report sends the health of a node process to the servers.
 //
 // Each process reports on its own connection, so its silence shows that it has crashed,

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package supervisor implements the node's parent process. It restarts child
 // processes that exit or hang, each under its own [Policy], and owns the
 // descriptors that must outlive the traffic process: pod attachments, listeners and

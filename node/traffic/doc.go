@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package traffic implements the node's traffic process. It runs an agent for each
 // pod that the manager selects and carries the stolen traffic. [RunProcess] is the
 // entry point.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package workload describes the workloads on a node: their pods, addresses,
 // network namespaces, containers, ports and environments.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package chaos runs real trivet processes on a simulated network (test/kit/netsim) and
 // injects one fault after another.
 //

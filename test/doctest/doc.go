@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package doctest executes the code blocks of Markdown pages. Its own tests run the
 // README, the tutorials and the troubleshooting guide.
 //

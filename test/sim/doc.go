@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sim is a deterministic simulation of the manager. It runs three servers,
 // their clients and the network from one goroutine. A seed determines the order and
 // timing of every step.

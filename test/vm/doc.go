@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package vm runs tests that need every kernel tracer. It boots a Debian kernel
 // under emulation, so it depends on neither the host's kernel nor KVM.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package carrierapi implements trivet.carrier.v1.Carriers, which issues relay
 // tickets, session grants and pod grants.
 //

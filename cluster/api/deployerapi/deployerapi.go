@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package deployerapi serves Tricorder's ModuleDeployer service, the stream on
 // which agents receive their module assignments.
 //

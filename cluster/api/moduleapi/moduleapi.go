@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package moduleapi serves trivet.module.v1.Modules, through which operators push
 // and deploy module bundles and nodes download them.
 package moduleapi

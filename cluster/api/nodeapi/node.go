@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package nodeapi implements trivet.node.v1.NodeControl.
 //
 // On the control stream, a node's hello and workload reports become Raft commands,

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package operatorapi implements trivet.operator.v1.Operator, the service behind
 // most CLI commands.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package peerapi implements trivet.peer.v1.Peer, the internal service between
 // servers. Its handlers never forward, so a request makes at most one hop.
 package peerapi

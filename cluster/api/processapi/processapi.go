@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package processapi implements Tricorder's ProcessCollector service and
 // trivet.process.v1.Processes, which exposes its results to users.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sessionapi implements trivet.session.v1.Sessions, through which trivet's client
 // creates and follows intercepts.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package telepresenceapi implements the telepresence.manager.Manager service.
 //
 // Handlers check that the caller owns the session, then propose a command or read

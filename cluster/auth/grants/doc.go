@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package grants decides what a user may do in a namespace.
 //
 // [Authorizer.Check] makes every decision. The first of these steps that applies is

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package identity issues certificates, manages the cluster's keys, encrypts
 // secrets in commands and enforces the deny-list.
 //

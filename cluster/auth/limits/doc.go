@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package limits shares one server's memory and CPU between tenants.
 //
 // Every connection is a [Holding] of a tenant's account, and every account is in the pool of

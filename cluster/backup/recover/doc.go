@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package recover provides offline tools for a stopped server's data directory:
 // forcing a new Raft configuration after permanent loss of quorum, and inspecting
 // past state.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package engine gives RPC handlers read and write access to the replicated state.
 // It forwards to the leader, waits out elections and retries across failovers.
 //

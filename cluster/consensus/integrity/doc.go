@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package integrity detects and repairs a server whose state has diverged.
 //
 // Every state machine retains the digests of recent revisions. A [Monitor]

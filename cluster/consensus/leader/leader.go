@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package leader runs the actors of package actors while this server is the Raft
 // leader, and connects them to the replica, the engine and the presence view.
 package leader

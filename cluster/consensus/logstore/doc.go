@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package logstore stores a server's Raft log, term, vote and snapshots.
 //
 // It wraps raft-boltdb and adds these guarantees:

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package membership tracks and changes the set of servers in the cluster.
 //
 //   - [Directory] holds the names, addresses and measurements of the servers.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package peers manages connections to the other servers: a gRPC connection pool,
 // Raft's stream layer, and the streams that mirror their attachments.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package replica runs one Raft member and owns its data directory. It connects
 // Raft to the state machine and group-commits commands into log entries.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package diagnosis judges the health of the whole cluster.
 //
 // The Raft configuration and the replicated state say which servers, nodes and modules

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package metrics exports the counters of a server's components to Prometheus.
 // The components keep plain counters, which are read at scrape time.
 // docs/reference/metrics.md lists every metric.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package support helps operators troubleshoot a server: it produces the files of
 // a support bundle and applies log level overrides.
 package support

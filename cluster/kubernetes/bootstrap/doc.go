@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package bootstrap lets an installation on Kubernetes start without prepared
 // certificates or tokens.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package inventory is the catalog of workloads on Kubernetes.
 //
 // Every server watches pods, their controllers, Services, Ingresses and nodes. Each

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package rbac asks the Kubernetes API server what a user may do.
 //
 // Every decision comes from a SubjectAccessReview. That API cannot enumerate grants, so

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package values applies the chart's values that change without a restart.
 //
 // The chart writes them to a ConfigMap, which every server watches. The leader copies them to

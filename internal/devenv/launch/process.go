@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package launch runs trivet daemons and other programs as child processes, for
 // "trivet dev", the system and chaos tests, and the benchmarks.
 //

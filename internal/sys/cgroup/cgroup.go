@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package cgroup opens, creates, limits and freezes cgroups and lists container processes.
 // It uses private mounts or those of the container runtime, so it does not depend on the
 // caller's /sys/fs/cgroup. It also works on hybrid hosts.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package netns runs code and creates sockets in other network namespaces.
 //
 // A socket stays in the namespace in which it was created. This package therefore

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package spawn starts child processes that do not outlive their parent, optionally
 // in another network namespace.
 //

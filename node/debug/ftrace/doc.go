@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package ftrace traces kernel functions, call graphs and events through tracefs.
 // It restores the kernel's state when a trace ends. Authorization is the caller's
 // responsibility.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package nodelog forwards logs from a node's processes to its debug process.
 //
 // Each process copies its log records and crash output to a FIFO in the state

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package cgrouptest creates cgroups for test processes.
 //
 //	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(cgrouptest.New(t).Fd())}

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package confine irreversibly confines the calling process.
 //
 // After [Enter], the process can compute, start threads and use the descriptors that

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package deploy implements the agent side of Tricorder's ModuleDeployer contract:
 // it runs the modules that the manager assigns to a node.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package deploytest provides a fake manager for testing a [deploy.Agent].
 package deploytest
 

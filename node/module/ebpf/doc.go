@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package ebpf loads and attaches the eBPF programs of a module, and reads their
 // output from a ring buffer, a perf event array or a polled map.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package instance runs one module in the current process. It reads events from the
 // module's eBPF programs, converts them to rows, optionally through a WASM guest
 // or the decoder of requests, and passes the rows to a sink.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package pods adds the namespace, pod, container and workload to module rows.
 //
 // A row has a cgroup ID, a process ID, or both. Three sources lead from there to names:

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package profiler records CPU profiles of a node's processes on request.
 //
 // The OpenTelemetry eBPF profiler unwinds the stacks: native code by its unwind tables, and

@@ -1,3 +1,5 @@
+//go:build linux
+
 package row
 
 // syscalls lists the system calls of each architecture in the order of their numbers, as in

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package rowapi implements the trivet.row.v1.Rows service, through which users
 // watch and scan a node's module rows and read its counters. The same connections serve
 // trivet.profile.v1.Profiler, under the same rules of access.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package symbols turns stacks of code addresses into function names. A [Binary] does the
 // reverse for uprobes.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package uprobe attaches programs to user-space functions on the host and in all
 // containers.
 //

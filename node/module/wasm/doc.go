@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package wasm runs a module's WebAssembly guest, which converts events to rows.
 //
 // [Guest] implements trivet's ABI, which docs/guides/modules/writing.md specifies, and

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package worker runs modules and pre-flight checks in child processes.
 //
 // A worker has limited memory and time, and enters a sandbox before its guest runs, so

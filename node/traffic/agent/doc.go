@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package agent runs the intercepts of one pod from the node, so that the pod needs
 // neither a sidecar nor a restart. Package forward carries the traffic.
 //

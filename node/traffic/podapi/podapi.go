@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package podapi serves the API for applications (package appapi) on the loopback
 // addresses of pods.
 //

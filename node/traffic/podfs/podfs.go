@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package podfs looks up and reads the files that a pod controls.
 //
 // Linux charges an inode or a page to the cgroup that caches it first, and the pod can then keep it

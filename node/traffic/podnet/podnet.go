@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package podnet dials, listens and resolves names from inside a pod's network.
 //
 // A proxied pod, whose network namespace is unknown, uses the node's network, with

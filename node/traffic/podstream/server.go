@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package podstream serves the streams that clients open to pods.
 //
 // Each stream carries a pod grant, in which the manager names the user, the node, the

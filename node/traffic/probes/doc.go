@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package probes keeps a pod's health probes away from its intercepts, so that a
 // stopped local process cannot make the pod unready or restart it.
 //

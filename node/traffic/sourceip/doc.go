@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sourceip preserves the source address of stolen connections that the node
 // forwards to the application.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package steal defines the interface for taking over a pod's inbound traffic
 // without a restart or a sidecar. Its subpackages implement [Backend], in order of
 // preference:

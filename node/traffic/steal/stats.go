@@ -1,3 +1,5 @@
+//go:build linux
+
 package steal
 
 // Stats holds a backend's cumulative counters. The sk_lookup backend counts socket

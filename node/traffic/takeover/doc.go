@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package takeover gets an application's established TCP connections onto the node's
 // routing path without failing a request.
 //

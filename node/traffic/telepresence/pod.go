@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package telepresence serves stock Telepresence clients on behalf of a pod's agent.
 // No other part of the node uses the Telepresence protos.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package udp receives a pod's stolen UDP datagrams, groups them into flows, and
 // replies from the pod's address.
 //

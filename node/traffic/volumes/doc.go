@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package volumes serves the volumes of containers over read-only SFTP.
 //
 // The pod controls every name in its volumes and can change them during a request. The

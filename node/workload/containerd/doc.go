@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package containerd discovers workloads from the containers of a containerd
 // daemon.
 //

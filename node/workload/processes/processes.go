@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package processes reports the processes of the node's containers through
 // Tricorder's ProcessCollector service.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package load generates the client workload of a chaos run: key reads and writes,
 // sessions, intercepts and watches. It records every response with its timing for
 // package check.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package clustertest runs in-process clusters for tests, with real certificates,
 // loopback ports and on-disk logs.
 package clustertest

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package containerdtest runs a private containerd and containers for a test.
 //
 // The daemon has its own root, state and socket, and runs without CRI or CNI.

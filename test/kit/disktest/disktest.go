@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package disktest provides small file systems that tests can fill.
 package disktest
 

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package dockertest runs a Docker engine that is as far from its client as that of Docker
 // Desktop: it has its own network, mount and PID namespaces, no route to anywhere, and its
 // own /tmp and /run. It needs root and no registry.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package harness runs the real trivet binary for end-to-end tests.
 //
 // A [Cluster] has three servers and a node in the host's network namespace, a pod

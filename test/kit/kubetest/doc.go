@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package kubetest runs a real Kubernetes cluster for tests and benchmarks: an API
 // server, two kubelets with containerd, kube-proxy and CoreDNS, each host in its own
 // Linux namespaces. It needs root and the programs that "make deps" installs.

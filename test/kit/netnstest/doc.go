@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package netnstest creates network namespaces connected by dual-stack veth pairs.
 //
 // Resources are removed when the test ends. Namespaces are named trivet-PID-N, and

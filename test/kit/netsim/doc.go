@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package netsim is a user-space network for tests and benchmarks. Each host is a
 // network namespace with a TUN device, and this process forwards IP packets between
 // them. A [Rule] per direction adds a cut, loss, delay, jitter or a rate limit, so

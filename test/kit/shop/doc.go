@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package shop runs an application shaped like a real team's on the cluster of package
 // kubetest, and generates load for it. Only "make proof" installs its programs.
 //

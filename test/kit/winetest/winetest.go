@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package winetest runs the Windows build of trivet under Debian's Wine.
 //
 // A [Machine] has only the drive C:, so its programs cannot fall back on Linux's files.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command init is PID 1 of the test VM. It mounts the kernel file systems, runs
 // each binary in /tests with its output on the second serial port, and powers off.
 package main

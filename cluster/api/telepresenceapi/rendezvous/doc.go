@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package rendezvous pairs the two ends of a gRPC tunnel, which may connect to
 // different servers.
 //

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package tasks follows the kernel's processes, threads and their cgroups with eBPF.
 //
 // Modules see the IDs of the initial PID namespace, which /proc does not show inside

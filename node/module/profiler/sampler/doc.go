@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sampler is the worker process of a node's profiler.
 //
 // It answers each [Request] on its socket with a [Report], both encoded with encoding/gob.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package tracer recognizes the TCP connections of health probes in the kernel.
 //
 // Addresses do not identify a probe: masqueraded Service traffic has the kubelet's

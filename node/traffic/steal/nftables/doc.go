@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package nftables implements steal.Backend with NAT redirect rules, for kernels
 // without sk_lookup. It supports only TCP, enables connection tracking in the pod,
 // and needs CAP_NET_ADMIN.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package proxy implements steal.Backend with ordinary listeners in front of the
 // application, for environments where the kernel cannot steer traffic.
 //

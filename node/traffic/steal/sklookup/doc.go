@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package sklookup implements steal.Backend with a BPF sk_lookup program, which
 // steers TCP connections and UDP datagrams to the node's sockets in the pod's
 // network namespace without translating addresses.

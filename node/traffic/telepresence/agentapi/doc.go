@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package agentapi serves the telepresence.agent.Agent API inside a pod, for stock
 // Telepresence clients that connect to agents instead of tunneling through the
 // manager.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package podns contains the code shared by the steal backends that work inside a
 // pod's network namespace.
 package podns

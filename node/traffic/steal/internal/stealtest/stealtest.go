@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package stealtest provides fixtures and shared checks for steal backends.
 package stealtest
 
