@@ -1,4 +1,3 @@
-SHELL := /bin/bash
 export CGO_ENABLED := 0
 # Every target uses the same flags so that all of them share the build cache. The linker
 # strips binaries and tests of their DWARF, which takes a seventh of the compiler's time.
@@ -12,7 +11,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 COMMIT := $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 LDFLAGS := -s -w -X trivet/internal/build.Version=$(VERSION) -X trivet/internal/build.commit=$(COMMIT)
 
-.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test-unit test test-long test-all proof fuzz bench bench-check clean
+.PHONY: build trivet help demo demo-kubernetes image release gen reference fmt check deps test test-e2e proof fuzz bench bench-check clean
 # Tests must not overlap, and go uses all cores anyway.
 .NOTPARALLEL:
 
@@ -28,8 +27,8 @@ help: ## List the targets
 demo: trivet ## Find, catch and replay a failing request while servers fail
 	bin/trivet demo
 
-demo-kubernetes: trivet deps ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root)
-	TRIVET_PROOF=1 TRIVET_BIN=$(CURDIR)/bin/trivet go -C test/kubernetes test -vet=off -timeout 20m -run TestLifecycle -demo
+demo-kubernetes: trivet ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root and deps)
+	TRIVET_PROOF=1 TRIVET_BIN=$(CURDIR)/bin/trivet go -C test/kubernetes test -tags e2e -vet=off -timeout 20m -run TestLifecycle -demo
 
 # Without make: go run ./cmd/trivet-image
 image: trivet ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
@@ -39,10 +38,10 @@ release: ## Build the archives, packages, images and chart for HEAD in dist/
 	rm -rf dist
 	bash .ci/release dist
 
-gen: deps ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/reference
+gen: ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/reference
 	bash proto/gen.sh
 	for s in $$(find node -path '*/bpf/build.sh') local/sidecar/helper/build.sh; do bash "$$s" || exit; done
-	go test ./modules -run TestObjectsMatchSources -rebuild
+	go test -tags e2e ./modules -run TestObjectsMatchSources -rebuild
 	$(MAKE) reference
 
 reference: ## Regenerate only docs/reference
@@ -52,22 +51,22 @@ fmt: ## Format Go and protobuf sources
 	"$$(.ci/tool golangci-lint)" fmt
 	"$$(.ci/tool buf)" format --write --path proto/trivet
 
-check: ## Run linters, cross-builds and the generated-code check
+check: ## Run linters, type checks for other systems and the generated-code check
 	bash .ci/check
 
-deps: ## Install the programs for tests and code generation (needs root)
+PKG := ./...
+
+# "make check" runs vet. Many tests wait on sockets, so a few cores can run more packages at once.
+test: ## Run the tests that need only Go; PKG=./node/... selects packages
+	go run ./test/kit/report go test -json -vet=off $(if $(FEW_CORES),-p 4) $(PKG)
+	@echo 'make test-e2e adds eBPF, containers, Kubernetes and the race detector. It needs root and "make deps".'
+	@echo 'make proof adds hours of chaos, soak and generated tests.'
+
+deps: ## List and install the Debian packages for test-e2e and gen (needs root)
 	bash .ci/deps
 
-test-unit: ## Run the tests that need nothing (no root; installs nothing)
-	bash .ci/test unit $(PKG)
-
-test: ## Test every package and each promise; PKG=./node/... selects packages (needs root)
-	bash .ci/test standard $(PKG)
-
-test-long: ## Run the tests that "make test" leaves out, and short fuzzing (needs root)
-	bash .ci/test long $(PKG)
-
-test-all: test test-long ## Run test and test-long (needs root)
+test-e2e: trivet ## Run the tests that need root, other programs or the race detector; takes PKG too
+	go run ./test/kit/report -allow .ci/skips.allow -slowest 20 bash .ci/e2e $(PKG)
 
 proof: trivet ## Run the long failure tests in docs/design/proofs.md; PARTS="siege soak" selects some (needs root)
 	bash .ci/proof $(PARTS)
@@ -80,7 +79,7 @@ bench: build ## Measure leader failover
 
 bench-check: build ## Fail if tunnels are clearly slower than at BASE=COMMIT (needs root)
 	@git cat-file -e '$(BASE)^{commit}' 2>/dev/null || { echo 'BASE must name a commit, as in: make bench-check BASE=main' >&2; exit 2; }
-	set -eo pipefail; base=$$(mktemp -d); trap 'rm -rf "$$base"' EXIT; \
+	set -e; base=$$(mktemp -d); trap 'rm -rf "$$base"' EXIT; \
 	git archive '$(BASE)' | tar -x -C "$$base"; \
 	go -C "$$base" build -ldflags '-s -w' -o trivet-base ./cmd/trivet; \
 	bin/trivet-bench check "$$base/trivet-base"

@@ -16,11 +16,6 @@ import (
 
 func TestModuleFromSourcesToRows(t *testing.T) {
 	needs.Programs(t, "clang-14", "wasm-ld-14")
-	for _, tool := range []string{"clang-14", "wasm-ld-14"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("%s is not installed", tool)
-		}
-	}
 	fx := clitest.New(t, 1, commands...)
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }

@@ -2,5 +2,5 @@
 // unless TRIVET_DIST is the absolute path of a finished release. It needs root and a
 // Debian mirror, and runs in "make proof":
 //
-//	TRIVET_PROOF=1 go test -v -timeout 90m ./test/release
+//	TRIVET_PROOF=1 go test -tags e2e -v -timeout 90m ./test/release
 package release

@@ -30,7 +30,9 @@ type pkg struct {
 }
 
 var goList = sync.OnceValues(func() ([]byte, error) {
-	cmd := exec.Command("go", "list", "-json=ImportPath,Name,Dir,Doc,GoFiles,Imports,Deps,TestImports,XTestImports", "trivet/...")
+	cmd := exec.Command("go", "list", "-tags=e2e", "-json=ImportPath,Name,Dir,Doc,GoFiles,Imports,Deps,TestImports,XTestImports", "trivet/...")
+	// Other systems build only a part of the tree.
+	cmd.Env = append(os.Environ(), "GOOS=linux")
 	cmd.Stderr = os.Stderr
 	return cmd.Output()
 })

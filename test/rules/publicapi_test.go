@@ -43,8 +43,6 @@ func TestExposedInternalTypes(t *testing.T) {
 func loadExportData(t *testing.T, pattern string) []*types.Package {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-export", "-f", "{{.ImportPath}} {{.Export}}", pattern)
-	// Share the cache with "make build", although "make test" enables cgo.
-	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0")
 	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 )
 
 // maxLimitations keeps the page short enough to read before adopting trivet.
-const maxLimitations = 20
+const maxLimitations = 12
 
 var listItem = regexp.MustCompile(`(?m)^\s*(\d+\.|[*-]) `)
 

@@ -10,7 +10,7 @@
 // Starting a cluster takes about 30 s. To reuse one between runs:
 //
 //	test/kit/kubetest/cluster.sh up /tmp/kube
-//	TRIVET_KUBE=/tmp/kube go test ./test/kubernetes -run TestLifecycle
+//	TRIVET_KUBE=/tmp/kube go test -tags e2e ./test/kubernetes -run TestLifecycle
 //	test/kit/kubetest/cluster.sh down /tmp/kube
 //
 // As on cgroup v2, trivet's node container has a cgroup namespace of its own.

@@ -1,7 +1,10 @@
-// Command report summarizes `go test -json` output from standard input. It prints
-// each package as it ends, with the output of its failed tests, and finally the
-// slowest packages and tests, the skipped tests and the totals. Tests that package
-// needs defers to another make target are only counted.
+// Command report runs a command that prints the events of "go test -json", and summarizes
+// them. It prints each package as it ends, with the output of its failed tests, and finally
+// the skipped tests and the totals, which include subtests. It fails if the command does.
+//
+// Usage:
+//
+//	report [-allow FILE] [-slowest N] COMMAND [ARG...]
 //
 // With -allow FILE, a skip that FILE does not list is a failure. Each line has the
 // form "PACKAGE TEST REASON", where TEST may be "*" and REASON is a substring of
@@ -12,10 +15,12 @@ import (
 	"bufio"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 
@@ -29,30 +34,45 @@ type event struct {
 
 type key struct{ pkg, test string }
 
-// slowest is how many packages, and how many tests, the summary lists by duration.
-const slowest = 20
-
 type report struct {
 	packages, tests []event // those that passed or failed, without subtests
 	output          map[key][]string
 	passed, failed  int
 	failures        []key
 	skipped         []key
-	buildFailed     bool
-	deferred        int
+	proofOnly       int
 }
 
 func main() {
 	allow := flag.String("allow", "", "file that lists the tests that may be skipped")
+	slowest := flag.Int("slowest", 0, "how many packages and tests to list by duration")
 	flag.Parse()
-	r := &report{output: make(map[key][]string)}
-	if err := r.read(os.Stdin, os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "report:", err)
-		os.Exit(2)
-	}
-	if !r.printSummary(os.Stdout, *allow) {
+	if err := run(os.Stdout, flag.Args(), *allow, *slowest); err != nil {
+		fmt.Fprintln(os.Stderr, "FAIL:", err)
 		os.Exit(1)
 	}
+}
+
+func run(out io.Writer, command []string, allowFile string, slowest int) error {
+	if len(command) == 0 {
+		return errors.New("no command given")
+	}
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Stderr = os.Stderr
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	r := &report{output: make(map[key][]string)}
+	err = errors.Join(r.read(events, out), cmd.Wait())
+	if slowest > 0 {
+		printSlowest(out, "packages", r.packages, slowest)
+		printSlowest(out, "tests", r.tests, slowest)
+	}
+	return errors.Join(err, r.printSummary(out, allowFile))
 }
 
 func (r *report) read(in io.Reader, out io.Writer) error {
@@ -82,7 +102,6 @@ func (r *report) handleEvent(e event, out io.Writer) {
 	case "output":
 		r.output[k] = append(r.output[k], e.Output)
 	case "build-output":
-		r.buildFailed = true
 		fmt.Fprint(out, e.Output)
 	case "pass", "fail", "skip":
 		r.recordResult(e, k, out)
@@ -114,7 +133,7 @@ func (r *report) recordResult(e event, k key, out io.Writer) {
 		r.failed++
 		r.failures = append(r.failures, k)
 	case strings.HasPrefix(skipReason(r.output[k]), needs.ProofOnly):
-		r.deferred++
+		r.proofOnly++
 		delete(r.output, k)
 	default:
 		r.skipped = append(r.skipped, k)
@@ -132,30 +151,37 @@ func (r *report) unfinished(pkg string) (out []key) {
 	return out
 }
 
-// printSummary prints durations, skips and totals, and reports whether the run passed.
-func (r *report) printSummary(out io.Writer, allowFile string) bool {
-	printSlowest(out, "packages", r.packages)
-	printSlowest(out, "tests", r.tests)
+// printSummary prints failures, skips and totals. It returns an error if tests did not run
+// that should have.
+func (r *report) printSummary(out io.Writer, allowFile string) error {
 	fmt.Fprintln(out)
 	for _, k := range r.failures {
 		fmt.Fprintln(out, "FAIL", k.pkg, k.test)
 	}
 	disallowed := r.printSkips(out, allowFile)
-	fmt.Fprintf(out, "\n%d passed, %d failed, %d skipped, %d left to other targets\n", r.passed, r.failed, len(r.skipped), r.deferred)
-	return len(r.failures) == 0 && r.failed == 0 && !r.buildFailed && disallowed == 0 && len(r.packages) > 0
+	if r.proofOnly > 0 {
+		fmt.Fprintf(out, "%d left to make proof\n", r.proofOnly)
+	}
+	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, len(r.skipped))
+	if disallowed > 0 {
+		return fmt.Errorf("%d tests could not run on this machine", disallowed)
+	}
+	if r.passed+r.failed == 0 {
+		return errors.New("no test ran")
+	}
+	return nil
 }
 
-func printSlowest(out io.Writer, what string, results []event) {
+func printSlowest(out io.Writer, what string, results []event, n int) {
 	slices.SortFunc(results, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
 	fmt.Fprintf(out, "\nslowest %s:\n", what)
-	for _, e := range results[:min(slowest, len(results))] {
+	for _, e := range results[:min(n, len(results))] {
 		fmt.Fprintf(out, "%11.1fs %s\n", e.Elapsed, strings.TrimSpace(e.Package+" "+e.Test))
 	}
 }
 
 func (r *report) printSkips(out io.Writer, allowFile string) (disallowed int) {
 	if len(r.skipped) == 0 {
-		fmt.Fprintln(out, "\nnothing was skipped")
 		return 0
 	}
 	allowed, err := readAllowed(allowFile)
@@ -163,7 +189,7 @@ func (r *report) printSkips(out io.Writer, allowFile string) (disallowed int) {
 		fmt.Fprintf(out, "\nread %s: %v\n", allowFile, err)
 		return 1
 	}
-	fmt.Fprintln(out, "\nskipped:")
+	fmt.Fprintln(out, "skipped:")
 	for _, k := range r.skipped {
 		reason := skipReason(r.output[k])
 		mark := ""

@@ -3,13 +3,10 @@
 package tracer
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -18,27 +15,6 @@ import (
 	"trivet/internal/sys/netns"
 	"trivet/test/kit/needs"
 )
-
-// The tests of package agent run the program against real processes.
-func TestObjectIsUpToDate(t *testing.T) {
-	needs.Programs(t, "clang-14", "llvm-strip-14")
-	for _, tool := range []string{"clang-14", "llvm-strip-14"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("the object is only reproducible with LLVM 14: %v", err)
-		}
-	}
-	out := filepath.Join(t.TempDir(), "tracer.bpf.o")
-	if msg, err := exec.Command("bpf/build.sh", out).CombinedOutput(); err != nil {
-		t.Fatalf("build: %v\n%s", err, msg)
-	}
-	got, err := os.ReadFile(out)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, object) {
-		t.Error("tracer.bpf.o is out of date; run bpf/build.sh")
-	}
-}
 
 // The kernel allows 64 programs on a cgroup.
 func TestManyPodsAreTracedSeparately(t *testing.T) {
