@@ -19,7 +19,7 @@ const (
 )
 
 // Check compares the tunnels of the trivet binary exe with those of base, in the same rounds.
-// If exe is clearly slower, it returns both the result and an error. It requires root.
+// If exe is clearly slower, it returns both the result and an error.
 func Check(ctx context.Context, exe, base string, progress io.Writer) (*Result, error) {
 	o := TunnelOptions{Exe: exe, Compare: base, Rounds: checkRounds, Progress: progress}
 	suites := checkSuites()

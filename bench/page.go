@@ -7,6 +7,7 @@ import (
 	"fmt"
 	html "html/template"
 	"io"
+	"math"
 	"strings"
 )
 
@@ -67,13 +68,37 @@ func (r *Result) charts() []*chart {
 		for i, x := range rows[id] {
 			scale := barWidth / maxValue
 			c.Bars = append(c.Bars, bar{
-				Name: x.Case, Text: strings.TrimSpace(fmt.Sprintf("%.4g %s", x.Median, x.Unit)), Y: i * barHeight, TextY: i*barHeight + 14,
+				Name: x.Case, Text: strings.TrimSpace(formatValue(x.Median) + " " + x.Unit), Y: i * barHeight, TextY: i*barHeight + 14,
 				Width: x.Median * scale, Low: x.Min * scale, Range: (x.Max - x.Min) * scale, Ours: strings.HasPrefix(x.Case, subjectTrivet),
 			})
 		}
 		c.Height = len(c.Bars) * barHeight
 	}
 	return out
+}
+
+// formatValue returns at least four significant digits, without an exponent.
+func formatValue(v float64) string {
+	if v >= 1000 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return fmt.Sprintf("%.4g", v)
+}
+
+// Bars draws the charts as text, followed by the notes.
+func (r *Result) Bars(w io.Writer) {
+	const columns = 40 // of the longest bar
+	for _, c := range r.charts() {
+		fmt.Fprintf(w, "\n%s\n", c.Case)
+		for _, b := range c.Bars {
+			length := int(math.Round(b.Width / barWidth * columns))
+			fmt.Fprintf(w, "  %-14s %-*s %s\n", b.Name, columns, strings.Repeat("█", length), b.Text)
+		}
+	}
+	fmt.Fprintf(w, "\nBars show medians. All processes shared %d CPUs, with a load of %.1f at the start.\n", r.Machine.CPUs, r.Machine.Load)
+	for _, note := range r.Notes {
+		fmt.Fprintln(w, "*", note)
+	}
 }
 
 // HTML writes the result as a self-contained page with charts.

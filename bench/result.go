@@ -142,9 +142,11 @@ func (r *Result) Compare(baseline string, samples, base []float64) {
 	}
 }
 
-// Note appends a formatted note.
+// Note appends a formatted note, unless the result has it already.
 func (r *Result) Note(format string, args ...any) {
-	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+	if note := fmt.Sprintf(format, args...); !slices.Contains(r.Notes, note) {
+		r.Notes = append(r.Notes, note)
+	}
 }
 
 // ratioOf returns the median of the per-round ratios, which cancels out noise that

@@ -19,6 +19,7 @@ import (
 
 	"trivet/internal/devenv/launch"
 	"trivet/test/kit/kubetest"
+	"trivet/test/kit/netsim"
 )
 
 // TunnelOptions configures [Tunnel].
@@ -38,6 +39,8 @@ type TunnelOptions struct {
 	Short bool
 	// Progress receives progress messages.
 	Progress io.Writer
+	// brief reports the start of each case, and not every measurement.
+	brief bool
 }
 
 func (o TunnelOptions) logf(format string, args ...any) {
@@ -45,7 +48,8 @@ func (o TunnelOptions) logf(format string, args ...any) {
 }
 
 // Tunnel measures intercepts end to end, through the command line of a trivet binary,
-// beside other tunnels and proxies. It requires root.
+// beside other tunnels and proxies. The result notes what was left out for lack of root
+// or of a program.
 func Tunnel(ctx context.Context, o TunnelOptions) (*Result, error) {
 	suites := o.selectSuites()
 	switch {
@@ -75,14 +79,13 @@ func (o TunnelOptions) selectSuites() (selected []tunnelSuite) {
 type tunnelRun struct {
 	TunnelOptions
 	res *Result
+	// rootless is set if this process cannot create network namespaces.
+	rootless bool
 	// kube is started by the first suite that needs it.
 	kube *kubernetesBench
 }
 
 func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result, err error) {
-	if os.Geteuid() != 0 {
-		return nil, errors.New("the tunnel benchmark requires root to create network namespaces")
-	}
 	if o.Dir == "" {
 		o.Dir, err = os.MkdirTemp("", "trivet-bench-")
 		if err != nil {
@@ -90,7 +93,10 @@ func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(o.Dir)) }()
 	}
-	r := &tunnelRun{TunnelOptions: o, res: NewResult("tunnel")}
+	r := &tunnelRun{TunnelOptions: o, res: NewResult("tunnel"), rootless: netsim.Probe() != nil}
+	if r.rootless {
+		r.res.Note("without root or network namespaces, callers reach the node on a loopback port and not through eBPF")
+	}
 	defer func() {
 		if r.kube != nil {
 			err = errors.Join(err, r.kube.cluster.Close())
@@ -100,8 +106,10 @@ func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result
 		r.res.Note("%s is %s", subjectCompare, filepath.Base(o.Compare))
 	}
 	for _, s := range suites {
-		if missing := missingProgram(s.programs...); missing != "" {
-			r.res.Note("skipped %s: %s is not installed", s.name, missing)
+		if r.rootless && !s.rootless {
+			r.res.Note("skipped %s: it needs root", s.name)
+		} else if missingProgram(s.programs...) != "" {
+			r.res.Note("skipped %s: %s", s.name, installAdvice(s.programs))
 		} else if err := r.runSuite(ctx, s); errors.Is(err, kubetest.ErrUnsupported) {
 			r.res.Note("skipped %s: %v", s.name, err)
 		} else if err != nil {
@@ -114,7 +122,7 @@ func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result
 // newTestbeds returns an unstarted testbed for each subject of s that is installed.
 func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed, subjects []string) {
 	add := func(subject, exe string) {
-		beds, subjects = append(beds, &testbed{subject: subject, exe: exe, kube: r.kube, logf: r.logf}), append(subjects, subject)
+		beds, subjects = append(beds, &testbed{subject: subject, exe: exe, rootless: r.rootless, kube: r.kube, logf: r.logf}), append(subjects, subject)
 	}
 	addBuild := func(relayed, direct, exe string) {
 		add(relayed, exe)
@@ -127,8 +135,8 @@ func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed, subjects []stri
 		addBuild(subjectCompare, subjectCompareDirect, r.Compare)
 	}
 	for _, subject := range s.others {
-		if missing := missingProgram(subjectPrograms[subject]...); missing != "" {
-			r.res.Note("skipped %s over %s: %s is not installed", s.name, subject, missing)
+		if programs := subjectPrograms[subject]; missingProgram(programs...) != "" {
+			r.res.Note("skipped %s: %s", subject, installAdvice(programs))
 		} else {
 			add(subject, r.Exe)
 		}
@@ -159,6 +167,7 @@ func (r *tunnelRun) runSuite(ctx context.Context, s tunnelSuite) (err error) {
 		return fmt.Errorf("start %s: %w", s.name, err)
 	}
 	for _, c := range s.cases {
+		r.logf("  %s: measuring %s", c.name, strings.Join(subjects, ", "))
 		results, err := r.measureCase(ctx, s, c, beds)
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
@@ -186,7 +195,9 @@ func (r *tunnelRun) measureCase(ctx context.Context, s tunnelSuite, c tunnelCase
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			r.logf("%s: %s: %s", c.name, t.subject, m)
+			if !r.brief {
+				r.logf("    %s: %s", t.subject, m)
+			}
 			results[t.subject] = append(results[t.subject], m)
 			return nil
 		})

@@ -33,27 +33,31 @@ UsePAM no
 `
 
 // startSSH makes sshd the node, and has a client forward one of its ports with -R.
+// It uses AES-GCM, as trivet does, which is faster than ssh's default cipher.
 func (t *testbed) startSSH(ctx context.Context) error {
-	key, sshd := filepath.Join(t.dir, "key"), localAddr(1)
-	t.entry = localAddr(2)
+	key, sshd := filepath.Join(t.dir, "key"), t.addrs[1]
+	t.entry = t.addrs[2]
 	_, err := t.cluster.run(ctx, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-	// sshd requires its privilege separation directory.
-	if err := errors.Join(err, os.MkdirAll("/run/sshd", 0o755)); err != nil {
+	if err == nil && os.Geteuid() == 0 {
+		err = os.MkdirAll("/run/sshd", 0o755) // for privilege separation
+	}
+	if err != nil {
 		return err
 	}
 	if err := t.startConfigured(ctx, roleNode, sshd, fmt.Sprintf(sshdConfig, sshd, key), "sshd", "-D", "-e", "-f"); err != nil {
 		return err
 	}
-	err = t.startDaemon(ctx, roleClient, t.entry, "ssh", "-F", "none", "-N", "-i", key, "-o", "BatchMode=yes", "-o", "ExitOnForwardFailure=yes",
-		"-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-R", t.entry+":"+t.local, "ssh://root@"+sshd)
+	err = t.startDaemon(ctx, roleClient, t.entry, "ssh", "-F", "none", "-N", "-i", key, "-c", "aes128-gcm@openssh.com",
+		"-o", "BatchMode=yes", "-o", "ExitOnForwardFailure=yes",
+		"-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-R", t.entry+":"+t.local, "ssh://"+sshd)
 	return errors.Join(err, retry.Sleep(ctx, settleTime))
 }
 
 // startChisel makes chisel's server the node. Its defaults encrypt with SSH over a WebSocket.
 func (t *testbed) startChisel(ctx context.Context) error {
-	server := localAddr(1)
-	t.entry = localAddr(2)
-	if err := t.startDaemon(ctx, roleNode, server, "chisel", "server", "--reverse", "--port", formatPort(server)); err != nil {
+	server := t.addrs[1]
+	t.entry = t.addrs[2]
+	if err := t.startDaemon(ctx, roleNode, server, "chisel", "server", "--reverse", "--host", "127.0.0.1", "--port", formatPort(server)); err != nil {
 		return err
 	}
 	return t.startDaemon(ctx, roleClient, t.entry, "chisel", "client", server, "R:"+t.entry+":"+t.local)
@@ -61,9 +65,9 @@ func (t *testbed) startChisel(ctx context.Context) error {
 
 // startFrp makes frps the node. Its defaults multiplex connections over TLS.
 func (t *testbed) startFrp(ctx context.Context) error {
-	server := localAddr(1)
-	t.entry = localAddr(2)
-	if err := t.startDaemon(ctx, roleNode, server, "frps", "--bind_port", formatPort(server)); err != nil {
+	server := t.addrs[1]
+	t.entry = t.addrs[2]
+	if err := t.startDaemon(ctx, roleNode, server, "frps", "--bind_addr", "127.0.0.1", "--proxy_bind_addr", "127.0.0.1", "--bind_port", formatPort(server)); err != nil {
 		return err
 	}
 	return t.startDaemon(ctx, roleClient, t.entry, "frpc", "tcp", "--proxy_name", benchName,
@@ -81,7 +85,7 @@ const haproxyConfig = `listen bench
 
 // startHAProxy puts a TCP proxy in the node's place.
 func (t *testbed) startHAProxy(ctx context.Context) error {
-	t.entry = localAddr(1)
+	t.entry = t.addrs[1]
 	return t.startConfigured(ctx, roleNode, t.entry, fmt.Sprintf(haproxyConfig, t.entry, t.local), "haproxy", "-db", "-f")
 }
 
@@ -102,8 +106,8 @@ http {
 
 // startProxiedSample starts the workload of "trivet dev" behind a proxy in the node's place.
 func (t *testbed) startProxiedSample(ctx context.Context) error {
-	sample := localAddr(1)
-	t.entry = localAddr(2)
+	sample := t.addrs[1]
+	t.entry = t.addrs[2]
 	if err := t.cluster.startServer(ctx, t.addProcess(t.cluster, "sample", t.exe, "sample", "--listen", sample), sample); err != nil {
 		return err
 	}

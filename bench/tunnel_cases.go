@@ -50,6 +50,8 @@ const (
 // A tunnelSuite is a list of cases that share one testbed per subject.
 type tunnelSuite struct {
 	name string
+	// rootless is set if the suite also works without network namespaces.
+	rootless bool
 	// nginx makes nginx the local process instead of an [application].
 	nginx bool
 	// filtered replaces the intercept of the whole port by many with filters.
@@ -122,14 +124,15 @@ func loopbackSuites(window time.Duration) []tunnelSuite {
 	lossless := []targetSpec{noFailures, noFailures.of(subjectDirect)}
 	bulkTargets := faster(1.3, 1.8, atMost(metricCPUPerGiB, 5))
 	return []tunnelSuite{{
-		name: "wrk", nginx: true, direct: true, others: append([]string{subjectHAProxy}, otherTunnels...), programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
+		name: "wrk", rootless: true, nginx: true, direct: true,
+		others: append([]string{subjectHAProxy}, otherTunnels...), programs: []string{"nginx", "wrk"}, metrics: requestMetrics,
 		cases: []tunnelCase{
 			{"wrk, 64 connections", runWrk(window, "-c64"), faster(1.5, 2, lossless...)},
 			{"wrk, 1 connection", runWrk(window, "-c1"), faster(1, 1.3, lossless...)},
 			{"wrk, new connections", runWrk(window, "-c64", "-H", "Connection: close"), faster(1.3, 1.7, lossless...)},
 		},
 	}, {
-		name: "bulk", direct: true, others: otherTunnels, metrics: bulkMetrics,
+		name: "bulk", rootless: true, direct: true, others: otherTunnels, metrics: bulkMetrics,
 		cases: []tunnelCase{
 			{"bulk in, 1 stream", sendBulk(1, inbound, window), bulkTargets},
 			{"bulk out, 1 stream", sendBulk(1, outbound, window), bulkTargets},

@@ -64,7 +64,7 @@ func (t *testbed) startFilters(ctx context.Context) error {
 	for i := range filterCount {
 		name := fmt.Sprint("filter-", i)
 		p := t.addProcess(t.laptop, name, t.exe, "intercept", "create", name, "--workload", devenv.SampleName,
-			"--port", fmt.Sprintf("%d:%s", nginxPort, devenv.SamplePort), fmt.Sprintf(filterKinds[i%len(filterKinds)], i))
+			"--port", formatPort(t.addrs[0])+":"+devenv.SamplePort, fmt.Sprintf(filterKinds[i%len(filterKinds)], i))
 		p.Env = []string{t.config}
 		if _, err := startAndMatch(ctx, p, interceptActive); err != nil {
 			return err

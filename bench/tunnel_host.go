@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 
@@ -81,14 +82,22 @@ func (p netHost) sysctl(name, value string) error {
 	return p.ns.Do(func() error { return os.WriteFile("/proc/sys/net/"+name, []byte(value), 0) })
 }
 
-// run runs a program and returns its output. The host must have its own namespace.
+// do calls f in the host's namespace.
+func (p netHost) do(f func() error) error {
+	if p.ns == nil {
+		return f()
+	}
+	return p.ns.Do(f)
+}
+
+// run runs a program and returns its output.
 func (p netHost) run(ctx context.Context, program string, args ...string) (string, error) {
 	path, err := lookPath(program)
 	if err != nil {
 		return "", err
 	}
 	var out []byte
-	err = p.ns.Do(func() (err error) {
+	err = p.do(func() (err error) {
 		out, err = exec.CommandContext(ctx, path, args...).CombinedOutput()
 		return err
 	})
@@ -106,6 +115,27 @@ func missingProgram(programs ...string) string {
 		}
 	}
 	return ""
+}
+
+// programSources says where to get the programs whose package has another name.
+var programSources = map[string]string{
+	"sshd": "package openssh-server", "ssh": "package openssh-client", "nft": "package nftables",
+	"chisel": "github.com/jpillora/chisel", "frpc": "github.com/fatedier/frp",
+}
+
+// installAdvice tells the user to install those of programs that are missing.
+func installAdvice(programs []string) string {
+	var missing []string
+	for _, name := range programs {
+		if missingProgram(name) == "" {
+			continue
+		}
+		if source, ok := programSources[name]; ok {
+			name += " (" + source + ")"
+		}
+		missing = append(missing, name)
+	}
+	return "install " + strings.Join(missing, " and ")
 }
 
 // lookPath searches PATH and /usr/sbin. It returns an absolute path, which sshd

@@ -42,7 +42,7 @@ func runWrk(window time.Duration, args ...string) tunnelLoad {
 		var out strings.Builder
 		wrk := exec.CommandContext(ctx, "wrk", slices.Concat(args, []string{"-t1", "-d1m", "http://" + t.entry + "/"})...)
 		wrk.Stdout, wrk.Stderr = &out, &out
-		if err := t.cluster.ns.Do(wrk.Start); err != nil {
+		if err := t.cluster.do(wrk.Start); err != nil {
 			return nil, err
 		}
 		m, err := t.sampleRequests(ctx, window)

@@ -70,7 +70,7 @@ func (t *testbed) startKubectl(ctx context.Context, s tunnelSuite, pod string) e
 	if err != nil {
 		return err
 	}
-	t.cluster, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, localAddr(1)
+	t.cluster, t.entry = netHost{ns: c.Net(kubetest.Laptop)}, t.addrs[1]
 	t.laptop, err = t.openPod(kubetest.Node1)
 	if err != nil {
 		return err

@@ -119,3 +119,21 @@ func TestTargetsAndPage(t *testing.T) {
 		t.Errorf("HTML() is not a self-contained page with charts:\n%s", s)
 	}
 }
+
+func TestBars(t *testing.T) {
+	res := NewResult("tunnel")
+	res.Add("HTTP: trivet", metricRate, "requests/s", []float64{40000})
+	res.Add("HTTP: ssh -R", metricRate, "requests/s", []float64{10000})
+	res.Note("skipped chisel")
+	var out strings.Builder
+	res.Bars(&out)
+	for _, want := range []string{
+		"trivet         ████████████████████████████████████████ 40000 requests/s",
+		"ssh -R         ██████████                               10000 requests/s",
+		"skipped chisel",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("Bars() lacks %q:\n%s", want, &out)
+		}
+	}
+}

@@ -26,9 +26,6 @@ const (
 	testbedStartTimeout = 90 * time.Second
 	// settleTime lets a cluster finish its background work before a measurement.
 	settleTime = 500 * time.Millisecond
-	// nginxPort is free because each testbed has its own namespaces. The baselines use
-	// the following ports.
-	nginxPort = 80
 	// linkBuffer is the queue of a link with a limited rate.
 	linkBuffer = 100 * time.Millisecond
 )
@@ -64,8 +61,12 @@ type testbed struct {
 	exe     string
 	kube    *kubernetesBench // used only if the suite asks for it
 	logf    func(format string, args ...any)
+	// rootless puts everything on the loopback interface of this process's namespace.
+	rootless bool
 
 	dir string
+	// addrs are unused loopback addresses: one for nginx, and two for a baseline.
+	addrs []string
 	// Callers run on cluster, and the client and the local process on laptop. They are
 	// the same host unless the suite has a link or Kubernetes. subjectKubectl swaps them.
 	cluster, laptop netHost
@@ -95,6 +96,10 @@ func (t *testbed) start(ctx context.Context, dir string, s tunnelSuite) (err err
 		return err
 	}
 	if err := os.MkdirAll(t.dir, 0o755); err != nil {
+		return err
+	}
+	t.addrs, err = launch.FreeAddrs(3)
+	if err != nil {
 		return err
 	}
 	if s.kubernetes {
@@ -171,6 +176,10 @@ func (t *testbed) Stop() error {
 }
 
 func (t *testbed) createNetwork(link netsim.Rule) error {
+	if t.rootless {
+		t.cluster, t.laptop = netHost{}.loopback(), netHost{}.loopback()
+		return nil
+	}
 	// The queue also holds the data in flight. Zero selects the default.
 	t.net = netsim.New(netsim.Options{Queue: int(link.Rate * (link.Delay + linkBuffer).Seconds())})
 	cluster, clusterErr := t.net.Add("cluster")
@@ -246,9 +255,6 @@ func (t *testbed) startConfigured(ctx context.Context, r role, address, config, 
 	return t.startDaemon(ctx, r, address, program, append(args, path)...)
 }
 
-// localAddr returns the nth loopback address that nginx and the baselines may use.
-func localAddr(n int) string { return fmt.Sprint("127.0.0.1:", nginxPort+n) }
-
 func (t *testbed) startApp() (err error) {
 	host := t.laptop.loopback()
 	if t.subject == subjectTCP {
@@ -271,6 +277,8 @@ worker_rlimit_nofile 16384;
 events { worker_connections 16384; }
 http {
   access_log off;
+  # Only root may write to the default directories.
+  client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
   keepalive_requests 100000000;
   server {
     listen %s backlog=16384;
@@ -285,7 +293,7 @@ func (t *testbed) startNginx(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t.local = localAddr(0)
+	t.local = t.addrs[0]
 	config := filepath.Join(t.dir, "nginx.conf")
 	if err := os.WriteFile(config, fmt.Appendf(nil, nginxConfig, t.local, nginxAnswer), 0o600); err != nil {
 		return err
@@ -310,7 +318,7 @@ func (t *testbed) startCluster(ctx context.Context) error {
 		return err
 	}
 	t.devPID, t.config, t.entry = dev.PID(), formatDevConfig(t.dir), match[1]
-	if addr, err := netip.ParseAddrPort(t.entry); err != nil || addr.Addr().IsLoopback() {
+	if addr, err := netip.ParseAddrPort(t.entry); err != nil || (addr.Addr().IsLoopback() && !t.rootless) {
 		return fmt.Errorf("node is not using sk_lookup:\n%s", dev.LogTail())
 	}
 	servers, serversErr := findChildren(dev.PID(), "server")

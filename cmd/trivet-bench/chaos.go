@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"time"
@@ -20,11 +21,11 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 		Long: "Run servers, nodes, clients and PostgreSQL under load, inject faults from a seed,\n" +
 			"and check the kernel, the traffic, the rows and the reported status. Requires root.",
 	})
-	cmd.AddCommand(newSuiteCommand(output, exe, chaos.Raft, 15*time.Minute, &cobra.Command{
+	cmd.AddCommand(newSuiteCommand(output, exe, chaos.Raft, 30*time.Second, &cobra.Command{
 		Use: "raft", Short: "Inject brief faults into servers and check their consistency",
 		Long: "Run three servers under load, inject faults from a seed, and check the history\n" +
-			"that clients observed. Requires root. Disk and clock faults require a trivet\n" +
-			"binary built with -tags " + chaos.Tags + ".",
+			"that clients observed. Network faults require root, and most disk and clock\n" +
+			"faults a trivet built with -tags " + chaos.Tags + ". The result lists those left out.",
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process grows under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
@@ -38,7 +39,7 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 
 // newSuiteCommand makes cmd run suite.
 func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Duration, cmd *cobra.Command) *cobra.Command {
-	o := chaos.Options{Suite: suite, Progress: os.Stderr}
+	o := chaos.Options{Suite: suite, Progress: os.Stderr, Brief: suite == chaos.Raft}
 	f := cmd.Flags()
 	f.DurationVar(&o.Duration, "duration", duration, "How long to run at least")
 	f.Uint64Var(&o.Seed, "seed", 0, "Seed of the schedule; repeats an earlier run (default: random)")
@@ -67,7 +68,18 @@ func newSuiteCommand(output, exe *string, suite *chaos.Suite, duration time.Dura
 		if !res.Passed() {
 			return errors.New("chaos run failed")
 		}
+		suggestSkipped(res)
 		return err
 	}
 	return cmd
+}
+
+// suggestSkipped prints the commands that inject the faults that a run left out.
+func suggestSkipped(res *chaos.Result) {
+	if len(res.Skipped[chaos.NeedRoot]) > 0 {
+		suggestSudo("To add the faults that need root")
+	}
+	if len(res.Skipped[chaos.NeedHooks]) > 0 {
+		fmt.Fprintf(os.Stderr, "\nTo add the faults that need another build:\n  make trivet-chaos && %s --trivet bin/trivet-chaos\n", commandLine())
+	}
 }

@@ -13,11 +13,13 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"trivet/bench"
+	"trivet/internal/errs"
 )
 
 func main() {
@@ -34,7 +36,7 @@ func newRootCommand() *cobra.Command {
 	var output, exe string
 	cmd.PersistentFlags().StringVarP(&output, "output", "o", "table", "Output format: table or json")
 	cmd.PersistentFlags().StringVar(&exe, "trivet", "", "Path to the trivet binary (default: next to trivet-bench, then in PATH)")
-	cmd.AddCommand(newFailoverCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output, &exe), newCheckCommand(&output, &exe), newModulesCommand(&output, &exe), newRequestsCommand(&output, &exe), newProfilerCommand(&output, &exe), newKubernetesCommand(&output, &exe), newReverseProxyCommand(), newChaosCommand(&output, &exe))
+	cmd.AddCommand(newFailoverCommand(&output, &exe), newRaftCommand(&output, &exe), newSessionsCommand(&output, &exe), newWatchCommand(&output, &exe), newTunnelCommand(&output, &exe), newThroughputCommand(&output, &exe), newCheckCommand(&output, &exe), newModulesCommand(&output, &exe), newRequestsCommand(&output, &exe), newProfilerCommand(&output, &exe), newKubernetesCommand(&output, &exe), newReverseProxyCommand(), newChaosCommand(&output, &exe))
 	return cmd
 }
 
@@ -47,6 +49,22 @@ func printResult(r *bench.Result, output string, w io.Writer) error {
 		return nil
 	}
 	return fmt.Errorf("unknown output format %q: use table or json", output)
+}
+
+// commandLine returns this program's command, quoted for a shell.
+func commandLine() string {
+	var words []string
+	for _, arg := range os.Args {
+		words = append(words, errs.ShellQuote(arg))
+	}
+	return strings.Join(words, " ")
+}
+
+// suggestSudo prints how to repeat this run as root, unless it ran as root.
+func suggestSudo(purpose string) {
+	if os.Geteuid() != 0 {
+		fmt.Fprintf(os.Stderr, "\n%s:\n  sudo %s\n", purpose, commandLine())
+	}
 }
 
 // findTrivet returns the path of the binary to measure.

@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
@@ -21,7 +22,8 @@ func newTunnelCommand(output, exe *string) *cobra.Command {
 		Long: `Measure the throughput, latency and resource usage of tunnels.
 
 Each case runs trivet with its default flags and output in network namespaces of its
-own, and requires root. The default cases take about ten minutes:
+own. Without root, only wrk and bulk run, on the loopback interface. The default
+cases take about ten minutes:
 
   wrk         HTTP requests per second on 64 connections, on one, and on new ones
   bulk        one stream in each direction
@@ -77,6 +79,37 @@ have a 90% confidence interval.`,
 	return cmd
 }
 
+func newThroughputCommand(output, exe *string) *cobra.Command {
+	return &cobra.Command{
+		Use:   "throughput FILE.html",
+		Short: "Plot the throughput of an intercept, beside other tunnels",
+		Long: `Run three cases of "trivet-bench tunnel" in at most about two minutes, and plot their
+rates in the terminal and in a file. "make bench" runs this command.`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			trivet, err := findTrivet(*exe)
+			if err != nil {
+				return err
+			}
+			res, err := bench.Throughput(cmd.Context(), trivet, os.Stderr)
+			if err != nil {
+				return err
+			}
+			if *output == "json" {
+				err = res.JSON(os.Stdout)
+			} else {
+				res.Bars(os.Stdout)
+			}
+			if err := errors.Join(err, writeHTML(res, args[0])); err != nil {
+				return err
+			}
+			suggestSudo("To measure with eBPF, as in a cluster")
+			fmt.Fprintln(os.Stderr, "\nThe plot is in", args[0])
+			return nil
+		},
+	}
+}
+
 func newCheckCommand(output, exe *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check BASE",
@@ -85,7 +118,7 @@ func newCheckCommand(output, exe *string) *cobra.Command {
 alternating between trivet and the binary BASE.
 
 A rate or a CPU time is a loss if its whole confidence interval is more than 5% worse
-than BASE, and is so again with new processes. Requires root, nginx and wrk.
+than BASE, and is so again with new processes. Requires nginx and wrk.
 "make bench-check BASE=COMMIT" builds both binaries and runs this command.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

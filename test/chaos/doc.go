@@ -21,7 +21,9 @@
 //   - [Siege] runs the chart's configuration, limits and RBAC against a Kubernetes API
 //     server, and lets all attacks loose at once. It times another tenant's commands.
 //
-// Runs need root. They share no names, ports or namespaces, so several can proceed at the
+// Without root, only the faults of [Raft] that leave the network alone can run.
+//
+// Runs share no names, ports or namespaces, so several can proceed at the
 // same time, and the checks allow for a busy machine. If a run is killed, only its mounts
 // remain, which the next run removes, and the empty cgroups of a siege.
 package chaos

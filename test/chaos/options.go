@@ -13,8 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"trivet/cluster"
 	"trivet/internal/devenv/launch"
 	"trivet/internal/fault"
@@ -27,6 +25,15 @@ import (
 const (
 	Tags        = "chaos"
 	PlantedTags = "chaos,planted"
+)
+
+// A Need is something that only some faults require.
+type Need string
+
+// The needs of faults.
+const (
+	NeedRoot  Need = "root, with network namespaces and /dev/net/tun"
+	NeedHooks Need = "a trivet built with -tags " + Tags
 )
 
 // A Suite is a load, the faults that it must survive, and the checks that judge it.
@@ -61,12 +68,16 @@ type Suite struct {
 // A faultKind describes one type of fault.
 type faultKind struct {
 	name string
+	// about, if set, explains the name.
+	about string
 	// run injects the fault, checks its effects and repairs it.
 	run method
 	// overlaps is set if the same promises hold while a server is dead too.
 	overlaps bool
 	// needsHooks is set if the binary must be built with Tags.
 	needsHooks bool
+	// rootless is set if the fault needs neither the simulated network nor a mount.
+	rootless bool
 }
 
 // Faults returns the names of the suite's faults.
@@ -77,13 +88,10 @@ func (s *Suite) Faults() (names []string) {
 	return names
 }
 
-// CheckSupported returns an error if this process cannot run the suite.
+// CheckSupported returns an error if this process cannot run the whole suite.
 func (s *Suite) CheckSupported() error {
-	if os.Geteuid() != 0 {
-		return errors.New("chaos runs require root to create network namespaces and mounts")
-	}
-	if err := unix.Access("/dev/net/tun", unix.R_OK|unix.W_OK); err != nil {
-		return fmt.Errorf("chaos runs require /dev/net/tun: %w", err)
+	if err := netsim.Probe(); err != nil {
+		return fmt.Errorf("these faults require %s: %w", NeedRoot, err)
 	}
 	if s.supported != nil {
 		return s.supported()
@@ -104,12 +112,15 @@ type Options struct {
 	// Duration is the time after which no further fault starts, provided that every
 	// selected fault has been injected.
 	Duration time.Duration
-	// Faults selects from [Suite.Faults]. The default is all that Exe supports.
+	// Faults selects from [Suite.Faults]. The default is all. Those that Exe or this
+	// process cannot inject are reported in [Result.Skipped].
 	Faults []string
 	// Plant enables a bug in a binary built with PlantedTags.
 	Plant fault.Bug
 	// Progress, if not nil, receives a line for each action, as does run.log in Dir.
 	Progress io.Writer
+	// Brief keeps the actions within a fault out of Progress.
+	Brief bool
 }
 
 func (o *Options) validate() error {
@@ -127,9 +138,9 @@ func (o *Options) validate() error {
 	return nil
 }
 
-// selectFaults returns the requested faults that the binary supports, and the names of
-// the others.
-func (o *Options) selectFaults() (kinds []faultKind, skipped []string, err error) {
+// selectFaults returns the requested faults that can be injected, and the names of the
+// others by what they lack. unsupported is the result of [Suite.CheckSupported].
+func (o *Options) selectFaults(unsupported error) (kinds []faultKind, skipped map[Need][]string, err error) {
 	hasHooks, hooksErr := launch.HasBuildTag(o.Exe, Tags)
 	hasBugs, bugsErr := launch.HasBuildTag(o.Exe, "planted")
 	if err := errors.Join(hooksErr, bugsErr); err != nil {
@@ -138,19 +149,25 @@ func (o *Options) selectFaults() (kinds []faultKind, skipped []string, err error
 	if o.Plant != "" && !hasBugs {
 		return nil, nil, fmt.Errorf("a planted bug requires a binary built with -tags %s", PlantedTags)
 	}
+	skipped = make(map[Need][]string)
 	for _, k := range o.Suite.faults {
 		switch {
 		case len(o.Faults) > 0 && !slices.Contains(o.Faults, k.name):
+		case unsupported != nil && !k.rootless:
+			skipped[NeedRoot] = append(skipped[NeedRoot], k.name)
 		case k.needsHooks && !hasHooks:
-			skipped = append(skipped, k.name)
+			skipped[NeedHooks] = append(skipped[NeedHooks], k.name)
 		default:
 			kinds = append(kinds, k)
 		}
 	}
-	if len(kinds) == 0 {
-		return nil, nil, fmt.Errorf("%s require a binary built with -tags %s", strings.Join(skipped, ", "), Tags)
+	switch {
+	case len(kinds) > 0:
+		return kinds, skipped, nil
+	case len(skipped[NeedRoot]) > 0:
+		return nil, nil, unsupported
 	}
-	return kinds, skipped, nil
+	return nil, nil, fmt.Errorf("%s require %s", strings.Join(skipped[NeedHooks], ", "), NeedHooks)
 }
 
 // setDefaults also creates the directory.

@@ -83,7 +83,7 @@ func (d *dialer) dial(server int, source *pki.Source) *grpc.ClientConn {
 	cc, err := grpc.NewClient("passthrough:///"+d.servers[server].Config.Advertise,
 		grpc.WithTransportCredentials(credentials.NewTLS(conf)),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return netns.Dial(ctx, d.from, "tcp", address, nil)
+			return launch.Dial(ctx, d.from, address)
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},

@@ -72,7 +72,7 @@ func checkPaused(s *server) error {
 // when it resumes.
 func (r *run) stopOne(ctx context.Context) error {
 	s := r.pickServer()
-	if pick(r, true, false) {
+	if pick(r, true, false) && !r.rootless {
 		// Responses to the server are then in flight, and it could mistake them for fresh ones.
 		defer r.net.Heal()
 		if err := sequence(ctx, r.setRule(r.serverLinks(), netsim.Rule{Delay: 25 * time.Millisecond}), pause(time.Second)); err != nil {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"trivet/test/chaos/load"
@@ -50,6 +51,23 @@ const (
 	countRollouts  = "rollouts"
 )
 
+// checkMeanings explains the keys of Result.Counts that [Raft] sets.
+var checkMeanings = map[string]string{
+	"acknowledged writes": "none may be lost",
+	"availability":        "a majority must keep accepting writes",
+	"commands":            "repairs must succeed",
+	"digests":             "all servers must end in the same state",
+	"exactly once":        "a retried write must apply once",
+	"expiry":              "no session may expire early",
+	"fault":               "a fault must take effect",
+	"linearizable":        "reads and writes must fit one order in time",
+	"one winner":          "only one of competing updates may succeed",
+	"recovery":            "all servers must catch up",
+	"revisions":           "a read must match its server's revision",
+	"snapshots":           "nothing removed may reappear in a watch",
+	"watch":               "a watch must deliver each change, in order",
+}
+
 // maxDivertedPercent limits the requests that reach the application although no fault
 // explains it. A node that gets no CPU for half a second lets connections pass.
 const maxDivertedPercent = 2
@@ -77,9 +95,9 @@ type Result struct {
 	Seed    uint64        `json:"seed"`
 	Dir     string        `json:"dir"`
 	Elapsed time.Duration `json:"elapsedNs"`
-	// Faults covers the repaired faults. Skipped names those that the binary does not support.
+	// Faults covers the repaired faults. Skipped names those that were left out, by what they need.
 	Faults  map[string]FaultStats `json:"faults"`
-	Skipped []string              `json:"skipped,omitempty"`
+	Skipped map[Need][]string     `json:"skipped,omitempty"`
 	// Counts holds the amount of load and the number of items that each check judged.
 	Counts map[string]int `json:"counts"`
 	// Step is the fault in which the run ended, or "start".
@@ -142,36 +160,35 @@ func (r *Result) JSON(w io.Writer) error {
 
 // Text writes a human-readable summary.
 func (r *Result) Text(w io.Writer) {
-	fmt.Fprintf(w, "seed %d, %s\n", r.Seed, r.Elapsed.Round(time.Second))
+	fmt.Fprintf(w, "\nseed %d, %s\n", r.Seed, r.Elapsed.Round(time.Second))
 	fmt.Fprintf(w, "\n%-38s %7s %12s %12s\n", "faults", "count", "max outage", "max recovery")
 	for _, name := range slices.Sorted(maps.Keys(r.Faults)) {
 		f := r.Faults[name]
 		fmt.Fprintf(w, "  %-36s %7d %12s %12s\n", name, f.Count, formatMeasured(f.MaxOutage), formatMeasured(f.MaxRecovery))
 	}
-	if len(r.Skipped) > 0 {
-		fmt.Fprintf(w, "  skipped without -tags %s: %v\n", Tags, r.Skipped)
-	}
+	fmt.Fprintln(w, "An outage lasts from a fault to the next write, and a recovery from its repair until all is healthy.")
 	fmt.Fprintln(w, "\nload and checks")
 	width := 36
 	for key := range r.Counts {
 		width = max(width, len(key))
 	}
 	for _, key := range slices.Sorted(maps.Keys(r.Counts)) {
-		fmt.Fprintf(w, "  %-*s %11d\n", width, key, r.Counts[key])
-	}
-	for _, name := range slices.Sorted(maps.Keys(r.Operations)) {
-		fmt.Fprintf(w, "  %-36s %+v\n", name, r.Operations[name])
+		line := fmt.Sprintf("%-*s %11d  %s", width, key, r.Counts[key], checkMeanings[key])
+		fmt.Fprintln(w, " ", strings.TrimSpace(line))
 	}
 	if r.LongestOutage > 0 {
-		fmt.Fprintf(w, "\nlongest time without an acknowledged write: %s\n", formatMeasured(r.LongestOutage))
+		fmt.Fprintf(w, "\nlongest time without an acknowledged write, also while no majority was up: %s\n", formatMeasured(r.LongestOutage))
 	}
 	if len(r.Denials) > 0 {
 		fmt.Fprintf(w, "\ndenials took effect in %s to %s (promised: %s)\n", slices.Min(r.Denials), slices.Max(r.Denials), revocationBound)
 	}
 	printGrowth(w, r.Growth)
 	printSiege(w, r.Peaks, r.Latencies)
+	for _, need := range slices.Sorted(maps.Keys(r.Skipped)) {
+		fmt.Fprintf(w, "\nleft out, because they need %s:\n  %s\n", need, strings.Join(r.Skipped[need], ", "))
+	}
 	if r.Passed() {
-		fmt.Fprintln(w, "\nPASS")
+		fmt.Fprintf(w, "\nPASS: every check held under %d kinds of fault\n", len(r.Faults))
 		return
 	}
 	fmt.Fprintln(w)

@@ -29,7 +29,11 @@ const awaitTimeout = 90 * time.Second
 // goroutines use only the routes, the event counter, count and abort.
 type run struct {
 	Options
-	start time.Time
+	// rootless puts the servers on the loopback interface and on the disk of Dir.
+	rootless bool
+	// summary receives the line that announces each fault, even if Brief is set.
+	summary io.Writer
+	start   time.Time
 	// stepStart is when the current fault began, and rnd makes its choices.
 	stepStart time.Time
 	rnd       *rand.Rand
@@ -69,8 +73,9 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	kinds, skipped, err := o.selectFaults()
-	if err := cmp.Or(o.Suite.CheckSupported(), err); err != nil {
+	unsupported := o.Suite.CheckSupported()
+	kinds, skipped, err := o.selectFaults(unsupported)
+	if err != nil {
 		return nil, err
 	}
 	temporary := o.Dir == ""
@@ -78,8 +83,9 @@ func Execute(ctx context.Context, o Options) (*Result, error) {
 		return nil, err
 	}
 	r := &run{
-		Options: o, start: time.Now(), serials: map[string]int{}, cluster: &launch.Cluster{Exe: o.Exe, Dir: o.Dir, Defaults: o.Suite.server},
-		result: Result{Seed: o.Seed, Dir: o.Dir, Skipped: skipped, Step: "start", Faults: map[string]FaultStats{}, Counts: map[string]int{}},
+		Options: o, rootless: unsupported != nil, start: time.Now(), serials: map[string]int{},
+		cluster: &launch.Cluster{Exe: o.Exe, Dir: o.Dir, Defaults: o.Suite.server},
+		result:  Result{Seed: o.Seed, Dir: o.Dir, Skipped: skipped, Step: "start", Faults: map[string]FaultStats{}, Counts: map[string]int{}},
 	}
 	err = r.perform(ctx, kinds)
 	for _, cleanup := range slices.Backward(r.cleanups) {
@@ -100,15 +106,19 @@ func (r *run) perform(ctx context.Context, kinds []faultKind) error {
 		return err
 	}
 	r.onClose(log.Close)
-	r.Progress = io.MultiWriter(log, r.Progress)
-	r.logf("seed %d, directory %s", r.Seed, r.Dir)
+	r.summary = io.MultiWriter(log, r.Progress)
+	r.Progress = r.summary
+	if r.Brief {
+		r.Progress = log
+	}
+	r.announce("injecting %d kinds of fault into %d servers under load (seed %d, logs in %s)", len(kinds), numServers, r.Seed, r.Dir)
 
 	r.background, r.abort = context.WithCancelCause(ctx)
 	injectFaults := func(ctx context.Context) error { return r.injectFaults(ctx, kinds) }
 	err = sequence(r.background, r.startCluster, r.bind(r.Suite.start), injectFaults)
 	err = cmp.Or(context.Cause(r.background), err)
 	r.result.Elapsed = time.Since(r.start)
-	r.logf("stopping")
+	r.announce("stopping the load and checking the results")
 	r.abort(nil)
 	r.wg.Wait()
 
@@ -146,7 +156,7 @@ func (r *run) injectFaults(ctx context.Context, kinds []faultKind) error {
 		// Each step has its own generator, so that timing in one does not change the next.
 		r.stepStart, r.rnd = time.Now(), rand.New(rand.NewPCG(r.Seed, uint64(n)))
 		r.result.Step = fmt.Sprintf("#%d %s", n, k.name)
-		r.logf("%s", r.result.Step)
+		r.announce("%-26s %s", r.result.Step, k.about)
 		if err := r.runStep(ctx, k); err != nil {
 			violation := &Violation{CheckFault, err.Error()}
 			errors.As(err, &violation) // prefer a more specific check
@@ -265,9 +275,13 @@ func (r *run) count(key string, n int) {
 	r.result.Counts[key] += n
 }
 
-// logf prints the time of day, for comparison with the logs of the processes.
-func (r *run) logf(format string, args ...any) {
-	fmt.Fprintf(r.Progress, "%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
+func (r *run) announce(format string, args ...any) { printTimed(r.summary, format, args...) }
+
+func (r *run) logf(format string, args ...any) { printTimed(r.Progress, format, args...) }
+
+// printTimed prints the time of day, for comparison with the logs of the processes.
+func printTimed(w io.Writer, format string, args ...any) {
+	fmt.Fprintf(w, "%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
 func (r *run) saveJSON(name string, v any) error {

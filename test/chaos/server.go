@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -61,6 +62,9 @@ func (r *run) startCluster(ctx context.Context) (err error) {
 }
 
 func (r *run) addHost(name string) (*netsim.Host, error) {
+	if r.rootless {
+		return &netsim.Host{Name: name, Addr: netip.MustParseAddr("127.0.0.1")}, nil
+	}
 	host, err := r.net.Add(name)
 	if err == nil {
 		r.hosts = append(r.hosts, host)
@@ -92,7 +96,7 @@ func (r *run) newServer() (*server, error) {
 	}
 	s := &server{Server: base}
 	r.adopt(s.Process)
-	if size := r.Suite.serverDisk; size > 0 {
+	if size := r.Suite.serverDisk; size > 0 && !r.rootless {
 		s.Config.DataDir = filepath.Join(r.diskOf(s), "data")
 		if err := disk.Mount(r.diskOf(s), size); err != nil {
 			return nil, err

@@ -25,6 +25,14 @@ const (
 	deviceQueue = 4096
 )
 
+// Probe returns an error if this process cannot create a network. Even root may be unable
+// to, as in a container.
+func Probe() error {
+	n := New(Options{})
+	_, err := n.Add("probe")
+	return errors.Join(err, n.Close())
+}
+
 // openTUN creates a TUN device with address addr in ns, and brings it and loopback
 // up.
 func openTUN(ns *netns.Handle, addr netip.Prefix, mtu int) (*os.File, error) {
