@@ -83,6 +83,7 @@ var allowed = map[string][]string{
 	"console":          {"client", "local", "modules", "proto", "internal"},
 	"internal":         {"proto", "internal"},
 	"modules":          {"internal"},
+	"examples":         {"client", "proto"},
 	"bench":            {"fsm", "cluster", "tunnel", "node", "client", "proto", "internal", "internal/devenv", "test"},
 	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "local", "modules", "proto", "internal", "internal/devenv"},
 	"internal/devenv":  {"cluster", "node", "client", "modules", "proto", "internal"},
