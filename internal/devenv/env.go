@@ -55,6 +55,8 @@ type Options struct {
 	Modules bool
 	// Sinks configures the destinations of module rows. Its paths must be absolute.
 	Sinks module.SinkSettings
+	// Rootless makes the node proxy a plain listener, even if it could steal connections.
+	Rootless bool
 	// Operator gives the "dev" context the operator role instead of the client role.
 	Operator bool
 	// Compat, if not empty, opens a plaintext loopback listener on each server for
@@ -66,6 +68,14 @@ type Options struct {
 	Exe string
 	// Progress, if not nil, is called after each startup step.
 	Progress func(format string, args ...any)
+}
+
+// probeSteal returns the reason why the node cannot use sk_lookup, or nil.
+func (o Options) probeSteal() error {
+	if o.Rootless {
+		return errors.New("the rootless mode was requested")
+	}
+	return sklookup.Probe()
 }
 
 // An Env is a running environment. Only AddServer and DropServer modify its fields.
@@ -150,7 +160,7 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 	if o.Nodes == 0 {
 		return nil
 	}
-	if err := e.startSample(ctx); err != nil {
+	if err := e.startSample(ctx, o); err != nil {
 		return err
 	}
 	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
@@ -252,8 +262,8 @@ func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
 
 // startSample writes the workloads file and starts the sample, in its own network
 // namespace if possible.
-func (e *Env) startSample(ctx context.Context) error {
-	if err := sklookup.Probe(); err != nil {
+func (e *Env) startSample(ctx context.Context, o Options) error {
+	if err := o.probeSteal(); err != nil {
 		e.StealReason = err.Error()
 	} else {
 		e.net, err = newNetwork(e.Dir)
