@@ -47,7 +47,7 @@ func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.Pod
 			return err
 		}
 	}
-	conn, err := dialFromPod(ctx, r, req)
+	conn, err := s.dialFromPod(ctx, r, req)
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.Pod
 	return nil
 }
 
-func dialFromPod(ctx context.Context, r podRequest, req *carrierv1.PodDial) (net.Conn, error) {
+func (s *Server) dialFromPod(ctx context.Context, r podRequest, req *carrierv1.PodDial) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(req.GetAddress())
 	if err != nil {
 		return nil, err
@@ -79,7 +79,11 @@ func dialFromPod(ctx context.Context, r podRequest, req *carrierv1.PodDial) (net
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := podnet.Of(r.pod).DialContext(ctx, network, to.String())
+	via := to
+	if network == "tcp" && !podnet.Of(r.pod).HasNamespace() {
+		via = s.findProxy(r.admission.GetDestination(), to)
+	}
+	conn, err := podnet.Of(r.pod).DialContext(ctx, network, via.String())
 	if err == nil {
 		return conn, nil
 	}
@@ -90,6 +94,24 @@ func dialFromPod(ctx context.Context, r podRequest, req *carrierv1.PodDial) (net
 		err = syscall.ETIMEDOUT
 	}
 	return nil, errs.New(codes.Unavailable, tunnel.ReasonRejected, "connect to %s from pod %s: %w", to, r.pod.Name, err)
+}
+
+// findProxy returns the address on which this node's proxy backend serves a TCP port of a
+// workload's pod. For any other destination, it returns to.
+func (s *Server) findProxy(owner *carrierv1.Workload, to netip.AddrPort) netip.AddrPort {
+	set, _ := s.cfg.Workloads()
+	for _, w := range set.Workloads {
+		if w.Namespace != owner.GetNamespace() || w.Name != owner.GetName() {
+			continue
+		}
+		for _, pod := range w.Pods {
+			port, _ := findPort(pod, strconv.Itoa(int(to.Port())))
+			if pod.IP == to.Addr() && !pod.Net.Known() && port.Listen.IsValid() {
+				return port.Listen
+			}
+		}
+	}
+	return to
 }
 
 // hasOwnNetwork reports whether pod is isolated from the node's network.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"trivet/client"
+	"trivet/internal/errs"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/shell"
 )
@@ -95,10 +96,12 @@ func suggestRequest(origin Origin, f client.HTTPFilter, status client.InterceptS
 	if req == nil || port.Address == "" || port.Protocol != "TCP" {
 		return ""
 	}
-	words, syntax := []string{"try in the cluster:", "curl"}, shell.POSIX
+	// The address exists only in the cluster. The proxy reaches it from any machine, without privileges.
+	run := fmt.Sprintf("try: trivet run -n %s -w %s --network proxy --", errs.ShellQuote(status.Namespace), errs.ShellQuote(status.Workload))
+	words, syntax := []string{run, "curl"}, shell.Current()
 	_, notAnAddress := netip.ParseAddrPort(port.Address)
 	if origin.HasNetwork && (!origin.NamesOnly || notAnAddress != nil) {
-		words[0], syntax = "try: trivet exec --", shell.Current()
+		words[0] = "try: trivet exec --"
 	}
 	switch method := string(req.Method); method {
 	case "GET":
