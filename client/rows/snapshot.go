@@ -301,6 +301,10 @@ func noAnswer(failures []Failure) error {
 	if isPermanent(failures[0].Err) {
 		return failures[0].Err
 	}
+	// A node that refuses has answered, and has said why.
+	if !slices.ContainsFunc(failures, func(f Failure) bool { return errs.Code(f.Err) != codes.FailedPrecondition }) {
+		return errs.Errorf(codes.FailedPrecondition, "%s", describeFailures(failures))
+	}
 	return errs.Errorf(codes.Unavailable, "no node answered: %s", describeFailures(failures)).
 		WithHint("run 'trivet node list' to see which nodes are connected")
 }

@@ -7,8 +7,12 @@ import (
 	"io"
 	"log/slog"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/node/debug/ftrace"
 	"trivet/node/debug/image"
+	"trivet/node/privilege"
 )
 
 // kernelTracer implements [Tracer] with ftrace.
@@ -17,9 +21,20 @@ type kernelTracer struct {
 	logger *slog.Logger
 }
 
-// newKernelTracer returns nil if tracing is unavailable, so that the rest of the
+// A refusingTracer answers every request with an error.
+type refusingTracer struct{ err error }
+
+func (t refusingTracer) Open(string, []string, []string, TraceOptions) (TraceSession, error) {
+	return nil, t.err
+}
+
+// newKernelTracer returns nil if the kernel cannot trace, so that the rest of the
 // debug service can still run.
 func newKernelTracer(logger *slog.Logger) Tracer {
+	if privilege.Check() != nil {
+		// Clients get the same code as from a kernel that cannot trace.
+		return refusingTracer{errs.Errorf(codes.Unavailable, "kernel tracing needs root on the node").WithHint(privilege.Hint)}
+	}
 	t, err := ftrace.New(ftrace.Config{})
 	if err != nil {
 		logger.Warn("kernel tracing is unavailable", "err", err)

@@ -38,6 +38,7 @@ import (
 	"trivet/node/module/profiler"
 	"trivet/node/module/rowapi"
 	"trivet/node/module/worker"
+	"trivet/node/privilege"
 	"trivet/node/report"
 	"trivet/node/workload/containerd"
 	"trivet/proto/tricorder/deployer"
@@ -141,12 +142,16 @@ func Run(ctx context.Context, cfg Config) error {
 	defer wg.Wait()
 	wg.Go(func() {
 		// Modules keep recording even if their rows cannot be served.
-		service := rowapi.New(rowapi.Config{Router: router, Store: store, Runs: runs, HoldView: cfg.HoldView, Record: profiles.Record, Logger: cfg.Logger})
+		service := rowapi.New(rowapi.Config{
+			Router: router, Store: store, Runs: runs, HoldView: cfg.HoldView, Record: profiles.Record, Refusal: privilege.Check(), Logger: cfg.Logger,
+		})
 		if err := service.Serve(ctx, cfg.Listener, cfg.Certs); err != nil {
 			cfg.Logger.Error("rows service failed", "err", err)
 		}
 	})
-	wg.Go(func() { report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check)...) })
+	wg.Go(func() {
+		report.Run(ctx, "modules", cfg.Pool, cfg.Certs, append(cfg.Checks, router.Check, report.CheckPrivileges)...)
+	})
 	var first *serverpool.Conn
 	cfg.Pool.RunStream(ctx, "module", func(ctx context.Context, conn *serverpool.Conn) error {
 		if fault.Planted(fault.NoModuleFailover) {

@@ -90,7 +90,7 @@ func (f *facts) checkRollout(sub subject, module *commandv1.ModuleRow) {
 	case commandv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK:
 		// A later change of the module, or a day, makes the rollback old news.
 		if last.GetEndedAt() >= module.GetChangedAt() && f.since(last.GetEndedAt()) < day {
-			sub.add("rollout", warning, "fix the module and deploy it again", "rolled back: %.400s", last.GetMessage())
+			sub.add("rollout", warning, "remove that cause, and deploy the module again", "rolled back: %.400s", last.GetMessage())
 		}
 	case commandv1.RolloutState_ROLLOUT_STATE_RUNNING, commandv1.RolloutState_ROLLOUT_STATE_PREFLIGHT:
 		progress := last.GetWaveStartedAt()

@@ -23,6 +23,7 @@ import (
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
+	"trivet/node/privilege"
 )
 
 // A Host is the process that keeps its privileges while a module runs. It receives
@@ -58,6 +59,9 @@ func NewLoader() *Loader { return &Loader{types: btf.NewCache()} }
 // Load loads the bundle's programs into the kernel without attaching them. Errors
 // are of type [errs.Error].
 func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
+	if err := privilege.Check(); err != nil {
+		return nil, err
+	}
 	if err := rlimit.RemoveMemlock(); err != nil {
 		return nil, classify("", err)
 	}

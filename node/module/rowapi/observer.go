@@ -88,6 +88,9 @@ type call struct {
 // beginCall returns the call of ctx with its meter running, and a context that also ends when
 // an observer loses its access.
 func (s *Service) beginCall(ctx context.Context) (context.Context, *call, error) {
+	if s.cfg.Refusal != nil {
+		return nil, nil, s.cfg.Refusal
+	}
 	peer := findPeer(ctx)
 	if peer.ID.Role != pki.RoleClient {
 		return ctx, &call{Service: s, release: func() {}}, nil

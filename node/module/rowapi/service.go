@@ -69,7 +69,9 @@ type Config struct {
 	Runs     *Runs
 	HoldView HoldViewFunc
 	Record   RecordFunc
-	Logger   *slog.Logger
+	// Refusal, if not nil, says why the node can record nothing. It answers every read.
+	Refusal error
+	Logger  *slog.Logger
 }
 
 // Service implements the Rows service.
