@@ -79,7 +79,7 @@ func (f *floodRun) deploy(ctx context.Context, devFlags ...string) (node, server
 		return nil, nil, err
 	}
 	dev := f.addProcess("dev", append([]string{"dev", "--dir", f.dir}, devFlags...)...)
-	if _, err := startAndMatch(ctx, dev, devReady); err != nil {
+	if _, err := startDev(ctx, dev); err != nil {
 		return nil, nil, err
 	}
 	f.env = []string{formatDevConfig(f.dir)}

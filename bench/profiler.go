@@ -91,7 +91,7 @@ func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
 // startBusyNode starts a development cluster and the loads, and returns the modules process.
 func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) {
 	dev := r.addProcess("dev", "dev", "--dir", r.dir)
-	if _, err := startAndMatch(ctx, dev, devReady); err != nil {
+	if _, err := startDev(ctx, dev); err != nil {
 		return nil, err
 	}
 	r.env = []string{formatDevConfig(r.dir)}

@@ -102,7 +102,7 @@ func (r *requestsRun) start(ctx context.Context) error {
 		return err
 	}
 	dev := r.addProcess("dev", "dev", "--dir", r.dir)
-	if _, err := startAndMatch(ctx, dev, devReady); err != nil {
+	if _, err := startDev(ctx, dev); err != nil {
 		return err
 	}
 	r.env = []string{formatDevConfig(r.dir)}

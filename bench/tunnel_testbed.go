@@ -307,13 +307,19 @@ var (
 	interceptActive = regexp.MustCompile(`intercept \S+ is active`)
 )
 
+// startDev starts "trivet dev" with one idle workload and no module, and returns the match of devReady.
+func startDev(ctx context.Context, dev *launch.Process) ([]string, error) {
+	dev.Env = append(slices.Clone(dev.Env), "TRIVET_DEV_IDLE=1")
+	return startAndMatch(ctx, dev, devReady)
+}
+
 // formatDevConfig returns the environment entry that selects "trivet dev --dir dir".
 func formatDevConfig(dir string) string { return "TRIVET_CONFIG=" + filepath.Join(dir, "context.yaml") }
 
 // startCluster runs "trivet dev".
 func (t *testbed) startCluster(ctx context.Context) error {
 	dev := t.addProcess(t.cluster, "dev", t.exe, "dev", "--dir", t.dir)
-	match, err := startAndMatch(ctx, dev, devReady)
+	match, err := startDev(ctx, dev)
 	if err != nil {
 		return err
 	}

@@ -10,11 +10,13 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"os/exec"
 	"os/user"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"trivet/client"
@@ -51,6 +53,8 @@ type Options struct {
 	Dir string
 	// Servers is 1, 3 or 5; Nodes is 0 or 1.
 	Servers, Nodes int
+	// Shop runs the services of package sample under load, instead of the idle sample.
+	Shop bool
 	// Modules lets the node run modules, including unsigned ones.
 	Modules bool
 	// Sinks configures the destinations of module rows. Its paths must be absolute.
@@ -87,7 +91,7 @@ type Env struct {
 	Addresses []string
 	// CompatAddresses are the addresses of the servers' plaintext listeners.
 	CompatAddresses []string
-	// Node and Sample are nil without a node.
+	// Node and Sample are nil without a node. Sample is also nil with Options.Shop.
 	Node, Sample *launch.Process
 	// ContextFile is the CLI configuration file, with the contexts "dev" and
 	// "dev-operator".
@@ -98,12 +102,13 @@ type Env struct {
 	// ModulesReason, if not empty, explains why modules cannot run although
 	// Options.Modules is set.
 	ModulesReason string
-	// URLs are the sample's URLs, IPv4 first.
+	// URLs are those of the sample, IPv4 first, or that of the shop's frontend.
 	URLs []string
 	// TrafficPIDFile holds the PID of the node's traffic process.
 	TrafficPIDFile string
 
-	net *network
+	net  *network
+	shop shop
 }
 
 // Start starts an environment and waits until it is ready. On error, no process is
@@ -160,7 +165,15 @@ func (e *Env) start(ctx context.Context, o Options, progress func(string, ...any
 	if o.Nodes == 0 {
 		return nil
 	}
-	if err := e.startSample(ctx, o); err != nil {
+	e.StealBackend = steal.NameSkLookup
+	if err := o.probeSteal(); err != nil {
+		e.StealBackend, e.StealReason = steal.NameProxy, err.Error()
+	}
+	startWorkloads := e.startSample
+	if o.Shop {
+		startWorkloads = e.startShop
+	}
+	if err := startWorkloads(ctx); err != nil {
 		return err
 	}
 	progress("sample application listening on %s", strings.Join(e.URLs, " and "))
@@ -262,10 +275,9 @@ func (e *Env) NodeMetric(ctx context.Context, name string) (float64, error) {
 
 // startSample writes the workloads file and starts the sample, in its own network
 // namespace if possible.
-func (e *Env) startSample(ctx context.Context, o Options) error {
-	if err := o.probeSteal(); err != nil {
-		e.StealReason = err.Error()
-	} else {
+func (e *Env) startSample(ctx context.Context) error {
+	if e.StealBackend == steal.NameSkLookup {
+		var err error
 		e.net, err = newNetwork(e.Dir)
 		if err != nil {
 			return err
@@ -275,16 +287,12 @@ func (e *Env) startSample(ctx context.Context, o Options) error {
 	port := map[string]any{"name": SamplePort, "port": samplePort}
 	args := []string{"sample"}
 	if e.net != nil {
-		e.StealBackend = steal.NameSkLookup
 		pod["netns"], pod["ip"] = e.net.path, e.net.pod4.String()
-		// The sample needs its own cgroup, like a container, for source addresses to be
-		// preserved.
 		args = append(args, "--netns", e.net.path, "--cgroup", e.net.name, "--listen", ":"+strconv.Itoa(samplePort))
 		for _, ip := range []netip.Addr{e.net.pod4, e.net.pod6} {
 			e.URLs = append(e.URLs, "http://"+netip.AddrPortFrom(ip, samplePort).String()+"/")
 		}
 	} else {
-		e.StealBackend = steal.NameProxy
 		addrs, err := launch.FreeAddrs(2)
 		if err != nil {
 			return err
@@ -350,6 +358,21 @@ func (e *Env) startNode(ctx context.Context, o Options) error {
 	return e.Node.WaitReady(ctx)
 }
 
+// Command returns an unstarted CLI command for the environment, which gets SIGINT when ctx
+// is done. It omits the user's TRIVET_* variables and trivet.yaml, which could select a real
+// cluster.
+func (e *Env) Command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, e.Exe, args...)
+	cmd.Dir = "/"
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "TRIVET_") })
+	// ctx decides how long to wait, because the machine may be slow.
+	cmd.Env = append(cmd.Env, "TRIVET_CONFIG="+e.ContextFile, "TRIVET_TIMEOUT=1h")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.WaitDelay = launch.StopTimeout
+	return cmd
+}
+
 // TrafficPID returns the PID of the node's traffic process.
 func (e *Env) TrafficPID() (int, error) {
 	return launch.ReadPIDFile(e.TrafficPIDFile)
@@ -366,7 +389,7 @@ func (e *Env) Close() error {
 	}
 	stop(e.Node)
 	stop(e.Sample)
-	errs = append(errs, launch.StopAll(e.Servers))
+	errs = append(errs, e.shop.close(), launch.StopAll(e.Servers))
 	if e.net != nil {
 		// Best effort: the sample may have failed to create the cgroup, and an empty
 		// one is harmless.
@@ -383,6 +406,9 @@ func (e *Env) Procs() []*launch.Process {
 		if p != nil {
 			out = append(out, p)
 		}
+	}
+	for _, p := range e.shop.pods {
+		out = append(out, p.Process)
 	}
 	return out
 }

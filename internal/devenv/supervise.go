@@ -41,6 +41,9 @@ func (e *Env) Supervise(ctx context.Context, progress func(format string, args .
 				if err := p.Start(); err != nil {
 					return fmt.Errorf("restart %s: %w", p.Name, err)
 				}
+				if err := e.saveShop(); err != nil {
+					return err
+				}
 			}
 		})
 	}

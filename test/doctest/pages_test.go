@@ -29,13 +29,12 @@ func TestDemoWithoutRoot(t *testing.T) {
 		// The demo must need no other program, and ignore the user's cluster.
 		Command: "setpriv --reuid 4242 --regid 4242 --clear-groups env PATH= TRIVET_CONTEXT=production bin/trivet demo",
 		Output: []string{
-			"Record requests skipped: loading eBPF programs requires root",
-			"Find the failing route skipped: requires the module",
-			"Catch a failing request ok: ...",
-			"Kill the leader under load ok: ...",
-			"Replay the caught request ok: ...",
-			"Trace program executions skipped: kernel tracing requires root",
-			"Demo passed, but skipped 5 of 14 steps. ...",
+			"# Some orders fail. trivet top ... is skipped: loading eBPF programs requires root.",
+			"quantity: 12",
+			"$ kill -9 ...",
+			"... panic at inventory.go:...",
+			"Demo passed, without top and profile. To see them: sudo bin/trivet demo, or docker compose up",
+			"To explore ...: bin/trivet dev",
 		},
 	}}})
 }

@@ -38,11 +38,6 @@ func TestAPIDocs(t *testing.T) {
 		return nil
 	})
 
-	const intercept = "TRIVET_CONFIG=.trivet/context.yaml trivet intercept create -w sample -p 9 -- true"
-	if out, err := sh.run(t, intercept); err != nil || strings.Contains(out, "existing connection") {
-		t.Errorf("the sample must start without connections: %v\n%s", err, out)
-	}
-
 	examples := 0
 	for _, block := range regexp.MustCompile("(?s)```(sh|console)(\n.*?)```").FindAllStringSubmatch(string(doc), -1) {
 		if block[1] == "sh" {

@@ -1,5 +1,7 @@
 //go:build linux
 
+// Package demo implements "trivet demo". It tracks down the bug of the sample shop with the
+// commands that a user would type, shows their output, and fails if that is not as told.
 package demo
 
 import (
@@ -7,287 +9,170 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"syscall"
-	"time"
+	"net"
+	"net/http"
+	"os"
+	"strings"
 
 	"trivet/internal/devenv"
-	"trivet/node/traffic/steal"
+	"trivet/internal/devenv/launch"
+	"trivet/internal/devenv/sample"
 )
 
-const (
-	interceptName  = "demo"
-	stepTimeout    = 2 * time.Minute
-	sampleRequests = 20
-	failOpenLimit  = time.Second
-)
-
-// Options configures [Run].
-type Options struct {
-	// Dir is the working directory.
-	Dir string
-	// Exe is the path of the trivet binary.
-	Exe string
-	// Out receives the result of each step.
-	Out io.Writer
-}
-
-// demo holds the state of one run.
 type demo struct {
-	opts   Options
-	env    *devenv.Env
-	report Report
-
-	local     string
-	marker    string // the name of the program that runMarker executes
-	caught    string // the ID of the request to replay
-	intercept *intercept
-	ops       *devenv.Operators
+	*terminal
+	// local is the intercept with the user's copy of inventory, which listens on localAddr.
+	local     *job
+	localAddr string
 }
 
-var errSkipped = errors.New("skipped")
-
-// Run runs the demo. Failed steps are recorded in the report.
-func Run(ctx context.Context, o Options) *Report {
-	d := &demo{opts: o, marker: fmt.Sprintf("demo-%06x", rand.N(1<<24))}
-	d.report.OK = true
-	d.run(ctx)
-	if err := d.close(); err != nil {
-		d.step("Shut down the cluster", func() (string, error) { return "", err })
+// Run runs the demo with its files in dir, and leaves no process behind. program is how the
+// user calls this executable.
+func Run(ctx context.Context, dir, program string, out io.Writer) error {
+	ctx, t := newTerminal(ctx, out)
+	d := &demo{terminal: t}
+	err := d.tell(ctx, dir)
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
 	}
-	return &d.report
+	if err := errors.Join(err, t.close()); err != nil {
+		return err
+	}
+	switch {
+	case d.env.ModulesReason == "":
+		t.printf("\nDemo passed.\n")
+	case os.Geteuid() == 0:
+		t.printf("\nDemo passed, without top and profile: %s\n", d.env.ModulesReason)
+	default:
+		t.printf("\nDemo passed, without top and profile. To see them: sudo %s demo, or docker compose up\n", program)
+	}
+	t.printf("To explore this cluster and its web console yourself: %s dev\n", program)
+	return nil
 }
 
-func (d *demo) run(ctx context.Context) {
-	addr, stopLocal, err := serveLocal(backendLocal)
+func (d *demo) tell(ctx context.Context, dir string) (err error) {
+	d.say("Start three servers, a node, and a shop with customers: frontend -> checkout -> inventory.")
+	d.env, err = devenv.Start(ctx, devenv.Options{
+		Dir: dir, Servers: 3, Nodes: 1, Shop: true, Modules: true, Operator: true,
+		Progress: func(format string, args ...any) { d.printf(format+"\n", args...) },
+	})
 	if err != nil {
-		d.step("Start a local HTTP server", func() (string, error) { return "", err })
-		return
+		return err
 	}
-	defer stopLocal()
-	d.local = addr
-	for _, s := range d.listSteps() {
-		if s.heading != "" {
-			fmt.Fprintf(d.opts.Out, "\n%s\n", s.heading)
-			continue
-		}
-		sctx, cancel := context.WithTimeout(ctx, stepTimeout)
-		ok := d.step(s.name, func() (string, error) { return s.run(sctx) })
-		cancel()
-		if !ok {
-			return
-		}
-	}
-}
-
-// A plannedStep is either a heading or a named check that returns its findings.
-type plannedStep struct {
-	heading string
-	name    string
-	run     func(context.Context) (string, error)
-}
-
-func (d *demo) listSteps() []plannedStep {
-	signalTraffic := func(sig syscall.Signal) func(context.Context) (string, error) {
-		return func(ctx context.Context) (string, error) { return d.stopTraffic(ctx, sig) }
-	}
-	return []plannedStep{
-		{heading: "Start a local cluster (trivet dev)"},
-		{name: "Start three servers and a node", run: d.start},
-
-		{heading: "Find what is failing (trivet top, trivet requests catch)"},
-		{name: "Record requests", run: d.deployModule},
-		{name: "Find the failing route", run: d.findFailingRoute},
-		{name: "Catch a failing request", run: d.catchRequest},
-
-		{heading: "Serve the workload locally while things fail (trivet intercept create)"},
-		{name: "Share it between two developers", run: d.shareWorkload},
-		{name: "Take all of its traffic", run: d.createIntercept},
-		{name: "Freeze the node's traffic process", run: signalTraffic(syscall.SIGSTOP)},
-		{name: "Kill the node's traffic process", run: signalTraffic(syscall.SIGKILL)},
-		{name: "Kill the relay during a download", run: d.download},
-		{name: "Kill the leader under load", run: d.killLeader},
-
-		{heading: "Go on with that server dead (trivet requests replay, trivet debug trace)"},
-		{name: "Check the intercept", run: d.checkIntercept},
-		{name: "Replay the caught request", run: d.replayRequest},
-		{name: "End the intercept with Ctrl-C", run: d.removeIntercept},
-		{name: "Trace program executions", run: d.traceNode},
-	}
-}
-
-// step runs and records one step. It reports whether the demo can continue.
-func (d *demo) step(name string, f func() (string, error)) bool {
-	fmt.Fprintf(d.opts.Out, "  %-35s ", name)
-	start := time.Now()
-	detail, err := f()
-	s := Step{Name: name, OK: err == nil, Detail: detail, Ms: millis(time.Since(start))}
-	if errors.Is(err, errSkipped) {
-		s.Skipped, s.OK = true, true
-	} else if err != nil {
-		s.Detail = err.Error()
-		d.report.OK = false
-	}
-	d.report.Steps = append(d.report.Steps, s)
-	fmt.Fprintf(d.opts.Out, "%s: %s\n", s.verdict(), s.Detail)
-	return s.OK
-}
-
-func (d *demo) close() error {
-	var all []error
-	if d.intercept != nil {
-		all = append(all, d.intercept.interrupt())
-	}
-	if d.ops != nil {
-		d.ops.Close()
-	}
-	if d.env != nil {
-		all = append(all, d.env.Close())
-	}
-	return errors.Join(all...)
-}
-
-func (d *demo) start(ctx context.Context) (string, error) {
-	env, err := devenv.Start(ctx, devenv.Options{Dir: d.opts.Dir, Servers: 3, Nodes: 1, Modules: true, Operator: true, Exe: d.opts.Exe})
-	if err != nil {
-		return "", err
-	}
-	d.env = env
-	d.report.StealBackend = env.StealBackend
-	d.ops, err = env.Operators(ctx)
-	if err != nil {
-		return "", err
-	}
-	detail := fmt.Sprintf("mutual TLS enabled, steal backend %s", env.StealBackend)
-	if env.StealReason != "" {
-		detail += " (" + env.StealReason + ")"
-	}
-	return detail, nil
-}
-
-// checkBackend sends several requests and checks that want serves all of them.
-func (d *demo) checkBackend(ctx context.Context, want string) (string, error) {
-	hc := newHTTPClient()
-	var sum time.Duration
-	for i := range sampleRequests {
-		r := sendRequest(ctx, hc, d.env.URLs[i%len(d.env.URLs)])
-		d.report.RequestsTotal++
-		if r.err != nil || r.backend != want {
-			d.report.RequestsFailed++
-			return "", errors.Join(fmt.Errorf("request %d of %d was served by %q, want %q", i+1, sampleRequests, r.backend, want), r.err)
-		}
-		sum += r.end.Sub(r.start)
-	}
-	name := map[string]string{backendApp: "the application", backendLocal: "the local process"}[want]
-	return fmt.Sprintf("%d of %d requests served by %s, mean latency %s", sampleRequests, sampleRequests, name, formatMillis(millis(sum/sampleRequests))), nil
-}
-
-func (d *demo) checkIntercepted(ctx context.Context) (string, error) {
-	if err := d.waitForBackend(ctx, backendLocal); err != nil {
-		return "", err
-	}
-	return d.checkBackend(ctx, backendLocal)
-}
-
-// waitForBackend sends requests until want serves one.
-func (d *demo) waitForBackend(ctx context.Context, want string) error {
-	hc := newHTTPClient()
-	for {
-		r := sendRequest(ctx, hc, d.env.URLs[0])
-		if r.err == nil && r.backend == want {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("no request was served by %q: %w", want, ctx.Err())
+	for _, step := range []func(context.Context) error{d.find, d.catch, d.intercept, d.killLeader, d.replay, d.leave} {
+		if err := step(ctx); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
-func (d *demo) createIntercept(ctx context.Context) (string, error) {
-	leader, err := d.ops.Leader(ctx)
-	if err != nil {
-		return "", err
+func (d *demo) find(ctx context.Context) error {
+	if d.env.ModulesReason != "" {
+		d.say("Some orders fail. trivet top would trace them to inventory, but is skipped: %s.", d.env.ModulesReason)
+		return d.runUntil(ctx, "workload list", `inventory .* 1/1`)
 	}
-	// The path is fixed so that the demo has a relay to kill.
-	i, err := d.startIntercept(ctx, interceptName, d.local, "--attach", d.env.Addresses[leader], "--route", "relay")
-	if err != nil {
-		return "", err
+	d.say("Some orders fail. Record requests with eBPF, without restarting anything, and find the cause.")
+	if err := d.run(ctx, "module deploy "+devenv.SampleModule, ""); err != nil {
+		return err
 	}
-	d.intercept = i
-	if err := i.await(ctx, "active", 0); err != nil {
-		return "", err
+	if err := d.runUntil(ctx, "top", `(?s)POST /reserve .*\(via inventory\)`); err != nil {
+		return err
 	}
-	return d.checkIntercepted(ctx)
+	d.say("The errors start in inventory. And where does checkout spend its time?")
+	return d.runUntil(ctx, "profile -w checkout --for 5s", `bestDiscount`)
 }
 
-func (d *demo) removeIntercept(ctx context.Context) (string, error) {
-	i := d.intercept
-	d.intercept = nil
-	if err := i.interrupt(); err != nil {
-		return "", err
-	}
-	return d.checkBackend(ctx, backendApp)
+func (d *demo) catch(ctx context.Context) error {
+	d.say("Catch the next request that fails in inventory.")
+	return d.run(ctx, "requests catch -w inventory --status 5xx", `quantity: +12`)
 }
 
-// stopTraffic sends sig to the node's traffic process. New connections must reach
-// the application within a second, and be intercepted again once the supervisor has
-// restarted the process.
-func (d *demo) stopTraffic(ctx context.Context, sig syscall.Signal) (string, error) {
-	if d.env.StealBackend != steal.NameSkLookup {
-		return "requires the " + steal.NameSkLookup + " backend", errSkipped
-	}
-	pid, err := d.env.TrafficPID()
+func (d *demo) intercept(ctx context.Context) error {
+	d.say("Run your own copy of inventory. It gets only the requests with your header.")
+	addrs, err := launch.FreeAddrs(1)
 	if err != nil {
-		return "", err
+		return err
 	}
-	if err := syscall.Kill(pid, sig); err != nil {
-		return "", fmt.Errorf("signal the traffic process %d: %w", pid, err)
-	}
-	start := time.Now()
-	took, err := d.measureFallback(ctx, start)
+	d.localAddr = addrs[0]
+	_, port, _ := net.SplitHostPort(d.localAddr)
+	command := fmt.Sprintf("intercept create inventory -p %s --http-header x-dev=me -- trivet sample inventory --listen %s", port, d.localAddr)
+	d.local, err = d.start(ctx, command)
 	if err != nil {
-		return "", err
+		return err
 	}
-	if took > failOpenLimit {
-		return "", fmt.Errorf("new connections reached the application %s after the signal, want at most %s", took, failOpenLimit)
+	if err := d.follow(d.local, `inventory is listening`); err != nil {
+		return err
 	}
-	if err := d.waitForBackend(ctx, backendLocal); err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("the application took over after %s; intercepted again after %s",
-		formatMillis(millis(took)), formatMillis(millis(time.Since(start)))), nil
+	d.say("Order from frontend, two hops away, with and without the header.")
+	return d.compareOrders(ctx)
 }
 
-// measureFallback opens a connection every 20 ms until the application serves one.
-// It returns how long after start that connection was opened.
-func (d *demo) measureFallback(ctx context.Context, start time.Time) (time.Duration, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	results := make(chan request, 64)
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	inFlight := 0
-	defer func() {
-		cancel()
-		for ; inFlight > 0; inFlight-- {
-			<-results
-		}
-	}()
-	hc := newHTTPClient()
-	for {
-		select {
-		case <-tick.C:
-			if inFlight < cap(results) {
-				inFlight++
-				go func() { results <- sendRequest(ctx, hc, d.env.URLs[0]) }()
-			}
-		case r := <-results:
-			inFlight--
-			if r.err == nil && r.backend == backendApp {
-				return r.start.Sub(start), nil
-			}
-		case <-ctx.Done():
-			return 0, fmt.Errorf("no new connection reached the application: %w", ctx.Err())
-		}
+func (d *demo) killLeader(ctx context.Context) error {
+	operators, err := d.env.Operators(ctx)
+	if err != nil {
+		return err
 	}
+	defer operators.Close()
+	i, err := operators.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	leader := d.env.Servers[i]
+	d.say("Kill trivet's leader, %s, and leave it dead. The intercept goes on.", leader.Name)
+	d.printf("$ kill -9 %d\n", leader.PID())
+	if err := leader.Kill(); err != nil {
+		return err
+	}
+	if err := d.compareOrders(ctx); err != nil {
+		return err
+	}
+	return d.runUntil(ctx, "operator raft list-peers", fmt.Sprintf(`server-[^%d] +\S+ +yes`, i+1))
+}
+
+func (d *demo) replay(ctx context.Context) error {
+	d.say("Replay the caught request to your copy, where a debugger could be waiting.")
+	if err := d.run(ctx, "requests replay last is:caught", `now 500`); err != nil {
+		return err
+	}
+	d.say("Your copy's output has the line with the bug: there is no box for a dozen.")
+	return d.follow(d.local, `panic at inventory\.go:\d+: .*index out of range`)
+}
+
+func (d *demo) leave(ctx context.Context) error {
+	d.say("End the intercept. The cluster serves your requests again.")
+	d.printf("$ kill -INT %d\n", d.local.pid)
+	d.local.stop()
+	return d.order(ctx, "me", inCluster)
+}
+
+// The copies of inventory.
+const (
+	inCluster = "the cluster"
+	onLaptop  = "your copy"
+)
+
+func (d *demo) compareOrders(ctx context.Context) error {
+	return errors.Join(d.order(ctx, "me", onLaptop), d.order(ctx, "", inCluster))
+}
+
+// order sends an order to frontend, with the header of developer unless that is empty, and
+// checks which copy of inventory packs it. The machine may not have curl.
+func (d *demo) order(ctx context.Context, developer, want string) error {
+	label, header := "no header", http.Header{}
+	if developer != "" {
+		label = "x-dev: " + developer
+		header.Set("X-Dev", developer)
+	}
+	status, body, err := sample.Send(ctx, http.MethodPost, d.env.URLs[0]+"order", header, "item=tea&quantity=2")
+	if err != nil {
+		return err
+	}
+	body = strings.TrimSpace(body)
+	packedLocally := strings.HasSuffix(body, d.localAddr)
+	if status != http.StatusOK || packedLocally != (want == onLaptop) {
+		return fmt.Errorf("the order with %s was not served by %s: status %d, %s", label, want, status, body)
+	}
+	d.printf("%s -> %s (%s)\n", label, body, want)
+	return nil
 }

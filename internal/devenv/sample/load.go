@@ -12,7 +12,7 @@ import (
 )
 
 // customerInterval is the pause between two customers.
-const customerInterval = 300 * time.Millisecond
+const customerInterval = 200 * time.Millisecond
 
 // quantities are what successive customers order.
 var quantities = []int{1, 12, 2, 6, 1, 3, 10, 2}

@@ -17,6 +17,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"path"
 	"runtime"
 	"strings"
@@ -36,7 +37,16 @@ const timeout = 5 * time.Minute
 
 // client opens a connection for each request, so that a new intercept applies at once
 // even on a node that cannot take over connections.
-var client = &http.Client{Timeout: timeout, Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}}
+var client = &http.Client{Timeout: timeout, Transport: &http.Transport{Proxy: findProxy, DisableKeepAlives: true}}
+
+// findProxy lets "trivet run --network proxy" resolve the names of services. Addresses are
+// those of a local cluster, which the user's own proxy could not reach.
+func findProxy(r *http.Request) (*url.URL, error) {
+	if net.ParseIP(r.URL.Hostname()) != nil {
+		return nil, nil
+	}
+	return http.ProxyFromEnvironment(r)
+}
 
 // Run runs the named program until ctx is done. upstream is the URL of the service that
 // it calls; the default is port 8080 of that service's name.
@@ -102,14 +112,14 @@ func panicSite() string {
 
 // call sends the method and form of r to another service, and returns the response body.
 // If that fails, call responds to r and returns false.
-func call(w http.ResponseWriter, r *http.Request, url string) (body string, ok bool) {
+func call(w http.ResponseWriter, r *http.Request, target string) (body string, ok bool) {
 	if err := r.ParseForm(); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return "", false
 	}
 	// Passing these on lets a developer intercept their own requests at any depth.
 	header := http.Header{"Baggage": r.Header["Baggage"], "X-Dev": r.Header["X-Dev"]}
-	status, body, err := Send(r.Context(), r.Method, url, header, r.Form.Encode())
+	status, body, err := Send(r.Context(), r.Method, target, header, r.Form.Encode())
 	if err != nil {
 		status, body = http.StatusBadGateway, err.Error()
 	}
@@ -121,8 +131,8 @@ func call(w http.ResponseWriter, r *http.Request, url string) (body string, ok b
 }
 
 // Send sends a request to a service. header and the URL-encoded form may be empty.
-func Send(ctx context.Context, method, url string, header http.Header, form string) (status int, body string, err error) {
-	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(form))
+func Send(ctx context.Context, method, target string, header http.Header, form string) (status int, body string, err error) {
+	req, err := http.NewRequestWithContext(ctx, method, target, strings.NewReader(form))
 	if err != nil {
 		return 0, "", err
 	}

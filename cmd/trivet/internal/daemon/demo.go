@@ -4,67 +4,41 @@ package daemon
 
 import (
 	"context"
-	"fmt"
-	"io"
+	"errors"
 	"os"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/devenv/demo"
-	"trivet/internal/render"
+	"trivet/internal/errs"
 )
 
 func newDemoCmd(app *cli.App) *cobra.Command {
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "demo",
 		Short: "Find, catch and replay a failing request while servers fail",
 		Long: `Find, catch and replay a failing request while servers fail.
 
-Starts a local cluster, finds the failing route of a sample workload with top,
-and catches a request. It then intercepts the workload, and kills servers and the
-node's traffic process. With one server dead, it replays the request on the local
-process and traces the node's kernel.
+Starts the cluster of "trivet dev", finds the service that makes orders fail, and
+catches one of its requests. It then intercepts that service, kills the leader,
+and replays the request on a local process. Each command is shown with its output.
 
-Exits with code 1 if a step fails. Steps that need root or a missing kernel
-feature are skipped, with the reason.`,
+Exits with code 1 if a result is wrong. Without root, top and profile are skipped.`,
 		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app) },
 	}
-	dir := cmd.Flags().String("dir", "", "Keep state and logs in this `directory` (default: a temporary one)")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return runDemo(cmd.Context(), app, *dir) }
-	return cmd
 }
 
-func runDemo(ctx context.Context, app *cli.App, dir string) error {
-	executable, err := os.Executable()
+func runDemo(ctx context.Context, app *cli.App) error {
+	dir, err := os.MkdirTemp("", "trivet-demo-")
 	if err != nil {
 		return err
 	}
-	out := app.Out
-	if app.Printer().Format.Structured() {
-		out = app.Err
+	err = demo.Run(ctx, dir, programName(), app.Out)
+	if err != nil && ctx.Err() == nil {
+		return errs.Errorf(codes.Unknown, "the demo failed: %v", err).WithHint("the cluster's logs are in %s", dir)
 	}
-	temporary := dir == ""
-	if temporary {
-		dir, err = os.MkdirTemp("", "trivet-demo-")
-	} else {
-		err = os.MkdirAll(dir, 0o700)
-	}
-	if err != nil {
-		return err
-	}
-	report := demo.Run(ctx, demo.Options{Dir: dir, Exe: executable, Out: out})
-	if temporary && report.OK {
-		defer os.RemoveAll(dir)
-	} else {
-		fmt.Fprintf(out, "Logs are in %s\n", dir)
-	}
-	err = render.Object(app.Printer(), report, func(w io.Writer) error {
-		report.Summarize(w)
-		return nil
-	})
-	if err == nil && !report.OK {
-		err = cli.ExitStatus(1)
-	}
-	return err
+	return errors.Join(err, os.RemoveAll(dir))
 }

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -33,7 +33,9 @@ const (
 	lockFile = "dev.lock"
 )
 
-const devStartTimeout = time.Minute
+// idleVariable, if set, replaces the shop with the idle sample and deploys no module. It is
+// not a flag, because benchmarks also pass it to earlier builds.
+const idleVariable = "TRIVET_DEV_IDLE"
 
 // devOptions describes a development cluster.
 type devOptions struct {
@@ -51,8 +53,13 @@ func newDevCmd(app *cli.App) *cobra.Command {
 		Short: "Run a local development cluster",
 		Long: `Run a local development cluster.
 
-Starts servers, a node and a sample workload with mutual TLS, and runs until
-interrupted. Processes that exit are restarted.
+Starts servers, a node, the web console and a sample shop under light load:
+frontend calls checkout, which calls inventory. The shop has a bug and a hot
+function to find. Processes that exit are restarted until you press Ctrl-C.
+
+This machine is the node, so top, profiles, modules and kernel traces need sudo.
+The module requests is then deployed, and records the requests of all programs
+on this machine. Commands in other terminals need no sudo.
 
 The working directory has a log for each process, and the shell script "env",
 which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
@@ -90,7 +97,7 @@ func (o *devOptions) complete() (err error) {
 	return err
 }
 
-func runDev(ctx context.Context, app *cli.App, o devOptions) error {
+func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	if err := o.complete(); err != nil {
 		return err
 	}
@@ -99,30 +106,38 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) error {
 		return err
 	}
 	defer lock.Close()
+	defer func() { err = errors.Join(err, returnFiles(o.Dir)) }()
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
 	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: o.Nodes, Modules: true, Operator: true, Progress: progress}
 	options.Sinks.Postgres, options.Sinks.Prometheus.Enabled = o.Postgres, o.Prometheus
-	startCtx, cancel := context.WithTimeout(ctx, devStartTimeout)
-	defer cancel()
-	env, err := devenv.Start(startCtx, options)
+	options.Shop = o.Nodes > 0 && app.Getenv(idleVariable) == ""
+	env, err := devenv.Start(ctx, options)
 	if err != nil {
 		return err
 	}
-	if err := printNextSteps(app, o, env); err != nil {
-		return errors.Join(err, env.Close())
+	defer func() { err = errors.Join(err, env.Close()) }()
+	if options.Shop && env.ModulesReason == "" {
+		if out, err := env.Command(ctx, "module", "deploy", devenv.SampleModule).CombinedOutput(); err != nil {
+			return fmt.Errorf("deploy the module %s: %w: %s", devenv.SampleModule, cmp.Or(ctx.Err(), err), out)
+		}
+		progress("recording this machine's requests (to stop: trivet module undeploy %s)", devenv.SampleModule)
 	}
-	stopConsole := startConsole(ctx, app, filepath.Join(o.Dir, contextFile))
+	if err := printNextSteps(app, options, env); err != nil {
+		return err
+	}
+	defer startConsole(ctx, app, env.ContextFile)()
+	if err := returnFiles(o.Dir); err != nil {
+		return err
+	}
 	fmt.Fprintln(app.Err, "\nPress Ctrl-C to stop.")
-	err = env.Supervise(ctx, progress)
-	fmt.Fprintln(app.Err, "stopping")
-	stopConsole()
-	return errors.Join(err, env.Close())
+	defer fmt.Fprintln(app.Err, "stopping")
+	return env.Supervise(ctx, progress)
 }
 
 // claimDir creates a cluster's working directory, and keeps other clusters out of it until
 // the result is closed.
 func claimDir(dir string) (io.Closer, error) {
-	if err := fsutil.MkdirPrivate(dir); err != nil {
+	if err := makeUserDir(dir); err != nil {
 		return nil, fmt.Errorf("create the working directory: %w", err)
 	}
 	lock, err := fsutil.TryLock(filepath.Join(dir, lockFile))
@@ -147,7 +162,25 @@ func writeShellScript(dir string, variables ...string) (string, error) {
 	return "source " + sh.Quote(path), os.WriteFile(path, []byte(script), 0o600)
 }
 
-func printNextSteps(app *cli.App, o devOptions, env *devenv.Env) error {
+// Commands to try on the shop. They have no comments, which zsh would take for arguments.
+const (
+	tryWithModules = `
+Find out why some orders fail, catch one, and see what keeps checkout busy:
+
+  trivet top
+  trivet requests catch -w inventory --status 5xx
+  trivet profile -w checkout
+`
+	tryWithoutModules = `
+List the services, catch an order that fails, and call one service from another:
+
+  trivet workload list
+  trivet requests catch -w inventory --status 5xx
+  trivet run -w frontend --network proxy -- curl -s http://checkout:8080/prices
+`
+)
+
+func printNextSteps(app *cli.App, o devenv.Options, env *devenv.Env) error {
 	var sampleURL string
 	if o.Nodes > 0 {
 		sampleURL = strings.TrimSuffix(env.URLs[0], "/")
@@ -156,23 +189,37 @@ func printNextSteps(app *cli.App, o devOptions, env *devenv.Env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(app.Out, "\nThe cluster is up. In another terminal:\n\n  %s\n  trivet status\n", source)
-	if o.Nodes == 0 {
+	fmt.Fprintf(app.Out, "\nThe cluster is up. In another terminal:\n\n  %s\n", source)
+	switch {
+	case o.Nodes == 0:
+		fmt.Fprintln(app.Out, "  trivet status")
 		return nil
+	case !o.Shop:
+		fmt.Fprintf(app.Out, "  curl %s/\n", sampleURL)
+	case env.ModulesReason == "":
+		fmt.Fprint(app.Out, tryWithModules)
+	default:
+		fmt.Fprint(app.Out, tryWithoutModules)
 	}
-	fmt.Fprintf(app.Out, "  trivet workload list\n  trivet intercept create sample --port 9090:http   # forward to local port 9090\n  curl %s/\n", sampleURL)
-	if env.ModulesReason == "" {
-		fmt.Fprintf(app.Out, "  trivet module deploy requests\n  curl -d quantity=0 %s/order\n  trivet top   # find that failing request\n", sampleURL)
-	} else {
-		fmt.Fprintf(app.Err, "\nModules are unavailable: %s\n", env.ModulesReason)
+	if o.Sinks.Prometheus.Enabled {
+		fmt.Fprintf(app.Out, "\nMetrics: http://%s/metrics\n", env.Node.AdminAddr)
 	}
-	if o.Prometheus {
-		fmt.Fprintf(app.Out, "  curl http://%s/metrics\n", env.Node.AdminAddr)
+	printLimits(app.Err, env)
+	return nil
+}
+
+// printLimits says what the user's privileges or the kernel rule out.
+func printLimits(w io.Writer, env *devenv.Env) {
+	if os.Geteuid() != 0 {
+		fmt.Fprintf(w, "\nThe service map, top, profiles, modules and kernel traces need root.\nTo get them: sudo %s dev, or docker compose up\n", programName())
+		return
+	}
+	if env.ModulesReason != "" {
+		fmt.Fprintf(w, "\nModules are unavailable: %s\n", env.ModulesReason)
 	}
 	if env.StealReason != "" {
-		fmt.Fprintf(app.Err, "\nThe node is using the proxy backend: %s\n", env.StealReason)
+		fmt.Fprintf(w, "\nThe node is using the proxy backend: %s\n", env.StealReason)
 	}
-	return nil
 }
 
 // startConsole serves the web console until stop is called. It returns after printing the

@@ -31,12 +31,13 @@ func newDevKillCmd(dir *string) *cobra.Command {
 		Short: "Kill, freeze or resume a process of the development cluster",
 		Long: `Kill, freeze or resume a process of the development cluster.
 
-PROCESS is a server such as server-1, or node-1, or sample. A process that exits
-is restarted after two seconds. A frozen one stays so until it is resumed.`,
+PROCESS is a server such as server-1, node-1, or a workload such as inventory or
+load. A process that exits is restarted after two seconds. A frozen one stays so
+until it is resumed.`,
 		Example: `  trivet dev kill server-1
   trivet dev kill server-1 --signal STOP`,
 		Args:              cli.OneArg("the name of a process"),
-		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "sample"),
+		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "frontend", "checkout", "inventory", "load"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			return signalProcess(*dir, args[0], strings.TrimPrefix(strings.ToUpper(signal), "SIG"))
 		},
@@ -55,12 +56,16 @@ func signalProcess(dir, name, signal string) error {
 	}
 	pid, err := launch.ReadPIDFile(filepath.Join(dir, filepath.Base(name)+".pid"))
 	if errors.Is(err, fs.ErrNotExist) {
-		return errs.Errorf(codes.NotFound, "the cluster has no process %q", name).WithHint("name a server such as server-1, or node-1, or sample")
+		return errs.Errorf(codes.NotFound, "the cluster has no process %q", name).WithHint("name a server such as server-1, node-1, or a workload")
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		err = unix.Kill(pid, unix.SignalNum("SIG"+signal))
 	}
-	return unix.Kill(pid, unix.SignalNum("SIG"+signal))
+	if errors.Is(err, fs.ErrPermission) {
+		return errs.Errorf(codes.PermissionDenied, "%s belongs to another user", name).
+			WithHint("run: sudo %s dev kill %s --signal %s --dir %s", programName(), errs.ShellQuote(name), signal, errs.ShellQuote(dir))
+	}
+	return err
 }
 
 // checkRunning fails unless a cluster runs in dir. The PID files of one that has crashed

@@ -1,0 +1,136 @@
+//go:build e2e
+
+package doctest_test
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"trivet/test/kit/harness"
+	"trivet/test/kit/netnstest"
+	"trivet/test/kit/nonroot"
+	"trivet/test/kit/wait"
+)
+
+// devTimeout bounds one step. Only a failing test reaches it.
+const devTimeout = 3 * time.Minute
+
+// TestDev follows what "trivet dev" prints as an ordinary user, who starts it with sudo, and
+// then without sudo in the same directory.
+func TestDev(t *testing.T) {
+	harness.Require(t, harness.Curl)
+	t.Parallel()
+	u := &devUser{t: t, dir: nonroot.Dir(t, harness.Binary(t)), net: netnstest.New(t)}
+
+	dev := u.launch([]string{"env", "SUDO_UID=4242", "SUDO_GID=4242"}, "exec ./trivet dev --servers 1")
+	u.followSuggestions(dev, "(via inventory)", "quantity: 12", "bestDiscount")
+	u.run("! trivet dev kill checkout", "run: sudo ")
+	// The node must learn the new process of a pod.
+	u.launch(nil, "trivet dev kill checkout")
+	u.await(dev, "checkout exited")
+	u.run("trivet profile -w checkout --for 2s", "bestDiscount")
+	u.checkNetwork()
+	u.interrupt(dev)
+
+	dev = u.launch(nonroot.Args(), "exec ./trivet dev --servers 1")
+	u.followSuggestions(dev, "inventory", "quantity: 12", "tea $4.50")
+	u.checkNetwork()
+	const repair = "with sudo, or use `docker compose up`"
+	for _, command := range []string{"top", "profile -w checkout", "module deploy exec-snoop", "debug trace --node node-1 --event sched:sched_switch"} {
+		u.run("! trivet "+command, repair)
+	}
+	u.run("trivet doctor | grep privileges", repair)
+	u.interrupt(dev)
+	u.run("rm -r .trivet", "")
+}
+
+// A devUser has the binary in the working directory, but not on PATH.
+type devUser struct {
+	t   *testing.T
+	dir string
+	net *netnstest.Namespace
+	// source is the command that selects the cluster.
+	source string
+}
+
+// launch starts a shell. prefix chooses its user.
+func (u *devUser) launch(prefix []string, script string) *harness.Process {
+	shell := []string{"env", "-C", u.dir, "HOME=" + u.dir, "TMPDIR=" + u.dir, "bash", "-c", "exec >&2\n" + u.source + "\n" + script}
+	args := slices.Concat(prefix, shell)
+	return harness.Launch(u.t, harness.Command{Name: "terminal", Path: args[0], Args: args[1:], Net: u.net})
+}
+
+// run repeats a script until it succeeds and prints want.
+func (u *devUser) run(script, want string) {
+	u.t.Helper()
+	wait.For(u.t, devTimeout, script, func() error {
+		p := u.launch(nonroot.Args(), script)
+		code, err := p.Wait(harness.Deadline(u.t, devTimeout))
+		if err == nil && (code != 0 || !strings.Contains(p.Stderr(), want)) {
+			return fmt.Errorf("exit code %d, want 0 and %q in:\n%s", code, want, p.Stderr())
+		}
+		return err
+	})
+}
+
+// await returns the output of p once it contains want.
+func (u *devUser) await(p *harness.Process, want string) string {
+	u.t.Helper()
+	wait.For(u.t, devTimeout, want, func() error {
+		if !strings.Contains(p.Stderr(), want) {
+			return fmt.Errorf("output so far:\n%s", p.Stderr())
+		}
+		return nil
+	})
+	return p.Stderr()
+}
+
+func (u *devUser) interrupt(p *harness.Process) {
+	u.t.Helper()
+	if err := p.Signal(syscall.SIGINT); err != nil {
+		u.t.Fatal(err)
+	}
+	if _, err := p.Wait(harness.Deadline(u.t, devTimeout)); err != nil || strings.Contains(p.Stderr(), "Error:") {
+		u.t.Fatalf("after Ctrl-C: %v\n%s", err, p.Stderr())
+	}
+}
+
+// followSuggestions runs the indented lines of dev's output, and opens its link.
+func (u *devUser) followSuggestions(dev *harness.Process, wants ...string) {
+	u.t.Helper()
+	out := u.await(dev, "Press Ctrl-C")
+	commands := regexp.MustCompile(`(?m)^  \S.*`).FindAllString(out, -1)
+	if len(commands) != 1+len(wants) {
+		u.t.Fatalf("want a source command and %d others in:\n%s", len(wants), out)
+	}
+	u.source = commands[0]
+	for i, want := range wants {
+		u.run(commands[1+i], want)
+	}
+	u.run("curl -sS "+findLine(out, "Console: "), "Logged in")
+}
+
+// checkNetwork calls a service by name, and sends the request that an intercept suggests.
+func (u *devUser) checkNetwork() {
+	u.t.Helper()
+	u.run("trivet run -w frontend -- curl -sS http://checkout:8080/", "checkout at ")
+	for _, command := range []string{"intercept create", "run -w"} {
+		// The local process is another service, so that its answer stands out.
+		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 --http-header x-dev=me -- trivet sample inventory")
+		u.run(findLine(u.await(p, "inventory is listening"), "try: "), "inventory at ")
+		u.run("curl -sS $SAMPLE_URL/products", "tea $4.50")
+		u.interrupt(p)
+	}
+}
+
+// findLine returns the rest of the line after prefix.
+func findLine(text, prefix string) string {
+	_, rest, _ := strings.Cut(text, prefix)
+	line, _, _ := strings.Cut(rest, "\n")
+	return line
+}
