@@ -17,7 +17,6 @@ import (
 // A flag that means something else needs another name.
 var sharedFlags = map[string]string{
 	"dir":         "the directory in which the command keeps its files",
-	"docker":      "what the command starts runs in a container",
 	"file":        "the file to write",
 	"follow":      "keep printing new entries",
 	"for":         "how long the command's effect lasts",

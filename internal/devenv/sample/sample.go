@@ -11,6 +11,7 @@ package sample
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -78,7 +79,7 @@ func serve(ctx context.Context, name, address string, mux *http.ServeMux) error 
 	server := &http.Server{Handler: recoverPanics(mux), ReadHeaderTimeout: timeout}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
-	if err := server.Serve(ln); ctx.Err() == nil {
+	if err := server.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
