@@ -41,6 +41,7 @@ func Throughput(ctx context.Context, exe string, progress io.Writer) (*Result, e
 			res.Note("%s: up to %.0f requests in a round, which the rate does not count", t.Name, t.Got)
 		}
 	}
+	res.Targets = []Target{} // the notes cover them
 	legend := fmt.Sprintf("%q passes through a server's relay; %q goes from node to laptop, like the other tunnels", subjectTrivet, subjectDirect)
 	res.Notes = slices.Insert(res.Notes, 0, legend)
 	return res, nil

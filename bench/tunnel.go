@@ -120,9 +120,9 @@ func (o TunnelOptions) run(ctx context.Context, suites []tunnelSuite) (_ *Result
 }
 
 // newTestbeds returns an unstarted testbed for each subject of s that is installed.
-func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed, subjects []string) {
+func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed) {
 	add := func(subject, exe string) {
-		beds, subjects = append(beds, &testbed{subject: subject, exe: exe, rootless: r.rootless, kube: r.kube, logf: r.logf}), append(subjects, subject)
+		beds = append(beds, &testbed{subject: subject, exe: exe, rootless: r.rootless, kube: r.kube, logf: r.logf})
 	}
 	addBuild := func(relayed, direct, exe string) {
 		add(relayed, exe)
@@ -141,7 +141,30 @@ func (r *tunnelRun) newTestbeds(s tunnelSuite) (beds []*testbed, subjects []stri
 			add(subject, r.Exe)
 		}
 	}
-	return beds, subjects
+	return beds
+}
+
+// startTestbeds returns those of beds that have started. Another tunnel may be installed
+// and yet not work for this user, which only costs the comparison with it.
+func (r *tunnelRun) startTestbeds(ctx context.Context, s tunnelSuite, beds []*testbed) (started []*testbed, err error) {
+	errs := make([]error, len(beds))
+	var wg sync.WaitGroup
+	for i, t := range beds {
+		wg.Go(func() { errs[i] = t.start(ctx, filepath.Join(r.Dir, fileName(s.name+" "+t.subject)), s) })
+	}
+	wg.Wait()
+	for i, t := range beds {
+		switch {
+		case errs[i] == nil:
+			started = append(started, t)
+		case slices.Contains(otherTunnels, t.subject):
+			r.logf("  %s: %v", t.subject, errs[i])
+			r.res.Note("skipped %s: it did not start", t.subject)
+		default:
+			return nil, fmt.Errorf("start %s: %s: %w", s.name, t.subject, errs[i])
+		}
+	}
+	return started, ctx.Err()
 }
 
 func (r *tunnelRun) runSuite(ctx context.Context, s tunnelSuite) (err error) {
@@ -158,13 +181,15 @@ func (r *tunnelRun) runSuite(ctx context.Context, s tunnelSuite) (err error) {
 			return err
 		}
 	}
-	beds, subjects := r.newTestbeds(s)
-	defer func() { err = errors.Join(err, launch.StopAll(beds)) }()
-	err = forEachTestbed(beds, true, func(t *testbed) error {
-		return t.start(ctx, filepath.Join(r.Dir, fileName(s.name+" "+t.subject)), s)
-	})
+	installed := r.newTestbeds(s)
+	defer func() { err = errors.Join(err, launch.StopAll(installed)) }()
+	beds, err := r.startTestbeds(ctx, s, installed)
 	if err != nil {
-		return fmt.Errorf("start %s: %w", s.name, err)
+		return err
+	}
+	var subjects []string
+	for _, t := range beds {
+		subjects = append(subjects, t.subject)
 	}
 	for _, c := range s.cases {
 		r.logf("  %s: measuring %s", c.name, strings.Join(subjects, ", "))

@@ -27,8 +27,7 @@ func TestChaosAndBenchWithoutRoot(t *testing.T) {
 		args: []string{"tunnel", "--short", "--cases", "bulk in"},
 		want: []string{"bulk in, 1 stream: trivet direct", "skipped streams: it needs root"},
 	}} {
-		// Without PATH, the benchmark finds no ssh, which refuses a user without a name.
-		args := append(nonroot.Args("PATH=", filepath.Join(dir, "trivet-bench")), tt.args...)
+		args := append(nonroot.Args(filepath.Join(dir, "trivet-bench")), tt.args...)
 		out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput()
 		for _, want := range tt.want {
 			if err != nil || !strings.Contains(string(out), want) {
