@@ -30,9 +30,11 @@ demo: trivet ## Find, catch and replay a failing request while servers fail
 demo-kubernetes: trivet ## Install, use, upgrade and uninstall trivet on a temporary Kubernetes (needs root and deps)
 	TRIVET_PROOF=1 TRIVET_BIN=$(CURDIR)/bin/trivet go -C test/kubernetes test -tags e2e -vet=off -timeout 20m -run TestLifecycle -demo
 
-# Without make: go run ./cmd/trivet-image
-image: trivet ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
-	GOOS=$$(go env GOHOSTOS) GOARCH=$$(go env GOHOSTARCH) go run ./cmd/trivet-image
+# Compiling outside Docker uses the build cache, and needs no base image.
+image: ## Build the trivet:dev image for the current cluster or Docker; TRIVET_ARCH=arm64 overrides
+	set -e; arch=$$(bash deploy/image-arch.sh); umask 022; \
+	GOOS=linux GOARCH=$$arch go build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/trivet; \
+	docker build --file Dockerfile --target prebuilt --platform linux/$$arch --tag "$${TRIVET_IMAGE:-trivet:dev}" bin/linux-$$arch
 
 release: ## Build the archives, packages, images and chart for HEAD in dist/
 	rm -rf dist

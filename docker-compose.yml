@@ -1,59 +1,60 @@
-# Three servers, a node and a sample application.
+# Three servers, a node, and a small shop under load. Needs Compose 2.20. See deploy/README.md.
 #
-#   make image TRIVET_ARCH=docker
-#   docker compose up -d
-#   docker compose run --rm cli status
-#
-# Works with Docker Compose 2 and docker-compose 1.29. See deploy/README.md.
+#   docker compose up
+#   docker compose exec cli trivet top
 
 x-container: &container
   image: ${TRIVET_IMAGE:-trivet:dev}
-  pull_policy: never
+  pull_policy: never # the service pki builds it
+  depends_on: {pki: {condition: service_completed_successfully}}
+  attach: false # "docker compose logs" shows what "up" leaves out
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
-  mem_limit: 512m
-  cpus: 1.0
-  pids_limit: 256
+  security_opt: ["no-new-privileges:true"]
+  mem_limit: 2g
   logging: {driver: json-file, options: {max-size: 10m, max-file: "3"}}
 
 x-healthcheck: &healthcheck
-  interval: 5s
-  timeout: 5s
-  retries: 3
-  start_period: 30s
+  test: [CMD, trivet, server, check]
+  interval: 10s
+  start_period: 5m
 
 x-server: &server
   <<: *container
-  command: [server, run, --config, /etc/trivet/server.yaml]
-  # Time to transfer leadership and drain connections.
-  stop_grace_period: 20s
-  depends_on: {pki: {condition: service_completed_successfully}}
-  security_opt: ["no-new-privileges:true"]
-  healthcheck:
-    <<: *healthcheck
-    test: [CMD, /trivet, server, check, --admin, "127.0.0.1:7401"]
+  command: server run --config /etc/trivet/server.yaml
+  healthcheck: *healthcheck
+  stop_grace_period: 20s # to transfer leadership and drain connections
+
+x-shop: &shop
+  <<: *container
+  labels: {trivet/namespace: shop, trivet/port.http: "8080"}
+
+x-config: &config ./deploy/compose:/etc/trivet:ro
+
+x-client: &client
+  <<: *container
+  attach: true
+  environment: {TRIVET_CONFIG: /data/context.yaml, HOME: /data, TMPDIR: /data, USER: developer}
+  working_dir: /data
+  volumes:
+    - cli-data:/data
+    - ./deploy/compose/context.yaml:/data/context.yaml:ro
+    - operator-identity:/pki/operators/operator
+    - developer-identity:/pki/clients/developer
 
 services:
-  # Creates the CA and any missing certificates, then exits. No other service
-  # mounts the CA keys or another service's credentials.
+  # Creates the CA and any missing certificates, then exits. No other service has the CA's keys.
   pki:
     <<: *container
-    command:
-      - ca
-      - init
-      - --skip-existing
-      - --dir=/pki
-      - --cluster=compose
-      - --server-name=server-1
-      - --server-name=server-2
-      - --server-name=server-3
-      - --node-name=node-1
-      - --operator-name=operator
-      - --client-name=developer
+    build: {context: ., args: [GO_IMAGE, BASE_IMAGE]}
+    command: >
+      ca init --skip-existing --dir /pki --cluster compose
+      --server-name server-1 --server-name server-2 --server-name server-3
+      --node-name node-1 --operator-name operator --client-name developer
+    depends_on: {}
     restart: "no"
     network_mode: none
-    security_opt: ["no-new-privileges:true"]
     volumes:
       - ca:/pki
       - server-1-identity:/pki/servers/server-1
@@ -65,92 +66,90 @@ services:
 
   server-1:
     <<: *server
-    environment: {TRIVET_SERVER_NAME: server-1, TRIVET_SERVER_ADVERTISE: "server-1:7400", GOMEMLIMIT: 400MiB}
-    volumes: [server-1-identity:/identity, server-1-data:/data, "./deploy/compose/server.yaml:/etc/trivet/server.yaml:ro"]
+    environment: {TRIVET_SERVER_NAME: server-1, TRIVET_SERVER_ADVERTISE: "server-1:7400"}
+    volumes: [*config, server-1-identity:/identity, server-1-data:/data]
     ports: ["127.0.0.1:${TRIVET_PORT_1:-7421}:7400"]
   server-2:
     <<: *server
-    environment: {TRIVET_SERVER_NAME: server-2, TRIVET_SERVER_ADVERTISE: "server-2:7400", GOMEMLIMIT: 400MiB}
-    volumes: [server-2-identity:/identity, server-2-data:/data, "./deploy/compose/server.yaml:/etc/trivet/server.yaml:ro"]
+    environment: {TRIVET_SERVER_NAME: server-2, TRIVET_SERVER_ADVERTISE: "server-2:7400"}
+    volumes: [*config, server-2-identity:/identity, server-2-data:/data]
     ports: ["127.0.0.1:${TRIVET_PORT_2:-7422}:7400"]
   server-3:
     <<: *server
-    environment: {TRIVET_SERVER_NAME: server-3, TRIVET_SERVER_ADVERTISE: "server-3:7400", GOMEMLIMIT: 400MiB}
-    volumes: [server-3-identity:/identity, server-3-data:/data, "./deploy/compose/server.yaml:/etc/trivet/server.yaml:ro"]
+    environment: {TRIVET_SERVER_NAME: server-3, TRIVET_SERVER_ADVERTISE: "server-3:7400"}
+    volumes: [*config, server-3-identity:/identity, server-3-data:/data]
     ports: ["127.0.0.1:${TRIVET_PORT_3:-7423}:7400"]
 
-  # Finds the sample's network namespace through PID 1 of sample-pod.
-  node:
+  # Discovers the engine's containers. Its privileges amount to root on the engine's machine;
+  # deploy/helm/trivet/templates/node.yaml gives the reason for each.
+  node-1:
     <<: *container
-    command: [node, run, --config, /etc/trivet/node.yaml]
+    command: node run --config /etc/trivet/node.yaml
     user: "0:0"
-    # SYS_ADMIN enters the network namespace and loads the eBPF program; NET_ADMIN
-    # attaches it. SYS_PTRACE and DAC_OVERRIDE open another user's /proc files.
-    # SETUID, SETGID and KILL confine and stop workers if modules are enabled.
-    cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, SETUID, SETGID, KILL]
-    # Docker's AppArmor profile blocks access to other containers' processes.
-    security_opt: ["apparmor:unconfined", "no-new-privileges:true"]
-    pid: "service:sample-pod"
-    stop_grace_period: 20s
-    depends_on:
-      pki: {condition: service_completed_successfully}
-      sample-pod: {condition: service_started}
+    pid: host
+    cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE, DAC_OVERRIDE, DAC_READ_SEARCH, NET_RAW, SETUID, SETGID, KILL, LEASE, SYSLOG]
+    security_opt: ["no-new-privileges:true", "apparmor:unconfined", "seccomp:unconfined", "label:disable"]
     healthcheck:
       <<: *healthcheck
-      test: [CMD, /trivet, server, check, --admin, "127.0.0.1:7411"]
+      test: [CMD, trivet, server, check, --admin, "127.0.0.1:7411"]
+    stop_grace_period: 20s
+    tmpfs: [/tmp]
     volumes:
+      - *config
       - node-1-identity:/identity
       - node-1-data:/data
-      - ./deploy/compose/node.yaml:/etc/trivet/node.yaml:ro
-      - ./deploy/compose/workloads.yaml:/etc/trivet/workloads.yaml:ro
-    # Used only if the node falls back to the proxy backend.
-    ports: ["127.0.0.1:${TRIVET_PROXY_PORT:-7481}:8080"]
+      - node-1-run:/run/trivet
+      - /var/run/docker.sock:/run/docker.sock
+      - /sys/fs/cgroup:/sys/fs/cgroup:ro
 
-  # Owns the sample's namespaces, like the pause container of a Kubernetes pod.
-  # If the sample owned them, stopping it would kill the node, and Docker would
-  # give up restarting the node as soon as it found the sample not running.
-  sample-pod:
+  # The shop: load -> frontend -> checkout -> inventory.
+  load:
     <<: *container
-    command: [pause]
-    security_opt: ["no-new-privileges:true"]
-    ports: ["127.0.0.1:${TRIVET_SAMPLE_PORT:-7480}:8080"]
-    networks: {default: {ipv4_address: 172.31.77.80}}
+    command: sample load
+    labels: {trivet/namespace: shop}
+    depends_on: [frontend, checkout, inventory]
+  frontend:
+    <<: *shop
+    command: sample frontend
+    ports: ["127.0.0.1:${TRIVET_SHOP_PORT:-7480}:8080"]
+  checkout:
+    <<: *shop
+    command: sample checkout
+  inventory:
+    <<: *shop
+    command: sample inventory
 
-  # No health check: an intercept would send it to the developer.
-  sample:
-    <<: *container
-    command: [sample, --listen, "0.0.0.0:8080"]
-    security_opt: ["no-new-privileges:true"]
-    network_mode: "service:sample-pod"
-    pid: "service:sample-pod"
-    depends_on: {sample-pod: {condition: service_started}}
-
-  # Usage: docker compose run --rm cli status
-  cli:
-    <<: *container
-    profiles: [cli]
-    command: [status]
+  # Lets developers work in the namespace shop, then exits.
+  grant:
+    <<: *client
+    command: policy set developers --namespaces shop --allow steal,copy,replace,connect,env,files,observe --timeout 5m
+    depends_on: [server-1, server-2, server-3]
     restart: "no"
-    environment: {TRIVET_CONFIG: /etc/trivet/context.yaml}
-    volumes:
-      - operator-identity:/pki/operators/operator
-      - developer-identity:/pki/clients/developer
-      - ./deploy/compose/context.yaml:/etc/trivet/context.yaml:ro
 
-networks:
-  default:
-    # Fixed because deploy/compose/workloads.yaml contains the sample's address.
-    ipam: {config: [{subnet: 172.31.77.0/24}]}
+  # Stands in for your laptop. It prints what to try, and serves the console.
+  cli:
+    <<: *client
+    command: compose-console --port ${TRIVET_CONSOLE_PORT:-7500} --shop http://127.0.0.1:${TRIVET_SHOP_PORT:-7480}
+    init: true
+    # For the namespaces of "trivet run".
+    devices: [/dev/net/tun]
+    security_opt: ["no-new-privileges:true", "apparmor:unconfined", "seccomp:unconfined"]
+    depends_on:
+      grant: {condition: service_completed_successfully}
+      node-1: {condition: service_healthy}
+    ports: ["127.0.0.1:${TRIVET_CONSOLE_PORT:-7500}:${TRIVET_CONSOLE_PORT:-7500}"]
 
 volumes:
-  ca: {}
-  server-1-identity: {}
-  server-2-identity: {}
-  server-3-identity: {}
-  node-1-identity: {}
-  operator-identity: {}
-  developer-identity: {}
-  server-1-data: {}
-  server-2-data: {}
-  server-3-data: {}
-  node-1-data: {}
+  ca:
+  server-1-identity:
+  server-2-identity:
+  server-3-identity:
+  node-1-identity:
+  operator-identity:
+  developer-identity:
+  server-1-data:
+  server-2-data:
+  server-3-data:
+  node-1-data:
+  node-1-run:
+  cli-data:

@@ -3,6 +3,8 @@ package console
 import (
 	"crypto/rand"
 	"crypto/subtle"
+	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -78,7 +80,7 @@ func equalSecrets(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a
 func (s *Server) NewLink(page string) string { return s.loginURL(s.tokens.issue(page, false)) }
 
 func (s *Server) loginURL(secret string) string {
-	return "http://" + s.listener.Addr().String() + "/login?token=" + secret
+	return fmt.Sprintf("http://127.0.0.1:%d/login?token=%s", s.listener.Addr().(*net.TCPAddr).Port, secret)
 }
 
 // loginView is the data of login.html.

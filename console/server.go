@@ -37,6 +37,9 @@ const (
 type Config struct {
 	// Port is the TCP port on 127.0.0.1. Zero selects a free one.
 	Port int
+	// Published listens on all IPv4 addresses instead. It is for a container whose engine
+	// forwards the same port from the user's 127.0.0.1.
+	Published bool
 	// Context is the name under which the user knows the cluster.
 	Context string
 	// Identity, Pool and Kubernetes are passed on in each [Request].
@@ -82,7 +85,11 @@ func Listen(cfg Config) (_ *Server, err error) {
 	s.pages.Handle("GET "+s.prefix+"/", s.servePage(nil, Page{Title: "Not found", Refresh: NoRefresh, Load: func(*Request) (any, error) {
 		return nil, NotFoundf("the console has no such page").WithHint("choose a page from the navigation")
 	}}))
-	s.listener, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(cfg.Port)))
+	host := "127.0.0.1"
+	if cfg.Published {
+		host = "0.0.0.0"
+	}
+	s.listener, err = net.Listen("tcp4", net.JoinHostPort(host, strconv.Itoa(cfg.Port)))
 	if err != nil {
 		return nil, err
 	}

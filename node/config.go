@@ -103,7 +103,9 @@ func LoadConfig(path string) (*Config, error) {
 		return nil, err
 	}
 	if c.Containerd != nil {
-		if c.ownPod() != "" {
+		// The socket's path differs between Docker Engine, Docker Desktop and others.
+		useOwnRuntime := c.Containerd.Address == "" && containerd.HasStarted(os.Getpid())
+		if c.ownPod() != "" || useOwnRuntime {
 			c.Containerd.Address, err = containerd.LocateFromContainer(os.Getpid(), c.Containerd.Address)
 			if err != nil {
 				return nil, err

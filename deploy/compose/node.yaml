@@ -2,9 +2,13 @@ name: node-1
 servers: ["server-1:7400", "server-2:7400", "server-3:7400"]
 credentials: /identity
 stateDir: /data
-workloadsFile: /etc/trivet/workloads.yaml
+ownCgroup: true
+containerd: {namespaces: [moby]}
 # Reachable only from inside the container, for the health check.
 admin: 127.0.0.1:7411
-# Use the best backend that the kernel supports.
-steal: auto
-log: {level: info, format: json}
+modules:
+  enabled: true
+  allowUnsigned: true
+  # Put no probes into the programs of your other containers. The shop uses no TLS.
+  denyUprobes: true
+debug: {enabled: true, allowOperators: true}

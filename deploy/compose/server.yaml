@@ -9,4 +9,5 @@ peers:
   - {name: server-1, address: "server-1:7400"}
   - {name: server-2, address: "server-2:7400"}
   - {name: server-3, address: "server-3:7400"}
-log: {level: info, format: json}
+modules: {allowUnsigned: true, deploy: [requests]}
+log: {format: text}

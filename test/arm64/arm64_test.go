@@ -32,6 +32,29 @@ func TestARM64(t *testing.T) {
 	t.Run("qemu", func(t *testing.T) { useCluster(t, emulate(t, binary)) })
 }
 
+func TestImageArch(t *testing.T) {
+	needs.Programs(t, "bash")
+	// An empty want means that the script must fail.
+	for _, tc := range []struct{ choice, kubectl, docker, want string }{
+		{kubectl: "echo arm64 arm64", docker: "echo amd64", want: "arm64"},
+		{kubectl: "exit 1", docker: "echo arm64", want: "arm64"},
+		{choice: "arm64", kubectl: "echo amd64", want: "arm64"},
+		{choice: "x86_64"},
+		{kubectl: "echo arm64 amd64 arm64"},
+		{docker: "exit 1"},
+	} {
+		dir := t.TempDir()
+		writeScript(t, dir+"/kubectl", tc.kubectl)
+		writeScript(t, dir+"/docker", tc.docker)
+		cmd := exec.CommandContext(t.Context(), "bash", "../../deploy/image-arch.sh")
+		cmd.Env = append(cmd.Environ(), "TRIVET_ARCH="+tc.choice, "PATH="+dir+":"+os.Getenv("PATH"))
+		out, err := cmd.Output()
+		if strings.TrimSpace(string(out)) != tc.want || (err != nil) != (tc.want == "") {
+			t.Errorf("%+v: got %q, %v", tc, out, err)
+		}
+	}
+}
+
 func writeScript(t *testing.T, path, script string) {
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 		t.Fatal(err)
@@ -41,11 +64,11 @@ func writeScript(t *testing.T, path, script string) {
 // buildImage runs "make image" with the settings of an Intel Mac whose cluster has arm64
 // nodes. It returns the binary of the image that Docker was given.
 func buildImage(t *testing.T) string {
-	needs.Programs(t, "make", "tar")
+	needs.Programs(t, "make")
 	dir := t.TempDir()
 	writeScript(t, dir+"/kubectl", "echo arm64 arm64")
-	writeScript(t, dir+"/docker", `case $1 in version) echo linux/amd64 ;; load) tar -xO layer.tar | tar -xC "${0%/*}" trivet ;; *) echo {} ;; esac`)
-	cmd := exec.CommandContext(t.Context(), "make", "-C", "../..", "--assume-old=trivet", "image")
+	writeScript(t, dir+"/docker", `case "$*" in version*) echo amd64 ;; build*linux/arm64*) shift $(($# - 1)); cp "$1/trivet" "${0%/*}" ;; esac`)
+	cmd := exec.CommandContext(t.Context(), "make", "-C", "../..", "image")
 	cmd.Env = append(cmd.Environ(), "GOOS=darwin", "GOARCH=amd64", "TRIVET_ARCH=", "PATH="+dir+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("make image: %v\n%s", err, out)

@@ -14,15 +14,16 @@ import (
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
-// TestComposition starts the Compose project, injects faults under load, restarts
+// TestComposeFaults starts the Compose project, injects faults under load, restarts
 // it on the same volumes and removes it.
-func TestComposition(t *testing.T) {
+func TestComposeFaults(t *testing.T) {
+	needs.Proof(t)
 	c := startStack(t)
-	c.checkKeyIsolation()
-	c.awaitBackend("sample app", "at startup")
+	c.awaitBackend("frontend at", "at startup")
 	c.startIntercept("the laptop")
 	c.awaitBackend("the laptop", "after the intercept starts")
 	sessions := c.listSessions()
@@ -45,9 +46,9 @@ func TestComposition(t *testing.T) {
 		},
 		{
 			name:  "partitioned",
-			begin: func(_, id string) { c.run("docker", "network", "disconnect", c.project+"_default", id) },
+			begin: func(_, id string) { c.run("docker", "network", "disconnect", project+"_default", id) },
 			restore: func(name, id string) {
-				c.run("docker", "network", "connect", "--alias", name, c.project+"_default", id)
+				c.run("docker", "network", "connect", "--alias", name, project+"_default", id)
 			},
 		},
 	} {
@@ -75,33 +76,24 @@ func TestComposition(t *testing.T) {
 	}
 	c.awaitActiveIntercept()
 
-	// The node must outlive the sample: Docker abandons a restart that needs the
-	// PID namespace of a stopped container.
-	node, sample := c.containerID("node"), c.containerID("sample")
-	nodeState := func() string {
-		return c.run("docker", "inspect", "--format", "{{.State.Status}} since {{.State.StartedAt}}", node)
-	}
-	before := nodeState()
-	c.run("docker", "stop", sample)
-	c.awaitBackend("the laptop", "while the sample is stopped")
-	c.run("docker", "start", sample)
-	c.awaitBackend("the laptop", "after the sample was restarted")
-	if after := nodeState(); after != before {
-		t.Errorf("node is %s after the sample was restarted, want %s", after, before)
-	}
+	c.runCompose("restart", "frontend")
+	c.awaitBackend("the laptop", "after the frontend was restarted")
 
+	node := c.containerID("node-1")
 	c.run("docker", "kill", "--signal", "KILL", node)
 	c.run("docker", "wait", node)
 	c.run("docker", "start", node)
 	c.awaitBackend("the laptop", "after the node was restarted")
 
-	// Certificates and state survive a restart of all servers.
-	c.runCompose("stop", "server-1", "server-2", "server-3")
+	// Certificates and state survive a restart of everything.
+	c.runCompose("stop")
 	c.runCompose("up", "-d")
-	c.awaitReady("after all servers were stopped")
+	c.awaitReady("after everything was stopped")
 	c.awaitConsistent()
-	c.awaitBackend("the laptop", "after all servers were stopped")
+	c.awaitBackend("the laptop", "after everything was stopped")
 	c.awaitActiveIntercept()
+	c.awaitNewRows()
+	c.awaitCLI("bestDiscount", "profile -w checkout --for 2s")
 }
 
 // awaitActiveIntercept waits until the test's intercept is the only one and is

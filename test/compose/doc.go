@@ -1,7 +1,8 @@
-// Package compose tests docker-compose.yml. Writes and an intercept must survive a
-// leader crash, pause or partition, and restarts of the sample and the node.
+// Package compose tests docker-compose.yml and the Dockerfile on a private Docker engine.
 //
-// If no Docker daemon is running, the test starts one in a private network
-// namespace so that its bridges and firewall rules are removed afterwards. Set
-// TRIVET_COMPOSE to override the Compose command.
+// It needs no registry. Its Go base image uses the toolchain and the caches of this machine,
+// so after "make build" the Dockerfile only has to link the program.
+//
+// The tests use "docker compose", or else the version that .ci/tool pins. DOCKER_BUILDKIT selects
+// the builder.
 package compose

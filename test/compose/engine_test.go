@@ -5,6 +5,7 @@ package compose
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -15,90 +16,50 @@ import (
 	"time"
 
 	"trivet/internal/sys/netns"
-	"trivet/test/kit/harness"
+	"trivet/test/kit/dockertest"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
-	"trivet/test/kit/wait"
 )
 
 const (
-	daemonStartTimeout = time.Minute
-	daemonPingTimeout  = 5 * time.Second
-	// commandTimeout limits one Docker or Compose command.
-	commandTimeout = 3 * time.Minute
+	// commandTimeout limits one Docker or Compose command, which may have to compile trivet.
+	commandTimeout = 30 * time.Minute
+	goImage        = "go:test"
 )
 
-// composeVariable names the compose command to use.
-const composeVariable = "TRIVET_COMPOSE"
-
-// docker is a Docker engine.
+// docker is a private Docker engine.
 type docker struct {
 	t testing.TB
 	// env is added to the environment of every command.
 	env []string
-	// ns is the daemon's network namespace, or nil for the host's.
+	// ns is the daemon's network namespace.
 	ns *netnstest.Namespace
 }
 
-// startDocker uses the running daemon, or starts one for the test.
+// startDocker starts an engine that has goImage and can bind the files of the checkout.
 func startDocker(t testing.TB) *docker {
 	t.Helper()
+	needs.Programs(t, "runc", "jq", "busybox", "tar")
 	needs.Machine(t)
+	checkout, checkoutErr := filepath.Abs("../..")
+	runc, runcErr := exec.LookPath("runc")
+	if err := errors.Join(checkoutErr, runcErr); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("REAL_RUNC", runc)
+	t.Setenv("PATH", checkout+"/test/compose/testdata:"+os.Getenv("PATH"))
+
 	e := &docker{t: t}
-	if _, err := exec.LookPath("docker"); err != nil {
-		t.Skip("SKIP reason: docker is not installed (Debian package docker.io)")
-	}
-	if _, err := e.try(daemonPingTimeout, "docker", "version"); err == nil {
-		return e
-	}
-	dockerd, err := exec.LookPath("dockerd")
-	if err != nil {
-		t.Skip("SKIP reason: no Docker engine answers, and dockerd is not installed (Debian package docker.io)")
-	}
-	if os.Getuid() != 0 {
-		t.Skip("SKIP reason: no Docker engine answers, and only root can start one")
-	}
-	e.start(dockerd)
+	goDirs := strings.Split(e.run("go", "env", "GOROOT", "GOCACHE", "GOMODCACHE"), "\n")
+	engine := dockertest.Start(t, append(goDirs, checkout)...)
+	e.env, e.ns = engine.Env, netnstest.Open(t, engine.NetPath())
+	e.ns.SetUp(t, "lo", true)
+
+	// The image has only a shell. testdata/runc mounts the directories that its variables name.
+	variables := fmt.Sprintf("ENV GOROOT=%s GOCACHE=%s GOMODCACHE=%s GOPROXY=off PATH=%[1]s/bin", goDirs[0], goDirs[1], goDirs[2])
+	e.run("sh", "-ec", `cd "$0"; mkdir bin tmp; cp "$(command -v busybox)" bin/sh; tar -c bin tmp | docker import --change "$1" - "$2"`,
+		t.TempDir(), variables, goImage)
 	return e
-}
-
-func (e *docker) start(dockerd string) {
-	e.t.Helper()
-	e.ns = netnstest.New(e.t)
-	// t.TempDir is too long for a socket path.
-	dir, err := os.MkdirTemp("", "trivet-docker-")
-	if err != nil {
-		e.t.Fatal(err)
-	}
-	e.t.Cleanup(func() {
-		if err := os.RemoveAll(dir); err != nil {
-			e.t.Error(err)
-		}
-	})
-	socket := "unix://" + filepath.Join(dir, "docker.sock")
-	e.env = append(e.env, "DOCKER_HOST="+socket)
-	p := harness.Launch(e.t, harness.Command{
-		Name: "dockerd", Path: dockerd, Net: e.ns,
-		Args: []string{
-			"--host", socket, "--data-root", filepath.Join(dir, "data"), "--exec-root", filepath.Join(dir, "exec"),
-			"--pidfile", filepath.Join(dir, "pid"),
-		},
-	})
-	err = wait.Poll(harness.Deadline(e.t, daemonStartTimeout), func() error {
-		if !p.Running() {
-			return nil // exited; stop waiting
-		}
-		_, err := e.try(daemonPingTimeout, "docker", "version")
-		return err
-	})
-	if err != nil || !p.Running() {
-		e.t.Skipf("SKIP reason: a Docker engine cannot be started here: %s", lastLine(p.Stderr()))
-	}
-}
-
-func lastLine(text string) string {
-	lines := strings.Split(strings.TrimSpace(text), "\n")
-	return lines[len(lines)-1]
 }
 
 func tail(text string) string {
@@ -108,35 +69,17 @@ func tail(text string) string {
 
 // dial connects from the daemon's network namespace.
 func (e *docker) dial(ctx context.Context, address string) (net.Conn, error) {
-	if e.ns == nil {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", address)
-	}
 	return netns.Dial(ctx, e.ns.NS, "tcp", address, nil)
 }
 
 // listen listens in the daemon's network namespace.
 func (e *docker) listen() net.Listener {
 	e.t.Helper()
-	const address = "127.0.0.1:0"
-	var ln net.Listener
-	var err error
-	if e.ns == nil {
-		ln, err = net.Listen("tcp", address)
-	} else {
-		ln, err = netns.Listen(e.t.Context(), e.ns.NS, "tcp", address)
-	}
+	ln, err := netns.Listen(e.t.Context(), e.ns.NS, "tcp", "127.0.0.1:0")
 	if err != nil {
 		e.t.Fatal(err)
 	}
 	return ln
-}
-
-// freePort returns a currently unused port.
-func (e *docker) freePort() string {
-	e.t.Helper()
-	ln := e.listen()
-	defer ln.Close()
-	return portOf(ln)
 }
 
 func portOf(ln net.Listener) string {
@@ -145,8 +88,8 @@ func portOf(ln net.Listener) string {
 }
 
 // try runs a command in the repository root and returns its trimmed output.
-func (e *docker) try(d time.Duration, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), d) // also used during cleanup
+func (e *docker) try(name string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout) // also used during cleanup
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = "../.."
@@ -155,7 +98,7 @@ func (e *docker) try(d time.Duration, name string, args ...string) (string, erro
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, tail(errOut.String()))
+		return "", fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, tail(out.String()+errOut.String()))
 	}
 	return strings.TrimSpace(out.String()), nil
 }
@@ -163,7 +106,7 @@ func (e *docker) try(d time.Duration, name string, args ...string) (string, erro
 // run is like try but fails the test on error.
 func (e *docker) run(name string, args ...string) string {
 	e.t.Helper()
-	out, err := e.try(commandTimeout, name, args...)
+	out, err := e.try(name, args...)
 	if err != nil {
 		e.t.Fatal(err)
 	}
@@ -173,14 +116,13 @@ func (e *docker) run(name string, args ...string) string {
 // findCompose returns the installed Compose command.
 func (e *docker) findCompose() []string {
 	e.t.Helper()
-	if words := strings.Fields(os.Getenv(composeVariable)); len(words) > 0 {
-		return words
+	if _, err := e.try("docker", "compose", "version"); err == nil {
+		return []string{"docker", "compose"}
 	}
-	if _, err := exec.LookPath("docker-compose"); err == nil {
-		return []string{"docker-compose"}
+	// Debian 12 has only Compose 1.
+	path, err := e.try("bash", ".ci/tool", "docker-compose")
+	if err != nil {
+		e.t.Skipf("docker compose is not installed: %v", err)
 	}
-	if _, err := e.try(daemonPingTimeout, "docker", "compose", "version"); err != nil {
-		e.t.Skip("SKIP reason: neither docker-compose (Debian package docker-compose) nor docker compose is installed")
-	}
-	return []string{"docker", "compose"}
+	return []string{path}
 }

@@ -4,7 +4,6 @@ package compose
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -22,124 +21,107 @@ import (
 )
 
 const (
-	servers = 3
+	project    = "trivet"
+	shopURL    = "http://127.0.0.1:7480"
+	consoleURL = "http://127.0.0.1:7500"
 	// waitTimeout limits each wait for the cluster to converge.
-	waitTimeout = time.Minute
+	waitTimeout = 3 * time.Minute
 	// rpcTimeout limits one request.
 	rpcTimeout = 5 * time.Second
 )
 
+var serverAddrs = []string{"127.0.0.1:7421", "127.0.0.1:7422", "127.0.0.1:7423"}
+
 // stack is a running instance of docker-compose.yml.
 type stack struct {
 	*docker
-	project string
 	command []string
-	dir     string
-	// contexts is the path of a file with the operator and developer contexts.
-	contexts string
-	// sampleAddr is the sample's address on the host.
-	sampleAddr string
 	// ops are pinned to one server each; all fails over.
-	ops [servers]operatorsvc.OperatorClient
+	ops []operatorsvc.OperatorClient
 	all operatorsvc.OperatorClient
 }
 
-// startStack builds the image and runs the project until the test ends.
+// startStack runs "docker compose up", which builds the image, and waits for its last line.
 func startStack(t *testing.T) *stack {
 	t.Helper()
-	c := &stack{docker: startDocker(t), project: fmt.Sprintf("trivet%d", os.Getpid()), dir: t.TempDir()}
-	c.command = append(c.findCompose(), "-p", c.project)
-	image := c.project + ":test"
-	c.env = append(c.env, "TRIVET_IMAGE="+image, "COMPOSE="+strings.Join(c.command, " "))
-	for _, name := range []string{"TRIVET_PORT_1", "TRIVET_PORT_2", "TRIVET_PORT_3", "TRIVET_SAMPLE_PORT", "TRIVET_PROXY_PORT"} {
-		c.env = append(c.env, name+"="+c.freePort())
-	}
-	c.buildImage(image)
-	t.Cleanup(func() { c.tearDown(image) })
+	c := &stack{docker: startDocker(t)}
+	c.command = append(c.findCompose(), "-p", project)
+	c.env = append(c.env, "GO_IMAGE="+goImage)
+	t.Cleanup(c.tearDown)
 	c.runCompose("up", "-d")
+	cli := c.containerID("cli")
+	wait.For(t, waitTimeout, "the log says what to try", func() error {
+		if log := c.run("docker", "logs", cli); !strings.Contains(log, "docker compose exec cli trivet") {
+			return fmt.Errorf("the log is %q", log)
+		}
+		return nil
+	})
 	c.connect()
 	return c
 }
 
-// buildImage builds an image of the binary under test.
-func (c *stack) buildImage(name string) {
-	c.t.Helper()
-	c.run("go", "run", "./cmd/trivet-image", "-binary", harness.Binary(c.t), "-tag", name)
-}
-
 // tearDown removes the project and checks for leftovers.
-func (c *stack) tearDown(image string) {
+func (c *stack) tearDown() {
 	if c.t.Failed() {
 		out, err := c.tryCompose("logs", "--no-color", "--tail", "30")
 		c.t.Log(out, err)
 		// A container that Docker failed to restart logs nothing; only its state has the reason.
 		ids, _ := c.tryCompose("ps", "-aq")
 		inspect := []string{"inspect", "--format", "{{.Name}} {{.State.Status}} {{.State.ExitCode}} {{.State.Error}}"}
-		c.t.Log(c.try(commandTimeout, "docker", append(inspect, strings.Fields(ids)...)...))
+		c.t.Log(c.try("docker", append(inspect, strings.Fields(ids)...)...))
 	}
-	if _, err := c.tryCompose("down", "-v"); err != nil {
+	if _, err := c.tryCompose("down", "-v", "--timeout", "1"); err != nil {
 		c.t.Error(err)
 	}
 	for _, list := range [][]string{{"ps", "-a"}, {"volume", "ls"}, {"network", "ls"}} {
-		args := append(list, "--quiet", "--filter", "label=com.docker.compose.project="+c.project)
-		if left, err := c.try(commandTimeout, "docker", args...); err != nil || left != "" {
+		args := append(list, "--quiet", "--filter", "label=com.docker.compose.project="+project)
+		if left, err := c.try("docker", args...); err != nil || left != "" {
 			c.t.Errorf("docker %s, after down: %q, %v", strings.Join(list, " "), left, err)
 		}
-	}
-	if _, err := c.try(commandTimeout, "docker", "rmi", "--force", image); err != nil {
-		c.t.Error(err)
 	}
 }
 
 // tryCompose runs a Compose subcommand.
 func (c *stack) tryCompose(args ...string) (string, error) {
 	line := slices.Concat(c.command, args)
-	return c.try(commandTimeout, line[0], line[1:]...)
+	return c.try(line[0], line[1:]...)
 }
 
 // runCompose is like tryCompose but fails the test on error.
-func (c *stack) runCompose(args ...string) {
+func (c *stack) runCompose(args ...string) string {
 	c.t.Helper()
-	if _, err := c.tryCompose(args...); err != nil {
+	return c.run(c.command[0], slices.Concat(c.command[1:], args)...)
+}
+
+// tryTrivet runs trivet in the service cli, with the space-separated words and then more.
+func (c *stack) tryTrivet(words string, more ...string) (string, error) {
+	return c.tryCompose(append(strings.Fields("exec -T cli trivet "+words), more...)...)
+}
+
+// trivet is like tryTrivet but fails the test on error.
+func (c *stack) trivet(words string) string {
+	c.t.Helper()
+	out, err := c.tryTrivet(words)
+	if err != nil {
 		c.t.Fatal(err)
 	}
+	return out
 }
 
 // containerID returns the ID of a service's container.
 func (c *stack) containerID(service string) string {
 	c.t.Helper()
-	return c.run("docker", "ps", "-aq", "--filter", "label=com.docker.compose.project="+c.project,
+	return c.run("docker", "ps", "-aq", "--filter", "label=com.docker.compose.project="+project,
 		"--filter", "label=com.docker.compose.service="+service)
 }
 
-// getenv returns a variable from the project's environment.
-func (c *stack) getenv(name string) string {
-	for _, pair := range c.env {
-		if value, ok := strings.CutPrefix(pair, name+"="); ok {
-			return value
-		}
-	}
-	c.t.Fatalf("%s is not set", name)
-	return ""
-}
-
-// connect runs deploy/context.sh, as a user would, and dials the servers.
+// connect dials the servers as the operator.
 func (c *stack) connect() {
 	c.t.Helper()
-	c.run("bash", "deploy/context.sh", c.dir)
-	c.contexts = filepath.Join(c.dir, "context.yaml")
-	file, err := client.LoadFile(c.contexts)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	operator, err := file.Get("operator")
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	operator.Credentials = filepath.Join(c.dir, "operator")
+	credentials := filepath.Join(c.t.TempDir(), "operator")
+	c.run("docker", "cp", c.containerID("pki")+":/pki/operators/operator", credentials)
 	dial := func(addresses ...string) operatorsvc.OperatorClient {
-		x := operator
-		x.Servers, x.Pinned = addresses, true
+		x := client.Context{Name: "operator", Servers: addresses, Pinned: true, Credentials: credentials}
 		var pool *client.Pool
 		wait.For(c.t, waitTimeout, "connect to "+strings.Join(addresses, ", "), func() (err error) {
 			pool, err = client.Dial(harness.Deadline(c.t, rpcTimeout), x, client.Options{Dialer: client.DialerFunc(c.dial)})
@@ -148,34 +130,11 @@ func (c *stack) connect() {
 		c.t.Cleanup(pool.Close)
 		return operatorsvc.NewOperatorClient(pool)
 	}
-	for i, address := range operator.Servers {
-		c.ops[i] = dial(address)
+	for _, address := range serverAddrs {
+		c.ops = append(c.ops, dial(address))
 	}
-	c.all = dial(operator.Servers...)
+	c.all = dial(serverAddrs...)
 	c.awaitReady("at startup")
-	c.awaitNode()
-}
-
-// awaitNode waits for the node and sets sampleAddr for its steal backend.
-func (c *stack) awaitNode() {
-	c.t.Helper()
-	wait.For(c.t, waitTimeout, "the node is connected", func() error {
-		r, err := c.all.ListNodes(harness.Deadline(c.t, rpcTimeout), &operatorv1.ListNodesRequest{})
-		if err != nil {
-			return err
-		}
-		if len(r.GetNodes()) != 1 || !r.GetNodes()[0].GetConnected() {
-			return fmt.Errorf("nodes: %v", r.GetNodes())
-		}
-		n := r.GetNodes()[0]
-		port := c.getenv("TRIVET_SAMPLE_PORT")
-		if n.GetStealBackend() != "sk_lookup" {
-			port = c.getenv("TRIVET_PROXY_PORT")
-		}
-		c.sampleAddr = "127.0.0.1:" + port
-		c.t.Logf("the node uses %s %s", n.GetStealBackend(), n.GetStealReason())
-		return nil
-	})
 }
 
 // awaitReady waits until every server reports ready.

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"syscall"
 
-	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/wait"
 )
@@ -20,36 +19,72 @@ import (
 // exitInterrupted is the exit code after SIGINT.
 const exitInterrupted = 130
 
-// awaitBackend waits until a request to the sample gets a response that starts with
-// backend.
-func (c *stack) awaitBackend(backend, when string) {
-	c.t.Helper()
-	client := &http.Client{Timeout: rpcTimeout, Transport: &http.Transport{
+// send sends a request from the host, with dev in the header X-Dev, and returns the response
+// body. Any status but 200 is an error.
+func (c *stack) send(method, url, dev string) (string, error) {
+	req, err := http.NewRequestWithContext(c.t.Context(), method, url, nil)
+	if err != nil {
+		return "", err
+	}
+	req.Header.Set("X-Dev", dev)
+	client := &http.Client{Timeout: wait.Timeout, Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext:       func(ctx context.Context, _, address string) (net.Conn, error) { return c.dial(ctx, address) },
 	}}
-	wait.For(c.t, waitTimeout, backend+" serves requests "+when, func() error {
-		resp, err := client.Get("http://" + c.sampleAddr + "/")
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		if err == nil && !strings.HasPrefix(string(body), backend) {
+	resp, err := client.Do(req)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("status %s", resp.Status)
+	}
+	body, err := io.ReadAll(resp.Body)
+	return string(body), err
+}
+
+// awaitBackend waits until backend answers a request that matches [stack.startIntercept].
+func (c *stack) awaitBackend(backend, when string) {
+	c.t.Helper()
+	c.awaitResponse(http.MethodGet, "/", "host", backend, when)
+}
+
+// awaitOrder waits until the inventory at address packs an order of dev.
+func (c *stack) awaitOrder(dev, address, when string) {
+	c.t.Helper()
+	c.awaitResponse(http.MethodPost, "/order?item=tea&quantity=2", dev, address, when)
+}
+
+func (c *stack) awaitResponse(method, path, dev, want, when string) {
+	c.t.Helper()
+	wait.For(c.t, waitTimeout, want+" serves requests "+when, func() error {
+		body, err := c.send(method, shopURL+path, dev)
+		if err == nil && !strings.Contains(body, want) {
 			err = fmt.Errorf("response is %q", body)
 		}
 		return err
 	})
 }
 
-// startIntercept intercepts the sample to a local server that responds with text,
-// until the test ends.
+// logIn enrolls a developer on the host, and returns the environment of their CLI.
+func (c *stack) logIn() []string {
+	c.t.Helper()
+	env := []string{"TRIVET_CONFIG=" + c.t.TempDir() + "/config.yaml"}
+	token := c.trivet("token create --role client --name me")
+	args := []string{"login", "--token", token, "-n", "shop"}
+	for _, address := range serverAddrs {
+		args = append(args, "--server", address)
+	}
+	if r := harness.TrivetIn(c.t, c.ns, env, args...); r.Code != 0 {
+		c.t.Fatal(r.Err)
+	}
+	return env
+}
+
+// startIntercept intercepts the frontend from the host until the test ends. A local server
+// responds with text.
 func (c *stack) startIntercept(text string) {
 	c.t.Helper()
-	policy := &operatorv1.Policy{Name: "developers", Namespaces: []string{"default"}, AllowSteal: true, AllowEnv: true}
-	if _, err := c.all.PutPolicy(harness.Deadline(c.t, rpcTimeout), &operatorv1.PutPolicyRequest{Policy: policy}); err != nil {
-		c.t.Fatal(err)
-	}
 	ln := c.listen()
 	local := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, text) }))
 	local.Listener.Close()
@@ -57,8 +92,8 @@ func (c *stack) startIntercept(text string) {
 	local.Start()
 	c.t.Cleanup(local.Close)
 	p := harness.Launch(c.t, harness.Command{
-		Name: "intercept", Path: harness.Binary(c.t), Net: c.ns, Env: []string{"TRIVET_CONFIG=" + c.contexts},
-		Args: []string{"--context", "developer", "intercept", "create", "mine", "--workload", "sample", "--port", portOf(ln) + ":http"},
+		Name: "intercept", Path: harness.Binary(c.t), Net: c.ns, Env: c.logIn(),
+		Args: []string{"intercept", "create", "mine", "--workload", "frontend", "--port", portOf(ln), "--http-header", "x-dev=host"},
 	})
 	c.t.Cleanup(func() {
 		if err := p.Signal(syscall.SIGINT); err != nil {

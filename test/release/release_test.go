@@ -24,6 +24,7 @@ type release struct{ dir, version string }
 
 func TestRelease(t *testing.T) {
 	needs.Proof(t)
+	needs.Programs(t, "buildah")
 	r := release{os.Getenv("TRIVET_DIST"), run(t, "../..", "sed -n 's/^version: //p' deploy/helm/trivet/Chart.yaml")}
 	if r.dir == "" {
 		r.dir = build(t, "umask 022")
@@ -89,7 +90,8 @@ func (r release) checkArchive(t *testing.T, system, arch string) {
 func (r release) checkImage(t *testing.T, arch string) {
 	tag := "trivet:" + r.version
 	archive := filepath.Join(r.dir, "trivet_"+r.version+"_image_"+arch+".tar")
-	run(t, t.TempDir(), `tar -xf "$1"; tar -xf layer.tar; test -s licenses/THIRD_PARTY_NOTICES; tar -xOf "$2" trivet | cmp - trivet`,
+	run(t, t.TempDir(), `tar -xf "$1"; for layer in *.tar; do tar -xf "$layer"; done
+		test -s licenses/THIRD_PARTY_NOTICES; tar -xOf "$2" trivet | cmp - trivet`,
 		archive, filepath.Join(r.dir, "trivet_"+r.version+"_linux_"+arch+".tar.gz"))
 
 	// "kind load image-archive" runs this import on each node.

@@ -88,7 +88,6 @@ var allowed = map[string][]string{
 	"test":             {"fsm", "actors", "cluster", "tunnel", "node", "client", "local", "modules", "proto", "internal", "internal/devenv"},
 	"internal/devenv":  {"cluster", "node", "client", "modules", "proto", "internal"},
 	"cmd/trivet":       {"fsm", "cluster", "tunnel", "node", "client", "local", "console", "modules", "proto", "internal", "internal/devenv"},
-	"cmd/trivet-image": {"internal"},
 	"cmd/trivet-bench": {"proto", "internal", "bench", "test", "node"},
 }
 

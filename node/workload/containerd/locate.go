@@ -58,6 +58,13 @@ func LocateFromContainer(pid int, socket string) (string, error) {
 	return fs.RootPath(root, cmp.Or(socket, announced, FindSocket(root), DefaultAddress))
 }
 
+// HasStarted reports whether process pid runs in a container of containerd, such as one of
+// Docker, with the host's PID namespace.
+func HasStarted(pid int) bool {
+	_, socket, err := findShim(pid)
+	return err == nil && socket != ""
+}
+
 // findShim returns the ancestor of pid that containerd started, and the socket that it was
 // given. Under another runtime, it returns the first process and no socket.
 func findShim(pid int) (shim int, socket string, err error) {

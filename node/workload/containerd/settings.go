@@ -21,7 +21,7 @@ const (
 
 // Settings is the containerd section of the node configuration.
 type Settings struct {
-	Address     string   `json:"address" doc:"Socket of containerd. Defaults to /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host and defaults to the socket of the containerd that runs the pod."`
+	Address     string   `json:"address" doc:"Socket of containerd. Defaults to that of the containerd that runs the node's own pod or Docker container, or else /run/containerd/containerd.sock. In a Kubernetes pod, it is a path on the host."`
 	Namespaces  []string `json:"namespaces" doc:"Namespaces of containerd (not of workloads) to watch. Defaults to k8s.io, moby and default."`
 	HostNetwork bool     `json:"hostNetwork" doc:"Allow intercepting pods on the host network."`
 	Docker      string   `json:"docker" doc:"Socket of the Docker daemon that owns the moby namespace. Defaults to /run/docker.sock."`

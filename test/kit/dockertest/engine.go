@@ -43,7 +43,8 @@ for dir in "$0" "$@"; do mount --mkdir --bind "$dir" "/run/kept$dir"; done
 mount -t tmpfs none /tmp
 for dir in "$0" "$@"; do mount --mkdir --bind "/run/kept$dir" "$dir"; done
 echo {} >/tmp/daemon.json
-TMPDIR=/tmp dockerd --host "unix://$0/docker.sock" --config-file /tmp/daemon.json --data-root /tmp/data --bridge none --iptables=false &
+TMPDIR=/tmp dockerd --host "unix://$0/docker.sock" --host unix:///run/docker.sock \
+  --config-file /tmp/daemon.json --data-root /tmp/data --iptables=false &
 wait`
 
 // An Engine is a running Docker daemon that has [Image].
@@ -107,6 +108,9 @@ func Start(t testing.TB, shared ...string) *Engine {
 func (e *Engine) Admit(uid int) error {
 	return errors.Join(os.Chown(e.dir, uid, -1), os.Chown(e.dir+"/docker.sock", uid, -1))
 }
+
+// NetPath returns the path of the network namespace in which the engine publishes ports.
+func (e *Engine) NetPath() string { return fmt.Sprintf("/proc/%d/ns/net", e.daemon.PID()) }
 
 // Stop ends the engine and its containers.
 func (e *Engine) Stop() error {

@@ -59,6 +59,7 @@ var Commands = append([]cli.Factory{
 	token.NewCommand,
 	top.NewCommand,
 	ui.NewCommand,
+	ui.NewComposeCommand,
 	version.NewCommand,
 	workload.NewCommand,
 }, daemon.Commands()...)

@@ -10,7 +10,7 @@ import (
 
 // Commands returns the commands of this package.
 func Commands() []cli.Factory {
-	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newPauseCmd, newModuleCmd, newOperatorCmd}
+	return []cli.Factory{newServerCmd, newNodeCmd, newConfigCmd, newDevCmd, newDemoCmd, newSampleCmd, newModuleCmd, newOperatorCmd}
 }
 
 // newModuleCmd extends the portable module command.

@@ -42,14 +42,18 @@ func configureCatch(a *cli.App) (catch.Config, error) {
 // Serve connects to the selected cluster and serves the console on a loopback port, or a
 // free one if port is 0, until ctx is done. It calls ready once the port is open.
 func Serve(ctx context.Context, a *cli.App, port int, ready func(*console.Server)) error {
-	cfg, err := connect(ctx, a)
-	if err != nil {
+	return serve(ctx, a, console.Config{Port: port}, ready)
+}
+
+// serve is like [Serve] with a configuration that only says where to listen.
+func serve(ctx context.Context, a *cli.App, cfg console.Config, ready func(*console.Server)) error {
+	if err := connect(ctx, a, &cfg); err != nil {
 		return err
 	}
 	defer cfg.Pool.Close()
 	pools := &poolSet{app: a, byRoles: make(map[string]*client.Pool)}
 	defer pools.close()
-	cfg.Port, cfg.Login, cfg.Sections = port, pools.get, newSections(a)
+	cfg.Login, cfg.Sections = pools.get, newSections(a)
 	cfg.PrintLink = func(link string) { printLink(a, link) }
 	server, err := console.Listen(cfg)
 	if _, ok := errors.AsType[*net.OpError](err); ok {
@@ -62,13 +66,13 @@ func Serve(ctx context.Context, a *cli.App, port int, ready func(*console.Server
 	return server.Serve(ctx)
 }
 
-// connect returns the part of the configuration that describes the cluster and the user.
-func connect(ctx context.Context, a *cli.App) (cfg console.Config, err error) {
+// connect fills in the part of the configuration that describes the cluster and the user.
+func connect(ctx context.Context, a *cli.App, cfg *console.Config) error {
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
 	c, err := a.Context()
 	if err != nil {
-		return cfg, err
+		return err
 	}
 	cfg.Context, cfg.Kubernetes = c.Name, c.Kubernetes
 	if c.Kubernetes != nil {
@@ -76,10 +80,10 @@ func connect(ctx context.Context, a *cli.App) (cfg console.Config, err error) {
 	}
 	cfg.Identity, err = a.Identity(ctx)
 	if err != nil {
-		return cfg, err
+		return err
 	}
 	cfg.Pool, err = a.Dial(ctx)
-	return cfg, err
+	return err
 }
 
 // A poolSet logs in to Kubernetes with further roles, each time on first use.

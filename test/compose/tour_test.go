@@ -1,0 +1,78 @@
+//go:build e2e
+
+package compose
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"trivet/test/kit/wait"
+)
+
+// TestComposeUp follows deploy/README.md. All three contracts must work after one command,
+// and go on working with the leader dead.
+func TestComposeUp(t *testing.T) {
+	c := startStack(t)
+	c.checkKeyIsolation()
+	c.checkConsole()
+	c.awaitCLI("inventory", "top --context developer")
+	c.awaitCLI("bestDiscount", "profile -w checkout --for 2s --context developer")
+
+	// One intercept needs only Docker, and the other is that of a CLI on the host.
+	c.runCompose(strings.Fields("exec --detach cli trivet intercept create inventory --context developer " +
+		"-p 9090 --http-header x-dev=me -- trivet sample inventory --listen :9090")...)
+	c.startIntercept("the laptop")
+
+	check := func(when string) {
+		c.awaitBackend("the laptop", when)
+		c.awaitOrder("me", "127.0.0.1:9090", when)
+		c.awaitOrder("another", ":8080", when)
+		c.awaitNewRows()
+		c.awaitCLI("root.traffic", "debug logs --node node-1")
+	}
+	check("at startup")
+
+	leader := c.awaitLeader("")
+	c.runCompose("kill", leader)
+	c.awaitLeader(leader)
+	check("with " + leader + " dead")
+	c.trivet("module deploy exec-snoop")
+	c.awaitCLI("cli", "module query", "SELECT DISTINCT workload FROM exec_snoop")
+	if state := c.run("docker", "inspect", "--format", "{{.State.Status}}", c.containerID(leader)); state != "exited" {
+		t.Errorf("%s is %s, want it to stay dead", leader, state)
+	}
+}
+
+// awaitNewRows waits until the module requests has a row of the shop from after the call.
+func (c *stack) awaitNewRows() {
+	c.t.Helper()
+	now := time.Now().UTC().Format(time.RFC3339Nano)
+	c.awaitCLI("inventory", "module query --since "+now, "SELECT DISTINCT workload FROM requests WHERE namespace = 'shop'")
+}
+
+// awaitCLI repeats [stack.tryTrivet] until it succeeds and prints want.
+func (c *stack) awaitCLI(want, words string, more ...string) {
+	c.t.Helper()
+	wait.For(c.t, waitTimeout, "trivet "+words+" prints "+want, func() error {
+		out, err := c.tryTrivet(words, more...)
+		if err == nil && !strings.Contains(out, want) {
+			err = fmt.Errorf("it printed:\n%s", out)
+		}
+		return err
+	})
+}
+
+// checkConsole checks that the host can open the console, but only with the link in the log.
+func (c *stack) checkConsole() {
+	c.t.Helper()
+	if _, err := c.send("GET", consoleURL, ""); err == nil || !strings.Contains(err.Error(), "401") {
+		c.t.Errorf("the console without a login: %v, want status 401", err)
+	}
+	link := regexp.MustCompile(consoleURL + `/login\S+`).FindString(c.runCompose("logs", "cli"))
+	if _, err := c.send("GET", link, ""); err != nil {
+		c.t.Errorf("the console's link %q: %v", link, err)
+	}
+}
