@@ -129,7 +129,7 @@ services:
   # Stands in for your laptop. It prints what to try, and serves the console.
   cli:
     <<: *client
-    command: compose-console --port ${TRIVET_CONSOLE_PORT:-7500} --shop http://127.0.0.1:${TRIVET_SHOP_PORT:-7480}
+    command: welcome --port ${TRIVET_CONSOLE_PORT:-7500} --shop http://127.0.0.1:${TRIVET_SHOP_PORT:-7480}
     init: true
     # For the namespaces of "trivet run".
     devices: [/dev/net/tun]

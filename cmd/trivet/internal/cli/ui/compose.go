@@ -29,7 +29,7 @@ func NewComposeCommand(a *cli.App) *cobra.Command {
 	var port uint16
 	var shopURL string
 	cmd := &cobra.Command{
-		Use:    "compose-console",
+		Use:    "welcome",
 		Short:  "Serve the console from a container, and print what to try",
 		Hidden: true,
 		Args:   cli.NoArgs,
