@@ -22,6 +22,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
 	"trivet/test/kit/wait"
 )
@@ -29,9 +30,9 @@ import (
 // testManyNodes checks that the size of pages does not grow with the cluster, and logs
 // their load times.
 func (f *fixture) testManyNodes(t *testing.T) {
-	conns := f.simulateNodes(t, harness.Scale(200, 1000))
+	conns := f.simulateNodes(t, needs.Scale(200, 1000))
 	b := f.open(t, harness.OperatorContext, "nodes?q=sim-")
-	b.awaitText(".pager", "1–50 of "+harness.Scale("200", "1,000"))
+	b.awaitText(".pager", "1–50 of "+needs.Scale("200", "1,000"))
 	b.screenshot("nodes")
 	b.press("]")
 	b.awaitText(".pager", "51–100")
@@ -40,7 +41,7 @@ func (f *fixture) testManyNodes(t *testing.T) {
 
 	pages := []string{"nodes", "nodes?q=sim-01", "nodes/sim-0150", "workloads", "cluster", "doctor", "audit"}
 	times := map[string][]time.Duration{}
-	for _, page := range slices.Repeat(pages, harness.Scale(1, 5)) {
+	for _, page := range slices.Repeat(pages, needs.Scale(1, 5)) {
 		start := time.Now()
 		b.follow(page)
 		eval[int](b, `document.body.offsetHeight`) // includes the layout
@@ -68,7 +69,7 @@ func (f *fixture) checkLargeRollout(t *testing.T, b *tab, conns []*grpc.ClientCo
 	// The real node keeps the first wave baking while the agents connect.
 	f.MustRun(t, "module", "deploy", packExecSnoop(t, "2.0.0"), "--waves=10,40", "--bake=1h", "--max-failed=99", "--skip-preflight", "--wait=false")
 	b.visit("modules/exec-snoop")
-	b.awaitText("#updated", harness.Scale("of 201", "of 1,001"))
+	b.awaitText("#updated", needs.Scale("of 201", "of 1,001"))
 	b.awaitText("#wave-1", "baking")
 	b.awaitText("#wave-3", fmt.Sprintf("0 of %d updated", len(conns)*60/100))
 	b.screenshot("module-rollout-large")

@@ -93,7 +93,7 @@ func (l *lifecycle) startIntercept(t *testing.T) {
 }
 
 func (l *lifecycle) stopLocalProcess(t *testing.T) {
-	pause := harness.Scale(20*time.Second, time.Minute) // three failed probes take 12 s at most
+	pause := needs.Scale(20*time.Second, time.Minute) // three failed probes take 12 s at most
 	narrate(t, "\nStopping the local process for %s, under HTTP, HTTPS, TCP, gRPC and exec probes.", pause)
 	ports := map[string]string{
 		"https": l.local.tlsPort + ":8443", "tcp": l.local.port, "grpc": l.local.port, "exec": l.local.port,

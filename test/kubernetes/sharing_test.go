@@ -21,7 +21,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-var sharedRequests = flag.Int64("requests", harness.Scale[int64](10_000, 100_000), "minimum number of requests in TestSharedService")
+var sharedRequests = flag.Int64("requests", needs.Scale[int64](10_000, 100_000), "minimum number of requests in TestSharedService")
 
 // A recipient is a process, and the header that leads to it.
 type recipient struct{ name, header, value string }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"trivet/test/kit/needs"
+
 	"go.uber.org/goleak"
 )
 
@@ -93,7 +95,7 @@ func (b budget) exhausted(n uint64, elapsed time.Duration) bool {
 
 func budgetFromEnv(t *testing.T) budget {
 	t.Helper()
-	b := budget{first: 1, seeds: enoughSeeds, workers: runtime.GOMAXPROCS(0)}
+	b := budget{first: 1, seeds: needs.Scale[uint64](4, enoughSeeds), workers: runtime.GOMAXPROCS(0)}
 	number := func(name string) uint64 {
 		n, err := strconv.ParseInt(os.Getenv(name), 10, 64)
 		if err != nil {

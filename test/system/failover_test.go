@@ -16,10 +16,11 @@ import (
 
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 )
 
 // leaderKills is the number of leaders killed per case.
-var leaderKills = harness.Scale(1, 2)
+var leaderKills = needs.Scale(1, 2)
 
 // TestInterceptSurvivesLeaderLoss kills the leader during an intercept, with the
 // client attached either to the leader or to a follower.

@@ -27,6 +27,7 @@ import (
 
 	"trivet/internal/devenv/launch"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -178,7 +179,7 @@ func TestBusyPool(t *testing.T) {
 		finish()
 	}
 
-	for range harness.Scale(2, 10) {
+	for range needs.Scale(2, 10) {
 		restarting.Store(true)
 		i.Interrupt(t)
 		i = start()

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/pgtest"
 	"trivet/test/kit/wait"
 )
@@ -151,7 +152,7 @@ func (f *sinkFixture) stopPostgres(t *testing.T) {
 	f.pg.Stop()
 	stopped := time.Now()
 	f.runWitness(t, 50)
-	for time.Since(stopped) < harness.Scale(0, time.Minute) {
+	for time.Since(stopped) < needs.Scale(0, time.Minute) {
 		time.Sleep(time.Second)
 		f.runWitness(t, 200)
 	}

@@ -5,14 +5,13 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime/debug"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	carrierv1 "trivet/proto/trivet/carrier/v1"
+	"trivet/test/kit/needs"
 )
 
 // cutAfter returns a writer that fails after limit bytes and then increments cuts.
@@ -31,10 +30,8 @@ func cutAfter(w io.Writer, limit int, cuts *atomic.Int64) io.Writer {
 // TestCarrierCutAtEveryByte covers the TLS handshake, the Hello exchange and the life
 // of a stream from each side.
 func TestCarrierCutAtEveryByte(t *testing.T) {
-	step := int64(1)
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		step = 19 // thousands of handshakes would take minutes
-	}
+	// The shorter run still cuts every TLS record, with hundreds of handshakes instead of thousands.
+	step := needs.Scale[int64](19, 1)
 	for name, direction := range map[string]int{"to node": toNode, "to client": toClient} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -46,10 +46,20 @@ func requireTag(t testing.TB) {
 func Proof(t testing.TB) {
 	t.Helper()
 	requireTag(t)
-	if os.Getenv("TRIVET_PROOF") != "1" {
+	if !proving() {
 		t.Skip(ProofOnly)
 	}
 }
+
+// Scale returns the size of a test: long under "make proof", and short otherwise.
+func Scale[T any](short, long T) T {
+	if proving() {
+		return long
+	}
+	return short
+}
+
+func proving() bool { return os.Getenv("TRIVET_PROOF") == "1" }
 
 // Programs declares that a test runs programs from PATH. "make deps" installs them.
 func Programs(t testing.TB, names ...string) {
