@@ -48,7 +48,7 @@ type lifecycle struct {
 }
 
 // TestLifecycle follows an installation from "helm install" to "helm uninstall", with
-// one intercept running throughout. It includes the README's quick start, and is also
+// one intercept running throughout. It includes the quick start, and is also
 // "make demo-kubernetes".
 func TestLifecycle(t *testing.T) {
 	needs.Proof(t)

@@ -31,7 +31,7 @@ import (
 // buildTimeout bounds a wait that includes a compiler with an empty cache.
 var buildTimeout = 4 * timeout
 
-// A shopTest is a shop under load, and the README's developer with her projects.
+// A shopTest is a shop under load, and the quick start's developer with her projects.
 type shopTest struct {
 	*shop.Shop
 	ns        namespace
@@ -152,8 +152,8 @@ func (s *shopTest) exec(t *testing.T, project, script string) *exec.Cmd {
 	return cmd
 }
 
-// readmeCommand returns the quick start's "trivet run" for another service and program.
-func readmeCommand(t *testing.T, service, program string) string {
+// quickStartCommand returns the quick start's "trivet run" for another service and program.
+func quickStartCommand(t *testing.T, service, program string) string {
 	t.Helper()
 	return strings.NewReplacer("./checkout", program, "checkout", service).Replace(loadQuickStart(t, "run").Steps[0].Command)
 }
@@ -168,7 +168,7 @@ func (s *shopTest) startGradleDaemon(t *testing.T) {
 	}
 }
 
-// asAlice returns a caller with the README's header, through the ingress.
+// asAlice returns a caller with the quick start's header, through the ingress.
 func (s *shopTest) asAlice(service string) shop.Caller {
 	return s.HTTP(shop.Request{Service: service, Developer: "alice"})
 }
@@ -232,7 +232,7 @@ func (s *shopTest) testRestarts(t *testing.T, service, program string) {
 	const restarts = 10
 	for i := range 1 + restarts {
 		name := fmt.Sprint("alice-", i)
-		term := s.start(t, service, "DEVELOPER="+name+" "+readmeCommand(t, service, program))
+		term := s.start(t, service, "DEVELOPER="+name+" "+quickStartCommand(t, service, program))
 		awaitServer(t, term, s.asAlice(service), name)
 		if i == 0 {
 			s.forgetFailures(t)
@@ -255,7 +255,7 @@ func (s *shopTest) testChannel(t *testing.T) {
 	must(t, err)
 	for i := range 3 {
 		name := fmt.Sprint("alice-", i)
-		term := s.start(t, ".", readmeCommand(t, "payments", cluster.Sample()+" -name "+name))
+		term := s.start(t, ".", quickStartCommand(t, "payments", cluster.Sample()+" -name "+name))
 		awaitServer(t, term, call, name)
 		if i == 0 {
 			s.forgetFailures(t)
@@ -296,7 +296,7 @@ func (s *shopTest) testCrashing(t *testing.T) {
 	}
 }
 
-// testNoReplicas expects only the literal variables, because the README's RoleBinding does
+// testNoReplicas expects only the literal variables, because the quick start's RoleBinding does
 // not let alice read a Secret.
 func (s *shopTest) testNoReplicas(t *testing.T) {
 	got, stderr := s.run(t, ".", `trivet run -w reports -- sh -c 'echo $ROLE $(psql -tA -h postgres -U shop postgres -c "SELECT name FROM products")'`)
@@ -334,7 +334,7 @@ func (s *shopTest) testStatefulSet(t *testing.T) {
 
 // testCanary intercepts a Service with two Deployments.
 func (s *shopTest) testCanary(t *testing.T) {
-	term := s.start(t, "checkout", "DEVELOPER=alice "+readmeCommand(t, "web", "go run ."))
+	term := s.start(t, "checkout", "DEVELOPER=alice "+quickStartCommand(t, "web", "go run ."))
 	awaitServer(t, term, s.asAlice("web"), "alice")
 	s.forgetFailures(t)
 	for _, tc := range []struct {
@@ -361,7 +361,7 @@ var (
 )
 
 func (s *shopTest) testRollout(t *testing.T) {
-	term := s.start(t, "checkout", "DEVELOPER=alice "+readmeCommand(t, "checkout", "go run ."))
+	term := s.start(t, "checkout", "DEVELOPER=alice "+quickStartCommand(t, "checkout", "go run ."))
 	direct := s.HTTP(shop.Request{Service: "checkout", Developer: "alice", Direct: true})
 	awaitServer(t, term, s.asAlice("checkout"), "alice")
 	s.forgetFailures(t)
@@ -408,7 +408,7 @@ func withoutRequests(output string) string {
 
 // testRedis follows the hint for a destination outside the cluster, which the worker needs too.
 func (s *shopTest) testRedis(t *testing.T) {
-	term := s.start(t, "cart", "DEVELOPER=alice "+readmeCommand(t, "cart", "npm start"))
+	term := s.start(t, "cart", "DEVELOPER=alice "+quickStartCommand(t, "cart", "npm start"))
 	awaitServer(t, term, s.asAlice("cart"), "alice")
 	call := s.HTTP(shop.Request{Service: "cart", Path: "/redis", Developer: "alice"})
 	if _, err := call(t.Context()); err == nil || !strings.Contains(err.Error(), "ECONNREFUSED") {

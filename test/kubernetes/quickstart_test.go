@@ -18,13 +18,13 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// loadQuickStart returns the named block of the README's quick start.
+// loadQuickStart returns the named block of the quick start.
 func loadQuickStart(t *testing.T, name string) doctest.Block {
 	t.Helper()
-	blocks := doctest.Load(t, "../../README.md")
+	blocks := doctest.Load(t, "../../docs/guides/kubernetes/quickstart.md")
 	blocks = slices.DeleteFunc(blocks, func(b doctest.Block) bool { return b.Kubernetes != name })
 	if len(blocks) != 1 {
-		t.Fatalf("the README has %d blocks named %s, want 1", len(blocks), name)
+		t.Fatalf("the quick start has %d blocks named %s, want 1", len(blocks), name)
 	}
 	return blocks[0]
 }
