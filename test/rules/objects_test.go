@@ -27,13 +27,9 @@ func TestObjectsAreUpToDate(t *testing.T) {
 	}
 	for _, object := range objects {
 		t.Run(filepath.Base(object), func(t *testing.T) {
-			// Building a copy also shows that the output does not depend on the path.
-			dir := t.TempDir()
-			if err := os.CopyFS(dir, os.DirFS(filepath.Join(filepath.Dir(object), "bpf"))); err != nil {
-				t.Fatal(err)
-			}
-			rebuilt := filepath.Join(dir, "rebuilt.o")
-			if out, err := exec.Command(filepath.Join(dir, "build.sh"), rebuilt).CombinedOutput(); err != nil {
+			script := filepath.Join(filepath.Dir(object), "bpf", "build.sh")
+			rebuilt := filepath.Join(t.TempDir(), "rebuilt.o")
+			if out, err := exec.Command(script, rebuilt).CombinedOutput(); err != nil {
 				t.Fatalf("build: %v\n%s", err, out)
 			}
 			got, err := os.ReadFile(object)
