@@ -212,6 +212,12 @@ func TestPipeSurvivesReaderRestart(t *testing.T) {
 func TestCatchCrash(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
+	// The child may exit before the receiver starts, and a FIFO that nobody holds loses its data.
+	w, err := nodelog.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
 	r, _ := receive(t, path)
 	out, err := exec.Command(os.Args[0], crashArg, path).CombinedOutput()
 	var exit *exec.ExitError
