@@ -17,6 +17,7 @@ import (
 	"trivet/internal/kube"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/test/kit/errtest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/peersim"
 	"trivet/test/kit/wait"
 )
@@ -70,6 +71,7 @@ func (events podEvents) send(kind, namespace, daemonSet, name, ip string) {
 }
 
 func TestStockAgentsOnKubernetes(t *testing.T) {
+	needs.Proof(t)
 	pods := make(podEvents)
 	api := httptest.NewServer(pods)
 	t.Cleanup(api.Close)

@@ -28,6 +28,7 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -172,6 +173,7 @@ func TestKubeconfigRoles(t *testing.T) {
 
 // TestKubeconfigWithoutWebSockets also runs without a writable home directory.
 func TestKubeconfigWithoutWebSockets(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u, token := newUser(t, "ci@"+ns.name, ns.name), ns.kubectl(t, "create", "token", "default")
@@ -243,6 +245,7 @@ func TestKubeconfigAbsentInPod(t *testing.T) {
 }
 
 func TestKubeconfigLoginOutlivesCertificate(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	u, url := ns.newDeveloper(t, "alice"), ns.deploySample(t, "web", 1)

@@ -10,6 +10,7 @@ import (
 	"trivet/internal/kube"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -28,6 +29,7 @@ func TestPodProxyReachesOnlyTheMainPort(t *testing.T) {
 
 // TestPortForwardFailover breaks each part of the laptop's only path in turn.
 func TestPortForwardFailover(t *testing.T) {
+	needs.Proof(t)
 	ns := newNamespace(t)
 	u, url := ns.newDeveloper(t, "alice"), ns.deploySample(t, "web", 1)
 	local := u.startLocal(t, "laptop")

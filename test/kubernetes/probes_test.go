@@ -18,6 +18,7 @@ import (
 
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -150,6 +151,7 @@ func TestProbesOfReplacedContainer(t *testing.T) {
 // TestProbesDuringOutages stops the local process, then containerd, then the traffic
 // processes, and then all servers.
 func TestProbesDuringOutages(t *testing.T) {
+	needs.Proof(t)
 	ns := newNamespace(t)
 	container := probedContainer("app", appCommand, `httpGet: {port: 8080}`, `grpc: {port: 8080}`)
 	ns.apply(t, deployment("plain", 1, "containers: ["+container+"]"))

@@ -13,6 +13,7 @@ import (
 
 	"trivet/test/kit/harness"
 	"trivet/test/kit/kubetest"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -123,6 +124,7 @@ func TestWorkloadKinds(t *testing.T) {
 }
 
 func TestWorkloadComesAndGoes(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -172,6 +174,7 @@ func TestWorkloadsThatDoNotRun(t *testing.T) {
 }
 
 func TestWorkloadRolloutCRD(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	ns := newNamespace(t)
 	dev := ns.newDeveloper(t, "alice")
@@ -225,6 +228,7 @@ func TestWorkloadPodWithoutNode(t *testing.T) {
 
 // The test is not parallel, because it takes a permission from the servers.
 func TestWorkloadsWithoutPermission(t *testing.T) {
+	needs.Proof(t)
 	ns := newNamespace(t)
 	url, dev := ns.deploySample(t, "web", 1), ns.newDeveloper(t, "alice")
 	dev.intercept(t, "web", "-w", "web", "-p", dev.startLocal(t, "laptop").port)

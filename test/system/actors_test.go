@@ -15,6 +15,7 @@ import (
 
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -82,6 +83,7 @@ func TestActorsWithServerDown(t *testing.T) {
 }
 
 func TestActorsShowFailures(t *testing.T) {
+	needs.Proof(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

@@ -15,6 +15,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/sys/fsutil"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -102,6 +103,7 @@ func (f clockFixture) awaitCertificates(t *testing.T, valid bool) {
 }
 
 func TestWrongClocksLeaveNothingBehind(t *testing.T) {
+	needs.Proof(t)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("injecting a clock offset needs amd64")
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -56,6 +57,7 @@ func requireNoError(t *testing.T, err error) {
 }
 
 func TestDoctorNamesFaults(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX, haproxy)
 	c := harness.StartServers(t)

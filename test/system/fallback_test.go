@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -53,6 +54,7 @@ func TestBurstReachesClient(t *testing.T) {
 // TestAbsentClient suspends the client, which the node cannot distinguish from the
 // loss of all its packets.
 func TestAbsentClient(t *testing.T) {
+	needs.Proof(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	local := harness.StartLocal(t)
@@ -162,6 +164,7 @@ func TestInterceptWithoutTunnelIsNotActive(t *testing.T) {
 // TestRestartWithoutQuorumIsNotActive restarts the traffic process while it cannot
 // learn the intercepts. The client must report waiting for the rest of its lease.
 func TestRestartWithoutQuorumIsNotActive(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)

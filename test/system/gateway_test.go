@@ -19,6 +19,7 @@ import (
 	"trivet/internal/devenv/launch"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/netsim"
 	"trivet/test/kit/wait"
@@ -132,6 +133,7 @@ func TestBehindSOCKSProxy(t *testing.T) {
 // TestSlowNetwork reaches a load balancer over a link with a round trip of 600 ms and
 // 2 Mbit/s, whose queue is deep enough to never drop a packet.
 func TestSlowNetwork(t *testing.T) {
+	needs.Proof(t)
 	t.Parallel()
 	c := harness.StartServers(t)
 	c.Debug = true

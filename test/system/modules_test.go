@@ -14,6 +14,7 @@ import (
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modbundle"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -116,6 +117,7 @@ func testTables(t *testing.T, c *harness.Cluster) {
 // TestModulesSurviveHungServer suspends each server in turn. Its connections stay
 // open, so the modules process must detect the hang itself.
 func TestModulesSurviveHungServer(t *testing.T) {
+	needs.Proof(t)
 	if os.Getuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}

@@ -14,12 +14,14 @@ import (
 
 	"trivet/internal/render"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
 // TestNodeServicesSurviveRelayDeath kills each server under a trace, a row watch and
 // a log stream. The calls must end only with their client or its access.
 func TestNodeServicesSurviveRelayDeath(t *testing.T) {
+	needs.Proof(t)
 	if os.Getuid() != 0 {
 		t.Skip("tracing and loading BPF programs need root")
 	}

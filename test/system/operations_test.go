@@ -28,6 +28,7 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/harness"
 	"trivet/test/kit/metricdoc"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -49,6 +50,7 @@ const maxAttempts = 4
 // intercept is active. It then checks that no diagnostic output or file leaks a
 // secret.
 func TestOperations(t *testing.T) {
+	needs.Proof(t)
 	harness.Require(t, harness.NGINX)
 	c := harness.Start(t)
 	plantSecrets(t, c)

@@ -26,6 +26,7 @@ import (
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/proto/trivet/peer/v1/peersvc"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
 
@@ -33,6 +34,7 @@ import (
 // operation must be rejected until all servers support it, no acknowledged write
 // may be lost, and the final states must match.
 func TestRollingUpgrade(t *testing.T) {
+	needs.Proof(t)
 	newer := harness.Binary(t)
 	c := harness.StartServersWithBinary(t, harness.Binary(t, "older"))
 	ctx := harness.Deadline(t, 3*time.Minute)

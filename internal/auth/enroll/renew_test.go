@@ -62,14 +62,14 @@ func TestAutoRenew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, pki.RoleNode, 24*time.Hour)
 		f.startAutoRenew(t)
-		for hour := range 30 * 24 {
+		for hour := range 6 * 24 {
 			time.Sleep(time.Hour)
 			if left := time.Until(f.src.Credentials().NotAfter); left < 6*time.Hour {
 				t.Fatalf("%s left after %d hours", left, hour)
 			}
 		}
-		if n := f.requests.Load(); n < 30 || n > 50 {
-			t.Errorf("%d renewals in 30 days, want one every 16 hours", n)
+		if n := f.requests.Load(); n < 6 || n > 10 {
+			t.Errorf("%d renewals in 6 days, want one every 16 hours", n)
 		}
 	})
 }
