@@ -139,7 +139,7 @@ func TestHugeEnvironmentStillExecutes(t *testing.T) {
 	for i := range 70 {
 		p.env[fmt.Sprint("BIG", i)] = p.env["HUGE"][:100<<10]
 	}
-	cmd := exec.Command("sh", "-c", "printenv SMALL")
+	cmd := exec.Command("sh", "-c", "echo $SMALL")
 	cmd.Env = p.start(t).Environment().Environ()
 	if out, err := cmd.Output(); string(out) != "ok\n" {
 		t.Errorf("output = %q, %v", out, err)
