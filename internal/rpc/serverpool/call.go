@@ -39,7 +39,7 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 		switch {
 		case err == nil:
 			return nil
-		case ctx.Err() != nil:
+		case hasEnded(ctx):
 			return cmp.Or(unavailable, err)
 		case errs.Code(err) != codes.Unavailable:
 			return err
@@ -50,6 +50,14 @@ func (p *Pool) Do(ctx context.Context, fn Func) error {
 			return unavailable
 		}
 	}
+}
+
+// hasEnded reports whether ctx is done or past its deadline. gRPC reads the clock itself, so on
+// a busy machine a call can time out before the timer of its context has fired.
+func hasEnded(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	overdue := ok && !time.Now().Before(deadline)
+	return overdue || ctx.Err() != nil
 }
 
 // Invoke makes a unary RPC with the failover of [Pool.Do]. The request may be

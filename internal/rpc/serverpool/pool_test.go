@@ -277,3 +277,29 @@ func TestMissedHeartbeat(t *testing.T) {
 	m.Server(conn.Server).Hang()
 	wantRetired(t, conn, "UNAVAILABLE: has not responded")
 }
+
+// A lateContext has a deadline whose timer does not fire.
+type lateContext struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c *lateContext) Deadline() (time.Time, bool) { return c.deadline, !c.deadline.IsZero() }
+
+func TestTimeoutOfRetryKeepsTheCause(t *testing.T) {
+	t.Parallel()
+	pool, _ := connect(t, fakemanager.New(t, 1))
+	ctx := &lateContext{Context: t.Context()}
+	attempts := 0
+	err := pool.Do(ctx, func(context.Context, *serverpool.Conn) error {
+		attempts++
+		if attempts == 1 {
+			return errNoQuorum
+		}
+		ctx.deadline = time.Now()
+		return context.DeadlineExceeded
+	})
+	if !errors.Is(err, errNoQuorum) {
+		t.Errorf("Do() = %v, want %v", err, errNoQuorum)
+	}
+}

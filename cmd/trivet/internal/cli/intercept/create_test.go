@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -200,9 +201,13 @@ func TestCreateErrors(t *testing.T) {
 	fx.Manager.Change(func() {
 		fx.Manager.Template = &sessionv1.Intercept{State: sessionv1.Intercept_STATE_NO_PODS, Error: cause}
 	})
-	if _, stderr, code = fx.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(stderr, "workload has no agent") {
-		t.Errorf("no agent: exit %d, %q", code, stderr)
-	}
+	// On a busy machine, the time can run out before the cause has arrived.
+	wait.For(t, wait.Timeout, "the timeout names its cause", func() error {
+		if _, stderr, code := fx.Run(append(args, "--timeout", "1s")...); code != 7 || !strings.Contains(stderr, "workload has no agent") {
+			return fmt.Errorf("exit %d, %q", code, stderr)
+		}
+		return nil
+	})
 	fx.Manager.Change(func() { fx.Manager.Template.State = sessionv1.Intercept_STATE_FAILED })
 	if _, stderr, code = fx.Run(args...); code != 5 {
 		t.Errorf("agent error: exit %d, %q", code, stderr)
