@@ -78,7 +78,7 @@ func (f *floodRun) deploy(ctx context.Context, devFlags ...string) (node, server
 	if err != nil {
 		return nil, nil, err
 	}
-	dev := f.addProcess("dev", append([]string{"dev", "--dir", f.dir}, devFlags...)...)
+	dev := f.addProcess("dev", append([]string{"dev", "--dir", devDir(f.dir)}, devFlags...)...)
 	if _, err := startDev(ctx, dev); err != nil {
 		return nil, nil, err
 	}

@@ -90,7 +90,7 @@ func Profiler(ctx context.Context, o ProfilerOptions) (_ *Result, err error) {
 
 // startBusyNode starts a development cluster and the loads, and returns the modules process.
 func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) {
-	dev := r.addProcess("dev", "dev", "--dir", r.dir)
+	dev := r.addProcess("dev", "dev", "--dir", devDir(r.dir))
 	if _, err := startDev(ctx, dev); err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func startBusyNode(ctx context.Context, r *floodRun) (modules []int, err error) 
 			return nil, err
 		}
 	}
-	pid, err := os.ReadFile(filepath.Join(r.dir, devNode, "modules.pid"))
+	pid, err := os.ReadFile(filepath.Join(devDir(r.dir), devNode, "modules.pid"))
 	modules = make([]int, 1)
 	if err == nil {
 		_, err = fmt.Sscan(string(pid), &modules[0])

@@ -101,7 +101,7 @@ func (r *requestsRun) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	dev := r.addProcess("dev", "dev", "--dir", r.dir)
+	dev := r.addProcess("dev", "dev", "--dir", devDir(r.dir))
 	if _, err := startDev(ctx, dev); err != nil {
 		return err
 	}

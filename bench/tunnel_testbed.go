@@ -313,12 +313,17 @@ func startDev(ctx context.Context, dev *launch.Process) ([]string, error) {
 	return startAndMatch(ctx, dev, devReady)
 }
 
-// formatDevConfig returns the environment entry that selects "trivet dev --dir dir".
-func formatDevConfig(dir string) string { return "TRIVET_CONFIG=" + filepath.Join(dir, "context.yaml") }
+// devDir returns the working directory of "trivet dev" for a benchmark that runs in dir.
+func devDir(dir string) string { return filepath.Join(dir, "dev") }
+
+// formatDevConfig returns the environment entry that selects the cluster in devDir(dir).
+func formatDevConfig(dir string) string {
+	return "TRIVET_CONFIG=" + filepath.Join(devDir(dir), "context.yaml")
+}
 
 // startCluster runs "trivet dev".
 func (t *testbed) startCluster(ctx context.Context) error {
-	dev := t.addProcess(t.cluster, "dev", t.exe, "dev", "--dir", t.dir)
+	dev := t.addProcess(t.cluster, "dev", t.exe, "dev", "--dir", devDir(t.dir))
 	match, err := startDev(ctx, dev)
 	if err != nil {
 		return err

@@ -31,21 +31,22 @@ func TestDev(t *testing.T) {
 	u.followSuggestions(dev, "(via inventory)", "quantity: 12", "bestDiscount")
 	u.run("! trivet dev kill checkout", "run: sudo ")
 	// The node must learn the new process of a pod.
-	u.launch(nil, "trivet dev kill checkout")
+	u.launch(nil, "cd / && trivet dev kill checkout")
 	u.await(dev, "checkout exited")
 	u.run("trivet profile -w checkout --for 2s", "bestDiscount")
 	u.checkNetwork()
-	u.interrupt(dev)
+	u.stop(dev, syscall.SIGHUP) // the terminal closes
 
 	dev = u.launch(nonroot.Args(), "exec ./trivet dev --servers 1")
 	u.followSuggestions(dev, "inventory", "quantity: 12", "tea $4.50")
+	u.run("trivet status", "")
 	u.checkNetwork()
 	const repair = "with sudo, or use `docker compose up`"
 	for _, command := range []string{"top", "profile -w checkout", "module deploy exec-snoop", "debug trace --node node-1 --event sched:sched_switch"} {
 		u.run("! trivet "+command, repair)
 	}
 	u.run("trivet doctor | grep privileges", repair)
-	u.interrupt(dev)
+	u.stop(dev, syscall.SIGINT)
 	u.run("rm -r .trivet", "")
 }
 
@@ -90,13 +91,13 @@ func (u *devUser) await(p *harness.Process, want string) string {
 	return p.Stderr()
 }
 
-func (u *devUser) interrupt(p *harness.Process) {
+func (u *devUser) stop(p *harness.Process, sig syscall.Signal) {
 	u.t.Helper()
-	if err := p.Signal(syscall.SIGINT); err != nil {
+	if err := p.Signal(sig); err != nil {
 		u.t.Fatal(err)
 	}
 	if _, err := p.Wait(harness.Deadline(u.t, devTimeout)); err != nil || strings.Contains(p.Stderr(), "Error:") {
-		u.t.Fatalf("after Ctrl-C: %v\n%s", err, p.Stderr())
+		u.t.Fatalf("after %v: %v\n%s", sig, err, p.Stderr())
 	}
 }
 
@@ -124,7 +125,7 @@ func (u *devUser) checkNetwork() {
 		p := u.launch(nonroot.Args(), "exec trivet "+command+" checkout -p 8080 --http-header x-dev=me -- trivet sample inventory")
 		u.run(findLine(u.await(p, "inventory is listening"), "try: "), "inventory at ")
 		u.run("curl -sS $SAMPLE_URL/products", "tea $4.50")
-		u.interrupt(p)
+		u.stop(p, syscall.SIGINT)
 	}
 }
 

@@ -32,6 +32,8 @@ Exits with code 1 if a result is wrong. Without root, top and profile are skippe
 }
 
 func runDemo(ctx context.Context, app *cli.App) error {
+	ctx, stop := cancelOnHangup(ctx)
+	defer stop()
 	dir, err := os.MkdirTemp("", "trivet-demo-")
 	if err != nil {
 		return err

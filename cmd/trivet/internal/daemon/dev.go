@@ -8,9 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -59,7 +63,7 @@ function to find. Processes that exit are restarted until you press Ctrl-C.
 
 This machine is the node, so top, profiles, modules and kernel traces need sudo.
 The module requests is then deployed, and records the requests of all programs
-on this machine. Commands in other terminals need no sudo.
+on this machine. In other terminals, only "dev kill" needs sudo too.
 
 The working directory has a log for each process, and the shell script "env",
 which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
@@ -72,7 +76,7 @@ which sets TRIVET_CONFIG, PATH and SAMPLE_URL.`,
 	f.IntVar(&o.Nodes, "nodes", 1, "Number of nodes: 0 or 1")
 	f.StringVar(&o.Postgres.URLFile, "postgres-url-file", "", "Export module rows to the PostgreSQL database whose URL is in this `file`")
 	f.BoolVar(&o.Prometheus, "prometheus", false, "Export metrics from module rows on the node's metrics endpoint")
-	cmd.AddCommand(newDevKillCmd(&o.Dir))
+	cmd.AddCommand(newDevKillCmd(app, &o.Dir))
 	return cmd
 }
 
@@ -97,15 +101,39 @@ func (o *devOptions) complete() (err error) {
 	return err
 }
 
+// checkStoredSize refuses to restart a cluster with another number of servers, which its Raft
+// configuration would not match.
+func (o *devOptions) checkStoredSize() error {
+	configs, _ := fs.Glob(os.DirFS(o.Dir), "server-?.yaml") // the pattern is valid
+	if n := len(configs); n > 0 && n != o.Servers {
+		return errs.Errorf(codes.FailedPrecondition, "the cluster in %s was created with --servers %d", o.Dir, n).
+			WithHint("use that number, delete the directory, or choose another --dir")
+	}
+	return nil
+}
+
+// cancelOnHangup makes closing the terminal stop a cluster as cleanly as Ctrl-C does.
+func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
+	if signal.Ignored(syscall.SIGHUP) {
+		return context.WithCancel(ctx) // under nohup
+	}
+	return signal.NotifyContext(ctx, syscall.SIGHUP)
+}
+
 func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	if err := o.complete(); err != nil {
 		return err
 	}
+	ctx, stop := cancelOnHangup(ctx)
+	defer stop()
 	lock, err := claimDir(o.Dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+	if err := o.checkStoredSize(); err != nil {
+		return err
+	}
 	defer func() { err = errors.Join(err, returnFiles(o.Dir)) }()
 	progress := func(format string, args ...any) { fmt.Fprintf(app.Err, format+"\n", args...) }
 	options := devenv.Options{Dir: o.Dir, Servers: o.Servers, Nodes: o.Nodes, Modules: true, Operator: true, Progress: progress}
@@ -116,11 +144,10 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, env.Close()) }()
-	if options.Shop && env.ModulesReason == "" {
-		if out, err := env.Command(ctx, "module", "deploy", devenv.SampleModule).CombinedOutput(); err != nil {
-			return fmt.Errorf("deploy the module %s: %w: %s", devenv.SampleModule, cmp.Or(ctx.Err(), err), out)
+	if options.Shop {
+		if err := recordRequests(ctx, env, progress); err != nil {
+			return err
 		}
-		progress("recording this machine's requests (to stop: trivet module undeploy %s)", devenv.SampleModule)
 	}
 	if err := printNextSteps(app, options, env); err != nil {
 		return err
@@ -134,11 +161,39 @@ func runDev(ctx context.Context, app *cli.App, o devOptions) (err error) {
 	return env.Supervise(ctx, progress)
 }
 
+// recordRequests deploys the module that records requests if the node can run it. Otherwise it
+// removes the deployment of an earlier run with sudo, which would now be reported as failed.
+func recordRequests(ctx context.Context, env *devenv.Env, progress func(string, ...any)) error {
+	verb := "deploy"
+	if env.ModulesReason != "" {
+		verb = "undeploy"
+	}
+	cmd := env.Command(ctx, "module", verb, devenv.SampleModule)
+	out, err := cmd.CombinedOutput()
+	neverDeployed := verb == "undeploy" && cmd.ProcessState.ExitCode() == render.ExitNotFound
+	if err != nil && !neverDeployed {
+		return fmt.Errorf("%s the module %s: %w: %s", verb, devenv.SampleModule, cmp.Or(ctx.Err(), err), out)
+	}
+	if verb == "deploy" {
+		progress("recording this machine's requests (to stop: trivet module undeploy %s)", devenv.SampleModule)
+	}
+	return nil
+}
+
 // claimDir creates a cluster's working directory, and keeps other clusters out of it until
 // the result is closed.
 func claimDir(dir string) (io.Closer, error) {
 	if err := makeUserDir(dir); err != nil {
-		return nil, fmt.Errorf("create the working directory: %w", err)
+		return nil, errs.Errorf(codes.FailedPrecondition, "create the working directory: %w", err).WithHint("choose another --dir")
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, errs.Errorf(codes.FailedPrecondition, "read the working directory: %w", err).WithHint("choose another --dir")
+	}
+	// A cluster overwrites files and, under sudo, changes their owner.
+	hasCluster := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == lockFile })
+	if len(entries) > 0 && !hasCluster {
+		return nil, errs.Errorf(codes.FailedPrecondition, "%s has files of its own", dir).WithHint("choose a new or empty --dir")
 	}
 	lock, err := fsutil.TryLock(filepath.Join(dir, lockFile))
 	if errors.Is(err, fsutil.ErrLocked) {

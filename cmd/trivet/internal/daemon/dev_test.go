@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/render"
@@ -17,6 +18,22 @@ func TestDevRefusesUnsupportedSizes(t *testing.T) {
 		// The directory keeps a cluster from starting if the flag is accepted.
 		if _, stderr, code := f.Run("dev", "--dir", os.DevNull, flag); code != render.ExitUsage || !strings.Contains(stderr, "must be") {
 			t.Errorf("dev %s: exit %d, %s; want a usage error", flag, code, stderr)
+		}
+	}
+}
+
+func TestDevRefusesUnsuitableDirectories(t *testing.T) {
+	f := &clitest.Fixture{T: t, Commands: Commands()}
+	for want, files := range map[string]fstest.MapFS{
+		"has files of its own":         {"env": {}},
+		"was created with --servers 1": {lockFile: {}, "server-1.yaml": {}},
+	} {
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, files); err != nil {
+			t.Fatal(err)
+		}
+		if _, stderr, code := f.Run("dev", "--dir", dir); code == 0 || !strings.Contains(stderr, want) {
+			t.Errorf("exit %d, %s; want an error with %q", code, stderr, want)
 		}
 	}
 }

@@ -24,7 +24,7 @@ import (
 
 var devSignals = []string{"KILL", "TERM", "STOP", "CONT"}
 
-func newDevKillCmd(dir *string) *cobra.Command {
+func newDevKillCmd(app *cli.App, dir *string) *cobra.Command {
 	var signal string
 	cmd := &cobra.Command{
 		Use:   "kill PROCESS",
@@ -38,7 +38,12 @@ until it is resumed.`,
   trivet dev kill server-1 --signal STOP`,
 		Args:              cli.OneArg("the name of a process"),
 		ValidArgsFunction: cli.CompleteValues("server-1", "server-2", "server-3", "node-1", "frontend", "checkout", "inventory", "load"),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			// The script "env" selects a cluster, as it does for other commands.
+			selected := filepath.Dir(app.Getenv("TRIVET_CONFIG"))
+			if !cmd.Flags().Changed("dir") && checkRunning(selected) == nil {
+				*dir = selected
+			}
 			return signalProcess(*dir, args[0], strings.TrimPrefix(strings.ToUpper(signal), "SIG"))
 		},
 	}

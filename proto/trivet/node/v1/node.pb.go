@@ -3376,7 +3376,7 @@ func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
 // HealthProblem is a failing check of a node.
 type HealthProblem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of "certificate", "cgroup", "disk", "overload", "process", "sink" and "workloads".
+	// One of "certificate", "cgroup", "disk", "overload", "privileges", "process", "sink" and "workloads".
 	Check string `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
 	// Whether the problem is more than a warning.
 	Critical bool `protobuf:"varint,2,opt,name=critical,proto3" json:"critical,omitempty"`
