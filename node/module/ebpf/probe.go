@@ -245,9 +245,20 @@ func (p *Probe) Detach() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err := closeAll(p.links)
+	if len(p.links) > 0 {
+		awaitRunningPrograms()
+	}
 	p.links = nil
 	clear(p.iterators)
 	return err
+}
+
+// awaitRunningPrograms waits for an RCU grace period. Closing a link does not wait for a program
+// that runs on another CPU, whose last events would be neither read nor counted as dropped.
+func awaitRunningPrograms() {
+	const cmdGlobal = 1 // MEMBARRIER_CMD_GLOBAL in membarrier(2)
+	// Best effort: a kernel with nohz_full refuses the command.
+	_, _, _ = unix.Syscall(unix.SYS_MEMBARRIER, cmdGlobal, 0, 0)
 }
 
 // closeAll closes links concurrently, because some types take 100 ms each.
