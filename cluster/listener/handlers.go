@@ -26,7 +26,7 @@ import (
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/tunnel/compat"
 )
 
@@ -98,7 +98,7 @@ func (h Handlers) newMainServer() *grpc.Server {
 	return g.Server
 }
 
-func (h Handlers) newCompatServer(port *admission.Port, tricorder grpc.StreamServerInterceptor) *grpc.Server {
+func (h Handlers) newCompatServer(port *limit.Port, tricorder grpc.StreamServerInterceptor) *grpc.Server {
 	g := h.newAPIServer(insecure.NewCredentials(), streamsThrough{h.CompatGuard, tricorder}, compatMinPingInterval,
 		append(protectCallers(port),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout, MaxConnectionIdle: compatMaxIdle}))...)
@@ -165,7 +165,7 @@ func (h Handlers) newAdminServer() *http.Server {
 		fmt.Fprintln(w, "ok")
 	})
 	mux.Handle("GET /metrics", promhttp.HandlerFor(h.Gatherer, promhttp.HandlerOpts{}))
-	return admission.NewAdminServer(mux)
+	return limit.NewAdminServer(mux)
 }
 
 func shutdownHTTP(srv *http.Server) error {

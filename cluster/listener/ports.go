@@ -31,7 +31,7 @@ import (
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/sys/tcplisten"
 )
 
@@ -71,7 +71,7 @@ type Ports struct {
 	// Compat and Admin are nil if disabled.
 	Compat, Admin net.Listener
 
-	compatConns, adminConns *admission.Port
+	compatConns, adminConns *limit.Port
 	tricorder               tricorderStreams
 	members                 func() (servers []string, removed bool)
 
@@ -99,7 +99,7 @@ func Open(cfg Config) (*Ports, error) {
 		p.maxConns = math.MaxInt32
 	}
 	maxPending := cmp.Or(max(cfg.Quotas.Unauthenticated, 0), portmux.DefaultMaxPending)
-	p.compatConns, p.adminConns = admission.NewPort(compatFactor*maxPending, nil), admission.NewAdminPort(nil)
+	p.compatConns, p.adminConns = limit.NewPort(compatFactor*maxPending, nil), limit.NewAdminPort(nil)
 	serverOnly := []pki.Role{pki.RoleServer}
 	p.Mux = portmux.New(cfg.Listener, pki.ServerConfig(cfg.Source, pki.Policy{
 		ALPN: []string{"h2", peers.ALPNRaft, peers.ALPNWatch, pki.ALPNEnroll}, Roles: pki.Roles(), AdmitRevoked: "h2",

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 )
 
 const (
@@ -62,7 +62,7 @@ func (p *Ports) Evictions() map[string]uint64 {
 
 // protectCallers returns interceptors that protect a connection from eviction once one of
 // its RPCs has passed all earlier interceptors.
-func protectCallers(port *admission.Port) []grpc.ServerOption {
+func protectCallers(port *limit.Port) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			port.Protect(ctx)

@@ -6,7 +6,7 @@ import (
 	"net"
 	"sync"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -25,7 +25,7 @@ const maxTenantConns, maxObserverConns = 32, 512
 func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) *Listener {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Listener{leases: lease.New(pool, logger), conns: make(chan net.Conn), closed: make(chan struct{})}
-	l.observers = admission.NewQuota[string](maxTenantConns, maxObserverConns)
+	l.observers = limit.NewQuota[string](maxTenantConns, maxObserverConns)
 	l.close = sync.OnceFunc(func() {
 		close(l.closed)
 		cancel()
@@ -49,7 +49,7 @@ var _ streamrpc.Gatekeeper = (*Listener)(nil)
 
 // A Listener accepts relayed connections and ends those of users who lose their access.
 type Listener struct {
-	observers *admission.Quota[string] // connections by tenant
+	observers *limit.Quota[string] // connections by tenant
 	leases    *lease.Table
 	conns     chan net.Conn
 	closed    chan struct{}

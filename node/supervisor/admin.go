@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/common/expfmt"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/sys/tcplisten"
 	"trivet/node/ipc"
 )
@@ -28,7 +28,7 @@ const adminFile = "admin.addr"
 type adminServer struct {
 	server *http.Server
 	ln     net.Listener
-	conns  *admission.Port
+	conns  *limit.Port
 	file   string
 	done   chan struct{}
 	// sharesFile is set if another instance may have overwritten file.
@@ -64,7 +64,7 @@ func (d *daemon) openAdmin() (*adminServer, error) {
 	evicted := promauto.With(cfg.Registry).NewCounter(prometheus.CounterOpts{
 		Name: "trivet_node_admin_evicted_total", Help: "Connections to the admin port closed to make room for newer ones.",
 	})
-	a.server, a.conns = admission.NewAdminServer(mux), admission.NewAdminPort(evicted.Inc)
+	a.server, a.conns = limit.NewAdminServer(mux), limit.NewAdminPort(evicted.Inc)
 	return a, nil
 }
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // batchSize is the most ciphertext read or written with one system call.
@@ -28,8 +28,8 @@ type batchConn struct {
 	// isServer is set at the node's end of a direct or relayed connection.
 	isServer bool
 	// handshake is set during the TLS handshake.
-	handshake *admission.Handshake
-	progress  admission.Progress
+	handshake *limit.Handshake
+	progress  limit.Progress
 
 	// TLS also writes from Read, to send alerts.
 	writeMu  sync.Mutex

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // ALPN is the TLS application protocol of a carrier.
@@ -30,7 +30,7 @@ func handshakeTLS(conn *batchConn, side func(net.Conn, *tls.Config) *tls.Conn, c
 		return nil, err
 	}
 	t := side(conn, cfg)
-	conn.handshake = new(admission.Handshake)
+	conn.handshake = new(limit.Handshake)
 	err := t.Handshake()
 	conn.handshake.Yield()
 	conn.handshake = nil

@@ -18,7 +18,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/flow"
@@ -147,8 +147,8 @@ func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
 	window := int32(max(maxRequestBytes/4, 64<<10))
 	return []grpc.ServerOption{
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4 * window),
-		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WriteBufferSize(admission.WriteBufferBytes),
-		grpc.MaxHeaderListSize(admission.MaxHeaderBytes), grpc.ConnectionTimeout(admission.PrefaceTimeout), admission.RefuseGzip(),
+		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WriteBufferSize(limit.WriteBufferBytes),
+		grpc.MaxHeaderListSize(limit.MaxHeaderBytes), grpc.ConnectionTimeout(limit.PrefaceTimeout), limit.RefuseGzip(),
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -70,14 +70,14 @@ type Service struct {
 	cfg  Config
 	pods *egress.Pods
 	// holders counts the HoldAccess streams by node.
-	holders *admission.Quota[string]
+	holders *limit.Quota[string]
 	held    heldBudget
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	authority, _ := cfg.Catalog.(catalog.Authority)
-	return &Service{cfg: cfg, pods: egress.NewPods(cfg.Core, authority), holders: admission.NewQuota[string](maxNodeStreams, math.MaxInt)}
+	return &Service{cfg: cfg, pods: egress.NewPods(cfg.Core, authority), holders: limit.NewQuota[string](maxNodeStreams, math.MaxInt)}
 }
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.

@@ -25,7 +25,7 @@ import (
 	"trivet/internal/auth/provision"
 	"trivet/internal/auth/seal"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/sys/fsutil"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -98,7 +98,7 @@ type Authority struct {
 	now func() time.Time
 
 	// tokenRate limits enrollments with usable tokens, and sourceRate all others.
-	tokenRate, sourceRate *admission.Rate
+	tokenRate, sourceRate *limit.Rate
 
 	renewals renewLimiter
 
@@ -131,7 +131,7 @@ func New(cfg Config) (*Authority, error) {
 		cfg.Issuing = data
 	}
 	a := &Authority{cfg: cfg, now: time.Now, fallback: cfg.Issuing}
-	a.tokenRate, a.sourceRate = admission.NewRate(enrollRate, enrollBurst), admission.NewRate(enrollRate, enrollBurst)
+	a.tokenRate, a.sourceRate = limit.NewRate(enrollRate, enrollBurst), limit.NewRate(enrollRate, enrollBurst)
 	switch data, err := os.ReadFile(filepath.Join(cfg.DataDir, provision.IssuingFile)); {
 	case err == nil:
 		a.fallback = data

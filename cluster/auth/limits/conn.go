@@ -19,11 +19,11 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/fault"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 const (
-	frameHeaderBytes = admission.FrameHeaderBytes
+	frameHeaderBytes = limit.FrameHeaderBytes
 	// prefixBytes is the size of the flag and the length that precede a gRPC message.
 	prefixBytes = 5
 	// maxSettingsBytes admits 16 settings. gRPC queues a frame's settings without a byte limit.
@@ -63,7 +63,7 @@ type conn struct {
 	plaintext bool
 
 	// Only the reader uses these.
-	in       *admission.FrameReader
+	in       *limit.FrameReader
 	lastID   uint32 // of the newest stream
 	resetID  uint32 // of the stream that the previous frame has reset, or 0
 	prepaid  int    // the part of connBytes that is charged
@@ -86,7 +86,7 @@ type conn struct {
 // meter returns nc with a meter, or nc itself if the peer is a server.
 func (l *Limiter) meter(nc net.Conn) net.Conn {
 	c := &conn{Conn: nc, openCost: connCost, calls: make(map[uint32]*call), classified: time.Now()}
-	who := party{Unknown, "address " + admission.Source(nc.RemoteAddr()).String()}
+	who := party{Unknown, "address " + limit.Source(nc.RemoteAddr()).String()}
 	raw, bufferBytes := nc, plainBufferBytes
 	if tc, ok := nc.(*tls.Conn); ok {
 		raw, bufferBytes = tc.NetConn(), tlsBufferBytes
@@ -102,9 +102,9 @@ func (l *Limiter) meter(nc net.Conn) net.Conn {
 	}
 	var in io.Reader = nc
 	if below, ok := raw.(interface{ Watch(io.Reader) io.Reader }); ok {
-		in = below.Watch(nc) // see [admission.Progress]
+		in = below.Watch(nc) // see [limit.Progress]
 	}
-	c.plaintext, c.in, c.Holding = raw == nc, admission.NewFrameReader(in, bufferBytes, c.admitFrame), l.newHolding(who)
+	c.plaintext, c.in, c.Holding = raw == nc, limit.NewFrameReader(in, bufferBytes, c.admitFrame), l.newHolding(who)
 	l.conns.Store(nc.RemoteAddr(), c)
 	// This bypasses TLS, whose farewell would block on a peer that does not read.
 	c.Attach(func() {
@@ -206,7 +206,7 @@ func (c *conn) receive(f http2.FrameHeader, start []byte) (cost float64) {
 	defer call.recharge()
 	switch f.Type {
 	case http2.FrameHeaders, http2.FrameContinuation:
-		call.echo += admission.EchoFactor * size
+		call.echo += limit.EchoFactor * size
 		cost += float64(size) * headerByteCost
 	case http2.FrameData:
 		cost = call.price(size)
@@ -256,7 +256,7 @@ func (c *conn) Write(p []byte) (int, error) {
 	// This comes first, so that a peer that sees the end of a call finds its charges returned.
 	c.followFrames(p)
 	var dropped int
-	if admission.EndsBacklog(p) {
+	if limit.EndsBacklog(p) {
 		dropped = c.abandoned
 	}
 	c.writing, c.wrote = true, true
@@ -287,7 +287,7 @@ func (c *conn) followFrames(p []byte) {
 		if len(c.outHeader) < frameHeaderBytes {
 			return
 		}
-		f := admission.ParseFrameHeader(c.outHeader)
+		f := limit.ParseFrameHeader(c.outHeader)
 		c.outHeader, c.outLeft = c.outHeader[:0], int(f.Length)
 		switch call := c.calls[f.StreamID]; {
 		case call == nil:

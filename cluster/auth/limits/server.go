@@ -16,7 +16,7 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/rpc/decoded"
 )
 
@@ -38,12 +38,12 @@ func (l *Limiter) NewServer(creds credentials.TransportCredentials, codec encodi
 		grpc.ForceServerCodecV2(meteredCodec{codec}),
 		grpc.InTapHandle(l.attachCall),
 		grpc.ReadBufferSize(0), // the connections have one
-		grpc.WriteBufferSize(admission.WriteBufferBytes),
+		grpc.WriteBufferSize(limit.WriteBufferBytes),
 		// Dynamic windows cost a ping and its response for almost every small request.
 		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
-		grpc.MaxRecvMsgSize(MaxMessageBytes), admission.RefuseGzip(),
-		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
-		grpc.ConnectionTimeout(admission.PrefaceTimeout),
+		grpc.MaxRecvMsgSize(MaxMessageBytes), limit.RefuseGzip(),
+		grpc.MaxHeaderListSize(limit.MaxHeaderBytes),
+		grpc.ConnectionTimeout(limit.PrefaceTimeout),
 	}, options...)...)}
 }
 

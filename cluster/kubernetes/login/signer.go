@@ -22,7 +22,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -78,7 +78,7 @@ type task struct {
 
 // A taskQueue serves the owners of tasks in turn.
 type taskQueue struct {
-	admission.RoundRobin[string, task]
+	limit.RoundRobin[string, task]
 }
 
 func (q *taskQueue) Push(t task) { q.RoundRobin.Push(t.owner, t) }

@@ -24,7 +24,7 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 const (
@@ -80,25 +80,25 @@ type Reviewer struct {
 
 // A lane limits concurrent reviews and merges identical ones.
 type lane struct {
-	slots   *admission.Turns[string] // by tenant
+	slots   *limit.Turns[string] // by tenant
 	flights singleflight.Group
-	users   *admission.Quota[string] // by tenant
+	users   *limit.Quota[string] // by tenant
 	// usersIn keeps one slow namespace from using up a tenant's quota.
-	usersIn *admission.Quota[[2]string] // by tenant and namespace
+	usersIn *limit.Quota[[2]string] // by tenant and namespace
 
 	mu         sync.Mutex
 	namespaces map[string]*namespaceSlots // guarded by mu; those with reviews
 }
 
 type namespaceSlots struct {
-	*admission.Turns[string]     // by tenant
-	reviews                  int // waiting or running; guarded by lane.mu
+	*limit.Turns[string]     // by tenant
+	reviews              int // waiting or running; guarded by lane.mu
 }
 
 func newLane(perUser int) lane {
 	return lane{
-		slots: admission.NewTurns[string](maxReviews), namespaces: make(map[string]*namespaceSlots),
-		users: admission.NewQuota[string](perUser, math.MaxInt), usersIn: admission.NewQuota[[2]string](perUser/4, math.MaxInt),
+		slots: limit.NewTurns[string](maxReviews), namespaces: make(map[string]*namespaceSlots),
+		users: limit.NewQuota[string](perUser, math.MaxInt), usersIn: limit.NewQuota[[2]string](perUser/4, math.MaxInt),
 	}
 }
 
@@ -130,7 +130,7 @@ func (l *lane) countReviews(namespace string, delta int) *namespaceSlots {
 	defer l.mu.Unlock()
 	slots := l.namespaces[namespace]
 	if slots == nil {
-		slots = &namespaceSlots{Turns: admission.NewTurns[string](maxNamespaceReviews)}
+		slots = &namespaceSlots{Turns: limit.NewTurns[string](maxNamespaceReviews)}
 		l.namespaces[namespace] = slots
 	}
 	slots.reviews += delta

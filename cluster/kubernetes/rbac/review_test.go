@@ -27,8 +27,8 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 )
 
 func newReviewer(t *testing.T, config *rest.Config) *Reviewer {
@@ -90,7 +90,7 @@ func TestReviewCache(t *testing.T) {
 func TestOneUserCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api"})
-		r.requests.slots = admission.NewTurns[string](0) // every review queues until it times out
+		r.requests.slots = limit.NewTurns[string](0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
 			user := kube.NewUser(authenticationv1.UserInfo{Username: fmt.Sprintf("system:serviceaccount:%s:sa-%d", name, n)})
 			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
@@ -270,7 +270,7 @@ func TestSlowNamespaceCannotPreventRevocation(t *testing.T) {
 				ObjectMeta: meta, RoleRef: rbacv1.RoleRef{Kind: "Role", Name: "dev"}, Subjects: []rbacv1.Subject{{Kind: rbacv1.UserKind, Name: "alice"}},
 			})
 			if tc.outage {
-				r.rechecks.slots = admission.NewTurns[string](0)
+				r.rechecks.slots = limit.NewTurns[string](0)
 			}
 			user, denied := kube.NewUser(authenticationv1.UserInfo{Username: tc.user}), false
 			rule := kube.WorkloadRule("steal", "slow", "web")

@@ -15,7 +15,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // maxTokens bounds the cache of valid tokens. It evicts the least recently used.
@@ -27,8 +27,8 @@ const unknownTokenRate, unknownTokenBurst = 50, 200
 // Tokens authenticates bearer tokens with TokenReviews. It is safe for concurrent use.
 type Tokens struct {
 	client  *kube.Client
-	unknown *admission.Rate
-	slots   *admission.Turns[netip.Addr]
+	unknown *limit.Rate
+	slots   *limit.Turns[netip.Addr]
 	valid   *lru.Cache // SHA-256 of a token to reviewedToken
 }
 
@@ -40,8 +40,8 @@ type reviewedToken struct {
 // NewTokens returns a Tokens with an empty cache.
 func NewTokens(client *kube.Client) *Tokens {
 	return &Tokens{
-		client: client, unknown: admission.NewRate(unknownTokenRate, unknownTokenBurst),
-		slots: admission.NewTurns[netip.Addr](maxReviews), valid: lru.New(maxTokens),
+		client: client, unknown: limit.NewRate(unknownTokenRate, unknownTokenBurst),
+		slots: limit.NewTurns[netip.Addr](maxReviews), valid: lru.New(maxTokens),
 	}
 }
 
@@ -58,7 +58,7 @@ func (t *Tokens) Review(ctx context.Context, token string) (user authenticationv
 	}
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	if err := t.slots.Acquire(ctx, admission.SourceOf(ctx)); err != nil {
+	if err := t.slots.Acquire(ctx, limit.SourceOf(ctx)); err != nil {
 		return user, unavailable(err)
 	}
 	defer t.slots.Release()

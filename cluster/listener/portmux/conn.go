@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // conn is an accepted connection. It replays the bytes consumed by protocol
@@ -33,8 +33,8 @@ type conn struct {
 	// endTurn, if set, ends the connection's turn at Mux.signers.
 	endTurn func()
 	// handshake is set during the TLS handshake.
-	handshake *admission.Handshake
-	progress  admission.Progress
+	handshake *limit.Handshake
+	progress  limit.Progress
 
 	release func() // stops counting the connection as pending
 	evicted atomic.Bool
@@ -46,8 +46,8 @@ func (c *conn) Authenticated() {
 	fairshare.FixReadBuffer(c.Conn, false)
 }
 
-func (c *conn) party() admission.Party {
-	return admission.Party{Source: admission.Source(c.RemoteAddr()), Tenant: c.tenant}
+func (c *conn) party() limit.Party {
+	return limit.Party{Source: limit.Source(c.RemoteAddr()), Tenant: c.tenant}
 }
 
 func (c *conn) evict() {
@@ -94,7 +94,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.progress.Read(p, c.read)
 }
 
-// Watch is [admission.Progress.Watch] for the TLS connection above c.
+// Watch is [limit.Progress.Watch] for the TLS connection above c.
 func (c *conn) Watch(conn io.Reader) io.Reader { return c.progress.Watch(conn) }
 
 func (c *conn) read(p []byte) (int, error) {

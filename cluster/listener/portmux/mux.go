@@ -16,8 +16,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 )
 
 // Backoff bounds for temporary accept errors.
@@ -35,7 +35,7 @@ type Mux struct {
 	pending *gates
 	// signers lets parties take turns at the costly part of a handshake, and keeps
 	// half of the CPUs for established connections.
-	signers    *admission.Turns[admission.Party]
+	signers    *limit.Turns[limit.Party]
 	handshakes *rate.Limiter
 	done       chan struct{} // closed by shutdown
 
@@ -66,7 +66,7 @@ func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 		opts:       opts,
 		count:      newCounters(),
 		pending:    newGates(opts.MaxPending),
-		signers:    admission.NewTurns[admission.Party](signers),
+		signers:    limit.NewTurns[limit.Party](signers),
 		handshakes: rate.NewLimiter(rate.Limit(signers*handshakeRate), handshakeBurst),
 		done:       make(chan struct{}),
 		listeners:  make(map[string]*listener),

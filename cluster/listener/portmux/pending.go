@@ -3,7 +3,7 @@ package portmux
 import (
 	"net/netip"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // A stage is a step towards authentication. Each has its own gate, so that a cheap flood
@@ -22,13 +22,13 @@ const (
 const anonymousWeight = 4
 
 // gates holds the unauthenticated connections.
-type gates [stageCount]*admission.Gate
+type gates [stageCount]*limit.Gate
 
-func newGates(limit int) *gates {
+func newGates(size int) *gates {
 	return &gates{
-		stageAccepted:  admission.NewGate(limit),
-		stageHello:     admission.NewGate(limit),
-		stageAnonymous: admission.NewGate(max(limit/anonymousWeight, 1)),
+		stageAccepted:  limit.NewGate(size),
+		stageHello:     limit.NewGate(size),
+		stageAnonymous: limit.NewGate(max(size/anonymousWeight, 1)),
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 type fromAddress struct {
@@ -23,7 +23,7 @@ func (f fromAddress) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10
 func TestHandshakeFloodDelaysOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := New(nil, &tls.Config{MinVersion: tls.VersionTLS13}, Options{})
-		m.signers, m.handshakes = admission.NewTurns[admission.Party](1), rate.NewLimiter(10, 1)
+		m.signers, m.handshakes = limit.NewTurns[limit.Party](1), rate.NewLimiter(10, 1)
 		var flooded atomic.Int32
 		handshake := func(host byte, tenant string) {
 			c := &conn{Conn: fromAddress{host: host}, tenant: tenant, routing: t.Context()}

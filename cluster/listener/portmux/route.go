@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 )
 
 // Limits on draining a rejected connection; see rejectAndDrain.
@@ -146,7 +146,7 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
-	c.handshake = &admission.Handshake{Party: c.party(), Context: c.routing}
+	c.handshake = &limit.Handshake{Party: c.party(), Context: c.routing}
 	err := tc.Handshake()
 	c.handshake.Yield()
 	c.handshake = nil
@@ -234,7 +234,7 @@ func handshakeReason(c *conn, err error) Reason {
 	switch {
 	case c.noALPN:
 		return ReasonALPN
-	case errors.Is(err, admission.ErrHandshakeTooLarge), errors.As(err, &identity):
+	case errors.Is(err, limit.ErrHandshakeTooLarge), errors.As(err, &identity):
 		return ReasonCertificate
 	}
 	return ioReason(err, ReasonHandshake)

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/net/http2"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 )
 
 // A floodStream is a client that sends the same frame without end.
@@ -31,10 +31,10 @@ func (*floodStream) Write(p []byte) (int, error) { return len(p), nil }
 // newFlooded returns a conn whose frames have the size of the preface, which so needs no content.
 func newFlooded(t *testing.T, kind http2.FrameType) *conn {
 	frame := make([]byte, len(http2.ClientPreface))
-	frame[2], frame[3] = byte(len(frame)-admission.FrameHeaderBytes), byte(kind)
+	frame[2], frame[3] = byte(len(frame)-limit.FrameHeaderBytes), byte(kind)
 	c := &conn{stream: &floodStream{frame: frame}, cpu: new(cpuShares), ctx: t.Context()}
 	c.memory = &memory{conns: map[*conn]int{c: 0}, used: map[string]int{}}
-	c.in = admission.NewFrameReader(c.stream, 4<<10, c.admitFrame)
+	c.in = limit.NewFrameReader(c.stream, 4<<10, c.admitFrame)
 	return c
 }
 

@@ -16,8 +16,8 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 	"trivet/tunnel/carrier"
 )
 
@@ -70,7 +70,7 @@ type conn struct {
 	memory *memory
 	tenant string
 	cpu    *cpuShares
-	in     *admission.FrameReader
+	in     *limit.FrameReader
 	// queued estimates the replies that gRPC has not written, and queueCharge is the part of
 	// that above freeQueueBytes.
 	queued, queueCharge atomic.Int64
@@ -102,7 +102,7 @@ func (l listener) Accept() (net.Conn, error) {
 	}
 	m := l.memory
 	c := &conn{stream: st, memory: m, tenant: st.Peer().ID.Tenant(), cpu: l.cpu}
-	c.in = admission.NewFrameReader(st, 4<<10, c.admitFrame)
+	c.in = limit.NewFrameReader(st, 4<<10, c.admitFrame)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -118,7 +118,7 @@ func (c *conn) LocalAddr() net.Addr { return connAddr{c.stream.LocalAddr(), c} }
 func (c *conn) Read(p []byte) (int, error) { return c.in.Read(p) }
 
 func (c *conn) Write(p []byte) (int, error) {
-	if admission.EndsBacklog(p) {
+	if limit.EndsBacklog(p) {
 		c.queued.Store(0)
 		c.give(int(c.queueCharge.Swap(0)))
 	}
@@ -133,7 +133,7 @@ func (c *conn) admitFrame() error {
 	}
 	reply := frameBytes
 	if f.Type == http2.FrameHeaders || f.Type == http2.FrameContinuation || f.Type == http2.FrameSettings {
-		reply = refusalBytes + admission.EchoFactor*int(f.Length)
+		reply = refusalBytes + limit.EchoFactor*int(f.Length)
 	}
 	if c.queued.Add(int64(reply)) > freeQueueBytes {
 		if !c.take(reply) {
@@ -141,7 +141,7 @@ func (c *conn) admitFrame() error {
 		}
 		c.queueCharge.Add(int64(reply))
 	}
-	c.unpaid += time.Duration(admission.FrameHeaderBytes+f.Length) * inputByteCost
+	c.unpaid += time.Duration(limit.FrameHeaderBytes+f.Length) * inputByteCost
 	if c.unpaid >= callCost {
 		m := c.cpu.open(c.tenant)
 		defer m.close()

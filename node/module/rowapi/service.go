@@ -26,9 +26,9 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/limit"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
-	"trivet/internal/rpc/admission"
 	"trivet/node/module/sink"
 	"trivet/node/module/sink/sqlite"
 	"trivet/proto/trivet/profile/v1/profilesvc"
@@ -80,8 +80,8 @@ type Service struct {
 	cfg            Config
 	watches, scans slots
 	profiles       slots
-	profiled       *admission.Quota[string] // by namespace
-	observerCalls  *admission.Quota[string] // by tenant
+	profiled       *limit.Quota[string] // by namespace
+	observerCalls  *limit.Quota[string] // by tenant
 	cpu            cpuShares
 	memory         memory
 	secret         string // of the ciphers for row IDs
@@ -94,17 +94,17 @@ type Service struct {
 func New(cfg Config) *Service {
 	return &Service{
 		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
-		observerCalls: admission.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
-		profiled: admission.NewQuota[string](maxNamespaceProfiles, math.MaxInt),
-		profiles: slots{admission.NewQuota[string](maxTenantProfiles, maxProfiles), admission.NewQuota[string](maxTenantProfiles, maxProfiles)},
+		observerCalls: limit.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
+		profiled: limit.NewQuota[string](maxNamespaceProfiles, math.MaxInt),
+		profiles: slots{limit.NewQuota[string](maxTenantProfiles, maxProfiles), limit.NewQuota[string](maxTenantProfiles, maxProfiles)},
 	}
 }
 
 // slots limits one kind of call, by tenant. Observers cannot take the room of operators.
-type slots struct{ observers, others *admission.Quota[string] }
+type slots struct{ observers, others *limit.Quota[string] }
 
 func newSlots() slots {
-	return slots{admission.NewQuota[string](maxTenantSlots, math.MaxInt), admission.NewQuota[string](maxSlots, maxSlots)}
+	return slots{limit.NewQuota[string](maxTenantSlots, math.MaxInt), limit.NewQuota[string](maxSlots, maxSlots)}
 }
 
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels

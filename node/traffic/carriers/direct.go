@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
-	"trivet/internal/rpc/admission"
 )
 
 // maxHandshakes limits direct connections that have not authenticated yet.
@@ -111,7 +111,7 @@ func (n *Native) ServeConn(conn net.Conn) {
 // awaitTurn waits until conn may start its handshake. It waits for the rate during its turn, so
 // that the addresses share the rate equally.
 func (n *Native) awaitTurn(ctx context.Context, conn net.Conn) error {
-	if err := n.turns.Acquire(ctx, admission.Source(conn.RemoteAddr())); err != nil {
+	if err := n.turns.Acquire(ctx, limit.Source(conn.RemoteAddr())); err != nil {
 		return err
 	}
 	defer n.turns.Release()

@@ -23,7 +23,7 @@ import (
 	"trivet/internal/fairshare"
 	"trivet/internal/fault"
 	"trivet/internal/kube"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/relayclient"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -68,11 +68,11 @@ type Native struct {
 	acceptLoops, carriers sync.WaitGroup
 	// handshakes holds unauthenticated connections. rejected counts the
 	// connections that found it full.
-	handshakes *admission.Gate
+	handshakes *limit.Gate
 	rejected   atomic.Uint64
 	// starts is the rate at which those begin their handshakes, and turns divides it.
 	starts *rate.Limiter
-	turns  *admission.Turns[netip.Addr]
+	turns  *limit.Turns[netip.Addr]
 	// acceptCtx is canceled by Retire and Close.
 	acceptCtx     context.Context
 	stopAccepting context.CancelFunc
@@ -88,8 +88,8 @@ type Native struct {
 
 // New returns a Native. Call Run to accept carriers.
 func New(cfg Config) *Native {
-	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: admission.NewGate(maxHandshakes)}
-	n.starts, n.turns = rate.NewLimiter(handshakeRate, maxHandshakes), admission.NewTurns[netip.Addr](1)
+	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: limit.NewGate(maxHandshakes)}
+	n.starts, n.turns = rate.NewLimiter(handshakeRate, maxHandshakes), limit.NewTurns[netip.Addr](1)
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
 		Config: carrier.Config{

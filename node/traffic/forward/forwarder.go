@@ -15,7 +15,7 @@ import (
 	"trivet/internal/actor"
 	"trivet/internal/fairshare"
 	"trivet/internal/gostack"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
 	"trivet/tunnel/compat"
@@ -66,8 +66,8 @@ type Forwarder struct {
 	cfg     Config
 	metrics *metrics
 	ref     actor.Ref[message]
-	legs    *admission.Quota[string] // by session ID
-	reserve *admission.Quota[string] // by pod UID
+	legs    *limit.Quota[string] // by session ID
+	reserve *limit.Quota[string] // by pod UID
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 	// tasks counts the unfinished functions passed to Go.
@@ -134,8 +134,8 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	}
 	f := &Forwarder{
 		cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), dialer: new(compat.Dialer),
-		legs:    admission.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt),
-		reserve: admission.NewQuota[string](reservedSlots, math.MaxInt),
+		legs:    limit.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt),
+		reserve: limit.NewQuota[string](reservedSlots, math.MaxInt),
 	}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -67,7 +67,7 @@ type Pod struct {
 	// responder answers the probes of a replaced container.
 	responder probes.Responder
 	// reserve counts the reservedSlots in use by UID, so those of earlier agents count too.
-	reserve         *admission.Quota[string]
+	reserve         *limit.Quota[string]
 	overloadedUntil atomic.Pointer[time.Time]
 	overloadBegan   chan struct{}
 	// spliced has a *connection key for each TCP connection that goes to the application whole.

@@ -23,7 +23,7 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
@@ -67,7 +67,7 @@ type Config struct {
 // A Server serves the port-forward streams of a traffic process.
 type Server struct {
 	cfg      Config
-	replies  *admission.Quota[string] // by tenant
+	replies  *limit.Quota[string] // by tenant
 	open     prometheus.Gauge
 	outcomes *prometheus.CounterVec
 
@@ -79,7 +79,7 @@ func New(cfg Config) *Server {
 	s := &Server{
 		refusedReplies: drops.Counter(cfg.Registry, "environment_read"),
 		cfg:            cfg,
-		replies:        admission.NewQuota[string](maxUserReplies, maxReplies),
+		replies:        limit.NewQuota[string](maxUserReplies, maxReplies),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_port_forward_connections_open", Help: "Port-forward connections currently open.",
 		}),

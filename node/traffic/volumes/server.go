@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
@@ -54,7 +54,7 @@ func NewServer(resolver *podfs.Resolver, reg prometheus.Registerer) *Server {
 	reg.MustRegister(open)
 	newQuota := func(kind string, perOwner, total int) *quota {
 		return &quota{
-			kind: kind, units: admission.NewQuota[string](perOwner, total),
+			kind: kind, units: limit.NewQuota[string](perOwner, total),
 			open: open.WithLabelValues(kind), refused: drops.Counter(reg, "sftp_"+kind),
 		}
 	}
@@ -89,7 +89,7 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 // A quota limits a resource and exports its use.
 type quota struct {
 	kind    string
-	units   *admission.Quota[string]
+	units   *limit.Quota[string]
 	open    prometheus.Gauge
 	refused prometheus.Counter
 }

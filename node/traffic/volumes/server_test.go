@@ -24,7 +24,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/errtest"
@@ -284,7 +284,7 @@ func TestAnnotations(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	s, e := NewServer(nil, prometheus.NewRegistry()), exportBare(t.TempDir())
-	s.sessions.units, s.handles.units = admission.NewQuota[string](1, maxSessions), admission.NewQuota[string](2, 3)
+	s.sessions.units, s.handles.units = limit.NewQuota[string](1, maxSessions), limit.NewQuota[string](2, 3)
 	first := connectTo(t, s, e)
 	if _, err := s.Start(t.Context(), nil, e); !errtest.Is(err, "RESOURCE_EXHAUSTED: too many SFTP") {
 		t.Errorf("second Start() = %v, want RESOURCE_EXHAUSTED: too many SFTP", err)

@@ -15,7 +15,7 @@ import (
 	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
@@ -69,7 +69,7 @@ type Config struct {
 type Exchange struct {
 	cfg Config
 	// places counts the waiting ends by the tenant that they wait for.
-	places *admission.Quota[string]
+	places *limit.Quota[string]
 
 	mu      sync.Mutex
 	waiting map[key]*waiter
@@ -111,7 +111,7 @@ func New(cfg Config) *Exchange {
 	if cfg.TenantOf == nil {
 		cfg.TenantOf = func(session string) string { return session }
 	}
-	return &Exchange{cfg: cfg, places: admission.NewQuota[string](maxTenantWaiting, maxWaiting), waiting: make(map[key]*waiter), origins: make(map[key]string)}
+	return &Exchange{cfg: cfg, places: limit.NewQuota[string](maxTenantWaiting, maxWaiting), waiting: make(map[key]*waiter), origins: make(map[key]string)}
 }
 
 // Stats holds tunnel counters. Open and Waiting are current values; the rest are

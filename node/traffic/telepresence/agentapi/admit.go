@@ -11,7 +11,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -37,7 +37,7 @@ type Admitter struct {
 	pod            string
 	pool           *serverpool.Pool
 	leases         *lease.Table
-	unknownLimiter *admission.Rate
+	unknownLimiter *limit.Rate
 
 	mu       sync.Mutex
 	admitted map[string]time.Time // guarded by mu; last admission by session
@@ -46,7 +46,7 @@ type Admitter struct {
 // NewAdmitter returns an Admitter for the pod with the given UID.
 func NewAdmitter(pool *serverpool.Pool, leases *lease.Table, pod string) *Admitter {
 	return &Admitter{
-		pod: pod, pool: pool, leases: leases, unknownLimiter: admission.NewRate(unknownSessionRate, unknownSessionBurst),
+		pod: pod, pool: pool, leases: leases, unknownLimiter: limit.NewRate(unknownSessionRate, unknownSessionBurst),
 		admitted: make(map[string]time.Time),
 	}
 }

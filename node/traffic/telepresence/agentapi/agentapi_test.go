@@ -24,7 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/internal/errs"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/node/traffic/podnet"
 	"trivet/node/workload"
 	"trivet/proto/telepresence/agentsvc"
@@ -324,7 +324,7 @@ func TestUnknownSessionsAreRejected(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
 	// The shared allowance covers the first two calls and never refills.
-	r.service.cfg.Clients.unknownLimiter = admission.NewRate(0, 2)
+	r.service.cfg.Clients.unknownLimiter = limit.NewRate(0, 2)
 	eve := &manager.SessionInfo{SessionId: "client-2"}
 	stream, err := r.agent.WatchDial(r.ctx, eve)
 	if err == nil {

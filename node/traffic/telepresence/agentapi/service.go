@@ -18,7 +18,7 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/fairshare"
-	"trivet/internal/rpc/admission"
+	"trivet/internal/limit"
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
@@ -70,7 +70,7 @@ type Service struct {
 	agentsvc.UnimplementedAgentServer
 	cfg   Config
 	dials dialTable
-	conns *admission.Port
+	conns *limit.Port
 	grpc  *grpc.Server
 
 	stop     sync.Once
@@ -82,13 +82,13 @@ func New(cfg Config) *Service {
 	if cfg.Dial == nil {
 		cfg.Dial = cfg.Network.DialContext
 	}
-	s := &Service{cfg: cfg, conns: admission.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
+	s := &Service{cfg: cfg, conns: limit.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
 	s.grpc = grpc.NewServer(
 		grpc.ForceServerCodecV2(compat.Codec{}),
-		grpc.MaxRecvMsgSize(maxMessage), admission.RefuseGzip(),
+		grpc.MaxRecvMsgSize(maxMessage), limit.RefuseGzip(),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
-		grpc.MaxHeaderListSize(admission.MaxHeaderBytes),
-		grpc.ConnectionTimeout(admission.PrefaceTimeout),
+		grpc.MaxHeaderListSize(limit.MaxHeaderBytes),
+		grpc.ConnectionTimeout(limit.PrefaceTimeout),
 		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),

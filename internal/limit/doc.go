@@ -1,4 +1,4 @@
-// Package admission bounds the connections that have not authenticated yet.
+// Package limit bounds the connections that have not authenticated yet.
 //
 // Refusing connections at a limit lets the peers that arrived first lock out all
 // others. A [Gate] instead admits every connection, and evicts the oldest one of the
@@ -9,4 +9,4 @@
 // from using up a rate limit.
 // A [Quota] shares a resource among authenticated owners, and [Turns] the right to work.
 // A [FrameReader] lets a gRPC server charge for a frame before it buffers it.
-package admission
+package limit
