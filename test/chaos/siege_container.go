@@ -7,14 +7,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
-	"time"
-
-	"github.com/prometheus/procfs"
 
 	"trivet/internal/devenv/launch"
 	"trivet/test/chaos/disk"
+	"trivet/test/kit/cgrouptest"
 )
 
 // A container is a process with a memory limit, a volume and a /run of its own. Its mounts
@@ -27,7 +23,7 @@ type container struct {
 	volume string
 	// files holds the content of /run.
 	files  map[string]string
-	cgroup string
+	cgroup *cgrouptest.Group
 	peak   Peak
 }
 
@@ -48,8 +44,9 @@ func (r *run) newContainer(p *launch.Process, memoryLimit, volumeSize int64) *co
 	}
 }
 
-// enterContainer takes the container's directory, its cgroup, the size of its volume and a command.
-const enterContainer = `dir=$1 cgroup=$2 size=$3
+// enterContainer takes the container's directory, the file by which to join its cgroup, the size of
+// its volume and a command.
+const enterContainer = `dir=$1 procs=$2 size=$3
 shift 3
 PATH=$PATH:/usr/sbin:/sbin
 if [ "$size" != 0 ]; then
@@ -61,14 +58,19 @@ fi
 mount --bind "$dir/run/hosts" /etc/hosts
 mount --bind "$dir/run/resolv.conf" /etc/resolv.conf
 mount --bind "$dir/run" /run
-echo $$ >"$cgroup/cgroup.procs"
+echo $$ >"$procs"
 exec "$@"`
 
-func (r *run) startContainer(c *container) error {
+func (r *run) startContainer(c *container) (err error) {
 	r.logf("  start %s", c.Name)
+	c.cgroup, err = cgrouptest.New(c.memoryLimit)
+	if err != nil {
+		return err
+	}
+	r.onClose(c.cgroup.Remove)
 	dir := filepath.Dir(c.volume)
 	c.files["hosts"], c.files["resolv.conf"] = r.resolverFiles()
-	err := errors.Join(os.MkdirAll(c.volume, 0o700), r.createCgroup(c))
+	err = os.MkdirAll(c.volume, 0o700)
 	for name, content := range c.files {
 		path := filepath.Join(dir, "run", name)
 		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(content), 0o600))
@@ -76,46 +78,10 @@ func (r *run) startContainer(c *container) error {
 	if err != nil {
 		return err
 	}
-	wrap(c.Process, "unshare", "--mount", "sh", "-ec", enterContainer, "sh", dir, c.cgroup, fmt.Sprint(c.volumeSize))
+	wrap(c.Process, "unshare", "--mount", "sh", "-ec", enterContainer, "sh", dir, c.cgroup.ProcsFile(), fmt.Sprint(c.volumeSize))
 	r.onClose(func() error { return killIfRunning(c.Process) })
 	r.containers = append(r.containers, c)
 	return c.Start()
-}
-
-// createCgroup supports both versions of the memory controller.
-func (r *run) createCgroup(c *container) error {
-	self, err := procfs.Self()
-	if err != nil {
-		return err
-	}
-	own, err := self.Cgroups()
-	if err != nil {
-		return err
-	}
-	// In version 2, a cgroup that has processes cannot pass the controller on.
-	parent, limitFile := "/sys/fs/cgroup", "memory.max"
-	for _, group := range own {
-		if len(group.Controllers) == 1 && group.Controllers[0] == "memory" {
-			parent, limitFile = filepath.Join(parent, "memory", group.Path), "memory.limit_in_bytes"
-		}
-	}
-	c.cgroup, err = os.MkdirTemp(parent, "trivet-chaos-")
-	if err != nil {
-		return err
-	}
-	r.onClose(func() (err error) {
-		// The last processes may still be exiting.
-		for start := time.Now(); time.Since(start) < awaitTimeout; time.Sleep(50 * time.Millisecond) {
-			if err = os.Remove(c.cgroup); err == nil {
-				break
-			}
-		}
-		return err
-	})
-	if c.memoryLimit == 0 {
-		return nil
-	}
-	return os.WriteFile(filepath.Join(c.cgroup, limitFile), fmt.Append(nil, c.memoryLimit), 0o600)
 }
 
 // mountedVolume returns the path of the volume for this process.
@@ -123,14 +89,8 @@ func (c *container) mountedVolume() string { return fmt.Sprint("/proc/", c.PID()
 
 // sample updates c.peak. It returns a Violation if c has ended or its volume is over half full.
 func (c *container) sample() error {
-	stat, err := os.ReadFile(filepath.Join(c.cgroup, "memory.stat"))
-	for line := range strings.Lines(string(stat)) {
-		// These are the names in versions 1 and 2.
-		if key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key == "total_rss" || key == "anon" {
-			used, _ := strconv.ParseUint(value, 10, 64) // the kernel prints a number
-			c.peak.Memory = max(c.peak.Memory, used)
-		}
-	}
+	memory, err := c.cgroup.Memory()
+	c.peak.Memory = max(c.peak.Memory, memory)
 	if !c.Running() {
 		return &Violation{CheckProcesses, fmt.Sprintf("%s ended with %s: %s", c.Name, c.ExitState(), c.LogTail())}
 	}

@@ -172,9 +172,9 @@ func StartServers(t testing.TB, compat ...string) *Cluster {
 }
 
 // StartServersWithBinary is like [StartServers] but runs exe.
-func StartServersWithBinary(t testing.TB, exe string) *Cluster {
+func StartServersWithBinary(t testing.TB, exe string, compat ...string) *Cluster {
 	t.Helper()
-	return startServers(t, devenv.Options{Exe: exe})
+	return startServers(t, devenv.Options{Exe: exe, Compat: compat})
 }
 
 // StartServersWithAPI is like [StartServers] but enables the API for applications.
