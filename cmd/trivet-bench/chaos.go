@@ -29,10 +29,10 @@ func newChaosCommand(output, exe *string) *cobra.Command {
 	}), newSuiteCommand(output, exe, chaos.Soak, 30*time.Minute, &cobra.Command{
 		Use: "soak", Short: "Check that no process grows under churn",
 	}), newSuiteCommand(output, exe, chaos.Siege, 10*time.Minute, &cobra.Command{
-		Use: "siege", Short: "Attack every listener and measure what that costs another tenant",
+		Use: "siege", Short: "Attack every listener without a grant, and check that nothing breaks",
 		Long: "Run the chart's servers and a node against a Kubernetes API server, and let 50\n" +
-			"ServiceAccounts and one developer attack them. Requires root, the programs that\n" +
-			"\"make deps\" installs, and trivet's source tree as the working directory.",
+			"ServiceAccounts, a denied user and pods attack them. Requires root, the programs\n" +
+			"that \"make deps\" installs, and trivet's source tree as the working directory.",
 	}))
 	return cmd
 }

@@ -88,7 +88,7 @@ func addRoute(device string, route netlink.Route) error {
 }
 
 // newAttacker returns a caller with an address of its own and no credentials. It asks for
-// the workload of the hostile tenant.
+// the workload "web".
 func (r *run) newAttacker() *hostile.Caller {
 	r.serials["attacker"]++
 	number := r.serials["attacker"]
@@ -109,7 +109,7 @@ func (r *run) newAttacker() *hostile.Caller {
 			}
 			return conn, err
 		},
-		Namespace: hostileNamespace, Workload: baitWorkload, Port: strconv.Itoa(filterPort),
+		Namespace: namespace, Workload: "web", Port: strconv.Itoa(filterPort),
 	}
 }
 

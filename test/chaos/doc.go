@@ -16,10 +16,10 @@
 //     connections that it may break. The kernel, the traffic, PostgreSQL and the CLI's
 //     reports must match the model, once during the fault and once after the documented
 //     repair. Any other broken connection is a violation, as is a wrong byte at any time.
-//     In some faults a tenant attacks (package hostile), and may break nothing at all.
 //   - [Soak] churns the same installation without faults, and fails if a process grows.
 //   - [Siege] runs the chart's configuration, limits and RBAC against a Kubernetes API
-//     server, and lets all attacks loose at once. It times another tenant's commands.
+//     server, and lets callers without a grant attack every listener (package hostile). No
+//     process may end and no volume fill, and afterward everything must work.
 //
 // Without root, only the faults of [Raft] that leave the network alone can run.
 //

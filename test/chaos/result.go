@@ -34,9 +34,8 @@ const (
 	CheckCommands     Check = "commands"     // commands and repairs succeed
 	CheckRevocation   Check = "revocation"   // a client loses its traffic with its access
 	CheckProcesses    Check = "processes"    // no process exits unexpectedly
-	CheckResources    Check = "resources"    // a hostile tenant gets a bounded share of memory, disks and CPU
+	CheckResources    Check = "resources"    // a siege fills no volume
 	CheckClock        Check = "clock"        // a corrected clock leaves nothing behind
-	CheckLatency      Check = "latency"      // a siege slows another tenant by a bounded factor
 	CheckGrowth       Check = "growth"       // no process grows during a soak
 	CheckCoverage     Check = "coverage"     // the run verified enough to pass
 )
@@ -113,9 +112,8 @@ type Result struct {
 	Denials []time.Duration `json:"denialsNs,omitempty"`
 	// Growth is set by [Soak].
 	Growth []Growth `json:"growth,omitempty"`
-	// Peaks and Latencies are set by [Siege].
-	Peaks     []Peak    `json:"peaks,omitempty"`
-	Latencies []Latency `json:"latencies,omitempty"`
+	// Peaks is set by [Siege].
+	Peaks []Peak `json:"peaks,omitempty"`
 }
 
 // Passed reports whether the run found no violation.
@@ -183,7 +181,7 @@ func (r *Result) Text(w io.Writer) {
 		fmt.Fprintf(w, "\ndenials took effect in %s to %s (promised: %s)\n", slices.Min(r.Denials), slices.Max(r.Denials), revocationBound)
 	}
 	printGrowth(w, r.Growth)
-	printSiege(w, r.Peaks, r.Latencies)
+	printPeaks(w, r.Peaks)
 	for _, need := range slices.Sorted(maps.Keys(r.Skipped)) {
 		fmt.Fprintf(w, "\nleft out, because they need %s:\n  %s\n", need, strings.Join(r.Skipped[need], ", "))
 	}

@@ -5,6 +5,7 @@ package chaos
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 
@@ -102,5 +103,17 @@ func (c *container) sample() error {
 		return nil // the process is exiting, which the next sample reports
 	}
 	c.peak.Volume, c.peak.VolumeSize = max(c.peak.Volume, used), size
-	return checkHalfFull(c.Name, used, size)
+	if used > size/2 {
+		return &Violation{CheckResources, fmt.Sprintf("%s uses %d of the %d MiB of its volume", c.Name, used>>20, size>>20)}
+	}
+	return nil
+}
+
+func printPeaks(w io.Writer, peaks []Peak) {
+	if len(peaks) > 0 {
+		fmt.Fprintf(w, "\n%-22s %9s %9s %9s %9s\n", "peaks in MiB", "memory", "limit", "volume", "size")
+	}
+	for _, p := range peaks {
+		fmt.Fprintf(w, "  %-20s %9d %9d %9d %9d\n", p.Name, p.Memory>>20, p.MemoryLimit>>20, p.Volume>>20, p.VolumeSize>>20)
+	}
 }

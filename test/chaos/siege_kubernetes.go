@@ -41,7 +41,8 @@ const (
 	// etcdQuota is etcd's default limit, at which Kubernetes stops.
 	etcdQuota = 2 << 30
 	// The ports in the chart.
-	serverPort, adminPortOfServer, adminPortOfNode = 7400, 7401, 7411
+	serverPort, adminPortOfServer                = 7400, 7401
+	directPortOfNode, adminPortOfNode, agentPort = 7410, 7411, 9900
 )
 
 var serviceAccounts = corev1.SchemeGroupVersion.WithResource("serviceaccounts")
@@ -160,7 +161,7 @@ func (r *run) addKubernetesUser(name string) (*user, error) {
 	return u, errors.Join(hostErr, err)
 }
 
-// applyChart creates the chart's objects and those of the tenants. The only value that differs
+// applyChart creates the chart's objects and the users' grants. The only value that differs
 // from its default lets callers without a grant log in, so that they can do more harm.
 func (r *run) applyChart(ctx context.Context) error {
 	k := &r.kubernetes
@@ -180,10 +181,10 @@ func (r *run) applyChart(ctx context.Context) error {
 		}
 	}
 	var manifests bytes.Buffer
-	err = errors.Join(err, k.createNamespace(ctx, kubetest.Namespace), k.createNamespace(ctx, hostileNamespace))
-	for _, b := range [][2]string{{namespace, "bob"}, {namespace, "carol"}, {hostileNamespace, "mallory"}} {
+	err = errors.Join(err, k.createNamespace(ctx, kubetest.Namespace), k.createNamespace(ctx, strangerNamespace))
+	for _, name := range []string{"bob", "carol", "mallory"} {
 		fmt.Fprintf(&manifests, "---\n{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {namespace: %s, name: %s},"+
-			" roleRef: {kind: ClusterRole, name: trivet-developer}, subjects: [{kind: User, name: %[2]s}]}\n", b[0], b[1])
+			" roleRef: {kind: ClusterRole, name: trivet-developer}, subjects: [{kind: User, name: %[2]s}]}\n", namespace, name)
 	}
 	file := r.cluster.Path("manifests.yaml")
 	kubeconfig, configErr := r.writeKubeconfig("admin")
@@ -307,20 +308,19 @@ func (r *run) resolverFiles() (hosts, resolvConf string) {
 	return hosts, fmt.Sprintf("search %s.svc.cluster.local svc.cluster.local cluster.local\nnameserver 127.0.0.1\n", kubetest.Namespace)
 }
 
-// startChartNode starts a node with the pods web and bait. It learns of them from a file
-// instead of containerd.
+// startChartNode starts a node with the pod web, of which it learns from a file instead of
+// containerd. Unlike in the chart, the agent port for stock clients is open.
 func (r *run) startChartNode(ctx context.Context) error {
 	// The state directory is on the host, for which the chart names no size.
 	const stateDirSize = 2 << 30
 	k, name := &r.kubernetes, r.newName("node")
 	n := &node{}
 	var published corev1.ConfigMap
-	var errs [5]error
+	var errs [4]error
 	n.host, errs[0] = r.addHost(name)
 	n.web, errs[1] = r.addPod(ctx, "web")
-	n.bait, errs[2] = r.addPod(ctx, baitWorkload)
-	errs[3] = k.admin.Create(ctx, kube.Nodes, "", &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}})
-	errs[4] = r.await(ctx, CheckStatus, func(ctx context.Context) error {
+	errs[2] = k.admin.Create(ctx, kube.Nodes, "", &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}})
+	errs[3] = r.await(ctx, CheckStatus, func(ctx context.Context) error {
 		return k.admin.Get(ctx, kube.ConfigMaps, kubetest.Namespace, kube.ClusterConfigMap, &published)
 	})
 	if err := errors.Join(errs[:]...); err != nil {
@@ -328,11 +328,10 @@ func (r *run) startChartNode(ctx context.Context) error {
 	}
 	r.rootCA = published.Data[kube.KeyCA]
 	web, webErr := k.createWorkload(ctx, namespace, "web", name, n.web)
-	bait, baitErr := k.createWorkload(ctx, hostileNamespace, baitWorkload, name, n.bait)
 	template := k.daemonSet.Spec.Template
 	template.Spec.NodeName = name
 	c, pod, err := r.newChartContainer(ctx, metav1.ObjectMeta{Name: name, Labels: template.Labels}, template.Spec, n.host, stateDirSize)
-	if err := errors.Join(webErr, baitErr, err); err != nil {
+	if err := errors.Join(webErr, err); err != nil {
 		return err
 	}
 	token, tokenErr := k.createToken(ctx, pod.Namespace, pod.Spec.ServiceAccountName, authenticationv1.TokenRequestSpec{
@@ -346,12 +345,12 @@ func (r *run) startChartNode(ctx context.Context) error {
 	c.AdminAddr = addressOf(n.host, adminPortOfNode)
 	wrap(c.Process, "prlimit", fmt.Sprint("--nofile=", nodeDescriptors))
 	workloads := r.cluster.Path(name + "-workloads.yaml")
-	file["workloadsFile"] = workloads
+	file["workloadsFile"], file["compat"] = workloads, object{"agentPort": agentPort}
 	delete(file, "containerd")
 	// The node shares its cgroups, except for memory, and its PID 1 with this machine. No module runs.
 	delete(file, "ownCgroup")
 	delete(file["modules"].(object), "network")
-	if err := errors.Join(config.Save(workloads, object{"workloads": []object{web, bait}}, 0o600), r.cluster.SaveConfig(name, file), r.startContainer(c)); err != nil {
+	if err := errors.Join(config.Save(workloads, object{"workloads": []object{web}}, 0o600), r.cluster.SaveConfig(name, file), r.startContainer(c)); err != nil {
 		return err
 	}
 	n.Process, n.stateDir = c.Process, filepath.Join(c.mountedVolume(), "node")

@@ -45,10 +45,8 @@ func TestSystem(t *testing.T) {
 	mustPass(t, chaos.Options{Suite: chaos.System, Duration: 45 * time.Second, Faults: []string{"server-lost", "node-dead", "client-denied"}})
 }
 
-// TestHostileTenants attacks a server's log, a server's memory and a node's connections once
-// each, and lets a server with a wrong clock lead.
-func TestHostileTenants(t *testing.T) {
+// TestWrongClock lets a server with a wrong clock lead the whole system.
+func TestWrongClock(t *testing.T) {
 	needs.Proof(t)
-	faults := []string{"tenant-writes", "tenant-buffers", "tenant-connections", "clock-leader"}
-	mustPass(t, chaos.Options{Suite: chaos.System, Duration: time.Second, Faults: faults}, chaos.Tags)
+	mustPass(t, chaos.Options{Suite: chaos.System, Duration: time.Second, Faults: []string{"clock-leader"}}, chaos.Tags)
 }

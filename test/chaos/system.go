@@ -50,16 +50,10 @@ var System = &Suite{
 		{name: "clock-servers", run: (*run).skewServers, needsHooks: true},
 		{name: "clock-node", run: (*run).skewNode, needsHooks: true},
 		{name: "clock-client", run: (*run).skewClient, needsHooks: true},
-		{name: "tenant-writes", run: (*run).floodLog},
-		{name: "tenant-buffers", run: (*run).floodBuffers},
-		{name: "tenant-connections", run: (*run).floodPod, overlaps: true},
-		{name: "tenant-fields", run: (*run).floodFields, overlaps: true},
-		{name: "tenant-filters", run: (*run).addCostlyFilters, overlaps: true},
-		{name: "tenant-carriers", run: (*run).breakCarriers},
 	},
 	bugs: []fault.Bug{
 		fault.NoModuleFailover, fault.NoBundleRepair, fault.NoRevocationAtNode, fault.LeaderOnlyLeases,
-		fault.UnadmittedWrites, fault.UnmeteredConnections, fault.FailClosed, fault.TimeRatchet,
+		fault.TimeRatchet,
 	},
 	required:  []string{countRequests, countExchanges, countRows, countRollouts, string(CheckSteering), string(CheckDoctor)},
 	supported: func() error { return errors.Join(sklookup.Probe(), pgtest.CheckInstalled()) },
@@ -100,6 +94,11 @@ type installation struct {
 // useFeatures makes a write, a rollout, an intercept and a port forward.
 func (r *run) useFeatures(ctx context.Context) error {
 	return sequence(ctx, r.writeKey, r.rollOut, r.useIntercept, r.usePortForward)
+}
+
+// serveUsers checks that traffic goes on, and that a new user can log in and intercept.
+func (r *run) serveUsers(ctx context.Context) error {
+	return sequence(ctx, r.awaitTraffic, r.useLogin, r.useIntercept, r.writeKey, r.awaitTraffic)
 }
 
 // useLogin redeems a token as a new user, and uses the result.

@@ -14,7 +14,6 @@ import (
 	"log"
 	"net"
 	"net/http"
-	"strings"
 	"time"
 )
 
@@ -50,10 +49,7 @@ func serveEcho(ctx context.Context, ln net.Listener, name string) {
 		_, _ = w.Write(body) // the caller reports failures
 	})}
 	server.Protocols.SetHTTP1(true)
-	if strings.HasPrefix(name, baitWorkload) {
-		server.ReadHeaderTimeout = baitHeadTimeout
-		server.Protocols.SetUnencryptedHTTP2(true)
-	}
+	server.Protocols.SetUnencryptedHTTP2(true)
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	_ = server.Serve(ln)
 }

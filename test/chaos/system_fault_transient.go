@@ -78,7 +78,7 @@ func (r *run) checkTime(ctx context.Context, offset time.Duration) error {
 // recoversTime waits until a corrected clock has left nothing behind.
 func (r *run) recoversTime(ctx context.Context) error {
 	isRight := func(ctx context.Context) error { return r.checkTime(ctx, 0) }
-	return sequence(ctx, r.awaitServers, r.eventually(CheckClock, isRight), r.awaitModel, r.serveInnocents)
+	return sequence(ctx, r.awaitServers, r.eventually(CheckClock, isRight), r.awaitModel, r.serveUsers)
 }
 
 // leadWithWrongClock lets a server with a wrong clock lead while no majority can contradict it.
@@ -111,7 +111,7 @@ func (r *run) makesLeader(s *server) action {
 func (r *run) skewServer(ctx context.Context) error {
 	s := r.pickBusyServer(ctx)
 	r.allow(diverts, isTunneled) // its relay may refuse tickets
-	during := steps(pause(wrongClockTime), r.notices(s.Name), r.serveInnocents)
+	during := steps(pause(wrongClockTime), r.notices(s.Name), r.serveUsers)
 	return sequence(ctx, r.withClock(r.pickClockError(), during, s.Name), r.recoversTime)
 }
 
@@ -174,7 +174,7 @@ func (r *run) blockForwarding(ctx context.Context) error {
 	r.logf("  drop the packets from %s to %s", follower.Name, address)
 	r.allow(diverts, isTunneled) // its relay cannot forward to the leader's
 	return sequence(ctx, r.makesLeader(leader), setRule(netsim.Rule{CutPort: address.Port()}),
-		r.eventually(CheckStatus, unready), r.notices(follower.Name), r.serveInnocents, setRule(netsim.Rule{}))
+		r.eventually(CheckStatus, unready), r.notices(follower.Name), r.serveUsers, setRule(netsim.Rule{}))
 }
 
 // fillServerDisk also starts a server on its full disk, which must not make it panic.
@@ -190,8 +190,8 @@ func (r *run) fillServerDisk(ctx context.Context) error {
 		}
 		return err
 	}
-	return sequence(ctx, apply(disk.Fill, r.diskOf(s)), r.notices(s.Name), r.serveInnocents,
-		apply(r.killServer, s), apply(r.startServer, s), r.serveInnocents, didNotPanic, apply(disk.RemoveBallast, r.diskOf(s)))
+	return sequence(ctx, apply(disk.Fill, r.diskOf(s)), r.notices(s.Name), r.serveUsers,
+		apply(r.killServer, s), apply(r.startServer, s), r.serveUsers, didNotPanic, apply(disk.RemoveBallast, r.diskOf(s)))
 }
 
 // hangLeaderDisk checks that another server takes over, without a failed command.
@@ -201,7 +201,7 @@ func (r *run) hangLeaderDisk(ctx context.Context) error {
 		return err
 	}
 	s.mayExit = true
-	return sequence(ctx, r.setsFaults(fault.Faults{StoreHang: true}, s.Name), r.writeKey, r.notices(s.Name), r.serveInnocents, r.setsFaults(fault.Faults{}, s.Name))
+	return sequence(ctx, r.setsFaults(fault.Faults{StoreHang: true}, s.Name), r.writeKey, r.notices(s.Name), r.serveUsers, r.setsFaults(fault.Faults{}, s.Name))
 }
 
 // returnAfterRecovery starts the two servers that a recovery has removed, as systemd would.
@@ -220,6 +220,6 @@ func (r *run) returnAfterRecovery(ctx context.Context) error {
 		return err
 	}
 	return sequence(ctx, apply(r.killServer, removed...), r.recoversFrom(survivor), r.writeKey, r.awaitModel,
-		apply(r.startServer, removed...), r.restartAnyNode, r.eventually(CheckProcesses, stopped), r.serveInnocents,
+		apply(r.startServer, removed...), r.restartAnyNode, r.eventually(CheckProcesses, stopped), r.serveUsers,
 		r.joinsServer(nil), r.joinsServer(nil))
 }

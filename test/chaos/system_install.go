@@ -121,13 +121,12 @@ func (r *run) installOperator(ctx context.Context) error {
 		return err
 	}
 	const client = "spiffe://*/client/"
-	innocent := []string{"spiffe://*/operator/*"}
+	users := []string{"spiffe://*/operator/*"}
 	for _, name := range []string{"relayed", "direct", "filtered", "forward", "proxy", "guest-*", "thief-*"} {
-		innocent = append(innocent, client+name)
+		users = append(users, client+name)
 	}
 	return sequence(ctx, r.awaitServers,
-		r.command("policy", "set", "innocent", "--identities", strings.Join(innocent, ","), "--allow", "steal,connect,env,files"),
-		r.command("policy", "set", "hostile", "--identities", client+"mallory-*", "--namespaces", hostileNamespace, "--allow", "steal,copy,connect"))
+		r.command("policy", "set", "users", "--identities", strings.Join(users, ","), "--allow", "steal,connect,env,files"))
 }
 
 // installIntercepts starts the permanent intercepts and the inbound traffic.
@@ -156,7 +155,6 @@ func (r *run) installIntercepts(ctx context.Context) error {
 		r.startTraffic(&route{name: "unmatched requests to " + pod, dial: r.dialHost(n.web, filterPort), backend: pod, node: n})
 		r.startTraffic(&route{name: "unintercepted port of " + pod, dial: r.dialHost(n.web, plainPort), backend: pod, source: r.callers.Addr.String()})
 	}
-	r.startTraffic(r.newBaitRoute(r.nodes[0]))
 	return nil
 }
 

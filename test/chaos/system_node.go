@@ -40,11 +40,10 @@ const (
 // object is part of a configuration file.
 type object = map[string]any
 
-// A node has one replica of the workload "web", the only pod of another workload, and a
-// replica of the hostile tenant's workload.
+// A node has one replica of the workload "web", and the only pod of another workload.
 type node struct {
 	*launch.Process
-	host, web, job, bait  *netsim.Host
+	host, web, job        *netsim.Host
 	stateDir, credentials string
 	config                object
 
@@ -81,12 +80,11 @@ func (r *run) awaitNodes(ctx context.Context) error {
 func (r *run) addNode(ctx context.Context) error {
 	name := r.newName("node")
 	n := &node{stateDir: r.cluster.Path(name), mayLoseEvents: true}
-	var errs [5]error
+	var errs [4]error
 	n.credentials, errs[0] = r.cluster.Issue(provision.NodesDir, name)
 	n.host, errs[1] = r.addHost(name)
 	n.web, errs[2] = r.addPod(ctx, "web")
 	n.job, errs[3] = r.addPod(ctx, "job")
-	n.bait, errs[4] = r.addPod(ctx, baitWorkload)
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
@@ -94,7 +92,6 @@ func (r *run) addNode(ctx context.Context) error {
 		return err
 	}
 	n.Process = r.newProcess(name, n.host, "node", "run", "--config", r.cluster.ConfigPath(name))
-	wrap(n.Process, "prlimit", fmt.Sprint("--nofile=", nodeDescriptors))
 	n.AdminAddr = "127.0.0.1:7411"
 	r.onClose(func() error { return errors.Join(n.killAll(), disk.Unmount(n.stateDir)) })
 	r.nodes = append(r.nodes, n)
@@ -104,7 +101,7 @@ func (r *run) addNode(ctx context.Context) error {
 	n.config["steal"], n.config["debug"] = "sk_lookup", object{"enabled": true, "allowOperators": true}
 	n.config["modules"] = object{"enabled": true, "allowUnsigned": true, "postgres": object{"urlFile": r.cluster.Path("postgres.url")}}
 	file := object{"workloads": []object{
-		describeWorkload(namespace, "web", n.web), describeWorkload(namespace, n.job.Name, n.job), describeWorkload(hostileNamespace, baitWorkload, n.bait),
+		describeWorkload(namespace, "web", n.web), describeWorkload(namespace, n.job.Name, n.job),
 	}}
 	return errors.Join(config.Save(workloads, file, 0o600), r.startNode(n))
 }

@@ -11,7 +11,8 @@ import (
 	"trivet/internal/rpc/dialer"
 )
 
-// manyConnections exceeds what a tenant without a grant may hold under the chart.
+// manyConnections is the number that one attacker opens at once. Together they exceed what a
+// server keeps open for unauthenticated callers.
 const manyConnections = 70
 
 // Unfinished messages of several protocols. Each announces more bytes than it has.
@@ -23,17 +24,8 @@ const (
 	partialBody   = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n"
 )
 
-// The attacks of the cases that package chaos also runs one by one.
-var (
-	// OversizedNames opens sessions with names of up to 500,000 bytes.
-	OversizedNames = Attack{Name: "oversized names", Count: 200, run: (*raid).sendOversizedNames}
-	// UnfinishedMessages sends all but the last byte of messages just below gRPC's usual limit.
-	UnfinishedMessages = Attack{Name: "unfinished messages of 4 MB", Count: 16, Holds: true, run: (*raid).sendUnfinishedMessages}
-	// UnfinishedHeads sends only the first line of HTTP requests.
-	UnfinishedHeads = connections("unfinished heads", manyConnections, (*raid).openTCP, partialHead)
-	// ManyFields leaves connections idle after a request with 4,090 header fields.
-	ManyFields = connections("heads with 4,090 fields", 1000, (*raid).openTCP, partialHead+"Host: x\r\n"+strings.Repeat("a:\r\n", 4090)+"\r\n")
-)
+// UnfinishedHeads sends only the first line of HTTP requests.
+var UnfinishedHeads = connections("unfinished heads", manyConnections, (*raid).openTCP, partialHead)
 
 var onTLS = []Attack{
 	connections("silent connections", manyConnections, (*raid).openTCP, ""),
@@ -43,10 +35,9 @@ var onTLS = []Attack{
 
 // OnServer attacks a server's main port.
 var OnServer = slices.Concat(onTLS, []Attack{
-	OversizedNames,
-	UnfinishedMessages,
+	{Name: "oversized names", Count: 200, run: (*raid).sendOversizedNames},
+	{Name: "unfinished messages of 4 MB", Count: 16, Holds: true, run: (*raid).sendUnfinishedMessages},
 	{Name: "every RPC with padded fields", Count: 200, run: (*raid).callEverything},
-	{Name: "sessions and intercepts", Count: 100, run: (*raid).churnIntercepts},
 	connections("idle logins", manyConnections, (*raid).openAPI, http2.ClientPreface+emptySettings),
 	connections("unfinished relay tickets", manyConnections, (*raid).openTCP, partialTicket),
 	drip("slow upgrades", manyConnections, (*raid).openTCP, partialField),
@@ -64,14 +55,21 @@ var onHTTP = []Attack{
 // OnAdmin attacks the port for probes and metrics of a server or a node.
 var OnAdmin = append(slices.Clip(onHTTP), pipeline("unread scrapes", 20, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"))
 
-// OnNode attacks a node's port for direct carriers without a grant.
-var OnNode = append(slices.Clip(onTLS), drip("slow hellos", manyConnections, (*raid).openCarrierTLS, "\xff\xff"))
+// OnNode attacks a node's port for direct carriers.
+var OnNode = append(slices.Clip(onTLS), drip("slow hellos", manyConnections, (*raid).openCarrier, "\xff\xff"))
 
 // OnPod attacks a port on which a node filters HTTP requests.
 var OnPod = slices.Concat(onHTTP, []Attack{
-	ManyFields,
+	connections("heads with 4,090 fields", 1000, (*raid).openTCP, partialHead+"Host: x\r\n"+strings.Repeat("a:\r\n", 4090)+"\r\n"),
 	pipeline("unread responses", 2000, partialHead+"Host: x\r\nCookie: "+strings.Repeat("a", 2000)+"\r\n\r\n"),
 }, frameFloods("", (*raid).openTCP, "/"))
+
+// OnAgent attacks the port in a pod that serves stock Telepresence clients.
+var OnAgent = slices.Concat([]Attack{
+	connections("silent connections", 1500, (*raid).openTCP, ""),
+	connections("idle connections", 1500, (*raid).openTCP, http2.ClientPreface+emptySettings),
+	{Name: "guessed sessions", Count: 1000, run: (*raid).guessSessions},
+}, frameFloods("", (*raid).openTCP, lookupMethod))
 
 // pipeline returns an attack that sends HTTP requests on one connection and reads nothing.
 func pipeline(name string, count int, request string) Attack {

@@ -14,6 +14,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
+	"trivet/tunnel/carrier"
 )
 
 // patience is how long an attack waits for a peer that neither reads nor answers.
@@ -23,22 +24,18 @@ const patience = 5 * time.Second
 type Caller struct {
 	// Dial connects from the attacker's address.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Certs holds the result of the attacker's login.
+	// Certs holds the result of the attacker's login. [OnPod] and [OnAgent] do not need it.
 	Certs *pki.Source
-	// Kubernetes has the attacker's rights at the API server, and Tenant ends the names of
+	// Kubernetes has the attacker's rights at the API server, and Requester ends the names of
 	// the attacker's signing requests. Only logins need them.
 	Kubernetes *kube.Client
-	Tenant     string
-	// Namespace, Workload and Port name what the attacker asks for, with or without a grant.
+	Requester  string
+	// Namespace, Workload and Port name what the attacker asks for.
 	Namespace, Workload, Port string
-	// Node runs a pod of the workload, and Server issues the tickets for it. Only [OnCarrier]
-	// needs them.
-	Node, Server string
 	// Pace, if not nil, slows the attacks down.
 	Pace *Pace
 
-	wg   sync.WaitGroup
-	open atomic.Int64
+	wg sync.WaitGroup
 }
 
 // A Pace bounds the CPU time of the callers that share it.
@@ -85,9 +82,6 @@ func (c *Caller) Run(ctx context.Context, a Attack, address string) error {
 	return nil
 }
 
-// Open returns the number of connections that are not known to be closed.
-func (c *Caller) Open() int { return int(c.open.Load()) }
-
 // Wait waits for what attacks have left running. Their contexts must be done.
 func (c *Caller) Wait() { c.wg.Wait() }
 
@@ -108,12 +102,9 @@ type opener func(*raid, context.Context) (net.Conn, error)
 
 type conn struct {
 	net.Conn
-	raid  *raid
-	ctx   context.Context
-	close func() error
+	raid *raid
+	ctx  context.Context
 }
-
-func (c *conn) Close() error { return c.close() }
 
 func (c *conn) Write(p []byte) (int, error) {
 	if err := c.raid.pace.bytes.WaitN(c.ctx, len(p)); err != nil {
@@ -126,36 +117,36 @@ func (c *conn) Write(p []byte) (int, error) {
 }
 
 // openTCP returns a connection that is closed when ctx is done.
-func (r *raid) openTCP(ctx context.Context) (net.Conn, error) { return r.dial(ctx, r.address) }
-
-func (r *raid) dial(ctx context.Context, address string) (net.Conn, error) {
+func (r *raid) openTCP(ctx context.Context) (net.Conn, error) {
 	if err := r.pace.connections.Wait(ctx); err != nil {
 		return nil, err
 	}
 	dialCtx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	raw, err := r.Dial(dialCtx, address)
+	raw, err := r.Dial(dialCtx, r.address)
 	if err != nil {
 		return nil, err
 	}
-	r.open.Add(1)
-	c := &conn{raw, r, ctx, sync.OnceValue(func() error {
-		r.open.Add(-1)
-		return raw.Close()
-	})}
+	c := &conn{raw, r, ctx}
 	context.AfterFunc(ctx, func() { c.Close() })
 	return c, nil
 }
 
 // openAPI logs in to a server's main port.
-func (r *raid) openAPI(ctx context.Context) (net.Conn, error) { return r.dialAPI(ctx, r.address) }
+func (r *raid) openAPI(ctx context.Context) (net.Conn, error) { return r.openTLS(ctx, "h2") }
 
-func (r *raid) dialAPI(ctx context.Context, address string) (net.Conn, error) {
-	c, err := r.dial(ctx, address)
+// openCarrier logs in to a node's port for direct carriers.
+func (r *raid) openCarrier(ctx context.Context) (net.Conn, error) {
+	return r.openTLS(ctx, carrier.ALPN)
+}
+
+func (r *raid) openTLS(ctx context.Context, protocol string) (net.Conn, error) {
+	c, err := r.openTCP(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return handshake(ctx, c, r.tlsConfig("h2"))
+	policy := pki.Policy{ALPN: []string{protocol}, Roles: []pki.Role{pki.RoleServer, pki.RoleNode}}
+	return handshake(ctx, c, pki.ClientConfig(r.Certs, policy))
 }
 
 // openEnrollment connects to a server's main port without a certificate.
@@ -169,10 +160,6 @@ func (r *raid) openEnrollment(ctx context.Context) (net.Conn, error) {
 		return nil, err
 	}
 	return handshake(ctx, c, pki.EnrollConfig(root, time.Now))
-}
-
-func (r *raid) tlsConfig(protocol string) *tls.Config {
-	return pki.ClientConfig(r.Certs, pki.Policy{ALPN: []string{protocol}, Roles: []pki.Role{pki.RoleServer, pki.RoleNode}})
 }
 
 func handshake(ctx context.Context, c net.Conn, config *tls.Config) (net.Conn, error) {

@@ -24,6 +24,7 @@ import (
 
 	"trivet/cluster/auth/roles"
 	"trivet/internal/retry"
+	"trivet/proto/telepresence/agentsvc"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -33,6 +34,7 @@ import (
 
 const (
 	versionMethod = managersvc.Manager_Version_FullMethodName
+	lookupMethod  = agentsvc.Agent_Lookup_FullMethodName
 	enrollMethod  = operatorsvc.Enrollment_Enroll_FullMethodName
 )
 
@@ -48,11 +50,11 @@ type channel struct {
 	transport *http.Transport
 }
 
-// newChannel returns a channel to a server that lasts until ctx is done.
-func (r *raid) newChannel(ctx context.Context, address string) channel {
+// newChannel returns a channel that lasts until ctx is done.
+func (r *raid) newChannel(ctx context.Context, open opener) channel {
 	t := &http.Transport{
 		Protocols: new(http.Protocols), MaxConnsPerHost: 8,
-		DialContext: func(context.Context, string, string) (net.Conn, error) { return r.dialAPI(ctx, address) },
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return open(r, ctx) },
 	}
 	t.Protocols.SetUnencryptedHTTP2(true)
 	return channel{r, t}
@@ -104,7 +106,7 @@ func (c channel) abuse(ctx context.Context, timeout time.Duration, method string
 }
 
 func (r *raid) sendOversizedNames(ctx context.Context) error {
-	c := r.newChannel(ctx, r.address)
+	c := r.newChannel(ctx, (*raid).openAPI)
 	return r.repeat(ctx, func(i int) error {
 		name := paddings[i/2%len(paddings)]
 		if i%2 == 0 {
@@ -122,26 +124,12 @@ func (c channel) openSession(ctx context.Context) (id string) {
 	return session.GetId()
 }
 
-// churnIntercepts makes valid writes, as large as they may be.
-func (r *raid) churnIntercepts(ctx context.Context) error {
-	c := r.newChannel(ctx, r.address)
-	var session string
-	defer func() {
-		_ = c.abuse(ctx, patience, sessionsvc.Sessions_CloseSession_FullMethodName, &sessionv1.CloseSessionRequest{SessionId: session}, nil)
-	}()
-	return r.repeat(ctx, func(i int) error {
-		if session == "" {
-			session = c.openSession(ctx)
-		}
-		name := fmt.Sprint("i", rand.Uint32())
-		err := c.abuse(ctx, patience, sessionsvc.Sessions_CreateIntercept_FullMethodName, &sessionv1.CreateInterceptRequest{
-			SessionId: session, Name: name, Workload: r.Workload, Ports: []*sessionv1.PortMapping{{Remote: r.Port, Local: 1}},
-			Filter: &sessionv1.HttpFilter{Headers: map[string]string{"x-hostile": name}}, Metadata: map[string]string{"x": paddings[i%len(paddings)]},
-		}, nil)
-		if err != nil || i%2 == 0 {
-			return err
-		}
-		return c.abuse(ctx, patience, sessionsvc.Sessions_DeleteIntercept_FullMethodName, &sessionv1.DeleteInterceptRequest{SessionId: session, Name: name}, nil)
+// guessSessions makes calls that an agent cannot refuse without asking a server.
+func (r *raid) guessSessions(ctx context.Context) error {
+	c := r.newChannel(ctx, (*raid).openTCP)
+	return r.repeat(ctx, func(int) error {
+		request := &manager.LookupRequest{Session: &manager.SessionInfo{SessionId: fmt.Sprint(rand.Uint64())}, Name: r.Workload}
+		return c.abuse(ctx, patience, lookupMethod, request, nil)
 	})
 }
 
@@ -161,7 +149,7 @@ var requestTypes = sync.OnceValues(func() (methods []string, types map[string]pr
 func (r *raid) callEverything(ctx context.Context) error {
 	// Some streams never respond.
 	const timeout = 300 * time.Millisecond
-	c := r.newChannel(ctx, r.address)
+	c := r.newChannel(ctx, (*raid).openAPI)
 	known := map[protoreflect.Name]string{"session_id": c.openSession(ctx), "namespace": r.Namespace, "workload": r.Workload, "agent": r.Workload}
 	methods, types := requestTypes()
 	return r.repeat(ctx, func(int) error {
@@ -233,7 +221,7 @@ func (b *unfinishedBody) Close() error {
 }
 
 func (r *raid) sendUnfinishedMessages(ctx context.Context) error {
-	c := r.newChannel(ctx, r.address)
+	c := r.newChannel(ctx, (*raid).openAPI)
 	// The first call opens the connection that the others share.
 	if err := c.abuse(ctx, patience, versionMethod, &manager.ClientInfo{}, nil); err != nil && !errors.Is(err, errRefused) {
 		return err

@@ -50,7 +50,7 @@ func (c *Caller) newSigningRequest(signer string) (_ *certificatesv1.Certificate
 	const names = 64
 	request, key, err := pki.NewCSR()
 	return &certificatesv1.CertificateSigningRequest{
-		ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("trivet-%d-%s", rand.IntN(names), c.Tenant)},
+		ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("trivet-%d-%s", rand.IntN(names), c.Requester)},
 		Spec: certificatesv1.CertificateSigningRequestSpec{
 			Request: request, SignerName: signer,
 			Usages: []certificatesv1.KeyUsage{certificatesv1.UsageDigitalSignature, certificatesv1.UsageClientAuth},
