@@ -11,7 +11,7 @@ import (
 
 	"trivet/internal/devenv/launch"
 	"trivet/test/chaos/disk"
-	"trivet/test/kit/cgrouptest"
+	"trivet/test/kit/memlimit"
 )
 
 // A container is a process with a memory limit, a volume and a /run of its own. Its mounts
@@ -24,7 +24,7 @@ type container struct {
 	volume string
 	// files holds the content of /run.
 	files  map[string]string
-	cgroup *cgrouptest.Group
+	cgroup *memlimit.Group
 	peak   Peak
 }
 
@@ -64,7 +64,7 @@ exec "$@"`
 
 func (r *run) startContainer(c *container) (err error) {
 	r.logf("  start %s", c.Name)
-	c.cgroup, err = cgrouptest.New(c.memoryLimit)
+	c.cgroup, err = memlimit.New(c.memoryLimit)
 	if err != nil {
 		return err
 	}

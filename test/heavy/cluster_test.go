@@ -20,14 +20,16 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/sys/netns"
-	"trivet/test/kit/cgrouptest"
 	"trivet/test/kit/harness"
+	"trivet/test/kit/memlimit"
+	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
 )
 
-// patience bounds each load and each wait. Only a failing test should reach it.
-const patience = 3 * time.Minute
+// patience bounds each wait, each load, and the life of the connections that a load leaves open.
+// Only a failing test should reach it.
+var patience = needs.Scale(4*time.Minute, 15*time.Minute)
 
 // The ports of a pod. No test intercepts filePort.
 const httpPort, filePort, agentPort = 8080, 8081, 9900
@@ -42,7 +44,7 @@ type cluster struct {
 	// web is in harness.Namespace, and other in otherNamespace.
 	web, other *pod
 	// groups holds the cgroup of each server and of the node, by name.
-	groups map[string]*cgrouptest.Group
+	groups map[string]*memlimit.Group
 }
 
 // A pod is the only one of the workload harness.Workload in its namespace.
@@ -103,9 +105,9 @@ func (c *cluster) confine(t *testing.T) (exe string) {
 	limits := map[string]int64{"server-1": server, "server-2": server, "server-3": server, harness.NodeName: node}
 
 	dir := t.TempDir()
-	c.groups = map[string]*cgrouptest.Group{}
+	c.groups = map[string]*memlimit.Group{}
 	for name, limit := range limits {
-		group, err := cgrouptest.New(limit)
+		group, err := memlimit.New(limit)
 		must(t, err)
 		t.Cleanup(func() { must(t, group.Remove()) })
 		must(t, os.Symlink(group.ProcsFile(), filepath.Join(dir, name+".yaml")))

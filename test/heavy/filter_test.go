@@ -86,7 +86,7 @@ func TestBusyPod(t *testing.T) {
 		run(kind+"large upload", func(t *testing.T, d *developer) { testLargeUpload(t, d, matched) })
 		run(kind+"WebSockets", func(t *testing.T, d *developer) { testStreams(t, d, matched, d.pod.openWebSocket) })
 		for _, channels := range []int{1, 20} {
-			run(fmt.Sprint(kind, "gRPC streams on ", channels, " channels"), func(t *testing.T, d *developer) {
+			run(fmt.Sprint(kind, "gRPC streams, channels=", channels), func(t *testing.T, d *developer) {
 				testStreams(t, d, matched, d.pod.dialGRPC(t, channels))
 			})
 		}

@@ -49,13 +49,19 @@ func (c *cluster) connect(t *testing.T, via path, l link) (*pod, dialFunc) {
 	return p, c.startStock(t, via.name, via.listener, p, l).dial
 }
 
+// startAlice intercepts web as a user whom no path uses.
+func (c *cluster) startAlice(t *testing.T) *developer {
+	t.Helper()
+	must(t, c.Dev.AddClient("alice"))
+	return c.startPlain(t, c.web, "alice", "alice").await(t)
+}
+
 // TestParallelDownloads fetches 150 files at once over a link that is far slower than the pod.
 func TestParallelDownloads(t *testing.T) {
 	const files, size = 150, 1 << 20
 	t.Parallel()
 	c := startCluster(t)
-	must(t, c.Dev.AddClient("alice"))
-	c.startPlain(t, c.web, "alice", "alice").await(t)
+	c.startAlice(t)
 	// The subtests mostly wait, so all run at once. t.Parallel would allow only one for each CPU.
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -87,8 +93,7 @@ func TestStalledClient(t *testing.T) {
 func testStalledClient(t *testing.T, c *cluster, via path) {
 	// maxMemory allows 1 MiB for each stream.
 	const streams, maxMemory = 1000, 1 << 30
-	must(t, c.Dev.AddClient("alice"))
-	alice := c.startPlain(t, c.web, "alice", "alice").await(t)
+	alice := c.startAlice(t)
 	carol := c.startStock(t, "carol", plaintextListener, c.web, newLink(fast))
 
 	p, dial := c.connect(t, via, newLink(fast))

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Package cgrouptest gives processes a memory limit, as a container runtime does. It supports
+// Package memlimit gives processes a memory limit, as a container runtime does. It supports
 // both versions of the memory controller, and needs root.
-package cgrouptest
+package memlimit
 
 import (
 	"context"
