@@ -19,10 +19,9 @@ var missedCauses = map[string]string{
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "a pod was being set up for the intercept",
 	"not_moved":      "an older connection had not been moved yet",
-	"open_limit":     "a pod had more traffic than its share of the node",
-	"filter_limit":   "the filter was too expensive to be checked",
+	"overloaded":     "it was overloaded",
 	"head_limit":     "the headers were too large or too slow for the filter",
-	"copy_dropped":   "the local process was unreachable or too slow",
+	"copy_dropped":   "it had no memory to spare, or the local process was unreachable or too slow",
 }
 
 // reportMissed emits EventFallback for a node's report.
@@ -35,7 +34,7 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	unit := "connection"
 	filtered := it.spec.Filter.isSet() && (m.GetReason() == "owner_away" || m.GetReason() == "copy_dropped")
 	matched := it.spec.Catch != nil && m.GetReason() == "copy_dropped"
-	if filtered || matched || slices.Contains([]string{"not_moved", "filter_limit", "head_limit"}, m.GetReason()) {
+	if filtered || matched || slices.Contains([]string{"not_moved", "head_limit"}, m.GetReason()) {
 		unit = "request" // for the other reasons, the node has not seen any requests
 	}
 	subject := fmt.Sprintf("%d %ss", m.GetCount(), unit)

@@ -132,9 +132,9 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		enroll.AutoRenew(background, certs, enroll.RemoteSigner(certs, dialer.TCP{}, cfg.Servers, learned), logger)
 	})
 
-	resources := claimResources(cfg.Memory, registry)
+	monitor := newMonitor(cfg.Memory, registry)
 	clients := carriers.New(carriers.Config{
-		Name: cfg.Name, Certs: certs, Pool: pool, Resources: resources, Logger: logger, Process: welcome.Process,
+		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process,
 		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
 	})
 	ipc.RemoveStaleSockets(cfg.StateDir, handoffSocket(""))
@@ -165,7 +165,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 	wg.Go(func() {
 		checks := []report.Check{
 			report.CheckCrashes("traffic", welcome.Crashes), report.CheckDisk(cfg.StateDir), report.CheckRenewal(certs), status.checkSources,
-			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), meter.CheckOverloads,
+			sources.checkFile, report.CheckSupervisor(cfg.Supervisor), checkOverload(monitor),
 		}
 		handover.whileActive(background, func(ctx context.Context) { report.RunTraffic(ctx, pool, certs, meter.Sample, checks...) })
 	})
@@ -182,8 +182,8 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: attacher.Detach, Replace: sources.replace,
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
-		Native: clients, Handover: handover, Meter: meter, Resources: resources,
-		Resolver:      newResolver(cfg, resources, sources.Get),
+		Native: clients, Handover: handover, Meter: meter, Monitor: monitor,
+		Resolver:      newResolver(cfg, nil, sources.Get),
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

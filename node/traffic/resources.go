@@ -3,51 +3,53 @@
 package traffic
 
 import (
+	"fmt"
 	"os"
-	"runtime"
 	"runtime/debug"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/fairshare"
+	"trivet/internal/limit"
+	"trivet/node/report"
+	nodev1 "trivet/proto/trivet/node/v1"
 )
 
-const (
-	// maxMemory is the most that the process plans with, in bytes.
-	maxMemory = 4 << 30
-	// maxTenantCPUs is the most that one tenant may use while others are active.
-	maxTenantCPUs = 2
-)
+// maxMemory is the most that the process plans with, in bytes.
+const maxMemory = 4 << 30
 
-// claimResources returns the pool from which pods and clients are served, given the bytes of
-// memory that the node's limit leaves to this process. It also sets the garbage collector's limit.
-func claimResources(memory int64, reg prometheus.Registerer) *fairshare.Pool {
+// newMonitor sets the Go runtime's memory limit and returns the monitor that measures against it.
+// memory is the bytes that the node's limit leaves to this process.
+func newMonitor(memory int64, reg prometheus.Registerer) *limit.Monitor {
 	var machine unix.Sysinfo_t
 	if unix.Sysinfo(&machine) == nil {
 		memory = min(memory, int64(machine.Totalram)*int64(machine.Unit)/2)
 	}
-	memory = min(memory, maxMemory)
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(memory / 8 * 7)
+		// The rest is for the program's own pages and for the kernel.
+		debug.SetMemoryLimit(min(memory, maxMemory) / 8 * 7)
 	}
-	files := unix.Rlimit{Cur: 1024}
-	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // every system allows that many
-
-	// The rest is for garbage, and for what the process needs for itself.
-	total := fairshare.Cost{Bytes: memory / 8 * 5, Files: int64(min(files.Cur, 1<<30)) / 10 * 9}
-	pool := fairshare.NewPool(total, min(float64(runtime.GOMAXPROCS(0))/4, maxTenantCPUs))
-	for resource, used := range map[string]func(fairshare.Cost) int64{
-		"memory": func(c fairshare.Cost) int64 { return c.Bytes }, "descriptors": func(c fairshare.Cost) int64 { return c.Files },
-	} {
+	monitor := limit.NewMonitor(limit.Measure)
+	export := func(resource string, value func() float64) {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "trivet_node_traffic_budget_ratio", Help: "The part of the traffic process's budget that pods and clients hold, by resource.",
+			Name: "trivet_node_traffic_usage_ratio", Help: "The part of its limit that the traffic process uses, by resource.",
 			ConstLabels: prometheus.Labels{"resource": resource},
-		}, func() float64 {
-			held, _ := pool.Usage()
-			return float64(used(held)) / float64(used(total))
-		})
+		}, value)
 	}
-	return pool
+	export("memory", func() float64 { return monitor.Usage().Memory })
+	export("descriptors", func() float64 { return monitor.Usage().Descriptors })
+	return monitor
+}
+
+// checkOverload returns a check that fails while monitor reports a shortage.
+func checkOverload(monitor *limit.Monitor) report.Check {
+	return func() []*nodev1.HealthProblem {
+		err := monitor.Check()
+		if err == nil {
+			return nil
+		}
+		message := fmt.Sprintf("%v, so new connections bypass intercepts and go to the application", err)
+		return []*nodev1.HealthProblem{{Check: "overload", Critical: true, Message: message}}
+	}
 }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
-	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/control"
@@ -77,8 +77,8 @@ type Config struct {
 	AgentNamespaces []string
 	// Meter measures the traffic of intercepts. It may be nil.
 	Meter *forward.Meter
-	// Resources pays for the traffic of pods. If it is nil, there are no limits.
-	Resources *fairshare.Pool
+	// Monitor says when new connections must go to the application. It may be nil.
+	Monitor *limit.Monitor
 	// Resolver looks up the files of pods. It may be nil.
 	Resolver *podfs.Resolver
 	// Native accepts carriers from trivet clients. It may be nil.
@@ -139,7 +139,6 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 
 	monitor := heartbeat.New(cfg.Logger)
-	monitor.OnLate = cfg.Resources.NoteOverload
 	heartbeatCtx, stopHeartbeat := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { monitor.Run(heartbeatCtx, cfg.Beat) })
@@ -169,7 +168,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
 	p.forwarder, err = forward.Spawn(p.system, forward.Config{
-		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Resources: p.cfg.Resources,
+		Registry: p.cfg.Registry, Logger: p.cfg.Logger, Carriers: p.carriers(), Meter: p.cfg.Meter, Monitor: p.cfg.Monitor,
 	})
 	if err != nil {
 		return err
@@ -177,11 +176,11 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	adapter := telepresence.New(telepresence.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
 		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Resolver: p.cfg.Resolver,
-		Resources: p.cfg.Resources, Registry: p.cfg.Registry,
+		Registry: p.cfg.Registry,
 	})
 	attached, listening := ipc.SplitAttachments(p.cfg.AttachedPods)
 	p.podAPI = podapi.New(podapi.Config{
-		Source: p.cfg.Source, Listen: p.cfg.Listen, Release: p.cfg.Detach, Inherited: listening, Resources: p.cfg.Resources, Logger: p.cfg.Logger,
+		Source: p.cfg.Source, Listen: p.cfg.Listen, Release: p.cfg.Detach, Inherited: listening, Logger: p.cfg.Logger,
 	})
 	p.podAPI.SetPort(uint16(p.cfg.Fences.Last().GetApiPort()))
 	agents, err := actor.SpawnGroup(p.system, "agents", actor.GroupPolicy{})
@@ -321,7 +320,7 @@ func (p *process) watchDesiredState(ctx context.Context) {
 // flushAgents waits until the agents have acted on the desired states received so far.
 func (p *process) flushAgents(ctx context.Context) error {
 	agents, err := p.listAgents(ctx)
-	// All at once, so that the waits of a busy namespace's agents do not add up.
+	// All at once, so that the waits of busy agents do not add up.
 	var all errgroup.Group
 	for _, a := range agents {
 		all.Go(func() error { return a.Flush(ctx) })

@@ -37,14 +37,14 @@ func TestFloodedPodFailsOpen(t *testing.T) {
 		_, _ = io.WriteString(conn, "GET / HTTP/1.1\r\n")
 		flood = append(flood, conn)
 	}
-	wait.Until(t, "doctor names the overloaded pod", func() bool {
+	wait.Until(t, "doctor reports the overload", func() bool {
 		r := c.Trivet(t, harness.OperatorContext, "doctor")
-		return r.Code != 0 && strings.Contains(r.Out, "overloaded pods")
+		return r.Code != 0 && strings.Contains(r.Out, "nearly out of file descriptors")
 	})
 	wantBackend(t, c, harness.App)
 	wait.Until(t, "the owner gets a count", func() bool {
 		for _, e := range i.Events("fallback", 0) {
-			if strings.Contains(e.Message, "more traffic than its share") {
+			if strings.Contains(e.Message, "it was overloaded") {
 				return true
 			}
 		}

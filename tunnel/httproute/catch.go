@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/httpcatch"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
@@ -18,10 +17,6 @@ const (
 	// maxUndecided is how long after the catch's own duration the bytes of an undecided exchange
 	// are kept. Streams would otherwise hold their memory for days.
 	maxUndecided = 5 * time.Minute
-	// recordingMemory is what a recording costs besides its parts, until it is decided.
-	recordingMemory = 1 << 10
-	// deliveryMemory is what the goroutine that delivers a match costs.
-	deliveryMemory = 4 << 10
 	// Parts beyond largePart leave the last quarter of MaxTapBytes to smaller ones.
 	largePart, maxLargeBytes = 64 << 10, MaxTapBytes / 4 * 3
 )
@@ -59,8 +54,6 @@ type recording struct {
 	start   time.Time
 	http2   bool
 	session *session
-	// check is run by deliver, or else released.
-	check *check
 	// deliver sends a copy that has matched.
 	deliver func(*Caught)
 
@@ -95,20 +88,14 @@ func (s *session) startRecordings(ctx context.Context, d Decision, http2, grpc b
 		if tap.Catch == nil {
 			continue
 		}
-		check := d.claimCheck(tap)
-		if !tap.reserve(recordingMemory) {
-			check.release()
-			tap.OnDrop() // it might have matched
-			continue
-		}
 		r := &recording{
-			tap: tap, start: time.Now(), http2: http2, session: s, check: check, uploading: true,
+			tap: tap, start: time.Now(), http2: http2, session: s, uploading: true,
 			outcome: httpcatch.Outcome{GRPC: grpc, Ending: carrierv1.Caught_ENDING_PENDING},
 		}
 		r.deliver = func(c *Caught) {
 			ctx, cancel := context.WithTimeout(ctx, tapLinger)
 			defer cancel()
-			if check.run(ctx) && (c == nil || s.router.SendCaught(ctx, tap.To, c) != nil) {
+			if c == nil || s.router.SendCaught(ctx, tap.To, c) != nil {
 				tap.OnDrop()
 			}
 		}
@@ -139,13 +126,8 @@ func (all recordings) update(f func(*recording)) {
 
 func (r *recording) isPending() bool { return r.outcome.Ending == carrierv1.Caught_ENDING_PENDING }
 
-func (all recordings) payer() *fairshare.Account { return all[0].tap.Account }
-
 // write appends to a part.
 func (all recordings) write(part int, p []byte) {
-	if len(all) > freeTaps {
-		all.payer().Spend(time.Duration(len(all)) * visitWork)
-	}
 	all.update(func(r *recording) {
 		limit := httpcatch.MaxHead
 		switch {
@@ -169,7 +151,7 @@ func (r *recording) appendLocked(part int, p []byte, limit int) {
 	if need := len(data) + len(p); need > cap(data) {
 		size := min(max(need, 2*cap(data)), limit)
 		crowds := size > largePart && r.tap.bytes.Load() > maxLargeBytes
-		if crowds || !r.tap.Work.TryCharge(time.Duration(size-cap(data))*copiedByteWork) || !r.tap.reserve(size-cap(data)) {
+		if crowds || !r.tap.reserve(size-cap(data)) {
 			r.loseLocked()
 			return
 		}
@@ -260,20 +242,17 @@ func (r *recording) decideLocked(matched bool) {
 	r.timer = nil
 	tap, workers := r.tap, &r.session.workers
 	defer workers.Done()
-	tap.release(recordingMemory)
 	if !matched {
-		r.check.release()
 		r.loseLocked()
 		return
 	}
-	if tap.copies.Add(1) > MaxTapCopies || !tap.reserve(deliveryMemory) {
+	if tap.copies.Add(1) > MaxTapCopies {
 		tap.copies.Add(-1)
-		r.check.release()
 		r.loseLocked()
 		tap.OnDrop()
 		return
 	}
-	caught, held := r.describeLocked(), r.held+deliveryMemory
+	caught, held := r.describeLocked(), r.held
 	r.held, r.parts = 0, [numParts][]byte{}
 	workers.Go(func() {
 		defer tap.copies.Add(-1)

@@ -13,7 +13,6 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/httpcatch"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -41,7 +40,7 @@ func (f *fixture) setCatchWithGrace(grace time.Duration, catch *nodev1.Catch) *f
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	f.catch.Store(&Tap{Account: f.tap.Account, OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, grace: grace}})
+	f.catch.Store(&Tap{OnDrop: f.tap.OnDrop, Catch: &Catch{Condition: condition, grace: grace}})
 	return f
 }
 
@@ -189,7 +188,8 @@ func TestCatchDropsCopiesInsteadOfWaiting(t *testing.T) {
 
 func TestCatchWithoutMemoryCountsOnlyMatches(t *testing.T) {
 	t.Parallel()
-	f := newLimitedFixture(t, 4<<20, 0).setCatch("500")
+	f := newFixture(t).setCatch("500")
+	f.catch.Load().reserve(MaxTapBytes - httpcatch.MaxBody/2) // as if other exchanges held it
 	request := fmt.Sprintf("PUT / HTTP/1.1\r\nX-Catch: 1\r\nContent-Length: %d\r\n\r\n%s", httpcatch.MaxBody, strings.Repeat("x", httpcatch.MaxBody))
 	caller := f.call(catchHead)
 	app := f.accept(f.app, catchHead)
@@ -206,84 +206,32 @@ func TestCatchWithoutMemoryCountsOnlyMatches(t *testing.T) {
 }
 
 // The application never answers in this test.
-func TestRecordingsAreCharged(t *testing.T) {
+func TestRecordingsAreBounded(t *testing.T) {
 	t.Parallel()
-	const memory, catches, requests = 1 << 20, 16, 200
+	const requests = 2 * MaxTapBytes / httpcatch.MaxBody
 	condition, err := httpcatch.Parse(&nodev1.Catch{Statuses: []string{"500"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	pool := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1}, 1)
-	pod, drops := pool.Open("tenant"), 0
-	var d Decision
-	for range catches {
-		d.Taps = append(d.Taps, &Tap{Account: pod, OnDrop: func() { drops++ }, Catch: &Catch{Condition: condition, grace: time.Hour}})
-	}
+	tap := &Tap{Catch: &Catch{Condition: condition, grace: time.Hour}}
+	d := Decision{Taps: []*Tap{tap}}
 	var open recordings
 	s, body := new(session), make([]byte, httpcatch.MaxBody)
 	for range requests {
 		started := s.startRecordings(t.Context(), d, false, false)
-		started.write(requestBody, body) // loses the parts, but must not free the rest
+		started.write(requestBody, body)
 		open = append(open, started...)
 	}
-	if used, _ := pool.Usage(); len(open) == 0 || used.Bytes < int64(len(open)*recordingMemory) {
-		t.Errorf("%d recordings are charged %d bytes", len(open), used.Bytes)
+	kept := 0
+	for _, r := range open {
+		kept += len(r.parts[requestBody])
 	}
-	if want := catches*requests - len(open); drops != want {
-		t.Errorf("counted %d drops, want %d", drops, want)
-	}
-	open.discard()
-	if used, _ := pool.Usage(); used.Bytes != 0 {
-		t.Errorf("%d bytes are still charged", used.Bytes)
-	}
-}
-
-func TestCopiesAreDroppedWithoutCPUTime(t *testing.T) {
-	t.Parallel()
-	work := fairshare.NewPool(fairshare.Cost{}, 1).Open("taps")
-	q := &queue{tap: &Tap{Work: work}, cancel: func() {}}
-	q.changed.L = &q.mu
-	q.push([]byte("a"))
-	if q.err != nil {
-		t.Fatalf("without a debt, the copy ended with %v", q.err)
-	}
-	work.Charge(time.Hour)
-	q.push([]byte("b"))
-	if q.err == nil {
-		t.Error("the copy goes on although its namespace has used up its CPU time")
-	}
-}
-
-func TestUndecidedTapsAreCharged(t *testing.T) {
-	t.Parallel()
-	const memory, size = 4 << 20, 50 << 10
-	condition, err := httpcatch.Parse(&nodev1.Catch{Statuses: []string{"500"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1}, 1)
-	pod, drops, prepared := pool.Open("tenant"), 0, 0
-	catch := &Tap{Account: pod, OnDrop: func() { drops++ }, Catch: &Catch{Condition: condition, grace: time.Hour}}
-	prepare := func() ConfirmFunc {
-		prepared++
-		return func(context.Context) bool { return false }
-	}
-	var d Decision
-	d.AddUndecided(catch, size, prepare)
-	open := new(session).startRecordings(t.Context(), d, false, false)
-	for range 127 {
-		d.AddUndecided(&Tap{Account: pod, OnDrop: catch.OnDrop}, size, prepare)
-	}
-	if prepared < 2 || prepared*size > memory || prepared+drops != 128 {
-		t.Errorf("%d copies were prepared and %d dropped", prepared, drops)
-	}
-	d.releaseChecks()
-	if used, _ := pool.Usage(); used.Bytes != 2*(size+recordingMemory) {
-		t.Errorf("the recording is charged %d bytes, want %d", used.Bytes, 2*(size+recordingMemory))
+	if kept == 0 || kept > MaxTapBytes {
+		t.Errorf("%d recordings keep %d bytes", len(open), kept)
 	}
 	open.discard()
-	if used, _ := pool.Usage(); used.Bytes != 0 {
-		t.Errorf("%d bytes are still charged", used.Bytes)
+	if n := tap.bytes.Load(); n != 0 {
+		t.Errorf("%d bytes are still counted", n)
 	}
 }
 

@@ -28,7 +28,6 @@ const (
 	protocolHTTP1
 	protocolHTTP2
 	protocolOther
-	protocolTooLong // the account cannot pay for the first line
 )
 
 func classify(b []byte) protocol {
@@ -116,8 +115,6 @@ func (s *session) readUntilKnown(e *earlyConn) (p protocol, timedOut bool) {
 		}
 		if err := s.in.Fill(); isEOF(err) {
 			return protocolOther, false
-		} else if errors.Is(err, http1.ErrTooLarge) {
-			return protocolTooLong, false
 		} else if err != nil {
 			return protocolNone, errors.Is(err, os.ErrDeadlineExceeded)
 		}

@@ -14,8 +14,10 @@
 //
 // The router adds no way to hold a connection that the default destination does not offer. A
 // head that is too large or too slow to be routed goes there as it arrives, and meets that
-// server's limits. Where the server cannot see a caller, [Options.StallTimeout] applies. Buffers,
-// streams and CPU time are charged to [Options.Account].
+// server's limits. Where the server cannot see a caller, [Options.StallTimeout] applies.
+//
+// Each connection and stream has buffers of a fixed size, so a slow reader stops only its own
+// sender. HTTP/2 callers, which can add streams, are also subject to [Options.Memory].
 //
 // A [Tap] receives copies of requests or connections, and drops them rather than wait. With a
 // [Catch], it receives whole exchanges, and only those with some outcome.

@@ -13,7 +13,6 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 )
 
@@ -31,20 +30,17 @@ type fixture struct {
 	caught          chan *Caught
 	dropped         atomic.Int64
 	events          sync.Map
-	pool            *fairshare.Pool
+	memory          atomic.Int64 // a MemoryLevel
 	drain           chan struct{}
 	oneRequest      atomic.Bool
 	closeIdle, stop context.CancelFunc
 }
 
-func newFixture(t testing.TB) *fixture { return newLimitedFixture(t, 1<<40, 0) }
+func newFixture(t testing.TB) *fixture { return newStallFixture(t, 0) }
 
-// newLimitedFixture returns a fixture whose callers share a pod in a pool of the given size.
-func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *fixture {
+func newStallFixture(t testing.TB, stallTimeout time.Duration) *fixture {
 	f := &fixture{t: t, front: listen(t), app: listen(t), dev: listen(t), drain: make(chan struct{})}
-	f.pool = fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1 << 20}, 1)
-	pod := f.pool.Open("tenant")
-	f.tap = &Tap{To: f.dev, Account: pod, OnDrop: func() { f.dropped.Add(1) }}
+	f.tap = &Tap{To: f.dev, OnDrop: func() { f.dropped.Add(1) }}
 	f.caught = make(chan *Caught)
 	ctx, stop := context.WithCancel(context.Background())
 	idle, closeIdle := context.WithCancel(context.Background())
@@ -53,7 +49,10 @@ func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *
 	wg.Go(func() {
 		for conn, err := f.front.Accept(); err == nil; conn, err = f.front.Accept() {
 			wg.Go(func() {
-				Serve(ctx, conn, f, Options{Account: pod.Child(), StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, OneRequest: f.oneRequest.Load()})
+				Serve(ctx, conn, f, Options{
+					Memory:       func() MemoryLevel { return MemoryLevel(f.memory.Load()) },
+					StallTimeout: stallTimeout, Drain: f.drain, CloseIdle: idle, OneRequest: f.oneRequest.Load(),
+				})
 			})
 		}
 	})
@@ -61,8 +60,8 @@ func newLimitedFixture(t testing.TB, memory int64, stallTimeout time.Duration) *
 		f.front.Close()
 		stop()
 		wg.Wait()
-		if used, _ := f.pool.Usage(); used != (fairshare.Cost{}) {
-			t.Errorf("the connections have ended, but still hold %+v", used)
+		if n := f.tap.bytes.Load(); n != 0 {
+			t.Errorf("the connections have ended, but the tap still counts %d bytes", n)
 		}
 	})
 	return f

@@ -3,6 +3,7 @@ package httproute
 import (
 	"bytes"
 	"encoding/binary"
+	"io"
 	"net"
 	"runtime"
 	"sync"
@@ -17,18 +18,16 @@ const (
 	frameHeaders      = 0x1
 	frameReset        = 0x3
 	frameSettings     = 0x4
-	framePing         = 0x6
 	frameGoAway       = 0x7
-	frameWindowUpdate = 0x8
 	frameContinuation = 0x9
 
 	flagEndStream  = 0x1
 	flagEndHeaders = 0x4
-	flagPadded     = 0x8
-	flagPriority   = 0x20
 
 	settingSize         = 6
 	settingMaxFrameSize = 0x5
+	// maxSettings is the limit of net/http's server for one frame.
+	maxSettings = 100
 
 	// shutdownNotice is a GOAWAY frame with the highest stream ID. Unlike the frame that
 	// net/http sends, it refuses no request that is already on its way (section 6.8).
@@ -53,8 +52,6 @@ type frameTracker struct {
 	mayFollow, sawGoAway bool
 	// resetCodes holds the error codes for coming RST_STREAM frames, by stream ID.
 	resetCodes map[uint32]byte
-	// onFrame, if set, is called at the start of each frame.
-	onFrame func(kind, flags byte, stream uint32)
 }
 
 // advance consumes output and returns it with resetCodes applied.
@@ -79,9 +76,6 @@ func (t *frameTracker) advance(out []byte) []byte {
 			hasFields := kind == frameHeaders || kind == frameContinuation
 			t.mayFollow = !hasFields || flags&flagEndHeaders != 0
 			t.sawGoAway = t.sawGoAway || kind == frameGoAway
-			if t.onFrame != nil {
-				t.onFrame(kind, flags, frameStream(t.header[:]))
-			}
 		}
 	}
 	return out
@@ -106,7 +100,6 @@ type batchConn struct {
 	batch   *bytes.Buffer // guarded by mu; nil if empty
 	err     error         // guarded by mu
 	taken   uint64        // guarded by mu; counts the batches that flushLoop has taken
-	behind  bool          // guarded by mu; set while flushLoop sends a full batch
 }
 
 // newBatchConn wraps conn. The caller must run flushLoop.
@@ -152,15 +145,6 @@ func (c *batchConn) awaitProgress() {
 	}
 }
 
-// awaitNoBacklog returns once the peer keeps up with the output, or writes are stopped.
-func (c *batchConn) awaitNoBacklog() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for c.isFullLocked() || (c.behind && c.err == nil) {
-		c.changed.Wait()
-	}
-}
-
 // flushLoop returns when writes are stopped and the remaining data is sent.
 func (c *batchConn) flushLoop() {
 	for batch := c.nextBatch(); batch != nil; batch = c.nextBatch() {
@@ -174,10 +158,6 @@ func (c *batchConn) flushLoop() {
 
 func (c *batchConn) nextBatch() *bytes.Buffer {
 	c.mu.Lock()
-	if c.behind {
-		c.behind = false
-		c.changed.Broadcast()
-	}
 	for c.batch == nil && c.err == nil {
 		c.changed.Wait()
 	}
@@ -186,7 +166,6 @@ func (c *batchConn) nextBatch() *bytes.Buffer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	batch := c.batch
-	c.behind = c.isFullLocked()
 	c.batch = nil
 	c.taken++
 	c.changed.Broadcast()
@@ -208,7 +187,7 @@ func (c *batchConn) Close() error {
 // A serverConn is the caller's connection as the HTTP/2 server sees it.
 type serverConn struct {
 	*batchConn
-	in *headReader
+	in io.Reader
 	// onClose takes the place of Close, so that unsent frames are not lost.
 	onClose func()
 

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"trivet/internal/fault"
@@ -61,8 +60,6 @@ type http1Conn struct {
 	req http1.Request
 	// headTimed is set while the caller's connection has the deadline for a head.
 	headTimed bool
-	// throttled is set once the account is over its CPU time.
-	throttled atomic.Bool
 
 	mu      sync.Mutex
 	changed sync.Cond
@@ -107,7 +104,7 @@ func (s *session) serveHTTP1(ctx context.Context, early *earlyConn) {
 		stop()
 		_ = s.caller.SetReadDeadline(time.Time{})
 		caller, server := tunnel.WithPrefix(s.caller, s.in.Buffered()), tunnel.WithPrefix(u.conn, u.in.Buffered())
-		if c.ending == endHTTP2 && s.admitHTTP2() {
+		if c.ending == endHTTP2 {
 			s.serveUpgraded(ctx, caller, server, c.pending[0].head)
 		} else {
 			s.splice(ctx, caller, server)
@@ -136,14 +133,10 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 			d = c.router.Route(&c.req)
 			c.req.DropFields()
 		}
-		if c.opts.Account.Spend(requestWork + d.totalWork() + time.Duration(len(c.req.Raw))*headByteWork) {
-			c.throttled.Store(true)
-		}
 		recorded := c.startRecordings(ctx, d, false, false)
 		u := c.admit(ctx, d, recorded, early)
 		if u == nil {
 			recorded.discard()
-			d.releaseChecks()
 			return nil
 		}
 		if isLong {
@@ -198,7 +191,7 @@ func (c *http1Conn) passUnread(isSlow bool) Decision {
 		event = PassedSlow
 	}
 	c.router.Observe(event)
-	return Decision{To: c.router.Default(), Work: time.Duration(len(c.in.Buffered())) * headByteWork}
+	return Decision{To: c.router.Default()}
 }
 
 // endIfStalled ends a connection whose caller has been silent since the last call, unless the
@@ -283,17 +276,7 @@ func (c *http1Conn) switchUpstreamLocked(ctx context.Context, d Decision, early 
 	u.rw, u.in = newSocketIO(u.conn), http1.NewReader(u)
 	c.mu.Lock()
 	c.current, c.upstreams[d.To] = u, u
-	c.workers.Go(func() {
-		meter := meterReader(u.in, c.opts.Account)
-		c.forwardResponses(u, meter)
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if u == c.current && c.ending != endNotYet {
-			c.lastMeter = meter
-		} else {
-			meter.Shrink()
-		}
-	})
+	c.workers.Go(func() { c.forwardResponses(u) })
 }
 
 // dial represents a failure as a connection that was reset, which needs the same handling.
@@ -328,7 +311,7 @@ func (c *http1Conn) copyRequest(ctx context.Context, u *upstream, d Decision, re
 	var w io.Writer = u
 	var taps copies
 	if len(d.Taps) > 0 {
-		taps = startCopies(ctx, &c.workers, d, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
+		taps = startCopies(ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP1(string(c.req.Method) == http.MethodHead))
 		if len(recorded) > 0 {
 			taps = append(taps, &http1Recorder{recordings: recorded, head: requestHead})
 		}
@@ -492,5 +475,5 @@ func (c *http1Conn) closeUpstreams() {
 			tunnel.Reset(u.conn)
 		}
 	}
-	clear(c.upstreams) // nobody pays for their buffers anymore
+	clear(c.upstreams) // a connection that has switched protocols must not keep their buffers
 }

@@ -61,11 +61,10 @@ func (u *upstream) checkResponse(ex exchange) error {
 }
 
 // forwardResponses copies the responses of u until it is dropped or the connection ends.
-func (c *http1Conn) forwardResponses(u *upstream, meter *readerMeter) {
+func (c *http1Conn) forwardResponses(u *upstream) {
 	for more := true; more; {
 		err := u.in.ReadResponse(&u.resp)
 		u.resp.DropFields()
-		meter.spend(responseWork)
 		c.mu.Lock()
 		expected := u == c.current && len(c.pending) > 0
 		if err == nil && expected {
@@ -113,8 +112,8 @@ func (c *http1Conn) copyResponseLocked(u *upstream) {
 		end = endClose
 	case c.opts.OneRequest:
 		end, announce = endClose, true
-	case len(c.pending) == 1 && !c.admitting && !c.backlog && (isClosed(c.opts.Drain) || c.throttled.Load()):
-		// The port is draining or overloaded, and no request would be lost: ask the caller to reconnect.
+	case len(c.pending) == 1 && !c.admitting && !c.backlog && isClosed(c.opts.Drain):
+		// The port is draining, and no request would be lost: ask the caller to reconnect.
 		end, announce = endClose, true
 	}
 	c.closing = end != endNotYet

@@ -2,7 +2,6 @@ package httproute
 
 import (
 	"context"
-	"errors"
 	"io"
 	"log"
 	"net"
@@ -11,23 +10,28 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
 
 // Limits of a caller's HTTP/2 connection. Diverted requests beyond them get status 503.
 const (
-	maxStreams               = 2048
-	maxDivertedStreams       = maxStreams / 2
-	maxStreamsPerDestination = maxStreams / 8
+	maxStreams = 4096
+	// A destination at a breakpoint leaves streams for the others, and all leave some for the default.
+	maxStreamsPerDestination = maxStreams / 2
+	maxDivertedStreams       = maxStreams / 4 * 3
 
 	// uploadWindow is the flow-control window of a request, in bytes. The connection's
 	// window is the sum for all streams, so stalled uploads cannot exhaust it.
 	uploadWindow = 64 << 10
 	// maxFrameSize is the protocol's default, which keeps read buffers small.
 	maxFrameSize = 16 << 10
+	// maxHeaderBytes limits a head. It is the default of Go servers; others allow less.
+	maxHeaderBytes = 1 << 20
 )
+
+// noticeGrace is how long after the shutdown notice new streams are still served.
+const noticeGrace = 3 * time.Second
 
 var discardLog = log.New(io.Discard, "", 0)
 
@@ -49,41 +53,34 @@ type http2Conn struct {
 	requestReconnect func()
 	// closed is closed when package net/http is done with the connection.
 	closed <-chan struct{}
-	// unpaid holds an element while a stream exists that the account could not pay for.
-	unpaid chan struct{}
 	// busy is set while streams are open. wasBusy is set whenever that changes.
 	busy, wasBusy atomic.Bool
 	// refusing is set once the caller has had time to obey the shutdown notice.
 	refusing atomic.Bool
-	// writing counts the responses that wait for the caller. stalled is set if some did at the
-	// last check for a stall, and none has advanced since.
-	writing atomic.Int64
+	// handlers counts the calls of ServeHTTP, and writing those that wait for the caller.
+	handlers, writing atomic.Int64
+	// stalled is set if responses were waiting at the last check for a stall, and none has
+	// advanced since.
 	stalled atomic.Bool
 
 	mu       sync.Mutex
 	pools    map[Destination]*pool // guarded by mu; nil once the connection has ended
 	diverted int                   // guarded by mu; streams in progress
-	refused  int                   // guarded by mu; streams so far
-	streams  map[uint32]*stream    // guarded by mu
-	buffers  charge                // guarded by mu; see retain
 }
 
-// serveHTTP2 serves conn, which is the caller's connection from its preface on. admitHTTP2 must
-// have returned true.
+// serveHTTP2 serves conn, which is the caller's connection from its preface on.
 func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgradedConn) {
-	defer s.opts.Account.Give(fairshare.Bytes(connMemory))
 	defer context.AfterFunc(ctx, func() { tunnel.Reset(s.caller) })()
 	closed, reconnect, flushed := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	c := &http2Conn{
 		session: s, ctx: ctx, closed: closed, requestReconnect: sync.OnceFunc(func() { close(reconnect) }),
-		pools: map[Destination]*pool{}, streams: map[uint32]*stream{}, unpaid: make(chan struct{}, 1),
+		pools: map[Destination]*pool{},
 	}
 	c.upgraded.Store(upgraded)
-	in := meterFrames(newHeadReader(&pacedInput{src: conn, conn: c}, c.payForRequestHead), c.countStreams, c.spend)
-	in.onData = c.payForRequestData
-	sc := &serverConn{batchConn: newBatchConn(conn), in: in, onClose: sync.OnceFunc(func() { close(closed) })}
-	sc.in.cleared = len(http2Preface)
-	sc.frames.onFrame = c.noteFrameToCaller
+	out := newBatchConn(conn)
+	in := newFrameReader(&pacedInput{src: conn, out: out})
+	in.remaining, in.beforeFrame = len(http2Preface), (&frameGate{conn: c}).beforeFrame
+	sc := &serverConn{batchConn: out, in: in, onClose: sync.OnceFunc(func() { close(closed) })}
 	c.wire = sc
 	s.workers.Go(func() {
 		defer close(flushed)
@@ -104,7 +101,6 @@ func (s *session) serveHTTP2(ctx context.Context, conn net.Conn, upgraded *upgra
 	stopWatching()
 	_ = sc.Close()
 	c.closePools()
-	c.releaseUnclaimed()
 	_ = s.caller.SetWriteDeadline(time.Now().Add(tunnel.DrainTimeout))
 	<-flushed
 	s.closeCaller(ctx)
@@ -146,7 +142,20 @@ func (c *http2Conn) connectIfUnused() {
 
 func (c *http2Conn) trackState(_ net.Conn, state http.ConnState) {
 	c.wasBusy.Store(true)
+	c.stalled.Store(false)
 	c.busy.Store(state != http.StateIdle)
+}
+
+// endIfStalled resets a connection on which responses are waiting and none has advanced since
+// the last call. The default destination's own timeout would be stuck behind them.
+func (c *http2Conn) endIfStalled() {
+	// A stream outlives its handler if the caller does not read the end of the response.
+	unreadEnd := c.busy.Load() && c.handlers.Load() == 0
+	waiting := c.writing.Load() > 0 || unreadEnd
+	if c.stalled.Swap(waiting) && waiting {
+		c.router.Observe(Stalled)
+		tunnel.Reset(c.caller)
+	}
 }
 
 // drain tells the caller to open no more streams, and waits until it has closed the
@@ -168,25 +177,21 @@ func (c *http2Conn) drain(closed <-chan struct{}) {
 
 // ServeHTTP routes one stream.
 func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	s, admitted := c.claimStream(w)
-	defer c.finishStream(w, s)
-	if !admitted {
-		_ = r.Body.Close() // discards the upload even if the reset cannot be sent
-		c.resetStream(w, codeRefusedStream)
+	if !c.beginHandler() {
+		panic(http.ErrAbortHandler)
 	}
+	defer c.endHandler()
 	if u := c.upgraded.Load(); u != nil && r.RequestURI == u.path && c.upgraded.CompareAndSwap(u, nil) {
-		u.respond(responseWriter{w, c}, r, s)
+		u.respond(responseWriter{w, c}, r)
 		return
 	}
 	var d Decision
-	if h := measureHeader(r.Header); h.text+len(r.Method)+len(r.RequestURI)+len(r.Host) > http1.MaxHead || h.fields > http1.MaxFields {
+	if isTooLong(r) {
 		c.router.Observe(PassedLong)
 		d.To = c.router.Default()
 	} else {
 		d = c.route(r)
 	}
-	defer d.releaseChecks()
-	c.spend(streamWork + d.totalWork())
 	p := c.acquirePool(d)
 	if p == nil {
 		writeHTTP2Error(w, http.StatusServiceUnavailable, "too many requests are waiting for the intercepting process")
@@ -195,32 +200,61 @@ func (c *http2Conn) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer c.releasePool(p, d)
 
 	var taps copies
-	s.recordings = c.startRecordings(c.ctx, d, true, isGRPC(r.Header))
-	if len(s.recordings) > 0 {
-		taps = append(taps, s.recordings.recordHTTP2Request(r))
+	recorded := c.startRecordings(c.ctx, d, true, isGRPC(r.Header))
+	if len(recorded) > 0 {
+		taps = append(taps, recorded.recordHTTP2Request(r))
 		defer func() {
 			// If the response has not ended, a write to the caller has aborted the handler.
-			s.recordings.noteCallerLeft()
-			s.recordings.endResponse(false)
+			recorded.noteCallerLeft()
+			recorded.endResponse(false)
 		}()
 	}
-	if len(d.Taps) > len(s.recordings) {
-		d.copyExtra = socketWindow + 2*s.head.memory()
-		taps = append(taps, startCopies(c.ctx, &c.workers, d, c.router.Dial, sendHTTP2(r))...)
+	if len(d.Taps) > len(recorded) {
+		taps = append(taps, startCopies(c.ctx, &c.workers, d.Taps, c.router.Dial, sendHTTP2(r))...)
 	}
-	body := c.startUpload(r, taps)
+	body := startUpload(r, taps)
 	defer body.stop()
-	err := p.forward(w, r, s, body)
+	err := p.forward(w, r, recorded, body)
 	switch {
-	case errors.Is(err, errNoMemory), c.ctx.Err() != nil:
-		s.recordings.discard() // the outcome is the router's doing
+	case c.ctx.Err() != nil:
+		recorded.discard() // the outcome is the router's doing
 	case r.Context().Err() != nil:
-		s.recordings.noteCallerLeft()
+		recorded.noteCallerLeft()
 	}
-	s.recordings.endResponse(err == nil)
+	recorded.endResponse(err == nil)
 	if err != nil {
 		c.passFailure(w, r, err)
 	}
+}
+
+// beginHandler makes Serve wait for endHandler. It returns false if the connection has ended.
+func (c *http2Conn) beginHandler() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pools == nil {
+		return false
+	}
+	c.workers.Add(1)
+	c.handlers.Add(1)
+	return true
+}
+
+func (c *http2Conn) endHandler() {
+	c.stalled.Store(false)
+	c.handlers.Add(-1)
+	c.workers.Done()
+}
+
+// isTooLong reports whether the head of r exceeds the limits up to which HTTP/1 heads are routed.
+func isTooLong(r *http.Request) bool {
+	size, fields := len(r.Method)+len(r.RequestURI)+len(r.Host), 0
+	for name, values := range r.Header {
+		for _, value := range values {
+			size += len(name) + len(value)
+		}
+		fields += len(values)
+	}
+	return size > http1.MaxHead || fields > http1.MaxFields
 }
 
 // A requestView presents an HTTP/2 request to a Router.

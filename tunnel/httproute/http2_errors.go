@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	codeRefusedStream, codeEnhanceYourCalm = 0x7, 0xb // RFC 9113, section 7
+	codeRefusedStream = 0x7 // RFC 9113, section 7
 
 	grpcUnavailable = "14"
 )
@@ -46,8 +46,6 @@ func (c *http2Conn) passFailure(w http.ResponseWriter, r *http.Request, err erro
 	case errors.Is(err, errServerGone):
 		c.wire.sendShutdownNotice() // first, so that the retry can reach another replica
 		c.resetStream(w, codeRefusedStream)
-	case errors.Is(err, errNoMemory):
-		c.resetStream(w, codeEnhanceYourCalm)
 	case errors.Is(err, errTooManyTrailers):
 		panic(http.ErrAbortHandler)
 	case isReset:

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/internal/fairshare"
+	"trivet/tunnel"
 )
 
 const (
@@ -25,6 +25,8 @@ const (
 	// keeps in memory. A socket leads to the same host; a tunnel has a longer round trip.
 	socketWindow = 64 << 10
 	tunnelWindow = 512 << 10
+	// maxConnWindow is so large that only the windows of the streams matter.
+	maxConnWindow = 1 << 30
 	// maxAttempts limits how often a request is sent to a server that refuses it unseen.
 	maxAttempts = 32
 	// maxTrailers limits the names in a response's trailers. Package net/http compares each with all others.
@@ -55,13 +57,10 @@ type pool struct {
 // A member is a connection of a pool.
 type member struct {
 	*http.ClientConn
-	raw  net.Conn
-	out  *batchConn  // wraps raw
-	wire *clientConn // wraps out
+	raw net.Conn
 	// The pool's mutex guards the remaining fields.
 	streams int
-	// refund is set once the connection has ended. Its buffers stay in memory until it has no streams.
-	refund func()
+	ended   bool
 }
 
 // hasRoom reports whether the server allows another stream. The pool's mutex must be held.
@@ -81,30 +80,22 @@ func newPool(c *http2Conn, d Decision) *pool {
 
 // forward proxies a request. It has written nothing if it returns an error other
 // than errCutResponse.
-func (p *pool) forward(w http.ResponseWriter, r *http.Request, s *stream, body *upload) error {
+func (p *pool) forward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
 	for attempt := 1; ; attempt++ {
-		err := p.tryForward(w, r, s, body)
+		err := p.tryForward(w, r, recorded, body)
 		if err == nil || attempt == maxAttempts || errors.Is(err, errCutResponse) || !isUnprocessed(err) || !body.rewind() {
 			return err
 		}
 	}
 }
 
-func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, body *upload) error {
+func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, recorded recordings, body *upload) error {
 	m, err := p.reserve(r.Context())
 	if err != nil {
 		return err
 	}
 	defer p.release(m)
-	if !p.conn.retain(&m.wire.buffers, s.head) {
-		return errNoMemory
-	}
-	defer func() {
-		if r.Context().Err() != nil || !body.isSent() {
-			s.abandoned = m.out
-		}
-	}()
-	out := newOutgoing(m.wire.chargeTo(r.Context(), s), r)
+	out := newOutgoing(r.Context(), r)
 	body.attach(out)
 	resp, err := m.RoundTrip(out)
 	if err != nil {
@@ -112,8 +103,8 @@ func (p *pool) tryForward(w http.ResponseWriter, r *http.Request, s *stream, bod
 	}
 	body.commit()
 	p.answered.Store(true)
-	s.recordings.recordHTTP2Response(resp)
-	return copyResponse(responseWriter{w, p.conn}, resp, s)
+	recorded.recordHTTP2Response(resp)
+	return copyResponse(responseWriter{w, p.conn}, resp)
 }
 
 // reserve returns a connection with room for one more stream.
@@ -121,7 +112,7 @@ func (p *pool) reserve(ctx context.Context) (*member, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, m := range slices.Backward(p.members) {
-		if m.refund == nil && !isStale(m.raw) && m.hasRoom() {
+		if !m.ended && !isStale(m.raw) && m.hasRoom() {
 			m.streams++
 			return m, nil
 		}
@@ -154,42 +145,32 @@ func (p *pool) release(m *member) {
 }
 
 func (p *pool) dropIfEndedLocked(m *member) {
-	if m.refund != nil && m.streams == 0 {
+	if m.ended && m.streams == 0 {
 		p.members = slices.DeleteFunc(p.members, func(other *member) bool { return other == m })
-		m.refund()
 	}
 }
 
 func (p *pool) dial() (*member, error) {
-	cost := fairshare.Cost{Bytes: connMemory, Files: 1}
-	if !p.conn.take(cost) {
-		return nil, errNoMemory
-	}
 	raw, err := p.conn.router.Dial(p.ctx, p.to)
 	if err != nil {
-		p.conn.opts.Account.Give(cost)
 		return nil, err
 	}
 	conn := newBatchConn(raw)
 	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
-	wire := p.conn.meterDestination(notifyingConn{conn, stop})
-	m := &member{raw: raw, out: conn, wire: wire}
+	m := &member{raw: raw}
 	p.conn.workers.Go(func() {
 		conn.flushLoop()
 		p.mirrorClose()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		m.refund = func() {
-			wire.release()
-			p.conn.opts.Account.Give(cost)
-		}
+		m.ended = true
 		p.dropIfEndedLocked(m)
 	})
 	window := tunnelWindow
 	if _, ok := raw.(syscall.Conn); ok {
 		window = socketWindow
 	}
-	m.ClientConn, err = newClientConn(p.ctx, wire, window)
+	m.ClientConn, err = newClientConn(p.ctx, notifyingConn{conn, stop}, window)
 	if err != nil {
 		stop()
 		_ = conn.Close()
@@ -219,11 +200,13 @@ func (p *pool) mirrorClose() {
 
 // newClientConn starts HTTP/2 on conn, with a window in bytes for each response.
 func newClientConn(ctx context.Context, conn net.Conn, window int) (*http.ClientConn, error) {
+	conn = tunnel.WithReader(conn, newFrameReader(conn))
 	t := &http.Transport{
 		Protocols: onlyH2C(), DisableCompression: true, MaxResponseHeaderBytes: maxHeaderBytes,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		HTTP2: &http.HTTP2Config{
-			MaxReadFrameSize: maxFrameSize, MaxReceiveBufferPerStream: window, MaxReceiveBufferPerConnection: maxStreams * window,
+			MaxReadFrameSize: maxFrameSize, MaxReceiveBufferPerStream: window,
+			MaxReceiveBufferPerConnection: maxConnWindow,
 		},
 	}
 	return t.NewClientConn(ctx, "http", "upstream:80")
@@ -242,10 +225,32 @@ func newOutgoing(ctx context.Context, r *http.Request) *http.Request {
 	return out.WithContext(ctx)
 }
 
+// A responseWriter notes when the caller keeps a response waiting.
+type responseWriter struct {
+	http.ResponseWriter
+	conn *http2Conn
+}
+
+// send writes p, and optionally flushes. It aborts the handler if it fails.
+func (w responseWriter) send(p []byte, flush bool) {
+	c := w.conn
+	c.writing.Add(1)
+	defer c.writing.Add(-1)
+	if len(p) > 0 {
+		if _, err := w.Write(p); err != nil {
+			panic(http.ErrAbortHandler)
+		}
+	}
+	if flush {
+		w.ResponseWriter.(http.Flusher).Flush()
+	}
+	c.stalled.Store(false)
+}
+
 var copyBuffers = sync.Pool{New: func() any { return new([maxFrameSize]byte) }}
 
-// copyResponse writes resp, the response for s, to w and closes it. Its errors wrap errCutResponse.
-func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
+// copyResponse writes resp to w and closes it. Its errors wrap errCutResponse.
+func copyResponse(w responseWriter, resp *http.Response) error {
 	defer resp.Body.Close()
 	if len(resp.Trailer) > maxTrailers {
 		return errTooManyTrailers
@@ -256,7 +261,6 @@ func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 	for name := range resp.Trailer {
 		header.Add("Trailer", name)
 	}
-	w.retain(header)
 	w.WriteHeader(resp.StatusCode)
 	if resp.StatusCode == http.StatusNotModified {
 		return nil // Content-Length describes a body that is not sent
@@ -269,7 +273,6 @@ func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 	for remaining := resp.ContentLength; ; {
 		n, err := resp.Body.Read(buf[:])
 		if n > 0 {
-			w.conn.refundRead(s, n)
 			remaining -= int64(n)
 			w.send(buf[:n], remaining != 0) // after a panic, the server may still be using buf
 		}
@@ -283,7 +286,6 @@ func copyResponse(w responseWriter, resp *http.Response, s *stream) error {
 	if len(resp.Trailer) > maxTrailers {
 		return errTooManyTrailers
 	}
-	w.retain(resp.Trailer)
 	for name, values := range resp.Trailer {
 		header[http.TrailerPrefix+name] = values
 	}

@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-
-	"trivet/internal/fairshare"
 )
 
 // maxReplay is the number of bytes of a request body that are kept for another attempt.
@@ -19,10 +17,7 @@ const maxReplay = 128 << 10
 // if a server refuses it. A direct caller would retry by itself, but package net/http
 // cannot pass the refusal on. A nil upload stands for no body.
 type upload struct {
-	conn *http2Conn
-	req  *http.Request
-	// paid is set once the account has paid uploadMemory. It belongs to pump until that returns.
-	paid bool
+	req *http.Request
 	// declared holds the trailer names. req.Trailer changes when the body ends.
 	declared http.Header
 	pumping  sync.WaitGroup
@@ -39,12 +34,12 @@ type upload struct {
 }
 
 // startUpload starts reading the body of r, and copies it to taps.
-func (c *http2Conn) startUpload(r *http.Request, taps copies) *upload {
+func startUpload(r *http.Request, taps copies) *upload {
 	if r.ContentLength == 0 && len(r.Trailer) == 0 {
 		taps.finish(nil)
 		return nil
 	}
-	u := &upload{conn: c, req: r, declared: r.Trailer.Clone()}
+	u := &upload{req: r, declared: r.Trailer.Clone()}
 	u.changed.L = &u.mu
 	u.pumping.Go(func() { taps.finish(u.pump(taps)) })
 	return u
@@ -55,14 +50,6 @@ func (u *upload) pump(taps copies) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for size := 512; u.err == nil; {
-		if !u.paid && len(u.data) >= maxFrameSize {
-			u.paid = u.conn.take(fairshare.Bytes(uploadMemory))
-			if !u.paid {
-				u.err = errNoMemory
-				u.changed.Broadcast()
-				break
-			}
-		}
 		for len(u.data)-u.offset >= maxFrameSize && !u.stopped {
 			u.changed.Wait()
 		}
@@ -114,13 +101,6 @@ func (u *upload) rewind() bool {
 
 func (u *upload) commit() { u.update(func() { u.committed = true }) }
 
-// isSent reports whether an attempt has read the whole body.
-func (u *upload) isSent() bool {
-	sent := true
-	u.update(func() { sent = errors.Is(u.err, io.EOF) && u.offset == len(u.data) })
-	return sent
-}
-
 // stop must be called before the handler returns.
 func (u *upload) stop() {
 	if u != nil {
@@ -128,9 +108,6 @@ func (u *upload) stop() {
 		u.update(func() { u.stopped = true })
 		u.pumping.Wait()
 		u.update(func() { u.reader, u.data, u.offset = nil, nil, 0 }) // an attempt may outlive the handler
-		if u.paid {
-			u.conn.opts.Account.Give(fairshare.Bytes(uploadMemory))
-		}
 	}
 }
 

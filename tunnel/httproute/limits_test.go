@@ -1,19 +1,15 @@
 package httproute
 
 import (
+	"fmt"
+	"io"
 	"runtime"
 	"strings"
 	"testing"
 	"time"
 
-	"trivet/internal/http/http1"
 	"trivet/test/kit/wait"
 )
-
-func (f *fixture) used() int64 {
-	used, _ := f.pool.Usage()
-	return used.Bytes
-}
 
 func heap() int64 {
 	runtime.GC()
@@ -54,7 +50,7 @@ func TestApplicationTimesOutSlowHead(t *testing.T) {
 
 func TestStallsThatTheApplicationCannotSee(t *testing.T) {
 	t.Parallel()
-	f := newLimitedFixture(t, 1<<30, 500*time.Millisecond)
+	f := newStallFixture(t, 500*time.Millisecond)
 	watched := f.call(get)
 	app := f.accept(f.app, get)
 	app.pass(watched, ok)
@@ -78,17 +74,6 @@ func TestStallsThatTheApplicationCannotSee(t *testing.T) {
 	breakpoint.pass(waiting, devOK)
 }
 
-func TestHeadWithoutMemoryGoesToApplication(t *testing.T) {
-	t.Parallel()
-	long := strings.Repeat("x", 20<<10)
-	f := newLimitedFixture(t, 1, 0)
-	for _, request := range []string{"GET / HTTP/1.1\r\nX-Dev: " + long + "\r\n\r\n", "GET /" + long + " HTTP/1.1\r\n\r\n"} {
-		caller := f.call(request)
-		f.accept(f.app, request).pass(caller, "HTTP/1.1 200 OK\r\nContent-Length: 20480\r\n\r\n"+long)
-	}
-	f.wantEvent(PassedLong)
-}
-
 // It is not parallel, because it measures the heap.
 func TestIdleConnectionKeepsNoPeakMemory(t *testing.T) {
 	const conns = 50
@@ -99,22 +84,25 @@ func TestIdleConnectionKeepsNoPeakMemory(t *testing.T) {
 		caller := f.call(request)
 		f.accept(f.app, request).pass(caller, "HTTP/1.1 204\r\n"+fields)
 	}
-	wait.Until(t, "the buffers are returned", func() bool { return f.used() == 0 })
-	if each := (heap() - before) / conns; each > 24<<10 {
-		t.Errorf("an idle connection holds %d KiB", each>>10)
-	} else {
-		t.Logf("an idle connection holds %d KiB", each>>10)
-	}
+	wait.For(t, wait.Timeout, "the buffers are returned", func() error {
+		if each := (heap() - before) / conns; each > 24<<10 {
+			return fmt.Errorf("an idle connection holds %d KiB", each>>10)
+		}
+		return nil
+	})
 }
 
-func TestUpgradedConnectionPaysForItsBuffer(t *testing.T) {
-	f, request := newFixture(t), "GET / HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
-	caller := f.call(request)
-	app := f.accept(f.app, request)
-	app.pass(caller, "HTTP/1.1 101\r\nUpgrade: websocket\r\nA: "+strings.Repeat("a", 8<<10)+"\r\n\r\n")
-	caller.pass(app, "ping")
-	app.pass(caller, "pong")
-	if used := f.used(); used < http1.MaxHead {
-		t.Errorf("the connection pays for %d bytes, want the buffer of %d", used, http1.MaxHead)
+// It is not parallel, because it measures the heap.
+func TestAlmostDrainedCopyKeepsNoPeakMemory(t *testing.T) {
+	const size = 8 << 20
+	before, q := heap(), &queue{tap: new(Tap)}
+	q.changed.L = &q.mu
+	q.push(make([]byte, size))
+	if _, err := io.CopyN(io.Discard, q, size-1); err != nil {
+		t.Fatal(err)
 	}
+	if kept := heap() - before; kept > size/4 {
+		t.Errorf("one queued byte keeps %d KiB", kept>>10)
+	}
+	_ = q.Close()
 }

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -23,13 +22,6 @@ type Decision struct {
 	Diverted bool
 	// Taps receive a copy of the request.
 	Taps []*Tap
-	// Work is the CPU time that the decision took.
-	Work time.Duration
-
-	// copyExtra is what each copy for the Taps costs beyond copyMemory, in bytes.
-	copyExtra int
-	// checks holds those that no copy or recording has claimed yet.
-	checks map[*Tap]*check
 }
 
 // A Router directs the traffic of one caller. Its answers may change at any time, and
@@ -62,25 +54,22 @@ const (
 	PassedLong Event = "passed_long"
 	// PassedSlow is the same for a head that is still incomplete after [HeadTimeout].
 	PassedSlow Event = "passed_slow"
-	// PassedLimit reports a connection that is spliced to the default destination, because
-	// its account cannot pay for routing it.
-	PassedLimit Event = "passed_limit"
 	// Stalled reports a connection that is closed after [Options.StallTimeout].
 	Stalled Event = "stalled"
 	// BadRequest reports a request refused for its framing.
 	BadRequest Event = "bad_request"
 	// BadGateway reports a request that its destination did not answer.
 	BadGateway Event = "bad_gateway"
-	// Overloaded reports an HTTP/2 request refused to keep streams free for others.
+	// Overloaded reports an HTTP/2 request refused to keep streams free for others, or a connection
+	// that is closed at [MemoryExhausted].
 	Overloaded Event = "overloaded"
 )
 
-// Options tell [Serve] what a connection may cost and when to end it. The zero value sets
+// Options tell [Serve] when to end a connection. The zero value sets
 // no limits.
 type Options struct {
-	// Account pays for all that the connection needs beyond two sockets, small buffers and the
-	// goroutines of HTTP/1.
-	Account *fairshare.Account
+	// Memory, if set, is called for most HTTP/2 frames. It must be safe for concurrent use.
+	Memory func() MemoryLevel
 	// StallTimeout is how long a caller may be idle, or stall in a message, where the default
 	// destination cannot see that. It is checked at that interval.
 	StallTimeout time.Duration
@@ -108,9 +97,6 @@ type session struct {
 	opts   Options
 	// workers tracks all goroutines.
 	workers sync.WaitGroup
-	// lastMeter, if a worker sets it, pays for the buffer of the last HTTP/1 upstream. That lives
-	// as long as the session, also after a switch of protocols.
-	lastMeter *readerMeter
 }
 
 // Serve takes ownership of caller and routes its traffic until it ends and all copies
@@ -119,22 +105,13 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 	rw := newSocketIO(caller)
 	s := &session{caller: caller, input: callerInput{Reader: rw}, out: rw, router: router, opts: opts}
 	s.in = http1.NewReader(&s.input)
-	defer meterReader(s.in, opts.Account).Shrink()
 	tunnel.ResetOnClose(caller, true)
 	switch protocol, early := s.detect(ctx); protocol {
 	case protocolHTTP1:
 		s.serveHTTP1(ctx, early)
 	case protocolHTTP2:
 		early.close()
-		if s.admitHTTP2() {
-			s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
-		} else {
-			s.spliceTo(ctx, s.dialEarly(ctx))
-		}
-	case protocolTooLong:
-		router.Observe(PassedLimit)
-		early.close()
-		s.spliceTo(ctx, s.dialEarly(ctx))
+		s.serveHTTP2(ctx, tunnel.WithPrefix(caller, s.in.Buffered()), nil)
 	case protocolOther:
 		s.passThrough(ctx, early)
 	case protocolNone:
@@ -142,9 +119,6 @@ func Serve(ctx context.Context, caller net.Conn, router Router, opts Options) {
 		tunnel.Reset(caller)
 	}
 	s.workers.Wait()
-	if s.lastMeter != nil {
-		s.lastMeter.Shrink()
-	}
 }
 
 // closeCaller ends the connection after the data written so far. It reads the
@@ -160,7 +134,6 @@ func (s *session) closeCaller(ctx context.Context) {
 
 func (s *session) closeCleanly() {
 	tunnel.ResetOnClose(s.caller, false)
-	s.opts.Account.FlushSocket(s.caller)
 	_ = s.caller.Close()
 }
 

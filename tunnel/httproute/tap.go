@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -23,8 +22,6 @@ const (
 	MaxTapBytes = 16 << 20
 	// tapLinger is how long a copy may last after its original has ended.
 	tapLinger = 30 * time.Second
-	// copyMemory is what a copy costs besides its queue: goroutines, buffers and a head.
-	copyMemory = 128 << 10
 )
 
 var errTapFull = errors.New("tap is full")
@@ -36,12 +33,8 @@ type Tap struct {
 	To Destination
 	// OnDrop is called for each copy that was cut short or not answered. It must not block.
 	OnDrop func()
-	// Account pays for the copies. They never take the room that other traffic needs.
-	Account *fairshare.Account
-	// Work pays for the CPU time of copying. While it is in debt, copies are dropped.
-	Work *fairshare.Account
 	// Catch, if set, replaces the connections with [Router.SendCaught]. OnDrop is then called
-	// only for exchanges that match, or that there is no memory to follow.
+	// only for exchanges that match.
 	Catch *Catch
 
 	copies, bytes atomic.Int64
@@ -54,7 +47,7 @@ type DialFunc func(context.Context, Destination) (net.Conn, error)
 // must call finish when it has stopped reading, which waits for the copies.
 func TapConn(ctx context.Context, conn net.Conn, taps []*Tap, dial DialFunc) (tapped net.Conn, finish func()) {
 	var workers sync.WaitGroup
-	c := startCopies(ctx, &workers, Decision{Taps: taps}, dial, sendConn)
+	c := startCopies(ctx, &workers, taps, dial, sendConn)
 	return tunnel.WithReader(conn, tapReader{conn, c}), func() {
 		c.finish(nil)
 		workers.Wait()
@@ -75,7 +68,7 @@ func (r tapReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A sendFunc sends a copy on conn and waits for the response. The account of ctx pays for that.
+// A sendFunc sends a copy on conn and waits for the response.
 type sendFunc func(ctx context.Context, conn net.Conn, data io.ReadCloser) error
 
 // sendWhile copies data to conn while it runs receive.
@@ -102,18 +95,10 @@ func sendConn(_ context.Context, conn net.Conn, data io.ReadCloser) error {
 
 // sendHTTP1 does not half-close, because many servers would cancel the request.
 func sendHTTP1(isHEAD bool) sendFunc {
-	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		in, pace := http1.NewReader(conn), paceWith(ctx)
-		in.BeforeRead = func(lines, buffered int) { pace(estimateRead(lines, buffered)) }
+	return func(_ context.Context, conn net.Conn, data io.ReadCloser) error {
+		in := http1.NewReader(conn)
 		return sendWhile(conn, data, false, func() error { return discardResponse(in, isHEAD) })
 	}
-}
-
-// paceWith returns a function that charges work to the account of ctx, and waits while that is
-// in debt. The end of ctx must also end the work.
-func paceWith(ctx context.Context) func(time.Duration) {
-	account := fairshare.FromContext(ctx)
-	return func(work time.Duration) { _ = account.Pace(ctx, work) }
 }
 
 func discardResponse(in *http1.Reader, toHEAD bool) error {
@@ -132,8 +117,7 @@ func discardResponse(in *http1.Reader, toHEAD bool) error {
 func sendHTTP2(r *http.Request) sendFunc {
 	template := newOutgoing(context.Background(), r)
 	return func(ctx context.Context, conn net.Conn, data io.ReadCloser) error {
-		in := meterFrames(newHeadReader(conn, refuseLargeHead), func() int { return 1 }, paceWith(ctx))
-		cc, err := newClientConn(ctx, tunnel.WithReader(conn, in), socketWindow)
+		cc, err := newClientConn(ctx, conn, socketWindow)
 		if err != nil {
 			return err
 		}
@@ -151,31 +135,19 @@ func sendHTTP2(r *http.Request) sendFunc {
 	}
 }
 
-// refuseLargeHead ends a copy whose response would need more than copyMemory covers.
-func refuseLargeHead(h head) error {
-	if h.memory() > smallHeadMemory {
-		return errNoMemory
-	}
-	return nil
-}
-
 // copies are the receivers of one request or connection. Their methods never wait for a tap.
 type copies []interface {
-	payer() *fairshare.Account
 	push(p []byte)
 	finish(err error)
 }
 
-func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial DialFunc, send sendFunc) copies {
+func startCopies(ctx context.Context, workers *sync.WaitGroup, taps []*Tap, dial DialFunc, send sendFunc) copies {
 	var c copies
-	cost := fairshare.Bytes(copyMemory + d.copyExtra)
-	for _, tap := range d.Taps {
+	for _, tap := range taps {
 		if tap.Catch != nil {
 			continue
 		}
-		check := d.claimCheck(tap)
-		if tap.copies.Add(1) > MaxTapCopies || !tap.Work.TryCharge(copyWork) || !tap.Account.Take(cost, fairshare.Optional) {
-			check.release()
+		if tap.copies.Add(1) > MaxTapCopies {
 			tap.copies.Add(-1)
 			tap.OnDrop()
 			continue
@@ -186,9 +158,8 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 		c = append(c, q)
 		workers.Go(func() {
 			defer tap.copies.Add(-1)
-			defer tap.Account.Give(cost)
 			defer q.release()
-			if check.run(ctx) && q.deliver(ctx, dial, send) != nil {
+			if q.deliver(ctx, dial, send) != nil {
 				tap.OnDrop()
 			}
 		})
@@ -198,9 +169,6 @@ func startCopies(ctx context.Context, workers *sync.WaitGroup, d Decision, dial 
 
 // Write never fails.
 func (c copies) Write(p []byte) (int, error) {
-	if len(c) > freeTaps {
-		c[0].payer().Spend(time.Duration(len(c)) * visitWork)
-	}
 	for _, q := range c {
 		q.push(p)
 	}
@@ -242,10 +210,8 @@ func (q *queue) deliver(ctx context.Context, dial DialFunc, send sendFunc) error
 		tunnel.Reset(conn)
 		_ = q.Close()
 	})()
-	return send(fairshare.NewContext(ctx, q.tap.Work), conn, q)
+	return send(ctx, conn, q)
 }
-
-func (q *queue) payer() *fairshare.Account { return q.tap.Account }
 
 func (q *queue) push(p []byte) {
 	q.mu.Lock()
@@ -253,7 +219,7 @@ func (q *queue) push(p []byte) {
 	if q.err != nil {
 		return
 	}
-	if !q.tap.Work.TryCharge(chunkWork+time.Duration(len(p))*copiedByteWork) || !q.tap.reserve(len(p)) {
+	if !q.tap.reserve(len(p)) {
 		q.discardLocked(errTapFull)
 		q.cancel()
 		return
@@ -271,19 +237,16 @@ func (q *queue) push(p []byte) {
 	q.changed.Broadcast()
 }
 
-// reserve accounts for n more queued bytes. With its garbage, a queue takes up to twice as many.
+// reserve counts n more bytes toward MaxTapBytes, and reports whether they fit.
 func (t *Tap) reserve(n int) bool {
-	if t.bytes.Add(int64(n)) <= MaxTapBytes && t.Account.Take(fairshare.Bytes(2*n), fairshare.Optional) {
+	if t.bytes.Add(int64(n)) <= MaxTapBytes {
 		return true
 	}
 	t.bytes.Add(int64(-n))
 	return false
 }
 
-func (t *Tap) release(n int) {
-	t.bytes.Add(int64(-n))
-	t.Account.Give(fairshare.Bytes(2 * n))
-}
+func (t *Tap) release(n int) { t.bytes.Add(int64(-n)) }
 
 func (q *queue) finish(err error) {
 	q.mu.Lock()

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/tunnel"
 )
 
@@ -27,7 +26,6 @@ func (s *session) serveUpgraded(ctx context.Context, caller, server net.Conn, is
 	preface, ok := readPreface(caller)
 	_ = caller.SetReadDeadline(time.Time{})
 	if !ok {
-		s.opts.Account.Give(fairshare.Bytes(connMemory))
 		tunnel.Reset(caller)
 		return
 	}
@@ -77,17 +75,15 @@ type upgradedConn struct {
 	markOpened func()
 }
 
-func (u *upgradedConn) respond(w responseWriter, r *http.Request, s *stream) {
-	wire := w.conn.meterDestination(u)
-	defer wire.release()
+func (u *upgradedConn) respond(w responseWriter, r *http.Request) {
 	defer u.Close()
-	cc, err := newClientConn(r.Context(), wire, tunnelWindow)
+	cc, err := newClientConn(r.Context(), u, tunnelWindow)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
 	u.dropNext.Store(true)
-	resp, err := cc.RoundTrip(newOutgoing(wire.chargeTo(r.Context(), s), r))
-	if err != nil || copyResponse(w, resp, s) != nil {
+	resp, err := cc.RoundTrip(newOutgoing(r.Context(), r))
+	if err != nil || copyResponse(w, resp) != nil {
 		panic(http.ErrAbortHandler)
 	}
 }

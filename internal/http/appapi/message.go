@@ -55,11 +55,3 @@ func NewMessage(path string, port uint16, header http.Header) *Message {
 func (m *Message) Matches(port uint16, filter *httpfilter.Filter) bool {
 	return (m.port == 0 || m.port == port) && filter.Match(&m.request)
 }
-
-// MatchesWithin is like Matches, but a filter that exceeds the budget selects nothing.
-func (m *Message) MatchesWithin(budget *httpfilter.Budget, port uint16, filter *httpfilter.Filter) (matched bool) {
-	if m.port == 0 || m.port == port {
-		matched, _ = budget.Match(filter, &m.request)
-	}
-	return matched
-}

@@ -43,12 +43,6 @@ type server struct {
 	closed chan struct{}
 }
 
-// An IdleConn is a connection that needs to know when the server has let go of a request.
-type IdleConn interface {
-	// Idle is called between requests, but not after the last one.
-	Idle()
-}
-
 // Serve answers requests with the results of lookup, which it calls concurrently, until
 // ctx is done or a listener fails. It closes the listeners, and returns nil in the first case.
 func Serve(ctx context.Context, lookup func(*Message) Info, listeners ...net.Listener) error {
@@ -56,7 +50,7 @@ func Serve(ctx context.Context, lookup func(*Message) Info, listeners ...net.Lis
 	group, serving := errgroup.WithContext(ctx)
 	srv := &http.Server{
 		Handler: http.MaxBytesHandler(s, maxRequestBytes), MaxHeaderBytes: maxRequestBytes,
-		ConnState:   func(conn net.Conn, state http.ConnState) { s.trackConn(serving, conn, state) },
+		ConnState:   func(_ net.Conn, state http.ConnState) { s.trackConn(serving, state) },
 		ReadTimeout: requestTimeout, WriteTimeout: requestTimeout, IdleTimeout: idleTimeout, DisableGeneralOptionsHandler: true,
 		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelError),
 	}
@@ -82,7 +76,7 @@ func Serve(ctx context.Context, lookup func(*Message) Info, listeners ...net.Lis
 }
 
 // trackConn runs in the accept loop for a new connection, so its waits slow that down.
-func (s *server) trackConn(ctx context.Context, conn net.Conn, state http.ConnState) {
+func (s *server) trackConn(ctx context.Context, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		for s.conns.Load() >= maxConns && ctx.Err() == nil {
@@ -93,10 +87,6 @@ func (s *server) trackConn(ctx context.Context, conn net.Conn, state http.ConnSt
 		}
 		s.conns.Add(1)
 		s.awaitTurn()
-	case http.StateIdle:
-		if c, ok := conn.(IdleConn); ok {
-			c.Idle()
-		}
 	case http.StateClosed:
 		s.conns.Add(-1)
 		select {

@@ -15,27 +15,10 @@ const idleBuffer = 4 << 10
 
 var largeBuffers = sync.Pool{New: func() any { return new([MaxHead]byte) }}
 
-// A Memory decides whether a [Reader] may use a buffer of [MaxHead] bytes. Without one, bodies
-// are copied in smaller pieces, and heads over 4 KiB are too large.
-type Memory interface {
-	// Grow asks for the buffer. After it has returned true, the Reader calls Shrink when it
-	// next waits for a message.
-	Grow() bool
-	Shrink()
-}
-
 // A Reader reads the messages of one direction of a connection. After reading a head,
 // call [Reader.CopyMessage] to advance to the next one.
 type Reader struct {
-	// Memory, if set, limits the Reader's buffer.
-	Memory Memory
-	// BeforeRead, if set, is called before each read of the source, with the number of lines that
-	// were parsed since the last one and of the bytes that are still buffered. A peer can make
-	// either far more costly than the bytes that it sends.
-	BeforeRead func(lines, buffered int)
-
-	lines int // since the last read
-	src   io.Reader
+	src io.Reader
 	// buf[start:parsed] is parsed but not copied, and buf[parsed:end] is not parsed.
 	buf                []byte
 	start, parsed, end int
@@ -56,11 +39,7 @@ func (r *Reader) Buffered() []byte { return r.buf[r.start:r.end] }
 // be called again after a timeout.
 func (r *Reader) Fill() error {
 	data := r.Buffered()
-	if r.BeforeRead != nil {
-		r.BeforeRead(r.lines, len(data))
-	}
-	r.lines = 0
-	grow := r.end == len(r.buf) && len(r.buf) < MaxHead && (r.Memory == nil || r.Memory.Grow())
+	grow := r.end == len(r.buf) && len(r.buf) < MaxHead
 	if grow {
 		r.buf = largeBuffers.Get().(*[MaxHead]byte)[:]
 	}
@@ -100,9 +79,6 @@ func (r *Reader) readHead(request bool) ([]byte, error) {
 	if r.start == r.end {
 		if len(r.buf) == MaxHead {
 			largeBuffers.Put((*[MaxHead]byte)(r.buf))
-			if r.Memory != nil {
-				r.Memory.Shrink()
-			}
 		}
 		r.buf, r.start, r.parsed, r.end = r.idle[:], 0, 0, 0
 	}
@@ -145,7 +121,6 @@ func (r *Reader) readLine(w io.Writer, needCR bool) ([]byte, error) {
 		rest := r.buf[r.parsed:r.end]
 		if i := bytes.IndexByte(rest[searched:], '\n'); i >= 0 {
 			r.parsed += searched + i + 1
-			r.lines++
 			line, hasCR := bytes.CutSuffix(rest[:searched+i], []byte("\r"))
 			if needCR && !hasCR {
 				return nil, errLineEnd

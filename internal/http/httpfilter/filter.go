@@ -9,13 +9,7 @@ import (
 )
 
 // A Filter is a valid, compiled filter. It is immutable.
-type Filter struct {
-	Shape
-	memory int
-}
-
-// Memory returns an estimate of the bytes that f takes, which errs on the high side.
-func (f *Filter) Memory() int { return f.memory }
+type Filter struct{ Shape }
 
 // Equal reports whether f and o, which may be nil, have the same conditions.
 func (f *Filter) Equal(o *Filter) bool {
@@ -29,12 +23,8 @@ func (f *Filter) Equal(o *Filter) bool {
 
 // Match reports whether req satisfies f. It uses only the method, target and fields,
 // so req may describe a request of any HTTP version.
-//
-// Its cost has no useful limit. Use a [Budget] for the requests of other people.
-func (f *Filter) Match(req *http1.Request) bool { return f.match(req, unlimited()) }
-
-func (f *Filter) match(req *http1.Request, m *meter) bool {
-	return f == nil || (f.matchMethod(req) && f.findMismatch(req, m) == nil && f.matchPath(req, m))
+func (f *Filter) Match(req *http1.Request) bool {
+	return f == nil || (f.matchMethod(req) && f.findMismatch(req) == nil && f.matchPath(req))
 }
 
 // Explain describes the first condition that req fails. It returns "" if req matches.
@@ -42,7 +32,7 @@ func (f *Filter) Explain(req *http1.Request) string {
 	if f.Match(req) {
 		return ""
 	}
-	switch h := f.findMismatch(req, unlimited()); {
+	switch h := f.findMismatch(req); {
 	case h == nil && !f.matchMethod(req):
 		return fmt.Sprintf("needs %s, but the method is %s", f.describeMethods(), req.Method)
 	case h == nil:
@@ -57,17 +47,14 @@ func (f *Filter) Explain(req *http1.Request) string {
 }
 
 // findMismatch returns the first header condition that req fails, or nil.
-func (f *Filter) findMismatch(req *http1.Request, m *meter) *header {
+func (f *Filter) findMismatch(req *http1.Request) *header {
 	for i := range f.headers {
 		h := &f.headers[i]
-		if !m.allow(len(req.Fields) / namesPerStep) {
-			return h
-		}
 		if h.name == KeyHeader {
-			if !hasKey(req, h.text, m) {
+			if !hasKey(req, h.text) {
 				return h
 			}
-		} else if !h.match(req.Get(h.name), m) {
+		} else if !h.match(req.Get(h.name)) {
 			return h
 		}
 	}
@@ -78,9 +65,9 @@ func (f *Filter) matchMethod(req *http1.Request) bool {
 	return len(f.methods) == 0 || slices.Contains(f.methods, string(req.Method))
 }
 
-func (f *Filter) matchPath(req *http1.Request, m *meter) bool {
+func (f *Filter) matchPath(req *http1.Request) bool {
 	for i := range f.paths {
-		if f.paths[i].match(req.Path(), m) {
+		if f.paths[i].match(req.Path()) {
 			return true
 		}
 	}
@@ -97,9 +84,9 @@ func mayContainKey(baggage []byte, key string) bool {
 }
 
 // hasKey searches all baggage headers, whose syntax is at https://www.w3.org/TR/baggage/.
-func hasKey(req *http1.Request, key string, m *meter) bool {
+func hasKey(req *http1.Request, key string) bool {
 	for _, field := range req.Fields {
-		if !field.Is("baggage") || !m.allow(len(field.Value)/bytesPerStep) || !mayContainKey(field.Value, key) || !m.allow(len(field.Value)) {
+		if !field.Is("baggage") || !mayContainKey(field.Value, key) {
 			continue
 		}
 		for member := range bytes.SplitSeq(field.Value, []byte(",")) {

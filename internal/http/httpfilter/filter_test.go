@@ -70,7 +70,6 @@ func TestParseErrors(t *testing.T) {
 		":path-prefix:api":               "path 1: missing / at position 14",
 		"/a?b":                           "filters do not see the query at position 3",
 		"a=.{999} b=.{999} c=.{999}":     "expression too large",
-		"a=(?i)[B-𞥂]((":                  "expression too large",
 		"a=" + strings.Repeat("(", 2000): "text is too long",
 	} {
 		if _, err := Parse(split(filter)); err == nil || !strings.Contains(err.Error(), want) {

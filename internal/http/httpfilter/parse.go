@@ -59,7 +59,6 @@ func Parse(headers map[string]string, paths []string) (*Filter, error) {
 			return nil, err
 		}
 	}
-	f.memory = c.memory + c.size.Memory() + len(f.methods)*patternMemory + len(headers[MethodHeader])
 	return f, nil
 }
 
@@ -73,18 +72,10 @@ func checkToken(part, text string) error {
 	return nil
 }
 
-// A compiler compiles the patterns of one filter. It limits their size, and a [Budget] their time.
-type compiler struct {
-	size regexlimit.Budget
-	// memory counts the bytes of the patterns, without the instructions that size counts.
-	memory int
-}
-
-// The fixed memory of a pattern and of a compiled expression.
-const patternMemory, regexpMemory = 256, 1 << 10
+// A compiler compiles the patterns of one filter, and limits their total size.
+type compiler struct{ size regexlimit.Budget }
 
 func (c *compiler) compileHeader(h *header) error {
-	c.memory += len(h.name)
 	if h.name == KeyHeader {
 		if h.text == "" {
 			return &Error{"key", "", 1, "missing text"}
@@ -114,7 +105,6 @@ func (c *compiler) compile(part string, p *pattern) error {
 	if i := strings.IndexFunc(p.source, unicode.IsControl); i >= 0 {
 		return &Error{part, p.source, i + 1, "control character"}
 	}
-	c.memory += patternMemory + 3*len(p.source) // it is also kept as a prefix and as a literal
 	expr := p.text
 	switch p.kind {
 	case kindEqual, kindPrefix:
@@ -122,10 +112,9 @@ func (c *compiler) compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
-	c.memory += regexpMemory
 	re, tree, err := c.size.Compile(expr)
 	if err == nil {
-		p.re, p.size, p.required = re.Regexp, re.Size, []byte(findRequired(tree))
+		p.re, p.required = re, []byte(findRequired(tree))
 	}
 	if e, ok := errors.AsType[*syntax.Error](err); ok {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}

@@ -26,10 +26,8 @@ type pattern struct {
 	source, text string
 	// Every match starts with prefix and contains literal.
 	prefix, literal string
-	// Parse sets the remaining fields for globs and expressions. size counts the instructions
-	// of re, and every match contains required.
+	// Parse sets the remaining fields for globs and expressions. Every match contains required.
 	re       *regexp.Regexp
-	size     int
 	required []byte
 }
 
@@ -93,15 +91,15 @@ func quote(s string) string {
 	return string(out)
 }
 
-func (p *pattern) match(b []byte, m *meter) bool {
+func (p *pattern) match(b []byte) bool {
 	switch p.kind {
 	case kindEqual:
 		return string(b) == p.text
 	case kindPrefix:
 		return p.matchPrefix(b)
 	}
-	mayMatch := len(b) > 0 && p.matchPrefix(b) && m.allow(len(b)/bytesPerStep) && bytes.Contains(b, p.required)
-	return mayMatch && m.allow(p.size*len(b)) && p.re.Match(b)
+	// The searches for literal text are much faster than the expression, and rule out most values.
+	return len(b) > 0 && p.matchPrefix(b) && bytes.Contains(b, p.required) && p.re.Match(b)
 }
 
 func (p *pattern) matchPrefix(b []byte) bool {

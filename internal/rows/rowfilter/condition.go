@@ -114,10 +114,10 @@ func compileSet(t rowset.Type, texts []string) (_ func(rowset.Value) bool, err e
 	}, nil
 }
 
-// CompileRegexp is like [regexp.Compile], but refuses expensive expressions and renumbers groups.
+// CompileRegexp is like [regexp.Compile], but refuses very large expressions.
 func CompileRegexp(pattern string) (*regexp.Regexp, error) {
 	re, _, err := new(regexlimit.Budget).Compile(pattern)
-	return re.Regexp, err
+	return re, err
 }
 
 func compileMatch(budget *regexlimit.Budget, t rowset.Type, pattern string) (func(rowset.Value) bool, error) {

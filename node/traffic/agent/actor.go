@@ -79,7 +79,7 @@ func (reviewsDue) isMessage()      {}
 func (reviewed) isMessage()        {}
 
 // A waiter is the reply to an advance. It is due when the driver has applied the plan of version,
-// which is 0 until that plan exists.
+// which the next step sets.
 type waiter struct {
 	reply   actor.Reply[struct{}]
 	version uint64
@@ -88,9 +88,9 @@ type waiter struct {
 // agentActor holds the state that a restart discards.
 type agentActor struct {
 	*Agent
-	stock    *telepresence.Pod
-	admitted *admissions
-	reviews  reviewer
+	stock   *telepresence.Pod
+	tracked interceptSet
+	reviews reviewer
 	// present is as in the inputs of the latest plan.
 	present map[string]bool
 
@@ -98,8 +98,6 @@ type agentActor struct {
 	plan    plan
 	plans   chan plan
 	applied applied
-	// planAt is zero unless a stale plan waits for the namespace's share of the CPUs.
-	planAt  time.Time
 	waiting []waiter
 
 	// stopSession is nil unless the session's worker is running.
@@ -118,7 +116,8 @@ type agentActor struct {
 func (a *agentActor) Start(ctx *actor.Ctx[message]) error {
 	a.stock = a.cfg.Telepresence.NewPod(a.cfg.Pod, a.session.get, a.cfg.Logger)
 	self, d := ctx.Self(), newDriver(&a.cfg, a.stock.OpenTunnel, a.currentPhase())
-	a.admitted, a.plans = newAdmissions(&a.cfg, func() { a.markStale(self) }), make(chan plan, 1)
+	a.tracked = interceptSet{cfg: &a.cfg, leaseChanged: func() { a.markStale(self) }}
+	a.plans = make(chan plan, 1)
 	ctx.Go("driver", func(ctx context.Context) message {
 		d.run(ctx, a.plans, self)
 		return changed{}
@@ -165,7 +164,7 @@ func (a *agentActor) Handle(ctx *actor.Ctx[message], m message) error {
 // Stop implements actor.Behavior. The driver has already released the pod.
 func (a *agentActor) Stop(_ *actor.Ctx[message], reason actor.Reason) {
 	a.setClaims(nil)
-	a.admitted.close()
+	a.tracked.update(nil)
 	err := actor.ErrStopped
 	if reason == actor.ReasonRestarting {
 		err = actor.ErrFailed
@@ -189,10 +188,9 @@ func (a *agentActor) step(ctx *actor.Ctx[message]) {
 		now: time.Now(), activatedAt: a.activatedAt, disconnectedAt: a.disconnectedAt,
 	}
 	a.runWorkers(ctx, in)
-	if a.refreshPlan(ctx, in) {
-		for i := range a.waiting {
-			a.waiting[i].version = cmp.Or(a.waiting[i].version, a.plan.version)
-		}
+	a.refreshPlan(ctx, in)
+	for i := range a.waiting {
+		a.waiting[i].version = cmp.Or(a.waiting[i].version, a.plan.version)
 	}
 	if a.applied.version == a.plan.version {
 		if in.phase == phaseActive && a.connected {
@@ -206,7 +204,7 @@ func (a *agentActor) step(ctx *actor.Ctx[message]) {
 		return // the manager has yet to hear of it
 	}
 	a.waiting = slices.DeleteFunc(a.waiting, func(w waiter) bool {
-		done := w.version != 0 && w.version <= a.applied.version
+		done := w.version <= a.applied.version
 		if done {
 			w.reply.Send(struct{}{})
 		}
@@ -214,33 +212,20 @@ func (a *agentActor) step(ctx *actor.Ctx[message]) {
 	})
 }
 
-// refreshPlan reports whether the plan reflects the inputs. If it does not, another step follows
-// once the namespace has paid for its earlier plans.
-func (a *agentActor) refreshPlan(ctx *actor.Ctx[message], in inputs) (current bool) {
-	// These happen a few times in an agent's life, and others wait for them.
-	urgent := a.plan.version == 0 || in.phase != a.plan.phase || in.isLeaving() != a.plan.leaving
-	if !urgent && !a.stale.Load() {
-		return true
+// refreshPlan makes the plan reflect the inputs.
+func (a *agentActor) refreshPlan(ctx *actor.Ctx[message], in inputs) {
+	stale := a.stale.Swap(false)
+	samePhase := in.phase == a.plan.phase && in.isLeaving() == a.plan.leaving
+	if a.plan.version > 0 && samePhase && !stale {
+		return
 	}
-	if a.planAt.IsZero() {
-		wait := a.cfg.planning.Charge(0)
-		a.planAt = in.now.Add(wait)
-		if wait > 0 {
-			ctx.After(wait, wake{})
-		}
-	}
-	if !urgent && in.now.Before(a.planAt) {
-		return false
-	}
-	a.planAt, a.reviews.again = time.Time{}, true
-	a.stale.Store(false)
-	current = a.addIntercepts(ctx, &in)
+	a.reviews.again = true
+	a.addIntercepts(&in)
 	a.updatePlan(ctx, in)
 	// After a handover, the last requests to this process still get the right answers.
 	if in.phase != phaseYielded {
 		a.setClaims(listClaims(in, a.plan))
 	}
-	return current
 }
 
 func (a *Agent) setClaims(claims []podapi.Claim) {
@@ -267,33 +252,22 @@ func (a *Agent) watchInputs(ctx context.Context, self actor.Ref[message]) {
 	}
 }
 
-// addIntercepts adds the intercepts that the pod can afford to in. It returns false if some
-// are left to the next plan.
-func (a *agentActor) addIntercepts(ctx *actor.Ctx[message], in *inputs) (complete bool) {
+// addIntercepts adds the intercepts to in, if they are known.
+func (a *agentActor) addIntercepts(in *inputs) {
 	listed := a.intercepts.Load()
 	if listed == nil {
-		return true
+		return
 	}
-	complete = a.admitted.update(*listed)
-	if !complete {
-		a.markStale(ctx.Self())
-	}
-	if !complete && !a.plan.known {
-		return false // the first plan must have all that the previous process was serving
-	}
+	a.tracked.update(*listed)
 	a.present = map[string]bool{}
 	in.known, in.resolvers, in.present = true, map[string]resolveFunc{}, a.present
-	for _, intercept := range *listed {
-		if s := a.admitted.states[intercept.GetId()]; s != nil && !s.lease.IsLost() {
-			in.resolvers[intercept.GetId()] = s.resolve
-			in.intercepts = append(in.intercepts, intercept)
-			in.present[intercept.GetSessionId()] = false
+	for _, s := range a.tracked.states {
+		if !s.isLost() {
+			in.resolvers[s.GetId()] = s.resolve
+			in.intercepts = append(in.intercepts, s.Intercept)
+			in.present[s.GetSessionId()], _ = a.cfg.Forwarder.Present(s.GetSessionId())
 		}
 	}
-	for client := range in.present {
-		in.present[client], _ = a.cfg.Forwarder.Present(client)
-	}
-	return complete
 }
 
 // updatePlan gives the driver a new plan if the inputs call for one.
@@ -309,7 +283,7 @@ func (a *agentActor) updatePlan(ctx *actor.Ctx[message], in inputs) {
 			wait = min(wait, left)
 		}
 		a.expiry = ctx.After(wait, changed{})
-	} else if a.admitted.shortage != nil {
+	} else if a.tracked.lacksLease {
 		a.expiry = ctx.After(retryInterval, changed{}) // there may be room by then
 	}
 	if a.plan.version > 0 && next.equal(a.plan) {
@@ -359,7 +333,7 @@ func (a *agentActor) setConnected(ctx *actor.Ctx[message], connected bool) {
 	case connected:
 		a.disconnectedAt = time.Time{}
 		// Reviews sent to the previous server may have been lost.
-		for _, s := range a.admitted.states {
+		for _, s := range a.tracked.states {
 			s.review.notBefore = time.Time{}
 		}
 	case a.disconnectedAt.IsZero():

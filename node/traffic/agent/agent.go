@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"trivet/internal/actor"
-	"trivet/internal/fairshare"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/control"
@@ -54,18 +53,6 @@ type Config struct {
 	Heartbeat    *heartbeat.Monitor
 	Logger       *slog.Logger
 	Metrics      *Metrics
-
-	// Spawn sets the remaining fields. planning pays for the CPU time of the namespace's agents,
-	// and moving for that of their movers. Each is a tenant of its own, so that neither the
-	// namespace's traffic nor its older connections can hold up a change of its intercepts.
-	planning, moving *fairshare.Account
-	// reporting slows the namespace's messages to the manager while that refuses them.
-	reporting *fairshare.Account
-}
-
-// openAccount returns a new account for memory that the pod's namespace pays for.
-func (c *Config) openAccount() *fairshare.Account {
-	return c.Forwarder.Resources().Open(c.Pod.Tenant())
 }
 
 // A phase is a step in the life of an agent. It only ever increases.
@@ -103,9 +90,6 @@ type Agent struct {
 func Spawn(parent actor.Parent, cfg Config) (*Agent, error) {
 	level := loglevel.New(slog.LevelError)
 	cfg.Logger = slog.New(loglevel.Include(cfg.Logger.Handler(), level)).With("pod", cfg.Pod.Namespace+"/"+cfg.Pod.Name)
-	resources := cfg.Forwarder.Resources()
-	cfg.planning, cfg.moving = resources.Open("intercepts in "+cfg.Pod.Tenant()), resources.Open("older connections in "+cfg.Pod.Tenant())
-	cfg.reporting = resources.Open("reports from " + cfg.Pod.Tenant())
 	a := &Agent{cfg: cfg, level: level, session: new(sessionID), synced: make(chan struct{})}
 	a.markSynced = sync.OnceFunc(func() { close(a.synced) })
 	if cfg.Activated == nil || isClosed(cfg.Activated) {
@@ -140,7 +124,7 @@ func (a *Agent) Done() <-chan struct{} { return a.ref.Done() }
 
 // SetIntercepts replaces the intercepts of the pod's workload, which must not be
 // modified afterward. One that is missing has ended, and its carrier streams are closed.
-// Those that have not changed should be the same pointers as before, in all pods.
+// Those that have not changed should be the same pointers as before.
 // SetIntercepts does not block; calls must not overlap.
 func (a *Agent) SetIntercepts(intercepts []*nodev1.Intercept) {
 	old := a.intercepts.Load()

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"trivet/internal/fault"
-	"trivet/internal/http/httpfilter"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/podapi"
 	"trivet/node/workload"
@@ -28,8 +27,7 @@ type inputs struct {
 	pod     *workload.Pod
 	phase   phase
 	drained bool
-	// known is set once the manager has listed the intercepts. Those that are not admitted, or
-	// whose lease is lost, are omitted.
+	// known is set once the manager has listed the intercepts. Those whose lease is lost are omitted.
 	known      bool
 	intercepts []*nodev1.Intercept
 	// resolvers spare the work of resolveRule for the intercepts that have one, by ID.
@@ -46,7 +44,7 @@ func (in *inputs) resolve(intercept *nodev1.Intercept) (forward.Rule, error) {
 	if resolve := in.resolvers[intercept.GetId()]; resolve != nil {
 		return resolve()
 	}
-	return resolveRule(in.pod, intercept, func() (*httpfilter.Filter, error) { return compileFilter(intercept, nil, "") })
+	return resolveRule(in.pod, intercept)
 }
 
 // isLeaving reports whether the agent must give up its ports and its session.

@@ -88,10 +88,7 @@ func (d *driver) describeRoute(r *routeState, exported exports) *nodev1.ReviewIn
 	pod := d.cfg.Pod
 	container := findContainer(pod, r.target().Container)
 	if r.waiting {
-		e, found := exported[container.Name]
-		if !found {
-			d.inspect(func() { e = exported.get(pod, container) })
-		}
+		e := exported.get(pod, container)
 		review.Container = e.container
 		if e.warning != "" {
 			d.pod.Warn(r.Target, forward.Warning{Message: e.warning, Hint: "set the missing variables locally"})

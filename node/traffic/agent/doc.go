@@ -15,12 +15,6 @@
 // reports what is in effect. The actor sends a review wherever the manager has recorded
 // something else. Each step compares two states, so no event has to be replayed.
 //
-// # Cost
-//
-// All pods of a workload share its intercepts and their filters. What a pod adds for each is
-// charged to its namespace before decide sees it, and one that does not fit is refused. Plans,
-// reviews and searches of the pod's sockets wait for the namespace's share of the CPUs.
-//
 // # Lifecycle
 //
 //	standby ──► active ──► withdrawn ──► yielded

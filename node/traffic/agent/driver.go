@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"trivet/internal/actor"
-	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/probes"
@@ -30,8 +29,6 @@ const (
 	retryInterval = 2 * time.Second
 	// countInterval is the time between readings of the backend's counters.
 	countInterval = 250 * time.Millisecond
-	// routeWork and portWork estimate the CPU time of applying a plan, for each route and port.
-	routeWork, portWork = 10 * time.Microsecond, 20 * time.Microsecond
 )
 
 // An ownership says whose work the pod's armed ports are.
@@ -55,8 +52,6 @@ type driver struct {
 	tunnels forward.TunnelOpener
 	// start runs a loop until the driver stops.
 	start func(loop func(context.Context))
-	// inspect calls work, whose cost the pod's processes choose, in a turn of the namespace.
-	inspect func(work func())
 	// found holds what inspections have found for the current plan.
 	found findings
 
@@ -80,7 +75,8 @@ type driver struct {
 	// until which a port stays on the routing path after that.
 	filtered  map[forward.Port]bool
 	lingering map[forward.Port]time.Time
-	// overloaded is the result of the pod's CheckOverload for the last plan.
+	// overload and overloaded are the results of the pod's CheckOverload for the last plan.
+	overload   forward.Warning
 	overloaded bool
 	// retryAt is when to apply the plan again, or zero.
 	retryAt time.Time
@@ -133,11 +129,6 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 	d.start = func(loop func(context.Context)) {
 		loops.Go(func() error { return actor.Catch(func() { loop(ctx) }) })
 	}
-	d.inspect = func(work func()) {
-		if d.cfg.planning.Do(ctx, work) != nil {
-			work() // the driver is stopping, but the plan must not go on without the result
-		}
-	}
 	defer func() {
 		cancel()
 		err := loops.Wait()
@@ -155,7 +146,10 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 		}
 		var overload <-chan struct{}
 		if len(d.ports) > 0 && d.ownership == owned {
-			count, overload = time.After(countInterval), d.pod.OverloadBegan()
+			count = time.After(countInterval)
+			if !d.overloaded {
+				overload = d.pod.OverloadSeen()
+			}
 		}
 		select {
 		case p = <-plans:
@@ -167,14 +161,14 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 			d.onPaused(err)
 		case <-count:
 			d.recordPassed()
-			if d.pod.CheckOverload() == d.overloaded {
+			if !d.hasOverloadChanged() {
 				continue
 			}
 		case <-overload:
+			if !d.hasOverloadChanged() {
+				continue
+			}
 		case <-ctx.Done():
-			return
-		}
-		if d.payFor(ctx, p) != nil {
 			return
 		}
 		reviews := d.apply(ctx, p)
@@ -183,16 +177,9 @@ func (d *driver) run(ctx context.Context, plans <-chan plan, self actor.Ref[mess
 	}
 }
 
-// payFor waits until the namespace can afford to apply p. It fails only if ctx is done.
-func (d *driver) payFor(ctx context.Context, p plan) error {
-	wait := d.cfg.planning.Charge(time.Duration(len(p.routes))*routeWork + time.Duration(len(d.ports))*portWork)
-	if wait <= 0 || p.phase != phaseActive || p.leaving {
-		return nil
-	}
-	if d.pod != nil && p.known {
-		d.endMissing(p) // a revocation does not wait
-	}
-	return retry.Sleep(ctx, wait)
+func (d *driver) hasOverloadChanged() bool {
+	_, overloaded := d.pod.CheckOverload()
+	return overloaded != d.overloaded
 }
 
 // retryAfter has the plan applied again within delay.
@@ -243,21 +230,9 @@ func (d *driver) attach(ctx context.Context) error {
 			return errors.Join(err, backend.Close())
 		}
 	}
-	// Connections keep the forward.Pod and its spec after the agent has stopped, so the
-	// namespace pays until they are collected. The rules for probes can double the spec.
-	kept := d.cfg.openAccount()
-	if !kept.Take(fairshare.Bytes(podMemory+2*d.cfg.Pod.Size()), fairshare.Urgent) {
-		// Nobody would accept on the ports that the previous process has left armed.
-		d.ownership = unowned
-		if err := errors.Join(steal.DisarmAll(backend), backend.Close()); err != nil {
-			return err
-		}
-		return errNoRoomForPod
-	}
 	d.pod = d.cfg.Forwarder.NewPod(d.cfg.Pod, backend, d.tunnels)
 	d.pod.Logger = d.cfg.Logger
 	d.leases = &routeLeases{table: d.cfg.Leases, namespace: d.cfg.Pod.Namespace, routes: d.pod.Routes, regained: d.reapply, byID: map[string]*routeLease{}}
-	runtime.AddCleanup(d.pod, (*fairshare.Account).Close, kept)
 	return nil
 }
 
@@ -272,7 +247,7 @@ func (d *driver) startAccepting() {
 // once the node answers for it.
 func (d *driver) steer(p plan) {
 	d.recordPassed() // for the routes that were in effect until now
-	d.overloaded = d.pod.CheckOverload()
+	d.overload, d.overloaded = d.pod.CheckOverload()
 	d.trackRoutes(p)
 	d.choosePauses(p)
 	kept := d.keptPorts(p)
@@ -289,11 +264,9 @@ func (d *driver) steer(p plan) {
 	}
 	d.requestPauses()
 	d.endMissing(p)
-	d.cfg.planning.Measure(func() {
-		for _, r := range d.routes {
-			d.settleRoute(r, p)
-		}
-	})
+	for _, r := range d.routes {
+		d.settleRoute(r, p)
+	}
 	d.setMovers()
 }
 
@@ -402,10 +375,9 @@ func (d *driver) settleRoute(r *routeState, p plan) {
 	switch {
 	case d.ports[r.Port].isShed():
 		// The route stays in effect, or the callers that were let through would be disconnected.
-		d.pod.Warn(r.Target, forward.Warning{
-			Message: "a pod has more traffic than its share of the node, so new connections go to the application until that drops",
-			Hint:    "look for a flood, or raise the node's memory limit",
-		})
+		if d.overloaded { // the port may have failed to be armed again
+			d.pod.Warn(r.Target, d.overload)
+		}
 	case !d.ports[r.Port].isArmed():
 		// The connections made from now on will predate the route too.
 		r.inEffect = false
@@ -454,12 +426,7 @@ func (d *driver) close() {
 	}
 	d.pod.Routes.Close()
 	d.pod.Release()
-	// Connections outlive the agent, but not their intercept.
-	kept := d.cfg.openAccount()
-	d.leases.endUnless(func(string) bool { return kept.Take(fairshare.Bytes(leaseMemory), fairshare.Urgent) })
-	// Only connections still refer to the pod. Leases that outlasted them would pile up as pods come and go.
-	runtime.AddCleanup(d.pod, func(leases *routeLeases) {
-		leases.endUnless(func(string) bool { return false })
-		kept.Close()
-	}, d.leases)
+	// Connections outlive the agent, but not their intercept, so the leases stay. Only connections
+	// still refer to the pod. Leases that outlasted them would pile up as pods come and go.
+	runtime.AddCleanup(d.pod, func(leases *routeLeases) { leases.endUnless(func(string) bool { return false }) }, d.leases)
 }

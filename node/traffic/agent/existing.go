@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -27,8 +26,6 @@ const (
 	handshakeGrace = time.Second
 	// pollInterval is how often connections are checked for what no event announces.
 	pollInterval = 250 * time.Millisecond
-	// resetMemory is what resetExisting takes while it waits, remembering up to maxQueued callers.
-	resetMemory, maxQueued = 32 << 10, 256
 )
 
 // listExisting returns the established connections that some of the rules of a port do not
@@ -49,14 +46,7 @@ func (d *driver) handleExisting(r *routeState) string {
 	action := "moved between requests"
 	if r.Existing == killExisting {
 		action = "closed"
-		account := d.cfg.openAccount()
-		if !account.Take(fairshare.Bytes(resetMemory), fairshare.Urgent) {
-			return "existing connections stay with the application"
-		}
-		d.start(func(ctx context.Context) {
-			defer account.Close()
-			d.resetExisting(ctx, to, rule)
-		})
+		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })
 	}
 	if err != nil && !errors.Is(err, errNotCounted) {
 		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
@@ -82,7 +72,8 @@ func (d *driver) resetExisting(ctx context.Context, to *forward.Route, r forward
 	for start := time.Now(); ; {
 		var again bool
 		last := time.Since(start) > handshakeGrace
-		if d.cfg.moving.Do(ctx, func() { queued, again = d.resetListed(to, r, queued) }) != nil || !again || last {
+		queued, again = d.resetListed(to, r, queued)
+		if !again || last {
 			return
 		}
 		select {
@@ -105,7 +96,7 @@ func (d *driver) resetListed(to *forward.Route, r forward.Rule, queued map[netip
 		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
 		return nil, false
 	}
-	if !r.Replace && d.pod.CheckOverload() {
+	if _, overloaded := d.pod.CheckOverload(); overloaded && !r.Replace {
 		return nil, false // the list may have connections that were let through
 	}
 	conns, next = connsToReset(conns, queued)
@@ -124,7 +115,7 @@ func (d *driver) resetListed(to *forward.Route, r forward.Rule, queued map[netip
 func connsToReset(conns []steal.ExistingConn, queued map[netip.AddrPort]bool) (due []steal.ExistingConn, next map[netip.AddrPort]bool) {
 	next = map[netip.AddrPort]bool{}
 	for _, c := range conns {
-		if c.Queued && len(next) < maxQueued {
+		if c.Queued {
 			next[c.From] = true
 		}
 		if !c.Queued || queued[c.From] {

@@ -33,10 +33,10 @@ type finding[T any] struct {
 }
 
 // find returns the entry of key in *known, for which it may have to inspect the pod with read.
-func find[K comparable, T any](d *driver, known *map[K]finding[T], key K, read func() (T, error)) (T, error) {
+func find[K comparable, T any](known *map[K]finding[T], key K, read func() (T, error)) (T, error) {
 	f, found := (*known)[key]
 	if !found {
-		d.inspect(func() { f.value, f.err = read() })
+		f.value, f.err = read()
 		if *known == nil {
 			*known = map[K]finding[T]{}
 		}
@@ -50,8 +50,7 @@ func (d *driver) findListener(port uint16) string {
 	if d.found.listeners == nil {
 		d.found.listeners = map[uint16]string{}
 		for _, c := range d.cfg.Pod.Containers {
-			var ports []uint16
-			d.inspect(func() { ports, _ = probes.ListeningPorts(d.cfg.Pod, c) })
+			ports, _ := probes.ListeningPorts(d.cfg.Pod, c)
 			for _, p := range ports {
 				if d.found.listeners[p] == "" {
 					d.found.listeners[p] = c.Name
@@ -63,7 +62,7 @@ func (d *driver) findListener(port uint16) string {
 }
 
 func (d *driver) findReplacedPorts(c workload.Container) (pausePorts, error) {
-	return find(d, &d.found.replaced, c.Name, func() (ports pausePorts, err error) {
+	return find(&d.found.replaced, c.Name, func() (ports pausePorts, err error) {
 		ports.listening, ports.answered, err = d.pod.Probes.ReplacedPorts(c)
 		return ports, err
 	})
@@ -74,7 +73,7 @@ func (d *driver) countExisting(r forward.Rule) (int, error) {
 	if _, known := d.found.existing[r.Port]; !known && len(d.found.existing) == maxCountedPorts {
 		return 0, errNotCounted
 	}
-	direct, err := find(d, &d.found.existing, r.Port, func() (int, error) {
+	direct, err := find(&d.found.existing, r.Port, func() (int, error) {
 		conns, err := listDirect(d.pod, r.Port)
 		return len(conns), err
 	})

@@ -4,32 +4,31 @@ package agent
 
 import (
 	"bufio"
-	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"runtime"
+	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 	"weak"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
-	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/node/traffic/forward"
-	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/wait"
 )
 
-func newPoolOfFiles(n int64) *fairshare.Pool {
-	return fairshare.NewPool(fairshare.Cost{Bytes: 1 << 30, Files: n}, 1)
+// A fakeLoad is what a node uses of its limits.
+type fakeLoad struct{ atomic.Pointer[limit.Usage] }
+
+func newLoad(usage limit.Usage) (*fakeLoad, *limit.Monitor) {
+	load := new(fakeLoad)
+	load.Store(&usage)
+	return load, limit.NewMonitor(func() limit.Usage { return *load.Load() })
 }
 
 // A filteredPod has the filter x-dev=me, and servers that answer "app" and "laptop".
@@ -39,10 +38,10 @@ type filteredPod struct {
 	meter  *forward.Meter
 }
 
-func newFilteredPod(t *testing.T, namespace string, cfg forward.Config, change ...func(*nodev1.Intercept)) *filteredPod {
+func newFilteredPod(t *testing.T, cfg forward.Config, change ...func(*nodev1.Intercept)) *filteredPod {
 	p := &filteredPod{client: startNativeClient(t, startNamedServer(t, "laptop")), meter: forward.NewMeter()}
 	cfg.Carriers, cfg.Meter = p.client.node, p.meter
-	p.fixture = newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: cfg, pod: func(pod *workload.Pod) { pod.Namespace = namespace }})
+	p.fixture = newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: cfg})
 	filter := func(i *nodev1.Intercept) { i.HeaderFilters = map[string]string{"x-dev": "me"} }
 	p.activate(append([]func(*nodev1.Intercept){native, filter}, change...)...)
 	return p
@@ -58,61 +57,67 @@ func (r *fixture) get(field string) string {
 	return body
 }
 
-func TestFloodCostsOtherNamespaceNothing(t *testing.T) {
+// keepAlive returns a function like get, whose requests share a connection.
+func (r *fixture) keepAlive() (get func(field string) string) {
+	conn := r.dial()
+	responses := bufio.NewReader(conn)
+	return func(field string) string {
+		_, _ = io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n"+field+"\r\n\r\n")
+		resp, err := http.ReadResponse(responses, nil)
+		if err != nil {
+			return err.Error()
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return string(body)
+	}
+}
+
+func TestOverloadedNodeFailsOpenAndRecovers(t *testing.T) {
 	t.Parallel()
-	const files = 200
-	shared := forward.Config{Resources: newPoolOfFiles(files)}
-	flooded, other := newFilteredPod(t, "shop", shared), newFilteredPod(t, "bank", shared)
-	var flood []net.Conn
-	for range files {
-		c := flooded.dial()
-		_, _ = io.WriteString(c, "GET / HTTP/1.1\r\n")
-		flood = append(flood, c)
-	}
-	flooded.awaitArmed(0)
-	got := [...]string{flooded.get("A: b"), flooded.get("X-Dev: me"), other.get("A: b"), other.get("X-Dev: me")}
-	if want := [...]string{"app", "app", "app", "laptop"}; got != want {
-		t.Errorf("during the flood, requests reached %q, want %q", got, want)
-	}
-	wait.Until(t, "the owner is told", func() bool { return flooded.client.missed.Load() >= 2 })
-	wait.Until(t, "doctor is told", func() bool {
-		problems := flooded.meter.CheckOverloads()
-		return len(problems) == 1 && problems[0].GetCritical() && strings.Contains(problems[0].GetMessage(), "shop/")
-	})
-	if problems := other.meter.CheckOverloads(); len(problems) > 0 || other.client.missed.Load() > 0 {
-		t.Errorf("the other pod has the problems %v, and missed %d connections", problems, other.client.missed.Load())
+	load, monitor := newLoad(limit.Usage{})
+	p := newFilteredPod(t, forward.Config{Monitor: monitor})
+	open := p.keepAlive()
+	if got := open("X-Dev: me"); got != "laptop" {
+		t.Fatalf("before the overload, a matching request reached %q", got)
 	}
 
-	for _, c := range flood {
-		c.Close()
+	load.Store(&limit.Usage{Memory: 0.85})
+	p.awaitArmed(0)
+	got := [...]string{p.get("A: b"), p.get("X-Dev: me"), open("A: b"), open("X-Dev: me")}
+	if want := [...]string{"app", "app", "app", "laptop"}; got != want {
+		t.Errorf("requests on new and open connections reached %q, want %q", got, want)
 	}
-	flooded.awaitArmed(1)
-	if got := flooded.get("X-Dev: me"); got != "laptop" {
-		t.Errorf("after the flood, a matching request reached %q", got)
+	wait.Until(t, "the owner gets a count", func() bool { return p.client.missed.Load() >= 2 })
+	wait.Until(t, "the owner is told why", func() bool {
+		for w := range p.client.warnings.Range {
+			if strings.Contains(w.(string), "nearly out of memory") {
+				return true
+			}
+		}
+		return false
+	})
+
+	load.Store(new(limit.Usage))
+	p.awaitArmed(1)
+	if got := p.get("X-Dev: me"); got != "laptop" {
+		t.Errorf("after the overload, a matching request reached %q", got)
 	}
 }
 
 func TestOverloadedWholePortGoesToApplication(t *testing.T) {
 	t.Parallel()
-	resources := newPoolOfFiles(100)
-	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Resources: resources}})
+	load, monitor := newLoad(limit.Usage{})
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Monitor: monitor}})
 	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate(func(i *nodev1.Intercept) { i.Existing = killExisting })
 	first := r.dial()
 	expectGreeting(t, first, "laptop")
-	var rivals []*fairshare.Account
-	for _, tenant := range []string{"a", "b", "c", "d"} {
-		rival := resources.Open(tenant)
-		for rival.Take(fairshare.Cost{Files: 1}, fairshare.Urgent) {
-		}
-		rivals = append(rivals, rival)
-	}
+	load.Store(&limit.Usage{Descriptors: 1})
 	r.awaitArmed(0)
 	second := r.dial()
 	expectGreeting(t, second, "app")
-	for _, rival := range rivals {
-		rival.Close()
-	}
+	load.Store(new(limit.Usage))
 	r.awaitArmed(1)
 	expectGreeting(t, r.dial(), "laptop")
 	expectEcho(t, first, "still open")
@@ -137,29 +142,36 @@ func TestUnreadResponseTimesOut(t *testing.T) {
 	wait.Until(t, "the node gives up on the caller", func() bool { return isClosed(ended) })
 }
 
-func TestCostlyFilterIsSkipped(t *testing.T) {
+func TestEveryMatchingRequestArrives(t *testing.T) {
 	t.Parallel()
-	p := newFilteredPod(t, "shop", forward.Config{}, func(i *nodev1.Intercept) { i.HeaderFilters = map[string]string{"cookie": `(?:\w?){1000}[YZ]`} })
-	got := [...]string{p.get("Cookie: Z"), p.get("Cookie: " + strings.Repeat("a", 2000) + "Z")}
-	if want := [...]string{"laptop", "app"}; got != want {
-		t.Errorf("a short and a long cookie reached %q, want %q", got, want)
-	}
-	wait.Until(t, "the owner is told", func() bool { return p.client.missed.Load() == 1 })
-}
-
-func TestCostlyWiretapIsMatchedAside(t *testing.T) {
-	t.Parallel()
-	p := newFilteredPod(t, "shop", forward.Config{}, func(i *nodev1.Intercept) {
-		i.Wiretap, i.HeaderFilters = true, map[string]string{"cookie": `(?:\w?){100}[YZ]`}
+	p := newFilteredPod(t, forward.Config{}, func(i *nodev1.Intercept) {
+		i.HeaderFilters = map[string]string{"cookie": `user=(alice|alice-test)@example\.com`}
 	})
-	// The last exceeds even what is allowed off the request's path.
-	for _, cookie := range []string{strings.Repeat("a", 2000), strings.Repeat("a", 2000) + "Z", strings.Repeat("Z", 60000)} {
-		if got := p.get("Cookie: " + cookie); got != "app" {
-			t.Errorf("request reached %q", got)
+	get := p.keepAlive()
+	for _, size := range []int{3500, 60_000} {
+		for range 20 {
+			for user, want := range map[string]string{"alice": "laptop", "bob": "app"} {
+				if got := get("Cookie: " + strings.Repeat("a", size) + "; user=" + user + "@example.com"); got != want {
+					t.Fatalf("%s's request with a cookie of %d bytes reached %q", user, size, got)
+				}
+			}
 		}
 	}
-	p.awaitCount("routed", "clean", 3)
-	if counts := p.meter.Sample().GetIntercepts()["client-1:one"]; counts.GetRequests() != 1 || counts.GetConnections() != 1 {
+}
+
+func TestWiretapCopiesNothingWithoutMemory(t *testing.T) {
+	t.Parallel()
+	load, monitor := newLoad(limit.Usage{})
+	p := newFilteredPod(t, forward.Config{Monitor: monitor}, func(i *nodev1.Intercept) { i.Wiretap = true })
+	get := p.keepAlive()
+	got := []string{get("X-Dev: me"), get("A: b")}
+	load.Store(&limit.Usage{Memory: 0.85})
+	p.awaitArmed(0)
+	got = append(got, get("X-Dev: me"))
+	if want := []string{"app", "app", "app"}; !slices.Equal(got, want) {
+		t.Errorf("requests reached %q, want %q", got, want)
+	}
+	if counts := p.meter.Sample().GetIntercepts()["client-1:one"]; counts.GetRequests() != 1 {
 		t.Errorf("copies = %v, want one", counts)
 	}
 	wait.Until(t, "the owner is told", func() bool { return p.client.missed.Load() == 1 })
@@ -177,84 +189,9 @@ func TestUnknownOptionIsRefused(t *testing.T) {
 	}
 }
 
-func TestThrottledRequestsSkipFilters(t *testing.T) {
+func TestConnectionDoesNotKeepItsAgent(t *testing.T) {
 	t.Parallel()
-	resources := fairshare.NewPool(fairshare.Cost{Bytes: 1 << 30, Files: 1000}, 0.1)
-	p := newFilteredPod(t, "shop", forward.Config{Resources: resources})
-	open := p.dial()
-	responses := bufio.NewReader(open)
-	ask := func() string {
-		_, _ = io.WriteString(open, "GET / HTTP/1.1\r\nHost: a\r\nX-Dev: me\r\n\r\n")
-		resp, err := http.ReadResponse(responses, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		body, _ := io.ReadAll(resp.Body)
-		return string(body)
-	}
-	if got := ask(); got != "laptop" {
-		t.Fatalf("before the flood, a matching request reached %q", got)
-	}
-
-	ctx, cancel := context.WithCancel(t.Context())
-	var flood sync.WaitGroup
-	defer flood.Wait()
-	defer cancel()
-	flood.Go(func() {
-		for rival, sibling := resources.Open("bank"), resources.Open((&workload.Pod{Namespace: "shop"}).Tenant()); ctx.Err() == nil; {
-			rival.Spend(time.Nanosecond)
-			sibling.Spend(300 * time.Millisecond)
-		}
-	})
-	wait.Until(t, "the pod is overloaded", func() bool { return p.get("A: b") == "app" && len(p.meter.CheckOverloads()) > 0 })
-	if got := ask(); got != "app" {
-		t.Errorf("while throttled, a matching request reached %q", got)
-	}
-}
-
-func TestCopiesAreChargedUntilTheirClientEndsThem(t *testing.T) {
-	t.Parallel()
-	const copies, least = 20, 16 << 10
-	answered, done := make(chan struct{}, copies), make(chan struct{})
-	laptop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		conn, _, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			return
-		}
-		defer conn.Close()
-		_, _ = io.WriteString(conn, "HTTP/1.1 204 No Content\r\n\r\n")
-		_, _ = io.Copy(io.Discard, conn)
-		answered <- struct{}{}
-		<-done
-	}))
-	defer laptop.Close()
-	defer close(done)
-	resources := newPoolOfFiles(1000)
-	cfg := forward.Config{Resources: resources, Carriers: startNativeClient(t, laptop.Listener.Addr().String()).node}
-	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: cfg})
-	r.activate(native, func(i *nodev1.Intercept) { i.Wiretap, i.HeaderFilters = true, map[string]string{"x-dev": "me"} })
-	caller := r.dial()
-	defer caller.Close()
-	_, _ = io.WriteString(caller, strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\nX-Dev: me\r\n\r\n", copies))
-	for range copies {
-		<-answered
-	}
-	if used, _ := resources.Usage(); used.Bytes < copies*least {
-		t.Errorf("%d copies that the client keeps open are charged %d bytes", copies, used.Bytes)
-	}
-}
-
-func TestConnectionPaysForThePodOfItsAgent(t *testing.T) {
-	t.Parallel()
-	const specBytes = 1 << 20
-	resources := newPoolOfFiles(100)
-	usage := func() int64 {
-		runtime.GC()
-		used, _ := resources.Usage()
-		return used.Bytes
-	}
-	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Resources: resources}, pod: withSpecOfSize(specBytes)})
+	r := newFixture(t, fixtureOptions{})
 	r.manager.OnTunnel(fakemanager.ForwardTo(startGreeter(t, "laptop")))
 	r.activate()
 	conn := r.dial()
@@ -269,69 +206,5 @@ func TestConnectionPaysForThePodOfItsAgent(t *testing.T) {
 		runtime.GC()
 		return agent.Value() == nil
 	})
-	if got := usage(); got < specBytes {
-		t.Errorf("a connection that keeps a spec of %d bytes is charged %d", specBytes, got)
-	}
 	expectEcho(t, conn, "still open")
-	wait.Until(t, "the spec is refunded", func() bool { return usage() < specBytes })
-}
-
-func TestPodThatItsNamespaceCannotAffordIsNotIntercepted(t *testing.T) {
-	t.Parallel()
-	resources := fairshare.NewPool(fairshare.Cost{Bytes: 1 << 20, Files: 100}, 1)
-	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Resources: resources}, pod: withSpecOfSize(1 << 20)})
-	r.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "one", "echo"))
-	r.expectRejection("share of the node's memory")
-}
-
-func withSpecOfSize(bytes int) func(*workload.Pod) {
-	return func(pod *workload.Pod) {
-		pod.Containers[0].Spec = &nodev1.ContainerSpec{Volumes: []*nodev1.VolumeMount{{Path: "/" + strings.Repeat("a", bytes)}}}
-	}
-}
-
-func TestRefusalsSlowTheirNamespace(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		resources := newPoolOfFiles(1)
-		message := &nodev1.ReviewInterceptRequest{Message: strings.Repeat("a", maxEnvironment)}
-		sentInAMinute := func(namespace string, result error) (n int) {
-			for start := time.Now(); time.Since(start) < time.Minute && n < 1000; n++ {
-				pod := &Agent{cfg: Config{reporting: resources.Open(namespace)}}
-				_ = pod.report(t.Context(), message, func() error { return result })
-			}
-			return n
-		}
-		if n := sentInAMinute("mallory", errs.Errorf(codes.ResourceExhausted, "full")); n > 10 {
-			t.Errorf("a namespace had %d large messages refused in a minute", n)
-		}
-		if n := sentInAMinute("shop", nil); n < 1000 {
-			t.Errorf("another namespace sent only %d", n)
-		}
-	})
-}
-
-func TestLargeReportsAreSentOneAtATime(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		pod := &Agent{cfg: Config{reporting: newPoolOfFiles(1).Open("mallory")}}
-		message := &nodev1.ReviewInterceptRequest{Message: strings.Repeat("a", maxEnvironment)}
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		sending, answered := make(chan struct{}, fairshare.MaxCalls), make(chan struct{})
-		defer close(answered)
-		for range fairshare.MaxCalls {
-			wg.Go(func() {
-				_ = pod.report(t.Context(), message, func() error {
-					sending <- struct{}{}
-					<-answered
-					return nil
-				})
-			})
-		}
-		synctest.Wait()
-		if len(sending) != 1 {
-			t.Errorf("%d large messages are in flight, want 1", len(sending))
-		}
-	})
 }

@@ -9,15 +9,12 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
-	"trivet/internal/http/httpfilter"
 	"trivet/internal/retry"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -35,28 +32,13 @@ const (
 	maxHolds = 5
 	// maxCallers is the number of addresses that a report names.
 	maxCallers = 3
-	// sampleWork is the CPU time of the system calls in answer to an HTTP/2 frame.
-	sampleWork = 30 * time.Microsecond
 )
-
-// What a mover holds. A watcher's cost is mostly the kernel's: a ring, two hash tables and a record
-// for each CPU.
-var (
-	watcherCost = fairshare.Cost{Bytes: 1152<<10 + int64(runtime.NumCPU())*(20<<10), Files: 10}
-	oldConnCost = fairshare.Bytes(2 << 10)
-	// heldCost is for the head of a request that is held back.
-	heldCost  = fairshare.Bytes(20 << 10)
-	movedCost = fairshare.Bytes(128)
-)
-
-var errNoMemory = errors.New("the namespace has used up its share of the node's memory")
 
 // A mover brings the connections that bypass the routes of a port onto the routing path, in
 // the ways that package takeover describes. It runs beside the driver.
 type mover struct {
-	cfg     *Config
-	pod     *forward.Pod
-	account *fairshare.Account
+	cfg *Config
+	pod *forward.Pod
 	// routes identifies what the mover serves, and rules has a copy of their rules. Of a
 	// route, the mover uses only the field warned.
 	routes []*routeState
@@ -71,8 +53,6 @@ type mover struct {
 	// The remaining fields belong to run. watcher is nil unless there are connections.
 	watcher *takeover.Watcher
 	conns   map[uint64]*oldConn // by cookie
-	// skipped counts the connections of the last listing that there was no memory for.
-	skipped int
 	// moved keeps a connection that fell back to the application from being moved forever.
 	moved map[netip.AddrPort]bool
 }
@@ -111,7 +91,7 @@ func (c *oldConn) isStuck() bool { return c.err != nil || c.busyScans > 1 }
 
 func (d *driver) startMover(routes []*routeState) *mover {
 	m := &mover{
-		cfg: d.cfg, pod: d.pod, account: d.cfg.openAccount(), routes: routes, rescan: make(chan struct{}, 1), changed: d.reapply,
+		cfg: d.cfg, pod: d.pod, routes: routes, rescan: make(chan struct{}, 1), changed: d.reapply,
 		conns: map[uint64]*oldConn{}, moved: map[netip.AddrPort]bool{},
 	}
 	m.bypassing.Store(new(""))
@@ -127,7 +107,6 @@ func (d *driver) startMover(routes []*routeState) *mover {
 	}
 	d.start(func(ctx context.Context) {
 		defer close(done)
-		defer m.account.Close()
 		defer context.AfterFunc(ctx, stop)()
 		m.run(stopped)
 	})
@@ -154,10 +133,7 @@ func (m *mover) run(ctx context.Context) {
 	defer m.forgetAll()
 	start, interval := time.Now(), pollInterval
 	for ctx.Err() == nil {
-		var err error
-		if m.cfg.moving.Do(ctx, func() { err = m.scan() }) != nil {
-			return
-		}
+		err := m.scan()
 		if err != nil {
 			m.cfg.Logger.Warn("failed to list existing connections; retrying", "port", m.rules[0].Port, "err", err)
 		}
@@ -165,7 +141,7 @@ func (m *mover) run(ctx context.Context) {
 		if time.Since(start) > reportDelay {
 			m.warn()
 		}
-		if err == nil && len(m.conns)+m.skipped == 0 && time.Since(start) > handshakeGrace {
+		if err == nil && len(m.conns) == 0 && time.Since(start) > handshakeGrace {
 			m.forgetAll()
 			select {
 			case <-m.rescan:
@@ -174,9 +150,9 @@ func (m *mover) run(ctx context.Context) {
 			}
 			continue
 		}
-		for next, end := m.poll(ctx), time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
+		for next, end := m.poll(), time.Now().Add(interval); time.Now().Before(end) && ctx.Err() == nil; {
 			m.serve(ctx, next)
-			next = m.poll(ctx)
+			next = m.poll()
 			m.publish()
 		}
 		interval = min(2*interval, maxScanInterval)
@@ -190,7 +166,6 @@ func (m *mover) scan() error {
 		return err
 	}
 	open := map[uint64]bool{}
-	m.skipped = 0
 	for _, existing := range listed {
 		// On the host network, the port is intercepted only at the pod's address.
 		foreign := m.cfg.Pod.Net.Host && existing.To.Addr() != m.cfg.Pod.IP
@@ -199,10 +174,6 @@ func (m *mover) scan() error {
 		}
 		open[existing.Cookie] = true
 		c, known := m.conns[existing.Cookie]
-		if !known && !m.admitConn() {
-			m.skipped++
-			continue
-		}
 		if !known {
 			c = new(oldConn)
 			m.conns[existing.Cookie] = c
@@ -229,20 +200,10 @@ func (m *mover) scan() error {
 	return nil
 }
 
-// admitConn pays for a connection, unless there would be no room to watch it.
-func (m *mover) admitConn() bool {
-	watchable := m.watcher != nil || m.account.Fits(watcherCost, fairshare.Normal)
-	return watchable && m.account.Take(oldConnCost, fairshare.Normal)
-}
-
 func (m *mover) watch(c *oldConn, s takeover.Socket) (err error) {
 	if m.watcher == nil {
-		if !m.account.Take(watcherCost, fairshare.Normal) {
-			return errNoMemory
-		}
 		m.watcher, err = takeover.NewWatcher()
 		if err != nil {
-			m.account.Give(watcherCost)
 			return err
 		}
 	}
@@ -269,17 +230,9 @@ func (m *mover) withSocket(c *oldConn, use func(takeover.Socket) error) {
 	}
 }
 
-// endHold puts c in a stage other than held.
-func (m *mover) endHold(c *oldConn, next stage) {
-	if c.stage == held {
-		m.account.Give(heldCost)
-	}
-	c.stage = next
-}
-
 // leave lets all traffic of c pass to the application.
 func (m *mover) leave(c *oldConn) {
-	m.endHold(c, left)
+	c.stage = left
 	if m.watcher != nil {
 		m.watcher.Forget(c.Cookie)
 	}
@@ -289,7 +242,6 @@ func (m *mover) forget(c *oldConn) {
 	m.leave(c)
 	if m.conns[c.Cookie] == c {
 		delete(m.conns, c.Cookie)
-		m.account.Give(oldConnCost)
 	}
 }
 
@@ -308,7 +260,6 @@ func (m *mover) forgetAll() {
 	if m.watcher != nil {
 		m.watcher.Close()
 		m.watcher = nil
-		m.account.Give(watcherCost)
 	}
 }
 
@@ -327,9 +278,6 @@ func (m *mover) serve(ctx context.Context, deadline time.Time) {
 		case err != nil:
 			return
 		case c == nil || c.stage == left:
-		case kind == takeover.Request && c.stage != held && !m.account.Take(heldCost, fairshare.Normal):
-			m.leave(c)
-			c.err = errNoMemory
 		case kind == takeover.Request:
 			c.stage, c.kind, c.heldAt = held, takeover.Silent, time.Now()
 			c.holds++
@@ -338,23 +286,20 @@ func (m *mover) serve(ctx context.Context, deadline time.Time) {
 			c.kind = max(c.kind, kind)
 			if c.kind == takeover.HTTP2 {
 				m.step(c)
-				_ = m.cfg.moving.Pace(ctx, sampleWork) // the next wait is interrupted
 			}
 		}
 	}
 }
 
 // poll steps all connections and returns when to do so again.
-func (m *mover) poll(ctx context.Context) time.Time {
+func (m *mover) poll() time.Time {
 	wait := pollInterval
-	_ = m.cfg.moving.Do(ctx, func() { // the caller checks ctx
-		for _, c := range m.conns {
-			m.step(c)
-			if c.stage == held {
-				wait = settleTime
-			}
+	for _, c := range m.conns {
+		m.step(c)
+		if c.stage == held {
+			wait = settleTime
 		}
-	})
+	}
 	return time.Now().Add(wait)
 }
 
@@ -412,9 +357,7 @@ func (m *mover) move(c *oldConn, s takeover.Socket) error {
 		return err
 	}
 	m.forget(c)
-	if m.account.Take(movedCost, fairshare.Urgent) {
-		m.moved[c.From] = true
-	}
+	m.moved[c.From] = true
 	return nil
 }
 
@@ -423,11 +366,7 @@ func (m *mover) match(req *http1.Request) []forward.Rule {
 	if req == nil {
 		return m.rules
 	}
-	budget := httpfilter.NewBudget(httpfilter.PortSteps, len(m.rules))
-	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool {
-		matched, _ := budget.Match(r.Filter, req)
-		return !matched
-	})
+	return slices.DeleteFunc(slices.Clone(m.rules), func(r forward.Rule) bool { return !r.Filter.Match(req) })
 }
 
 // release lets a held request pass to the application. req is nil if its head is unknown.
@@ -435,7 +374,7 @@ func (m *mover) release(c *oldConn, s takeover.Socket, req *http1.Request) error
 	if c.holds >= maxHolds {
 		return errors.New("the start of a request cannot be found")
 	}
-	m.endHold(c, watched)
+	c.stage = watched
 	if req != nil && req.Upgrade == nil {
 		c.kind = takeover.Request // its body must not be taken for HTTP/2
 	}
@@ -473,9 +412,6 @@ func (m *mover) publish() {
 	if len(waiting) > 0 {
 		parts = append(parts, describeConns(waiting)+" (until the next request)")
 	}
-	if m.skipped > 0 {
-		parts = append(parts, countOf(m.skipped, "older connection")+" (no memory to move them)")
-	}
 	if text := strings.Join(parts, " and "); *m.bypassing.Swap(&text) != text {
 		signal(m.changed)
 	}
@@ -484,11 +420,6 @@ func (m *mover) publish() {
 // warn tells each owner about the stuck connections, once.
 func (m *mover) warn() {
 	stuck, _ := m.split()
-	if m.skipped > 0 {
-		for _, r := range m.rules {
-			m.pod.Warn(r.Target, forward.Warning{Message: "some older connections stay with the application, because " + errNoMemory.Error()})
-		}
-	}
 	if len(stuck) == 0 {
 		return
 	}

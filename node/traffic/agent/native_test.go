@@ -19,6 +19,8 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/node/traffic/forward"
+	"trivet/node/traffic/steal"
+	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
@@ -232,14 +234,37 @@ func TestReusedNameEndsConnections(t *testing.T) {
 	awaitReset(t, stolen)
 }
 
+// A stuckBackend blocks the driver, which polls Passed, while stuck is set.
+type stuckBackend struct {
+	steal.Backend
+	stuck   atomic.Bool
+	entered chan struct{}
+	release <-chan struct{}
+}
+
+func (b *stuckBackend) Passed(k steal.Key) (uint32, error) {
+	if b.stuck.Load() {
+		signal(b.entered)
+		<-b.release
+	}
+	return b.Backend.Passed(k)
+}
+
 func TestBusyAgentDelaysNoRevocation(t *testing.T) {
 	t.Parallel()
 	client := startNativeClient(t, startGreeter(t, "laptop"))
-	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Carriers: client.node, Resources: newPoolOfFiles(1000)}})
+	backend := &stuckBackend{entered: make(chan struct{}, 1), release: t.Context().Done()}
+	r := newFixture(t, fixtureOptions{forwarder: forward.Config{Carriers: client.node}, wrap: func(attach attachFunc) attachFunc {
+		return func(ctx context.Context, pod *workload.Pod) (_ steal.Backend, err error) {
+			backend.Backend, err = attach(ctx, pod)
+			return backend, err
+		}
+	}})
 	r.activate(native)
 	stolen := r.dial()
 	expectGreeting(t, stolen, "laptop")
-	r.agent.cfg.planning.Charge(time.Hour)
+	backend.stuck.Store(true)
+	<-backend.entered
 	r.denyLeases(true)
 	awaitReset(t, stolen)
 	expectGreeting(t, r.dial(), "app")

@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
@@ -69,9 +69,9 @@ type probedPod struct {
 type probedOptions struct {
 	app, sidecar []*nodev1.Probe
 	// hostPID leaves the containers in the node's PID namespace.
-	hostPID   bool
-	resources *fairshare.Pool
-	replace   func(uid string, containers []string) <-chan error
+	hostPID bool
+	monitor *limit.Monitor
+	replace func(uid string, containers []string) <-chan error
 	// activated and intercepts are as in fixtureOptions.
 	activated  <-chan struct{}
 	intercepts []*nodev1.Intercept
@@ -105,7 +105,7 @@ func newProbedPod(t *testing.T, backend string, o probedOptions) *probedPod {
 	t.Cleanup(p.laptop.Close)
 	p.client = startNativeClient(t, p.laptop.Listener.Addr().String())
 	p.fixture = newFixture(t, fixtureOptions{
-		forwarder:  forward.Config{Carriers: p.client.node, Resources: o.resources},
+		forwarder:  forward.Config{Carriers: p.client.node, Monitor: o.monitor},
 		replace:    o.replace,
 		activated:  o.activated,
 		intercepts: o.intercepts,

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	"trivet/internal/limit"
 	"trivet/internal/sys/netns"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/sockdiag"
@@ -124,10 +125,16 @@ func TestProbeUserAgent(t *testing.T) {
 	p.expect("laptop", p.curl, "POD:8080/")
 }
 
+// newExhaustedMonitor returns the monitor of a node that never has a descriptor to spare.
+func newExhaustedMonitor() *limit.Monitor {
+	_, monitor := newLoad(limit.Usage{Descriptors: 1})
+	return monitor
+}
+
 func TestOverloadedPodIsBypassedInKernel(t *testing.T) {
-	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), resources: newPoolOfFiles(0)}, func(_ *testing.T, p *probedPod) {
+	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), monitor: newExhaustedMonitor()}, func(_ *testing.T, p *probedPod) {
 		p.activate(native)
-		p.awaitWarning("more traffic than its share")
+		p.awaitWarning("nearly out of file descriptors")
 		for _, url := range []string{"POD:8080/", "POD:8000/"} {
 			p.expect("app", p.curl, url)
 			p.expect("app", p.kubelet, url)
@@ -137,7 +144,7 @@ func TestOverloadedPodIsBypassedInKernel(t *testing.T) {
 
 // A paused application cannot take over, so the node must find the probes among the rest.
 func TestProbesPassConnectionLimit(t *testing.T) {
-	o := probedOptions{app: httpProbe(8080, "/"), resources: newPoolOfFiles(0), replace: new(fakePauser).replace}
+	o := probedOptions{app: httpProbe(8080, "/"), monitor: newExhaustedMonitor(), replace: new(fakePauser).replace}
 	forEachBackend(t, o, func(t *testing.T, p *probedPod) {
 		p.activate(native, withReplace)
 		p.expect(curlFailed, p.curl, "POD:8080/")

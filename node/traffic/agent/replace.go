@@ -169,13 +169,11 @@ func (d *driver) onPaused(err error) {
 		return
 	}
 	for name, ports := range d.pause.chosen {
-		d.inspect(func() { err = resetOutbound(d.cfg.Pod, findContainer(d.cfg.Pod, name), ports.listening) })
-		if err != nil {
+		if err := resetOutbound(d.cfg.Pod, findContainer(d.cfg.Pod, name), ports.listening); err != nil {
 			d.warnConnected(name, err)
 		}
 		for _, port := range ports.listening {
-			d.inspect(func() { err = d.resetAccepted(port) })
-			if err != nil {
+			if err := d.resetAccepted(port); err != nil {
 				d.cfg.Logger.Warn("failed to close connections to paused container", "port", port, "err", err)
 			}
 		}

@@ -22,11 +22,8 @@ const (
 	reviewCooldown = 2 * time.Second
 	// reviewRetryDelay is the delay after the first failure.
 	reviewRetryDelay = 100 * time.Millisecond
-	// maxSending limits the reviews that a pod has in flight. Those of a namespace are also limited
-	// by fairshare.MaxCalls.
+	// maxSending limits the reviews that a pod has in flight.
 	maxSending = 4
-	// reviewWork is the CPU time of a review and of the desired state that answers it.
-	reviewWork = 500 * time.Microsecond
 )
 
 // reviewState tracks the reviews of an intercept. At most one is in flight, so they
@@ -39,20 +36,14 @@ type reviewState struct {
 	backoff   retry.Backoff
 }
 
-// A reviewer goes through the listed intercepts in passes, and pauses while maxSending reviews
-// are in flight.
+// A reviewer goes through the intercepts in passes. A pass ends early when maxSending reviews are
+// in flight, and each result starts another.
 type reviewer struct {
-	// left is the number of intercepts that the current pass has yet to look at.
-	left    int
 	sending int
 	// again asks for another pass. dueAt is zero unless timer will set it.
 	again bool
 	dueAt time.Time
 	timer *actor.Timer
-	// The intercepts that are not admitted have no reviewState. A pass includes them, and sets
-	// refusing, unless it begins before refuseAt.
-	refusing bool
-	refuseAt time.Time
 }
 
 // needsReview reports whether the manager has yet to learn that a pod is in state.
@@ -72,26 +63,21 @@ func isOutdated(intercept *nodev1.Intercept, pod string, review *nodev1.ReviewIn
 	return intercept.GetState() == nodev1.Intercept_STATE_ACTIVE && intercept.GetBypassing()[pod] != review.GetBypassing()
 }
 
-// sendReviews sends those of the driver's reviews that the manager needs, and the refusals of
-// the intercepts that are not admitted.
+// sendReviews sends those of the driver's reviews that the manager needs.
 func (a *agentActor) sendReviews(ctx *actor.Ctx[message]) {
-	r, listed := &a.reviews, a.admitted.listed
-	for r.left = min(r.left, len(listed)); r.sending < maxSending && (r.left > 0 || r.again); {
-		if r.left == 0 {
-			r.left, r.again, r.refusing = len(listed), false, !time.Now().Before(r.refuseAt)
-			continue
+	if !a.reviews.again {
+		return
+	}
+	a.reviews.again = false
+	for _, s := range a.tracked.states {
+		if a.reviews.sending == maxSending {
+			return
 		}
-		intercept := listed[len(listed)-r.left]
-		r.left--
-		if s := a.admitted.states[intercept.GetId()]; s != nil {
-			a.reviewAdmitted(ctx, s)
-		} else {
-			a.reviewRefused(ctx, intercept)
-		}
+		a.reviewIfNeeded(ctx, s)
 	}
 }
 
-func (a *agentActor) reviewAdmitted(ctx *actor.Ctx[message], s *interceptState) {
+func (a *agentActor) reviewIfNeeded(ctx *actor.Ctx[message], s *interceptState) {
 	review := a.applied.reviews[s.GetId()]
 	needed := needsReview(s.Intercept, a.cfg.Pod.UID, review.GetState()) || isOutdated(s.Intercept, a.cfg.Pod.UID, review)
 	switch {
@@ -103,17 +89,6 @@ func (a *agentActor) reviewAdmitted(ctx *actor.Ctx[message], s *interceptState) 
 		a.sendReview(ctx, s, shallowCopy(review))
 	default:
 		a.reviewAt(ctx, s.review.notBefore)
-	}
-}
-
-func (a *agentActor) reviewRefused(ctx *actor.Ctx[message], intercept *nodev1.Intercept) {
-	switch err := a.admitted.refusalOf(intercept); {
-	case err == nil || !needsReview(intercept, a.cfg.Pod.UID, nodev1.PodState_POD_STATE_FAILED):
-	case a.reviews.refusing:
-		a.reviews.refuseAt = time.Now().Add(reviewCooldown)
-		a.sendReview(ctx, &interceptState{Intercept: intercept}, describeFailure(asRefusal(err)))
-	default:
-		a.reviewAt(ctx, a.reviews.refuseAt)
 	}
 }
 
@@ -151,15 +126,10 @@ func (a *agentActor) sendReview(ctx *actor.Ctx[message], s *interceptState, revi
 }
 
 func (a *Agent) callReview(ctx context.Context, review *nodev1.ReviewInterceptRequest) error {
-	return a.report(ctx, review, func() error {
-		if err := a.cfg.planning.Pace(ctx, reviewWork); err != nil {
-			return err
-		}
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		_, err := nodesvc.NewNodeControlClient(a.cfg.Pool).ReviewIntercept(ctx, review)
-		return err
-	})
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	_, err := nodesvc.NewNodeControlClient(a.cfg.Pool).ReviewIntercept(ctx, review)
+	return err
 }
 
 func (a *agentActor) onReviewed(m reviewed) {

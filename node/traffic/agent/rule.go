@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"trivet/internal/http/httpcatch"
+	"trivet/internal/http/httpfilter"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/steal"
@@ -38,7 +39,7 @@ func asRefusal(err error) refusal {
 var protocols = map[string]steal.Protocol{"": steal.TCP, workload.TCP: steal.TCP, workload.UDP: steal.UDP}
 
 // resolveRule maps an intercept to a port of pod and its target.
-func resolveRule(pod *workload.Pod, in *nodev1.Intercept, compile compileFunc) (r forward.Rule, err error) {
+func resolveRule(pod *workload.Pod, in *nodev1.Intercept) (r forward.Rule, err error) {
 	protocol, known := protocols[strings.ToUpper(in.GetProtocol())]
 	switch {
 	case pod.Refusal != "":
@@ -58,7 +59,7 @@ func resolveRule(pod *workload.Pod, in *nodev1.Intercept, compile compileFunc) (
 	if err != nil {
 		return r, err
 	}
-	r.Filter, err = compile()
+	r.Filter, err = httpfilter.Parse(in.GetHeaderFilters(), in.GetPathFilters())
 	if err != nil {
 		return r, err
 	}

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/actor"
 	"trivet/internal/errs"
@@ -28,9 +27,6 @@ const (
 	// callTimeout bounds a request. It exceeds the five seconds for which a leaderless
 	// server holds writes.
 	callTimeout = 15 * time.Second
-	// What a namespace pays for a message that a server refuses at a limit, and for each of its bytes.
-	// The server has received it for free, as it may have from a thousand other nodes.
-	refusalWork, refusedByteWork = 200 * time.Millisecond, 40 * time.Microsecond
 	// endTimeout bounds each wait for the manager while the agent is leaving.
 	endTimeout = time.Second
 )
@@ -65,17 +61,13 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock
 		stream, id, err = register(streamCtx, server, &nodev1.AgentReport{Agent: agent, SessionId: a.session.get(), DialClients: clients})
 		return err
 	}
-	// Resuming needs no description, and so does not wait behind the namespace's other reports.
+	// Resuming needs no description, which is large.
 	var err error
 	if id != "" {
 		err = open(nil)
 	}
 	if a.session.get() == "" || errs.Code(err) == codes.NotFound {
-		var agent *nodev1.Agent
-		if err := a.cfg.planning.Do(ctx, func() { agent = a.describe(stock) }); err != nil {
-			return err
-		}
-		err = a.report(ctx, agent, func() error { return open(agent) })
+		err = open(a.describe(stock))
 	}
 	if err != nil {
 		return fmt.Errorf("register agent: %w", err)
@@ -109,24 +101,6 @@ func (a *Agent) serveSession(ctx context.Context, server *serverpool.Conn, stock
 		}
 	})
 	return group.Wait()
-}
-
-// report calls send once the namespace may send the manager a message about one of its pods.
-func (a *Agent) report(ctx context.Context, message proto.Message, send func() error) error {
-	size := proto.Size(message)
-	done, err := a.cfg.reporting.StartLargeCall(ctx, size)
-	if err != nil {
-		return err
-	}
-	defer done()
-	if err := a.cfg.reporting.Pace(ctx, 0); err != nil {
-		return err
-	}
-	err = send()
-	if errs.Code(err) == codes.ResourceExhausted {
-		a.cfg.reporting.Charge(refusalWork + time.Duration(size)*refusedByteWork)
-	}
-	return err
 }
 
 // register opens a session stream and returns it with the session's ID.

@@ -75,8 +75,8 @@ func TestFilterOfStockClient(t *testing.T) {
 
 func TestAbandonedRequestsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
-	const files = 16
-	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: forward.Config{Resources: newPoolOfFiles(files)}})
+	const retries, maxAbandoned = 16, 2
+	r := newFixture(t, fixtureOptions{app: startNamedServer(t, "app"), forwarder: forward.Config{MaxAbandoned: maxAbandoned}})
 	stopped, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -84,20 +84,19 @@ func TestAbandonedRequestsLeaveRoomForOthers(t *testing.T) {
 	defer stopped.Close()
 	r.manager.OnTunnel(fakemanager.ForwardTo(stopped.Addr().String()))
 	r.activate(func(i *nodev1.Intercept) { i.PathFilters = []string{"/mine"} })
-	for range files {
+	const request = "GET /mine HTTP/1.1\r\nHost: shop\r\n\r\n"
+	for range retries {
+		_, _ = io.WriteString(r.dial(), request) // callers that still wait are not limited
 		c := r.dial()
-		_, _ = io.WriteString(c, "GET /mine HTTP/1.1\r\nHost: shop\r\n\r\n")
+		_, _ = io.WriteString(c, request)
 		c.Close()
 	}
-	c := r.dial()
-	_, _ = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
-	if got, err := io.ReadAll(c); !strings.HasSuffix(string(got), "app") {
-		t.Errorf("unmatched request: got %q, %v", got, err)
+	r.awaitCount("routed", "clean", retries-maxAbandoned)
+	if open := r.metric("trivet_node_connections_open"); open < retries+maxAbandoned {
+		t.Errorf("%v connections are open, want those that wait and %d others", open, maxAbandoned)
 	}
-	c = r.dial()
-	_, _ = io.WriteString(c, "GET /mine HTTP/1.0\r\n\r\n")
-	if got, err := io.ReadAll(c); !strings.HasSuffix(string(got), "app") {
-		t.Errorf("matching request beyond the client's limit: got %q, %v", got, err)
+	if got := r.get("A: b"); got != "app" {
+		t.Errorf("an unmatched request reached %q", got)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -276,31 +275,5 @@ func TestFullFlowTableSendsCallersToTheApplication(t *testing.T) {
 			_, _ = hog.Write([]byte("busy"))
 		}
 		return exchange(t, r.dialUDP(otherPort), "x", 200*time.Millisecond) == "app x"
-	})
-}
-
-func TestStrayConnectionsAreCharged(t *testing.T) {
-	t.Parallel()
-	resources := newPoolOfFiles(1000)
-	r := newUDPFixture(t, forward.Config{Resources: resources})
-	startUDPEcho(t, r.ns, fmt.Sprint(":", otherPort), "app")
-	r.activate(withUDPPort(otherPort))
-	// The namespace is beyond its share, so the pod is throttled as soon as it spends anything.
-	ctx, cancel := context.WithCancel(t.Context())
-	var flood sync.WaitGroup
-	defer flood.Wait()
-	defer cancel()
-	flood.Go(func() {
-		for sibling := resources.Open("listeners in " + r.pod.Tenant()); ctx.Err() == nil; {
-			resources.NoteOverload(false)
-			sibling.Spend(300 * time.Millisecond)
-		}
-	})
-	own := netip.AddrPortFrom(r.addr, uint16(r.listener.Load().Port)).String()
-	wait.Until(t, "the pod is bypassed", func() bool {
-		if conn, err := netns.Dial(ctx, r.downstream.NS, "tcp", own, nil); err == nil {
-			conn.Close()
-		}
-		return metricValue(t, r.metrics.armed) == 0
 	})
 }

@@ -17,11 +17,9 @@ import (
 )
 
 const (
-	// acceptRetryDelay is the pause after an Accept error, which usually means that
-	// the process is out of file descriptors.
+	// acceptRetryDelay is the pause while the process is out of memory or file descriptors,
+	// which is also what most errors of Accept mean.
 	acceptRetryDelay = 50 * time.Millisecond
-	// shareRetryDelay is the pause while a pod cannot afford another connection.
-	shareRetryDelay = 10 * time.Millisecond
 	// queueDrainTimeout is how long an accept queue must stay empty to count as
 	// drained.
 	queueDrainTimeout = 20 * time.Millisecond
@@ -73,7 +71,7 @@ func (a *acceptor) run(ctx context.Context) {
 		case err == nil:
 			a.dispatch(ctx, conn, loop)
 		case errors.Is(err, steal.ErrNotStolen):
-			a.pod.payInLoop(loop, resetWork)
+			// The backend has reset it.
 		case errors.Is(err, net.ErrClosed):
 			return
 		case isTimeout(err):
@@ -123,10 +121,9 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 	}
 	s := inbound{conn: steal.Unwrap(conn), protocol: steal.TCP, dst: steal.OriginalDst(conn), pod: a.pod}
 	tcplisten.Unguard(s.conn) // a mover may need the socket's one filter
-	a.pod.account.WatchSocket(s.conn)
-	if !a.awaitShare(ctx, loop, &s) {
-		a.forwarder.drop(s, reasonOpenLimit)
-		a.pod.payInLoop(loop, resetWork)
+	limitUnsent(s.conn)
+	if !a.awaitRoom(ctx, loop, &s) {
+		a.forwarder.drop(s, reasonOverloaded)
 		return
 	}
 	s.accepted = time.Now()
@@ -137,17 +134,17 @@ func (a *acceptor) dispatch(ctx context.Context, conn net.Conn, loop *heartbeat.
 	}
 }
 
-// awaitShare waits until the pod can afford s, which leaves further callers in its listen
-// backlog. That is brief, because the pod's ports are bypassed by then. It returns false if the
-// loop must stop first.
-func (a *acceptor) awaitShare(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
-	for !s.admit() {
-		s.reserved = (s.routeProbe() != nil || s.mayCarryProbes()) && a.pod.reserve.TryAcquire(a.pod.uid)
-		if s.reserved {
-			return true
-		}
+// awaitRoom waits until the process can serve s, which leaves further callers in the listen
+// backlog. Those are few, because the pod's ports are bypassed by then. It returns false if s
+// cannot wait.
+func (a *acceptor) awaitRoom(ctx context.Context, loop *heartbeat.Loop, s *inbound) bool {
+	if a.forwarder.checkRoom() == nil {
+		return true
+	}
+	a.pod.signalOverload()
+	for a.forwarder.isExhausted() && !s.takeProbeSlot() {
 		// The ports of a paused container stay armed, and its probes may be in the backlog.
-		if a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || retry.Sleep(ctx, shareRetryDelay) != nil {
+		if a.pod.Probes.IsAnswering() || a.pod.yielded.Load() || retry.Sleep(ctx, acceptRetryDelay) != nil {
 			return false
 		}
 		loop.Alive()

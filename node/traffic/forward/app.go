@@ -10,10 +10,10 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
+	"syscall"
 	"time"
 
-	"trivet/internal/fairshare"
+	"trivet/internal/retry"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/takeover"
 	"trivet/tunnel"
@@ -28,13 +28,6 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		c.pod.spliced.Store(c, false)
 		defer c.pod.spliced.Delete(c)
 	}
-	caller, refund, ok := c.withReplay()
-	if !ok {
-		c.releasePod()
-		tunnel.Reset(c.conn)
-		return outcomeReset, reasonOpenLimit
-	}
-	defer refund()
 	app, err := c.pod.dialApp(ctx, c.dst, c.source())
 	c.releasePod()
 	if err != nil {
@@ -45,36 +38,23 @@ func (c *connection) forwardToApp(ctx context.Context, cause reason) (outcome, r
 		}
 		return outcomeReset, reasonAppUnreachable
 	}
-	c.splice(ctx, caller, app)
+	c.splice(ctx, c.withReplay(), app)
 	return outcomeApp, cause
 }
 
-// withReplay returns the connection with c.replay before its input, or false if the pod cannot
-// afford that. The pod pays until the data has been read, or refund is called.
-func (c *connection) withReplay() (caller net.Conn, refund func(), ok bool) {
+// withReplay returns the connection with c.replay before its input.
+func (c *connection) withReplay() net.Conn {
 	if len(c.replay) == 0 || len(c.replay[0]) == 0 {
-		return c.conn, func() {}, true
+		return c.conn
 	}
-	data := c.replay[0]
+	// A MultiReader lets go of the data once it has been read.
+	in := io.MultiReader(bytes.NewReader(c.replay[0]), c.conn)
 	c.replay = nil
-	cost := fairshare.Bytes(cap(data))
-	if !c.account.Take(cost, fairshare.Urgent) {
-		return nil, nil, false
-	}
-	refund = sync.OnceFunc(func() { c.account.Give(cost) })
-	return tunnel.WithReader(c.conn, io.MultiReader(bytes.NewReader(data), onRead(refund), c.conn)), refund, true
-}
-
-// An onRead is an empty reader that calls itself.
-type onRead func()
-
-func (f onRead) Read([]byte) (int, error) {
-	f()
-	return 0, io.EOF
+	return tunnel.WithReader(c.conn, in)
 }
 
 func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{Account: c.account, HalfClosed: c.forwarder.cfg.StallTimeout})
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: c.forwarder.cfg.StallTimeout})
 }
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.
@@ -82,11 +62,12 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn
 	ctx, cancel := context.WithTimeout(ctx, appDialTimeout)
 	defer cancel()
 	app, err := p.Backend.DialApp(ctx, dst, source)
-	if errors.Is(err, steal.ErrNoPort) {
-		p.markOverloaded() // callers need no port of the pod to reach the application directly
+	// The connections that were accepted before an overload may need more descriptors than are left.
+	for errors.Is(err, syscall.EMFILE) && retry.Sleep(ctx, acceptRetryDelay) == nil {
+		app, err = p.Backend.DialApp(ctx, dst, source)
 	}
-	if app.Wasted > 0 {
-		p.account.Spend(app.Wasted)
+	if errors.Is(err, steal.ErrNoPort) {
+		p.markOverloaded(noSourcePort) // callers need no port of the pod to reach the application directly
 	}
 	if err != nil {
 		p.Logger.Debug("failed to dial application", "address", dst, "err", err)
@@ -95,7 +76,7 @@ func (p *Pod) dialApp(ctx context.Context, dst, source netip.AddrPort) (net.Conn
 	if app.SourceErr != nil {
 		p.metrics.sourceLost.WithLabelValues(app.SourceErr.Reason).Inc()
 	}
-	p.account.WatchSocket(app.Conn)
+	limitUnsent(app.Conn)
 	return app.Conn, nil
 }
 
@@ -115,28 +96,26 @@ func (p *Pod) SplicedConns(rules ...Rule) []steal.ExistingConn {
 }
 
 // Adopt moves a connection to dst away from the application and serves it like a stolen one. If
-// the pod is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
+// the node is overloaded, it returns takeover.ErrBusy, and the connection stays where it is.
 // Unless it is certain that a request comes next, only one is routed.
 func (f *Forwarder) Adopt(pod *Pod, dst netip.AddrPort, s takeover.Socket, certain bool) error {
+	if f.checkRoom() != nil {
+		pod.signalOverload() // which stops the moving and lets held requests pass
+		return takeover.ErrBusy
+	}
 	if !pod.Acquire() {
 		return errAgentStopped
 	}
-	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, account: pod.account.Child(), accepted: time.Now(), doubtful: !certain}
-	if !in.account.Take(in.cost(), fairshare.Normal) {
-		pod.markOverloaded() // which stops the moving and lets held requests pass
-		pod.Release()
-		return takeover.ErrBusy
-	}
+	in := inbound{protocol: steal.TCP, dst: dst, pod: pod, accepted: time.Now(), doubtful: !certain}
 	var err error
 	pod.moving.Lock()
 	in.conn, err = s.Move(pod.Backend.Listener())
 	pod.moving.Unlock()
 	if err != nil {
-		in.release()
 		pod.Release()
 		return err
 	}
-	pod.account.WatchSocket(in.conn)
+	limitUnsent(in.conn)
 	f.enqueue(in)
 	return nil
 }

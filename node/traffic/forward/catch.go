@@ -13,7 +13,7 @@ import (
 )
 
 // maxHeldCopies is the number of a catch's copies that may wait for an absent client. A rare
-// failure is worth that, but each also keeps its connection's share of the pod.
+// failure is worth that, but each also keeps its connection's memory.
 const maxHeldCopies = 16
 
 // SendCaught implements httproute.Router.

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/retry"
 	"trivet/node/traffic/steal"
 	"trivet/tunnel"
@@ -57,7 +56,7 @@ func (c *connection) serveCompat(ctx context.Context, id tunnel.ConnID) (outcome
 	}
 	var bytes tunnel.Counters
 	defer c.forwarder.cfg.Meter.trackTunnel(c.to.Intercept, func() (uint64, uint64) { return bytes.Out.Load(), bytes.In.Load() })()
-	_, err = compat.Serve(fairshare.NewContext(ctx, c.pod.account), t.Stream, t.Side, c.conn, compat.Options{
+	_, err = compat.Serve(ctx, t.Stream, t.Side, c.conn, compat.Options{
 		Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: &bytes,
 	})
 	return c.classifyEnd(err)
@@ -93,10 +92,7 @@ func (c *connection) openCompat(ctx context.Context, id tunnel.ConnID) (*Tunnel,
 	}
 	// A client that answered other requests in the meantime is busy, not away.
 	if c.to.responses.Load() == responses && c.pod.Routes.SetAway(c.to, true) {
-		// The probe outlasts this connection, and each route of each pod may have one.
-		d.account = c.pod.account.Child()
-		if !d.account.Take(fairshare.Bytes(connMemory), fairshare.Normal) || f.ref.Push(ctx, probeClient{d}) != nil {
-			d.account.Close()
+		if f.ref.Push(ctx, probeClient{d}) != nil {
 			c.pod.Routes.SetAway(c.to, false)
 		}
 	}
@@ -109,14 +105,12 @@ type compatDialer struct {
 	pod       *Pod
 	to        *Route
 	id        tunnel.ConnID
-	account   *fairshare.Account // pays for probe
 	dialOnce  func(ctx, attempt context.Context) (*Tunnel, error)
 }
 
 // probe dials a client that is away until it responds, so that callers need not wait
 // to find out. The protocol has no ping, so the target sees one empty connection.
 func (d *compatDialer) probe(ctx context.Context) {
-	defer d.account.Close()
 	defer d.pod.Routes.SetAway(d.to, false)
 	for ctx.Err() == nil && d.to.ctx.Err() == nil && !d.pod.yielded.Load() {
 		t, err := d.dial(ctx, time.Now().Add(d.forwarder.cfg.HoldTimeout))

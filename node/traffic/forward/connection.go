@@ -46,7 +46,6 @@ func (c *connection) run(ctx context.Context) (outcome, reason) {
 	if route := c.routeProbe(); route != nil {
 		return c.serveProbe(ctx, route)
 	}
-	c.account.Spend(connWork + c.pod.Routes.rulesOf(c.port()).workOf(ruleConnWork))
 	c.awaitRoutes(ctx)
 	c.socket = c.conn
 	rules := c.pod.Routes.rulesOf(c.port())

@@ -20,11 +20,12 @@
 // dial fails or the tunnel breaks: a truncated stream never ends cleanly. At the client's
 // stream limit, new connections wait. Every outcome is counted with its reason.
 //
-// # Limits
+// # Overload
 //
-// Each pod has an account in [Config.Resources], which its connections, buffers, streams and
-// copies are charged to. A pod that has used up its normal share is overloaded: the agent then
-// bypasses its ports, and the rest of its share serves the traffic that has already arrived.
+// While [Config.Monitor] reports a shortage, all pods are overloaded, and their agents bypass
+// their ports. The memory and descriptors that are left serve the traffic that has already
+// arrived. If those run low too, connections wait in the listen backlog, except for probes. A pod
+// without a free source port or UDP flow is overloaded by itself.
 //
 // # HTTP
 //

@@ -3,6 +3,7 @@
 package forward
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math"
@@ -13,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/internal/actor"
-	"trivet/internal/fairshare"
 	"trivet/internal/gostack"
 	"trivet/internal/limit"
 	"trivet/tunnel"
@@ -29,6 +29,10 @@ const (
 	// DefaultMaxHeld limits the connections per pod that wait for a stock client.
 	// Excess connections go to the application.
 	DefaultMaxHeld = 1024
+	// DefaultMaxAbandoned limits the matching HTTP/1 requests that stay with one client after their
+	// caller has closed. A caller that gives up looks like one that half-closes, so retries against
+	// a breakpoint would otherwise pile up until the node bypasses the filters of colleagues too.
+	DefaultMaxAbandoned = 1024
 	// DefaultHoldTimeout is how long after accept a connection may wait for a tunnel.
 	DefaultHoldTimeout = 5 * time.Second
 	// FlowHoldTimeout is the hold timeout for UDP. It lets the application reply
@@ -51,10 +55,10 @@ type Config struct {
 	Carriers *carrier.Node
 	// Meter measures the traffic of intercepts. It may be nil.
 	Meter *Meter
-	// Resources pays for the traffic of pods. If it is nil, there are no limits.
-	Resources *fairshare.Pool
-	// MaxHeld, HoldTimeout and StallTimeout override the defaults if nonzero.
-	MaxHeld                   int
+	// Monitor says when new connections must go to the application. It may be nil.
+	Monitor *limit.Monitor
+	// MaxHeld, MaxAbandoned, HoldTimeout and StallTimeout override the defaults if nonzero.
+	MaxHeld, MaxAbandoned     int
 	HoldTimeout, StallTimeout time.Duration
 	// FlowIdleTimeout closes idle UDP flows. The default is tunnel.IdleUDP.
 	FlowIdleTimeout time.Duration
@@ -66,8 +70,10 @@ type Forwarder struct {
 	cfg     Config
 	metrics *metrics
 	ref     actor.Ref[message]
-	legs    *limit.Quota[string] // by session ID
-	reserve *limit.Quota[string] // by pod UID
+	// abandoned counts toward Config.MaxAbandoned, by session ID.
+	abandoned *limit.Quota[string]
+	// short is set while the last result of the monitor was a shortage.
+	short atomic.Bool
 	// dialer makes the outbound connections of all pods.
 	dialer *compat.Dialer
 	// tasks counts the unfinished functions passed to Go.
@@ -134,8 +140,7 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	}
 	f := &Forwarder{
 		cfg: cfg, metrics: newMetrics(cfg.Registry, &cfg.Meter.total), dialer: new(compat.Dialer),
-		legs:    limit.NewQuota[string](maxLegs(cfg.Resources), math.MaxInt),
-		reserve: limit.NewQuota[string](reservedSlots, math.MaxInt),
+		abandoned: limit.NewQuota[string](cmp.Or(cfg.MaxAbandoned, DefaultMaxAbandoned), math.MaxInt),
 	}
 	f.metrics.registerDialer(f.dialer)
 	ref, err := actor.Spawn(parent, actor.Spec[message]{
@@ -159,23 +164,10 @@ func Spawn(parent actor.Parent, cfg Config) (*Forwarder, error) {
 	return f, err
 }
 
-// maxLegs returns the number of legs that one client's filters may have.
-func maxLegs(resources *fairshare.Pool) int {
-	if resources == nil {
-		return math.MaxInt
-	}
-	_, total := resources.Usage()
-	return int(max(1, min(total.Bytes/connMemory, total.Files)/legShare))
-}
-
-// Resources returns [Config.Resources].
-func (f *Forwarder) Resources() *fairshare.Pool { return f.cfg.Resources }
-
 // Dialer returns the dialer shared by all outbound connections from pods.
 func (f *Forwarder) Dialer() *compat.Dialer { return f.dialer }
 
-// enqueue takes ownership of s and of what the caller has paid for it. The
-// actor never blocks, so any wait for its mailbox is short.
+// enqueue takes ownership of s. The actor never blocks, so any wait for its mailbox is short.
 func (f *Forwarder) enqueue(s inbound) {
 	if f.ref.Push(context.Background(), newConn{s}) != nil {
 		f.drop(s, reasonStopping)
@@ -210,7 +202,7 @@ func (f *Forwarder) drainBackend(pod *Pod) {
 func (f *Forwarder) drop(s inbound, cause reason) {
 	tunnel.Reset(s.conn)
 	s.recordMissed(cause, true)
-	s.release()
+	s.releaseSlot()
 	s.pod.Release()
 	f.metrics.recordOutcome(outcomeReset, cause)
 }
@@ -326,7 +318,7 @@ func (a *forwarderActor) Stop(*actor.Ctx[message], actor.Reason) {
 func (f *Forwarder) serveConn(ctx context.Context, s inbound) {
 	defer f.metrics.open.Dec()
 	defer func() {
-		s.release()
+		s.releaseSlot()
 		if v := recover(); v != nil {
 			f.cfg.Logger.Error("connection handler panicked", "pod", s.pod.name, "panic", v, "stack", string(debug.Stack()))
 			tunnel.Reset(s.conn)

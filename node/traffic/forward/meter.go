@@ -20,8 +20,6 @@ type Meter struct {
 	since   time.Time
 	counts  map[string]*nodev1.InterceptCounts // since the last sample, by intercept
 	tunnels map[*meteredTunnel]struct{}
-	// overloads holds the last time at which each pod was overloaded, by name.
-	overloads map[string]time.Time
 }
 
 type meteredTunnel struct {
@@ -32,9 +30,7 @@ type meteredTunnel struct {
 
 // NewMeter returns a Meter whose first sample starts now.
 func NewMeter() *Meter {
-	return &Meter{
-		since: time.Now(), counts: map[string]*nodev1.InterceptCounts{}, tunnels: map[*meteredTunnel]struct{}{}, overloads: map[string]time.Time{},
-	}
+	return &Meter{since: time.Now(), counts: map[string]*nodev1.InterceptCounts{}, tunnels: map[*meteredTunnel]struct{}{}}
 }
 
 // Sample returns the traffic since the previous call. The caller owns the result.

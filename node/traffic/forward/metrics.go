@@ -39,13 +39,12 @@ const (
 	reasonRejected       reason = "dial_rejected"
 	reasonReplaced       reason = "replaced_app"
 	reasonAppUnreachable reason = "app_unreachable"
-	reasonOpenLimit      reason = "open_limit"
+	reasonOverloaded     reason = "overloaded"
 	reasonStopping       reason = "stopping"
 	reasonInternal       reason = "internal_error"
 	reasonCopyDropped    reason = "copy_dropped"
-	// These explain only missed requests.
-	reasonFilterLimit reason = "filter_limit"
-	reasonHeadLimit   reason = "head_limit"
+	// This explains only missed requests.
+	reasonHeadLimit reason = "head_limit"
 )
 
 // reasonsByOutcome lists the valid label pairs, so that every series is exported
@@ -53,7 +52,7 @@ const (
 var reasonsByOutcome = map[outcome][]reason{
 	outcomeTunnel: {reasonClean, reasonInterrupted},
 	outcomeApp:    {reasonNoIntercept, reasonRoutesUnknown, reasonOwnerAway, reasonRefused, reasonHeldLimit, reasonProbe},
-	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOpenLimit, reasonStopping, reasonInternal, reasonCopyDropped},
+	outcomeReset:  {reasonRejected, reasonReplaced, reasonAppUnreachable, reasonOverloaded, reasonStopping, reasonInternal, reasonCopyDropped},
 	outcomeRouted: {reasonClean},
 }
 
@@ -69,7 +68,7 @@ type metrics struct {
 	bytes           *tunnel.Counters
 	datagrams       *udp.Counters
 
-	probeRequests, matchedRequests, unmatchedRequests, copiesDropped, filtersSkipped prometheus.Counter
+	probeRequests, matchedRequests, unmatchedRequests, copiesDropped prometheus.Counter
 
 	httpEvents *prometheus.CounterVec
 }
@@ -95,7 +94,6 @@ func newMetrics(reg prometheus.Registerer, tunneled *tunnel.Counters) *metrics {
 		dialsDropped:    drops.Counter(reg, "dial_request"),
 		warningsDropped: drops.Counter(reg, "warning"),
 		copiesDropped:   drops.Counter(reg, "wiretap_copy"),
-		filtersSkipped:  drops.Counter(reg, "filter_match"),
 		reg:             reg,
 		bytes:           tunneled, datagrams: &udp.Counters{},
 	}
@@ -144,7 +142,7 @@ func (m *metrics) registerHTTP() {
 		Name: "trivet_node_http_exceptions_total", Help: "Connections that filters could not see and requests that the node answered itself, by kind.",
 	}, []string{"kind"})
 	for _, e := range []httproute.Event{
-		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow, httproute.PassedLimit,
+		httproute.PassedTLS, httproute.PassedOther, httproute.PassedLong, httproute.PassedSlow,
 		httproute.BadRequest, httproute.BadGateway, httproute.Overloaded, httproute.Stalled,
 	} {
 		m.httpEvents.WithLabelValues(string(e))

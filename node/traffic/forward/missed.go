@@ -22,7 +22,7 @@ type BypassCause string
 // Causes for [Pod.RecordBypassed].
 const (
 	BypassOwnerAway                 = BypassCause(reasonOwnerAway)
-	BypassOverloaded                = BypassCause(reasonOpenLimit)
+	BypassOverloaded                = BypassCause(reasonOverloaded)
 	BypassNodeStalled   BypassCause = "node_stalled"
 	BypassAgentStarting BypassCause = "agent_starting"
 	BypassNotMoved      BypassCause = "not_moved"

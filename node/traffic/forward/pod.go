@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
-	"trivet/internal/limit"
 	"trivet/node/traffic/probes"
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
@@ -26,12 +24,10 @@ type inbound struct {
 	dst      netip.AddrPort
 	accepted time.Time
 	pod      *Pod
-	// account holds what the connection and its legs cost.
-	account *fairshare.Account
 	// idleTimeout overrides the tunnel's default if nonzero.
 	idleTimeout time.Duration
-	// reserved is set if the connection holds one of the reservedSlots.
-	reserved bool
+	// probeSlot is set if the connection holds one of its pod's probeSlots.
+	probeSlot bool
 	// doubtful is set if what the connection starts with may be the body of an earlier request.
 	doubtful bool
 }
@@ -41,11 +37,11 @@ func (s inbound) port() Port { return Port{s.dst.Port(), s.protocol} }
 // Pod is the state that an agent shares with its connections. It is reference
 // counted, because connections can outlive the agent.
 type Pod struct {
-	name    string
-	uid     string
-	Backend steal.Backend
-	Routes  *Routes
-	Probes  *probes.Guard
+	name      string
+	forwarder *Forwarder
+	Backend   steal.Backend
+	Routes    *Routes
+	Probes    *probes.Guard
 	// Logger names the pod in its records. It may be replaced before the first use of the Pod.
 	Logger  *slog.Logger
 	tunnels TunnelOpener
@@ -55,21 +51,10 @@ type Pod struct {
 	missed          missedCounts
 	warnings        warningLog
 	metrics         *metrics
-	meter           *Meter
-	// account is the pod's share of the process. Its tenant is the pod's namespace.
-	account *fairshare.Account
-	// tapWork pays for the CPU time of wiretaps that is not on the path of a request. It is a
-	// tenant of its own, so that a debt delays and drops only the namespace's copies.
-	tapWork *fairshare.Account
-	// loopWork pays for that of the accept and receive loops. It is a tenant of its own, so that
-	// a loop, which also admits the probes, never waits behind the pod's connections.
-	loopWork *fairshare.Account
-	// responder answers the probes of a replaced container.
-	responder probes.Responder
-	// reserve counts the reservedSlots in use by UID, so those of earlier agents count too.
-	reserve         *limit.Quota[string]
-	overloadedUntil atomic.Pointer[time.Time]
-	overloadBegan   chan struct{}
+	// probeSlots has an element for each possible probe that was admitted by an exhausted node.
+	probeSlots   chan struct{}
+	overload     atomic.Pointer[podOverload]
+	overloadSeen chan struct{}
 	// spliced has a *connection key for each TCP connection that goes to the application whole.
 	// Its value is true if the connection is known not to be HTTP.
 	spliced sync.Map
@@ -89,9 +74,7 @@ func (f *Forwarder) NewPod(pod *workload.Pod, backend steal.Backend, tunnels Tun
 	return &Pod{
 		name: pod.Namespace + "/" + pod.Name, Backend: backend, Probes: probes.NewGuard(pod, backend), Routes: newRoutes(),
 		Logger: f.cfg.Logger.With("pod", pod.Namespace+"/"+pod.Name), metrics: f.metrics, tunnels: tunnels, refs: 1,
-		meter: f.cfg.Meter, account: f.cfg.Resources.Open(pod.Tenant()),
-		tapWork: f.cfg.Resources.Open("wiretaps in " + pod.Tenant()), warnings: warningLog{account: f.cfg.Resources.Open(pod.Tenant())},
-		loopWork: f.cfg.Resources.Open("listeners in " + pod.Tenant()), uid: pod.UID, reserve: f.reserve, overloadBegan: make(chan struct{}, 1),
+		forwarder: f, probeSlots: make(chan struct{}, maxProbeSlots), overloadSeen: make(chan struct{}, 1),
 	}
 }
 
@@ -126,7 +109,6 @@ func (p *Pod) Release() {
 	if !last {
 		return
 	}
-	p.warnings.account.Close()
 	if err := errors.Join(p.Probes.Close(), p.Backend.Close()); err != nil {
 		p.Logger.Warn("failed to close steal backend", "err", err)
 	}

@@ -12,8 +12,8 @@ import (
 	"trivet/tunnel/httproute"
 )
 
-// reservedSlots is the number of connections beyond a pod's share for possible probes.
-const reservedSlots = 32
+// maxProbeSlots is the number of possible probes of one pod that an exhausted node serves at once.
+const maxProbeSlots = 32
 
 // responder is the destination that answers the probes of a replaced container.
 type responder struct{}
@@ -51,6 +51,25 @@ func (s inbound) routeProbe() *probes.Route {
 // mayCarryProbes reports whether some requests of the connection may be probes.
 func (s inbound) mayCarryProbes() bool {
 	return s.protocol == steal.TCP && s.pod.Probes.MayCarryProbes(steal.SourceAddr(s.conn), s.dst)
+}
+
+// takeProbeSlot reports whether s may be a probe and has got a slot, which releaseSlot returns.
+func (s *inbound) takeProbeSlot() bool {
+	if s.routeProbe() == nil && !s.mayCarryProbes() {
+		return false
+	}
+	select {
+	case s.pod.probeSlots <- struct{}{}:
+		s.probeSlot = true
+	default:
+	}
+	return s.probeSlot
+}
+
+func (s inbound) releaseSlot() {
+	if s.probeSlot {
+		<-s.pod.probeSlots
+	}
 }
 
 // resolveProbe returns the destination of a route and delivers its warning.

@@ -13,7 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/http1"
 	"trivet/node/traffic/probes"
 	"trivet/tunnel"
@@ -29,7 +28,7 @@ const legPortStride = 40503
 
 var (
 	errAgentStopped = errors.New("agent has stopped")
-	errOpenLimit    = errors.New("pod is at its connection limit")
+	errOverloaded   = errors.New("node is overloaded")
 	errOwnerAway    = errors.New("client is unreachable")
 )
 
@@ -69,7 +68,8 @@ func (c *connection) routeRequests(ctx context.Context, rules *portRules) (outco
 	defer c.pod.spliced.Delete(c)
 	c.limitUnread()
 	httproute.Serve(ctx, c.conn, r, httproute.Options{
-		Account: c.account, StallTimeout: c.forwarder.cfg.StallTimeout, Drain: rules.drain, CloseIdle: stale, OneRequest: c.doubtful,
+		Memory: c.forwarder.memoryLevel, StallTimeout: c.forwarder.cfg.StallTimeout,
+		Drain: rules.drain, CloseIdle: stale, OneRequest: c.doubtful,
 	})
 	return outcomeRouted, reasonClean
 }
@@ -94,25 +94,16 @@ func (r *requestRouter) Route(req *http1.Request) httproute.Decision {
 		metrics.probeRequests.Inc()
 		return httproute.Decision{To: to, Diverted: to != d.To}
 	}
-	if r.reserved && rules.plain != nil {
+	if r.probeSlot && rules.plain != nil {
 		// A stopped client must not tie up the slots that probes need.
-		r.pod.missed.add(rules.plain.Target, reasonOpenLimit, true, 1)
+		r.pod.missed.add(rules.plain.Target, reasonOverloaded, true, 1)
 		return httproute.Decision{To: nowhere{}}
 	}
-	var taker *ruleRoute
-	if r.pod.account.IsThrottled() {
-		// Open connections cannot go around the node, so their requests go around the filters.
-		for _, rr := range slices.Concat(rules.filters, rules.requestTaps) {
-			r.pod.missed.add(rr.Target, reasonOpenLimit, false, 1)
-		}
-	} else {
-		taker, d.Work = r.matchFilters(rules.filters, req)
-		if taker != nil {
-			d.To, d.Diverted = taker.route, true
-		}
-		r.matchTaps(rules.requestTaps, req, &d)
+	taker := r.matchFilters(rules.filters, req)
+	if taker != nil {
+		d.To, d.Diverted = taker.route, true
 	}
-	d.Work += rules.workOf(ruleRequestWork)
+	d.Taps = r.matchTaps(rules, req, d.To)
 	if taker != nil {
 		r.forwarder.cfg.Meter.countRequest(taker.Intercept)
 		metrics.matchedRequests.Inc()
@@ -152,34 +143,18 @@ func (r *requestRouter) Dial(ctx context.Context, to httproute.Destination) (net
 	defer r.pod.Release()
 	switch to := to.(type) {
 	case nowhere:
-		return nil, errOpenLimit
+		return nil, errOverloaded
 	case responder:
-		return r.pod.responder.Dial(r.pod.account)
+		return probes.DialResponder()
 	case *Route:
-		if !r.account.Take(fairshare.Bytes(connMemory), fairshare.Urgent) {
-			r.pod.missed.add(to.Target, reasonOpenLimit, true, 1)
-			return nil, errOpenLimit
-		}
-		l := &leg{route: to}
-		if to != r.pod.Routes.rulesOf(r.port()).plain {
-			l.quota = exceeded
-			if r.forwarder.legs.TryAcquire(to.Client) {
-				l.quota = counted
-			}
-		}
-		return r.startLeg(l), nil
+		return r.startLeg(&leg{route: to}), nil
 	case *ruleRoute:
 		if to.route.away.Load() {
 			return nil, errOwnerAway
 		}
-		// The tap pays for the copy, but its client decides whether the leg outlives that.
-		if !r.account.Take(fairshare.Bytes(connMemory), fairshare.Optional) {
-			return nil, errOpenLimit
-		}
 		return r.startLeg(&leg{route: to.route, isCopy: true}), nil
 	}
-	app, err := r.pod.dialApp(ctx, r.dst, r.caller)
-	return r.pod.account.FlushOnClose(app), err
+	return r.pod.dialApp(ctx, r.dst, r.caller)
 }
 
 // Observe implements httproute.Router.
@@ -195,10 +170,6 @@ func (r *requestRouter) Observe(e httproute.Event) {
 		r.observeUnread(fmt.Sprintf("requests with more than %d KiB of headers or %d fields", http1.MaxHead>>10, http1.MaxFields))
 	case httproute.PassedSlow:
 		r.observeUnread(fmt.Sprintf("requests whose headers take more than %v", httproute.HeadTimeout))
-	case httproute.PassedLimit:
-		r.probe.Store(r.pod.Probes.RouteUnread(r.caller, r.dst))
-		r.pod.markOverloaded()
-		r.recordMissed(reasonOpenLimit, false)
 	}
 }
 
@@ -239,32 +210,29 @@ type leg struct {
 	caller netip.AddrPort
 	// isCopy is set for a wiretap, which must never fall back to the application.
 	isCopy   bool
-	quota    quotaState
 	fellBack atomic.Bool
 	// scheduleAbort resets the far end after legLinger.
 	scheduleAbort func()
+	// onHalfClose, if set, is called when the caller has stopped sending.
+	onHalfClose func()
 }
-
-// A quotaState says how a leg relates to its client's share of the legs.
-type quotaState uint8
-
-const (
-	// exempt: the leg is a copy, or its intercept has no filter.
-	exempt quotaState = iota
-	counted
-	// exceeded: the client has all the legs that it may have, so the application takes over.
-	exceeded
-)
 
 // Stale keeps later requests from following one that fell back to the application.
 func (l *leg) Stale() bool { return l.fellBack.Load() }
+
+func (l *leg) CloseWrite() error {
+	if l.onHalfClose != nil {
+		l.onHalfClose()
+	}
+	return l.PipeConn.CloseWrite()
+}
 
 func (l *leg) Close() error {
 	l.scheduleAbort()
 	return l.PipeConn.Close()
 }
 
-// startLeg connects l, and returns its connMemory when it has ended. The caller must hold a pod reference.
+// startLeg connects l. The caller must hold a pod reference.
 func (r *requestRouter) startLeg(l *leg) net.Conn {
 	ctx, cancel := context.WithCancel(r.ctx)
 	c := &connection{forwarder: r.forwarder, inbound: r.inbound, leg: l, released: !r.pod.Acquire()}
@@ -275,19 +243,24 @@ func (r *requestRouter) startLeg(l *leg) net.Conn {
 		l.caller = netip.AddrPortFrom(r.caller.Addr(), r.caller.Port()+uint16(r.legCount.Add(1)-1)*legPortStride)
 	}
 	l.scheduleAbort = sync.OnceFunc(func() { time.AfterFunc(legLinger, cancel) })
+	isFiltered := !l.isCopy && l.route != r.pod.Routes.rulesOf(r.port()).plain
+	if isFiltered {
+		l.onHalfClose = sync.OnceFunc(func() { r.forwarder.limitAbandoned(ctx, l) })
+	}
 	r.legs.Go(func() {
 		defer cancel()
 		defer c.releasePod()
-		defer r.account.Give(fairshare.Bytes(connMemory))
-		switch l.quota {
-		case counted:
-			defer r.forwarder.legs.Release(l.route.Client)
-		case exceeded:
-			c.to = l.route
-			r.forwarder.metrics.recordOutcome(c.fallBack(ctx, reasonOpenLimit))
-			return
-		}
 		r.forwarder.metrics.recordOutcome(c.deliver(ctx))
 	})
 	return l
+}
+
+// limitAbandoned counts l toward [Config.MaxAbandoned] until ctx is done. Beyond that limit, its
+// client has only legLinger to finish.
+func (f *Forwarder) limitAbandoned(ctx context.Context, l *leg) {
+	if !f.abandoned.TryAcquire(l.route.Client) {
+		l.scheduleAbort()
+		return
+	}
+	context.AfterFunc(ctx, func() { f.abandoned.Release(l.route.Client) })
 }

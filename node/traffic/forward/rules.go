@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"trivet/internal/http/httpcatch"
 	"trivet/internal/http/httpfilter"
 	"trivet/tunnel/httproute"
@@ -47,8 +45,6 @@ type ruleRoute struct {
 	Rule
 	route *Route
 	tap   *httproute.Tap // nil unless Wiretap is set
-	// steps limits the filter of a wiretap.
-	steps *rate.Limiter
 	// held counts the copies of a catch that wait for its client.
 	held atomic.Int64
 }
@@ -73,11 +69,6 @@ var noRules = new(portRules)
 // routesAll reports whether all new connections are routed per request.
 func (p *portRules) routesAll() bool { return p.kept || len(p.filters)+len(p.requestTaps) > 0 }
 
-// workOf returns the CPU time for something that takes each for every rule that shares the port.
-func (p *portRules) workOf(each time.Duration) time.Duration {
-	return each * time.Duration(len(p.filters)+len(p.requestTaps)+len(p.connTaps))
-}
-
 // rulesOf takes no lock, because it is called for every request.
 func (r *Routes) rulesOf(port Port) *portRules { return cmp.Or((*r.published.Load())[port], noRules) }
 
@@ -100,8 +91,7 @@ func (p *Pod) SetRules(rules []Rule, kept []Port) {
 		}
 		rr := &ruleRoute{Rule: rule, route: r.newRouteLocked(rule.Target)}
 		if rule.Wiretap {
-			rr.tap = &httproute.Tap{To: rr, Account: p.account, Work: p.tapWork, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
-			rr.steps = rate.NewLimiter(portTapRate, maxTapSteps)
+			rr.tap = &httproute.Tap{To: rr, OnDrop: func() { p.recordDroppedCopy(rule.Target) }}
 		}
 		if rule.Catch != nil {
 			rr.tap.Catch = &httproute.Catch{Condition: rule.Catch}

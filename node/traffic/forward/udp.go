@@ -59,8 +59,9 @@ func (r *receiver) run(ctx context.Context) {
 	defer loop.Unregister()
 	in := r.pod.Backend.Datagrams()
 	limits := udp.Limits{
-		IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] }, Account: r.pod.account,
-		OnFull: r.pod.markOverloaded, // or one caller could keep the others from the application too
+		IsQueryPort: func(port uint16) bool { return r.dnsPorts[port] },
+		// Otherwise one caller could keep the others from the application too.
+		OnFull: func() { r.pod.markOverloaded(tooManyFlows) },
 	}
 	flows := udp.NewFlows(in, limits, r.forwarder.metrics.datagrams)
 	defer flows.Close()
@@ -72,9 +73,7 @@ func (r *receiver) run(ctx context.Context) {
 		switch {
 		case flow != nil:
 			r.dispatch(flow)
-			r.pod.payInLoop(loop, datagramWork)
 		case err == nil, errors.Is(err, udp.ErrDiscarded):
-			r.pod.payInLoop(loop, datagramWork)
 		case errors.Is(err, os.ErrDeadlineExceeded):
 		case errors.Is(err, os.ErrClosed):
 			return
@@ -94,7 +93,7 @@ func (r *receiver) run(ctx context.Context) {
 	}
 }
 
-// dispatch passes flow to the forwarder, or drops it if the pod cannot afford it.
+// dispatch passes flow to the forwarder.
 func (r *receiver) dispatch(flow *udp.Flow) {
 	if !r.pod.Acquire() {
 		flow.Close() // unreachable: the agent holds a reference while this loop runs
@@ -107,11 +106,7 @@ func (r *receiver) dispatch(flow *udp.Flow) {
 	if r.dnsPorts[s.dst.Port()] {
 		s.idleTimeout = dnsTimeout
 	}
-	if s.admit() {
-		r.forwarder.enqueue(s)
-	} else {
-		r.forwarder.drop(s, reasonOpenLimit)
-	}
+	r.forwarder.enqueue(s)
 }
 
 // closeWithRoute closes the flow when its route changes. UDP has no close of its

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"trivet/internal/fairshare"
 )
 
 const (
@@ -16,8 +14,6 @@ const (
 	maxWarnings = 32
 	// maxWarningText bounds a message or hint in bytes, since pods influence them.
 	maxWarningText = 500
-	// warningMemory is what a recorded warning takes besides its text.
-	warningMemory = 128
 )
 
 // A Warning tells the owner of an intercept about a limitation. Message states it and
@@ -30,11 +26,6 @@ func (w Warning) String() string {
 		return w.Message
 	}
 	return w.Message + " (" + w.Hint + ")"
-}
-
-// cost includes the copy of w in a review.
-func (w Warning) cost() fairshare.Cost {
-	return fairshare.Bytes(warningMemory + 2*(len(w.Message)+len(w.Hint)))
 }
 
 // Warn schedules w for the owner of t, which must have a route. It does not block.
@@ -74,9 +65,6 @@ type warningEntry struct {
 
 // A warningLog holds the warnings about a pod's intercepts.
 type warningLog struct {
-	// account pays for the entries.
-	account *fairshare.Account
-
 	mu      sync.Mutex
 	entries map[string][]*warningEntry // guarded by mu; by intercept
 }
@@ -89,7 +77,7 @@ func (l *warningLog) add(t Target, w Warning) bool {
 	switch {
 	case slices.ContainsFunc(list, func(e *warningEntry) bool { return e.Warning == w }):
 		return true
-	case len(list) == maxWarnings, !l.account.Take(w.cost(), fairshare.Urgent):
+	case len(list) == maxWarnings:
 		return false
 	case l.entries == nil:
 		l.entries = map[string][]*warningEntry{}
@@ -105,9 +93,6 @@ func (l *warningLog) collect(routes *Routes) []*warningEntry {
 	var out []*warningEntry
 	for intercept, list := range l.entries {
 		if !routes.hasIntercept(intercept) {
-			for _, e := range list {
-				l.account.Give(e.cost())
-			}
 			delete(l.entries, intercept)
 			continue
 		}

@@ -13,8 +13,6 @@ const (
 	Interval = 100 * time.Millisecond
 	// StallTimeout is how long after its last Alive a loop counts as stalled.
 	StallTimeout = 300 * time.Millisecond
-	// lastingExcess is by how many the late heartbeats must outnumber the others to be lasting.
-	lastingExcess = 10
 )
 
 var processStart = time.Now()
@@ -27,10 +25,6 @@ func NextPoll() time.Time {
 
 // A Monitor watches loops and sends heartbeats. It is safe for concurrent use.
 type Monitor struct {
-	// OnLate, if it is set before Run, is called whenever a heartbeat is withheld, or is later
-	// than StallTimeout. lasting is set if that has been so for most of the recent ones.
-	OnLate func(lasting bool)
-
 	logger *slog.Logger
 
 	mu    sync.Mutex
@@ -45,22 +39,8 @@ func New(logger *slog.Logger) *Monitor {
 // Run calls beat every Interval while no loop is stalled, until ctx is done. Errors
 // are logged.
 func (m *Monitor) Run(ctx context.Context, beat func() error) {
-	stalled, excess := "", 0
-	for last := time.Now(); ; {
+	for stalled := ""; ; {
 		name := m.stalledLoop()
-		gap := time.Since(last)
-		isLate := name != "" || gap > StallTimeout
-		last = time.Now()
-		if isLate {
-			// A gap counts as the heartbeats that it lacks, but one pause alone is not lasting.
-			missed := min(max(int(gap/Interval), 1), lastingExcess-1)
-			excess = min(excess+missed, lastingExcess)
-		} else {
-			excess = max(excess-1, 0)
-		}
-		if isLate && m.OnLate != nil {
-			m.OnLate(excess == lastingExcess)
-		}
 		if name == "" {
 			if err := beat(); err != nil {
 				m.logger.Error("failed to send heartbeat", "err", err)

@@ -21,7 +21,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/http/appapi"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/retry"
@@ -47,8 +46,6 @@ type Config struct {
 	Release func(ctx context.Context, key string) error
 	// Inherited lists the keys of an earlier process.
 	Inherited []string
-	// Resources pays for the requests of pods. It may be nil.
-	Resources *fairshare.Pool
 	Logger    *slog.Logger
 }
 
@@ -105,9 +102,8 @@ func (c Claim) shape() httpfilter.Shape {
 
 // An endpoint is the API in one pod.
 type endpoint struct {
-	pod   *workload.Pod
-	port  uint16
-	share share
+	pod  *workload.Pod
+	port uint16
 	// containers names those that have opted in.
 	containers atomic.Pointer[[]string]
 	stop       context.CancelFunc
@@ -208,7 +204,6 @@ func (s *Server) reconcile(ctx context.Context, served, wanted map[string]*endpo
 			continue
 		}
 		serving, stop := context.WithCancel(ctx)
-		e.share = newShare(s.cfg.Resources.Open(e.pod.Tenant()))
 		e.stop, e.done, served[key] = stop, make(chan struct{}), e
 		go func() {
 			defer close(e.done)
@@ -230,9 +225,6 @@ func (s *Server) serve(ctx context.Context, key string, e *endpoint) {
 	backoff := retry.Backoff{Min: listenMin, Max: listenMax}
 	for ctx.Err() == nil {
 		listeners, err := s.listen(ctx, key, e)
-		for i, ln := range listeners {
-			listeners[i] = limitedListener{ln, e.share}
-		}
 		if err == nil {
 			err = appapi.Serve(ctx, func(m *appapi.Message) appapi.Info { return s.lookup(e, m) }, listeners...)
 		}
@@ -260,11 +252,9 @@ func (s *Server) listen(ctx context.Context, key string, e *endpoint) ([]net.Lis
 func (s *Server) lookup(e *endpoint, m *appapi.Message) appapi.Info {
 	stored, _ := s.claims.Load(e.pod.UID)
 	claims, _ := stored.([]Claim)
-	budget := httpfilter.NewBudget(httpfilter.PortSteps, len(claims))
-	defer func() { e.share.spend(budget.Steps) }()
 	for _, c := range claims {
 		// The local process that stands in for another container reads no queue.
-		if slices.Contains(*e.containers.Load(), c.Container) && m.MatchesWithin(&budget, c.Port, c.Filter) {
+		if slices.Contains(*e.containers.Load(), c.Container) && m.Matches(c.Port, c.Filter) {
 			return appapi.Info{Intercepted: true, Metadata: c.Metadata}
 		}
 	}

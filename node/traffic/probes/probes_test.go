@@ -29,7 +29,7 @@ func TestResponder(t *testing.T) {
 	unverified := &tls.Config{InsecureSkipVerify: true}
 	for _, creds := range []credentials.TransportCredentials{insecure.NewCredentials(), credentials.NewTLS(unverified)} {
 		conn, err := grpc.NewClient("passthrough:///pod", grpc.WithTransportCredentials(creds),
-			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return new(Responder).Dial(nil) }))
+			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return DialResponder() }))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,7 +40,7 @@ func TestResponder(t *testing.T) {
 		}
 	}
 	client := http.Client{Transport: &http.Transport{
-		DialContext:     func(context.Context, string, string) (net.Conn, error) { return new(Responder).Dial(nil) },
+		DialContext:     func(context.Context, string, string) (net.Conn, error) { return DialResponder() },
 		TLSClientConfig: unverified, DisableKeepAlives: true,
 	}}
 	for request, want := range map[string]int{"GET http://pod/": 200, "GET https://pod/ready?full": 200, "POST http://pod/order": 503} {

@@ -18,12 +18,10 @@ import (
 	"net/http"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/fairshare"
 	"trivet/tunnel"
 )
 
@@ -47,80 +45,15 @@ const (
 	responderFrameBytes, responderWindowBytes = 16 << 10, 64 << 10
 )
 
-const (
-	// A pod's probes must pass while it is throttled or at its share. So promptConns of its
-	// connections are served before their CPU time is paid for, and freeConns take no memory from it.
-	promptConns, freeConns = 32, 4
-	// Estimates of CPU time: for a connection with its TLS handshake, a read, and a byte of tiny
-	// requests or frames.
-	connWork, readWork, byteWork = time.Millisecond, 10 * time.Microsecond, 500 * time.Nanosecond
-	// maxUnpaid is the work that a connection may owe. It exceeds that of a probe.
-	maxUnpaid = 4 * time.Millisecond
-)
-
-// connCost is for the buffers and the socket pair of a connection, and for five decoded heads of
-// 100 KiB: net/http keeps four canceled requests beside the one that it serves.
-var connCost = fairshare.Cost{Bytes: 768 << 10, Files: 2}
-
-var errNoShare = errors.New("pod has too many connections that look like probes")
-
-// A Responder passes the HTTP, HTTPS, TCP and gRPC probes of one pod. The zero value is ready to
-// use, and it is safe for concurrent use.
-type Responder struct {
-	// conns counts the connections that are open or not yet paid for.
-	conns atomic.Int32
-}
-
-// Dial returns a connection to a server that ends when the connection is closed. The pod's
-// account pays for it.
-func (r *Responder) Dial(account *fairshare.Account) (net.Conn, error) {
+// DialResponder returns a connection to a server that passes HTTP, HTTPS, TCP and gRPC probes. The
+// server ends when the connection is closed.
+func DialResponder() (net.Conn, error) {
 	near, far, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
-	c := &meteredConn{Conn: far, responder: r, account: account}
-	conns := r.conns.Add(1)
-	if conns > freeConns {
-		if !account.Take(connCost, fairshare.Urgent) {
-			r.conns.Add(-1)
-			return nil, errors.Join(errNoShare, near.Close(), far.Close())
-		}
-		c.held = connCost
-	}
-	if conns <= promptConns {
-		c.unpaid.Store(int64(connWork))
-	} else {
-		account.Spend(connWork)
-	}
-	go serveProbes(c)
+	go serveProbes(far)
 	return near, nil
-}
-
-// A meteredConn is the server's end of a connection, which pays for what it reads.
-type meteredConn struct {
-	net.Conn
-	responder *Responder
-	account   *fairshare.Account
-	held      fairshare.Cost
-	unpaid    atomic.Int64 // a time.Duration
-	settle    sync.Once
-}
-
-func (c *meteredConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if c.unpaid.Add(int64(readWork+time.Duration(n)*byteWork)) > int64(maxUnpaid) {
-		c.account.Spend(time.Duration(c.unpaid.Swap(0)))
-	}
-	return n, err
-}
-
-func (c *meteredConn) Close() error {
-	defer c.settle.Do(func() {
-		c.account.Spend(time.Duration(c.unpaid.Swap(0)))
-		c.account.Give(c.held)
-		c.responder.conns.Add(-1)
-	})
-	return c.Conn.Close()
 }
 
 func socketPair() (near, far net.Conn, err error) {

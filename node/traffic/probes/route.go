@@ -119,14 +119,6 @@ func (g *Guard) isFromMesh(src netip.AddrPort) bool {
 	return !src.Addr().IsLoopback() && len(g.pod.Containers) == 2 && slices.ContainsFunc(g.pod.Containers, isLinkerd)
 }
 
-// RouteUnread is like [Guard.RouteConn] for a connection whose requests will not be examined.
-func (g *Guard) RouteUnread(src, dst netip.AddrPort) *Route {
-	if s := g.lookupPort(dst.Port()); s != nil && g.MayCarryProbes(src, dst) {
-		return &Route{Answered: s.answered}
-	}
-	return nil
-}
-
 // IsAnswering reports whether the node answers the probes of any port.
 func (g *Guard) IsAnswering() bool {
 	for _, s := range *g.ports.Load() {

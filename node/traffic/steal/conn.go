@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -24,8 +23,6 @@ type App struct {
 	// SourceErr is nil if the application sees the original source address, and
 	// otherwise gives the reason.
 	SourceErr *sourceip.Error
-	// Wasted is the CPU time of attempts that failed. It may be set along with an error.
-	Wasted time.Duration
 }
 
 // An ExistingConn is an inbound connection of the application that was not stolen.

@@ -7,8 +7,6 @@ import (
 	"net"
 	"os"
 	"time"
-
-	"trivet/internal/fairshare"
 )
 
 // A Flow is the traffic between one peer and one address of the pod. Each Read or
@@ -55,7 +53,6 @@ func (f *Flow) Read(b []byte) (int, error) {
 	f.queue = f.queue[1:]
 	f.bytes -= len(next) + overhead
 	f.table.bytes -= len(next) + overhead
-	f.table.limits.Account.Give(fairshare.Bytes(len(next) + overhead))
 	return copy(b, next), nil
 }
 

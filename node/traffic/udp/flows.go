@@ -12,8 +12,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"trivet/internal/fairshare"
 )
 
 // Limits bounds a pod's flows. Zero fields use the defaults.
@@ -27,8 +25,6 @@ type Limits struct {
 	// IsQueryPort, if set, reports whether each datagram to port expects exactly one
 	// reply, as with DNS. Such flows close once all queries are answered.
 	IsQueryPort func(port uint16) bool
-	// Account pays for the queued datagrams. It may be nil.
-	Account *fairshare.Account
 	// OnFull, if set, is called when a datagram is dropped because of what other flows hold. It
 	// must not block or use the table.
 	OnFull func()
@@ -44,7 +40,7 @@ const (
 	DefaultEvictAfter = 2 * time.Second
 )
 
-// overhead is charged per queued datagram, so that empty ones are bounded too.
+// overhead is counted per queued datagram, so that empty ones are bounded too.
 const overhead = 64
 
 func (l Limits) withDefaults() Limits {
@@ -142,7 +138,7 @@ func (t *Flows) enqueue(key flowKey, b []byte, now time.Time) *Flow {
 		t.counts.NoRoom.Add(1)
 		return nil
 	}
-	if t.bytes+size > t.limits.Bytes || !t.limits.Account.Take(fairshare.Bytes(size), fairshare.Normal) {
+	if t.bytes+size > t.limits.Bytes {
 		t.counts.NoRoom.Add(1)
 		t.limits.OnFull()
 		return nil
@@ -193,7 +189,6 @@ func (t *Flows) removeLocked(f *Flow) {
 	delete(t.byKey, f.key)
 	t.active.Remove(f.element)
 	t.bytes -= f.bytes
-	t.limits.Account.Give(fairshare.Bytes(f.bytes))
 	f.queue, f.bytes = nil, 0
 	if f.timer != nil {
 		f.timer.Stop()

@@ -14,8 +14,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"trivet/internal/fairshare"
 )
 
 // fakeTransport is a Transport backed by channels.
@@ -220,27 +218,6 @@ func TestQueuesAreBounded(t *testing.T) {
 	}
 	if tb.send(alice, dns2, text) == nil {
 		t.Error("no flow started after the queues drained")
-	}
-}
-
-func TestQueuesAreCharged(t *testing.T) {
-	const memory = 1 << 20
-	pool := fairshare.NewPool(fairshare.Bytes(memory), 1)
-	counts := new(Counters)
-	flows := NewFlows(nil, Limits{Account: pool.Open("shop")}, counts)
-	first := flows.enqueue(flowKey{}, make([]byte, 1000), time.Now())
-	for range 500 {
-		flows.enqueue(flowKey{}, make([]byte, 1000), time.Now())
-	}
-	if used, _ := pool.Usage(); used.Bytes == 0 || used.Bytes > memory/4 || counts.NoRoom.Load() == 0 {
-		t.Errorf("the queue is charged %d bytes, and dropped %d datagrams", used.Bytes, counts.NoRoom.Load())
-	}
-	if _, err := first.Read(nil); err != nil {
-		t.Fatal(err)
-	}
-	flows.Close()
-	if used, _ := pool.Usage(); used.Bytes != 0 {
-		t.Errorf("%d bytes are still charged", used.Bytes)
 	}
 }
 

@@ -23,8 +23,6 @@ const (
 	// The source ports tried per connection in each half of the range. Ports are used
 	// round-robin, so more attempts would rarely help.
 	upperAttempts, lowerAttempts = 16, 48
-	// attemptWork is the CPU time of finding that a port is in use.
-	attemptWork = 35 * time.Microsecond
 	// exhaustedTime is how long no port is tried after all attempts have failed.
 	exhaustedTime = 100 * time.Millisecond
 )
@@ -80,21 +78,18 @@ func (p *Pod) tryPorts(dial func(port uint16, isLastResort bool) (steal.App, err
 	if at := p.lowerPorts.exhaustedAt.Load(); at != nil && time.Since(*at) < exhaustedTime {
 		return steal.App{}, steal.ErrNoPort
 	}
-	var wasted time.Duration
 	for attempt := range upperAttempts + min(lowerAttempts, p.lowerPorts.count) {
 		ports := p.upperPorts
 		if attempt >= upperAttempts {
 			ports = p.lowerPorts
 		}
 		if app, err := dial(ports.next(), ports == p.lowerPorts); !isPortInUse(err) {
-			app.Wasted = wasted
 			return app, err
 		}
-		wasted += attemptWork
 	}
 	now := time.Now()
 	p.lowerPorts.exhaustedAt.Store(&now)
-	return steal.App{Wasted: wasted}, steal.ErrNoPort
+	return steal.App{}, steal.ErrNoPort
 }
 
 func isPortInUse(err error) bool { return errors.Is(err, unix.EADDRINUSE) }

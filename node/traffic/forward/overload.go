@@ -1,0 +1,129 @@
+//go:build linux
+
+package forward
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"trivet/internal/fault"
+	"trivet/internal/limit"
+	"trivet/tunnel/httproute"
+)
+
+const (
+	// exhaustedMark is the usage from which even traffic that has already arrived must wait. It
+	// is halfway between the mark at which a [limit.Monitor] reports a shortage and the limit.
+	exhaustedMark = 0.9
+	// overloadHold is how long a pod stays overloaded after it was last at a limit of its own.
+	overloadHold = 5 * time.Second
+	// maxUnsent bounds what a socket queues beyond the data in flight, in bytes. A smaller send
+	// buffer would also limit the throughput of long paths.
+	maxUnsent = 256 << 10
+)
+
+const bypassNote = ", so new connections go to the application until that ends"
+
+// The warnings about the limits of one pod.
+var (
+	noSourcePort = Warning{"a pod has no free source port" + bypassNote, "look for a flood of the pod, or add replicas"}
+	tooManyFlows = Warning{"a pod has too much UDP traffic" + bypassNote, "look for a flood of the pod, or add replicas"}
+)
+
+// A podOverload says why and until when a pod is at a limit of its own.
+type podOverload struct {
+	warning Warning
+	until   time.Time
+}
+
+// checkRoom is [limit.Monitor.Check], and logs when a shortage begins and ends.
+func (f *Forwarder) checkRoom() error {
+	err := f.cfg.Monitor.Check()
+	short := err != nil
+	changed := f.short.CompareAndSwap(!short, short)
+	switch {
+	case changed && short:
+		f.cfg.Logger.Warn("node is overloaded; new connections go to the application", "err", err)
+	case changed:
+		f.cfg.Logger.Info("node is no longer overloaded")
+	}
+	return err
+}
+
+// isExhausted reports whether another connection could cost the process its life.
+func (f *Forwarder) isExhausted() bool {
+	usage := f.cfg.Monitor.Usage()
+	return max(usage.Memory, usage.Descriptors) >= exhaustedMark
+}
+
+// memoryLevel is the function for [httproute.Options.Memory].
+func (f *Forwarder) memoryLevel() httproute.MemoryLevel {
+	switch {
+	case !errors.Is(f.checkRoom(), limit.ErrMemory):
+		return httproute.MemoryAmple
+	case f.cfg.Monitor.Usage().Memory < exhaustedMark:
+		return httproute.MemoryLow
+	}
+	return httproute.MemoryExhausted
+}
+
+// CheckOverload reports whether the pod's ports should be bypassed, because the node or the pod is
+// near a limit. If so, it returns the warning for the owners of its intercepts.
+func (p *Pod) CheckOverload() (_ Warning, overloaded bool) {
+	if fault.Planted(fault.FailClosed) {
+		return Warning{}, false
+	}
+	if err := p.forwarder.checkRoom(); err != nil {
+		hint := "look for a flood, or ask an operator to raise the node's memory limit"
+		if errors.Is(err, limit.ErrDescriptors) {
+			hint = "look for a flood, or ask an operator to raise the node's limit of open files"
+		}
+		return Warning{fmt.Sprint("a node is ", err, bypassNote), hint}, true
+	}
+	if o := p.overload.Load(); o != nil && time.Now().Before(o.until) {
+		return o.warning, true
+	}
+	return Warning{}, false
+}
+
+// OverloadSeen returns a channel that receives a value when new traffic finds the pod overloaded.
+// Other beginnings, and the end, must be polled with CheckOverload.
+func (p *Pod) OverloadSeen() <-chan struct{} { return p.overloadSeen }
+
+func (p *Pod) signalOverload() {
+	select {
+	case p.overloadSeen <- struct{}{}:
+	default: // already pending
+	}
+}
+
+// markOverloaded makes the pod count as overloaded for overloadHold.
+func (p *Pod) markOverloaded(w Warning) {
+	p.overload.Store(&podOverload{w, time.Now().Add(overloadHold)})
+	p.signalOverload()
+}
+
+// limitUnsent keeps a peer that does not read from filling megabytes of the kernel's memory.
+func limitUnsent(conn net.Conn) { setTCPOption(conn, unix.TCP_NOTSENT_LOWAT, maxUnsent) }
+
+// limitUnread has the kernel end the connection once the caller has read nothing of a response
+// for the stall timeout. The application's own timeout would be stuck behind that response.
+func (c *connection) limitUnread() {
+	setTCPOption(c.socket, unix.TCP_USER_TIMEOUT, int(c.forwarder.cfg.StallTimeout.Milliseconds()))
+}
+
+// setTCPOption does nothing unless conn is an open TCP socket.
+func setTCPOption(conn net.Conn, option, value int) {
+	sc, ok := conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+	if raw, err := sc.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
+	}
+}
