@@ -126,7 +126,7 @@ func (g *frameGate) beforeFrame(kind byte, stream uint32) (insert string, err er
 	return "", nil
 }
 
-// awaitMemory returns nil once the process can afford to read more of the caller's requests.
+// awaitMemory returns nil once the process has room to read more of the caller's requests.
 func (c *http2Conn) awaitMemory() error {
 	for waited := time.Duration(0); c.memoryLevel() == MemoryExhausted; waited += memoryPoll {
 		if waited >= memoryTimeout {

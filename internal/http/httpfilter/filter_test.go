@@ -132,3 +132,16 @@ func TestIsSelective(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyRequiredLiteralsRuleOutAValue(t *testing.T) {
+	req := &http1.Request{Head: http1.Head{Fields: []http1.Field{{Name: []byte("Cookie"), Value: []byte(strings.Repeat("a", 2000))}}}}
+	for expr, want := range map[string]bool{`(?:\w?){1000}Z0`: false, `(?i)AAA.`: true, `(?:bbb)?a|ccc`: true, `(bbb)*a+`: true} {
+		f, err := Parse(map[string]string{"cookie": expr}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := f.Match(req); got != want {
+			t.Errorf("%s matches: %t, want %t", expr, got, want)
+		}
+	}
+}

@@ -49,7 +49,7 @@ func TestLookupFollowsRoutingOrder(t *testing.T) {
 		}
 		return Claim{Intercept: id, Container: container, Port: port, Filter: filter, Metadata: map[string]string{"id": id}}
 	}
-	s, e := New(Config{Logger: slog.New(slog.DiscardHandler)}), &endpoint{share: newShare(nil), pod: &workload.Pod{UID: "u"}}
+	s, e := New(Config{Logger: slog.New(slog.DiscardHandler)}), &endpoint{pod: &workload.Pod{UID: "u"}}
 	e.containers.Store(&[]string{"worker"})
 	s.SetClaims("u", []Claim{
 		claim("0-web", "web", 80, nil), claim("1-all", "worker", 81, nil),

@@ -22,7 +22,7 @@ import (
 const MaxSize = 1<<16 - 1 - headerSize
 
 // receiveBuffer is the socket buffer size in bytes, enough for thousands of DNS
-// queries or about 15 maximum-size datagrams. The kernel doubles it, and no account pays for it.
+// queries or about 15 maximum-size datagrams. The kernel doubles it.
 const receiveBuffer = 2 << 20
 
 // MaxAge is the age at which Receive discards a datagram. A restarted process finds

@@ -218,7 +218,7 @@ func (l *redirectedListener) Accept() (net.Conn, error) {
 		return steal.WithOriginalDst(c, dst), nil
 	}
 	l.direct.Add(1)
-	_ = c.SetLinger(0) // nobody would pay for a closed socket that lingers
+	_ = c.SetLinger(0) // a closed socket that lingers would keep memory
 	c.Close()
 	return nil, steal.ErrNotStolen
 }

@@ -212,7 +212,7 @@ func (l *stolenListener) Accept() (net.Conn, error) {
 		return c, nil
 	}
 	l.direct.Add(1)
-	_ = c.SetLinger(0) // nobody would pay for a closed socket that lingers
+	_ = c.SetLinger(0) // a closed socket that lingers would keep memory
 	c.Close()
 	return nil, steal.ErrNotStolen
 }
