@@ -70,7 +70,6 @@ func TestParseErrors(t *testing.T) {
 		":path-prefix:api":               "path 1: missing / at position 14",
 		"/a?b":                           "filters do not see the query at position 3",
 		"a=.{999} b=.{999} c=.{999}":     "expression too large",
-		"a=(?i)[B-𞥂]((":                  "expression too large",
 		"a=" + strings.Repeat("(", 2000): "text is too long",
 	} {
 		if _, err := Parse(split(filter)); err == nil || !strings.Contains(err.Error(), want) {
@@ -130,6 +129,19 @@ func TestIsSelective(t *testing.T) {
 			if got := ShapeOf(split(filter)).IsSelective(); got != want {
 				t.Errorf("IsSelective(%q) = %v", filter, got)
 			}
+		}
+	}
+}
+
+func TestOnlyRequiredLiteralsRuleOutAValue(t *testing.T) {
+	req := &http1.Request{Head: http1.Head{Fields: []http1.Field{{Name: []byte("Cookie"), Value: []byte(strings.Repeat("a", 2000))}}}}
+	for expr, want := range map[string]bool{`(?:\w?){1000}Z0`: false, `(?i)AAA.`: true, `(?:bbb)?a|ccc`: true, `(bbb)*a+`: true} {
+		f, err := Parse(map[string]string{"cookie": expr}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := f.Match(req); got != want {
+			t.Errorf("%s matches: %t, want %t", expr, got, want)
 		}
 	}
 }
