@@ -8,8 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"trivet/internal/fairshare"
 )
 
 // Bounds of a copy buffer, which grows while reads fill it.
@@ -23,10 +21,8 @@ const (
 // is done or this process dies, both are reset at once.
 func Splice(ctx context.Context, a, b net.Conn) { SpliceWithin(ctx, a, b, SpliceLimits{}) }
 
-// SpliceLimits bounds what the peers of a splice can cost. The zero value sets no limits.
+// SpliceLimits holds the timeouts of a splice. The zero value sets none.
 type SpliceLimits struct {
-	// Account pays for buffers beyond the minimum.
-	Account *fairshare.Account
 	// HalfClosed, if nonzero, is how long the caller may stay silent after the server's EOF.
 	// A server that has closed its socket looks like one that is still reading.
 	HalfClosed time.Duration
@@ -34,8 +30,10 @@ type SpliceLimits struct {
 
 // SpliceWithin is like [Splice] for a caller a and a server b.
 func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
-	ResetOnClose(a, true)
-	ResetOnClose(b, true)
+	for _, c := range []net.Conn{a, b} {
+		ResetOnClose(c, true)
+		LimitUnsent(c)
+	}
 	reset := func() {
 		Reset(a)
 		Reset(b)
@@ -44,7 +42,7 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 
 	var wg sync.WaitGroup
 	forward := func(dst, src *spliceEnd) {
-		readErr, writeErr := src.copyTo(dst, limits.Account)
+		readErr, writeErr := src.copyTo(dst)
 		switch {
 		case readErr != nil:
 			Drain(ctx, dst.conn)
@@ -70,7 +68,6 @@ func SpliceWithin(ctx context.Context, a, b net.Conn, limits SpliceLimits) {
 	wg.Wait()
 	for _, c := range []net.Conn{a, b} {
 		ResetOnClose(c, false)
-		limits.Account.FlushSocket(c)
 		_ = c.Close()
 	}
 }
@@ -102,10 +99,9 @@ func (e *spliceEnd) awaitEnd(interval time.Duration) bool {
 
 // copyTo copies data and then EOF to dst. It avoids io.Copy, because splice(2) does
 // not report which side failed and can swallow a reset after a partial write.
-func (e *spliceEnd) copyTo(dst *spliceEnd, account *fairshare.Account) (readErr, writeErr error) {
+func (e *spliceEnd) copyTo(dst *spliceEnd) (readErr, writeErr error) {
 	defer close(e.copied)
 	buf := make([]byte, minCopyBuffer)
-	defer func() { account.Give(fairshare.Bytes(len(buf) - minCopyBuffer)) }()
 	for readErr == nil {
 		var n int
 		if n, readErr = e.conn.Read(buf); n == 0 {
@@ -115,7 +111,7 @@ func (e *spliceEnd) copyTo(dst *spliceEnd, account *fairshare.Account) (readErr,
 			return nil, err
 		}
 		e.active.Store(true)
-		if n == len(buf) && n < maxCopyBuffer && account.Take(fairshare.Bytes(3*n), fairshare.Optional) {
+		if n == len(buf) && n < maxCopyBuffer {
 			buf = make([]byte, 4*n)
 		}
 	}

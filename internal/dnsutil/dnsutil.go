@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-
-	"trivet/internal/fairshare"
 )
 
 const (
@@ -23,22 +21,15 @@ const (
 	udpSize = 1232
 	// maxStrays is the number of responses to other queries after which an attempt fails.
 	maxStrays = 8
-	// attemptWork is the CPU time for a socket in another network namespace, and a query on it.
-	attemptWork = 100 * time.Microsecond
 
 	// A compression pointer of two bytes decodes to a name of up to 1 KiB, so a response is limited
 	// in pointers and in its bytes without compression. Both allow about 4,000 A records.
 	maxPointers, maxExpanded = 8192, 512 << 10
 	// pointerMark is the smallest first byte of a pointer (RFC 1035, section 4.1.4).
 	pointerMark = 0xc0
-	// decodedFactor is the most memory for one byte without compression: an empty string.
-	decodedFactor = 16
 )
 
 var errTooLarge = errors.New("the response of the name server is too large")
-
-// Memory returns an upper bound for the bytes that a response of Exchange occupies.
-func Memory(resp *dns.Msg) int { return decodedFactor * resp.Len() }
 
 // NameError returns an NXDOMAIN response.
 func NameError() *dns.Msg { return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}} }
@@ -86,7 +77,7 @@ type DialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 
 // Exchange returns the first response with the code NOERROR or NXDOMAIN from servers,
 // which are IP addresses. It tries each twice, and repeats a truncated query over TCP.
-// The servers need not be trusted. The [fairshare.Account] of ctx, if any, pays for the CPU time.
+// The servers need not be trusted.
 func Exchange(ctx context.Context, dial DialFunc, servers []string, name string, qtype uint16) (*dns.Msg, error) {
 	if _, ok := dns.IsDomainName(name); !ok {
 		return NameError(), nil // a search domain made it too long
@@ -118,9 +109,6 @@ func Ask(ctx context.Context, dial DialFunc, address string, query *dns.Msg) (*d
 }
 
 func exchangeOnce(ctx context.Context, dial DialFunc, network, address string, query *dns.Msg) (*dns.Msg, error) {
-	if err := fairshare.FromContext(ctx).Pace(ctx, attemptWork); err != nil {
-		return nil, err
-	}
 	attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	conn, err := dial(attempt, network, address)
@@ -141,19 +129,14 @@ func exchangeOnce(ctx context.Context, dial DialFunc, network, address string, q
 			return nil, err
 		}
 		if header.Id == query.Id {
-			return unpack(ctx, wire)
+			return unpack(wire)
 		}
 	}
 	return nil, dns.ErrId
 }
 
 // unpack decodes a response. Like [dns.Msg.Unpack], it may return a part along with an error.
-func unpack(ctx context.Context, wire []byte) (*dns.Msg, error) {
-	done, err := fairshare.FromContext(ctx).StartWork(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer done()
+func unpack(wire []byte) (*dns.Msg, error) {
 	pointers := 0 // at most, since data has such bytes too
 	for _, b := range wire {
 		if b >= pointerMark {
@@ -164,7 +147,7 @@ func unpack(ctx context.Context, wire []byte) (*dns.Msg, error) {
 		return nil, errTooLarge
 	}
 	resp := new(dns.Msg)
-	err = resp.Unpack(wire)
+	err := resp.Unpack(wire)
 	if resp.Len() > maxExpanded {
 		return nil, errTooLarge
 	}

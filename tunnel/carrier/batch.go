@@ -25,11 +25,8 @@ type batchConn struct {
 	// handoffTo names the receiving process, writes are dropped.
 	recorded  []byte
 	handoffTo string
-	// isServer is set at the node's end of a direct or relayed connection.
-	isServer bool
 	// handshake is set during the TLS handshake.
 	handshake *limit.Handshake
-	progress  limit.Progress
 
 	// TLS also writes from Read, to send alerts.
 	writeMu  sync.Mutex
@@ -49,7 +46,7 @@ func (b *batchConn) Read(p []byte) (int, error) {
 	if b.handshake != nil {
 		return b.handshake.Read(p, b.readBatched)
 	}
-	return b.progress.Read(p, b.readBatched)
+	return b.readBatched(p)
 }
 
 func (b *batchConn) readBatched(p []byte) (int, error) {
@@ -85,12 +82,6 @@ func (b *batchConn) Write(p []byte) (int, error) {
 	defer b.writeMu.Unlock()
 	if b.handoffTo != "" {
 		return len(p), nil
-	}
-	if !b.batching && b.handshake != nil {
-		b.handshake.Yield() // the peer can block the write
-		if b.isServer {
-			b.handshake.LimitAlert(b.Conn)
-		}
 	}
 	if !b.batching || b.buffered+len(p) > batchSize {
 		if err := b.flushLocked(); err != nil {

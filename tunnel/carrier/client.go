@@ -265,7 +265,7 @@ func (d *redialer) exchangeHello(l *link) (offset uint64, err error) {
 	}
 	if s == nil {
 		c.mu.Lock()
-		d.session, d.process = c.addSessionLocked(d.id, l, "", true, welcome.GetMaxStreams(), nil), welcome.GetProcess()
+		d.session, d.process = c.addSessionLocked(d.id, l, "", true, welcome.GetMaxStreams()), welcome.GetProcess()
 		c.mu.Unlock()
 		d.started <- d.session
 		if _, err := d.session.beginResume(d.generation); err != nil {

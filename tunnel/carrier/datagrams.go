@@ -12,9 +12,6 @@ import (
 	"trivet/internal/sys/sockerr"
 )
 
-// datagramWork estimates the CPU time of sending a datagram, for which two bytes of a stream suffice.
-const datagramWork = 4 * time.Microsecond
-
 // A datagramBuffer holds a length prefix and the largest datagram.
 type datagramBuffer [2 + 1<<16 - 1]byte
 
@@ -32,10 +29,6 @@ type Datagrams struct {
 	buf  *datagramBuffer
 	// part holds an incomplete datagram. The writer owns it.
 	part []byte
-	// pay, unless it is nil, charges the peer for sending its datagrams, and may wait. The writer
-	// owns unpaid.
-	pay    func(time.Duration)
-	unpaid time.Duration
 
 	idle time.Duration
 
@@ -181,11 +174,6 @@ func cutDatagram(b []byte) (datagram, rest []byte) {
 }
 
 func (d *Datagrams) send(b []byte) {
-	d.unpaid += datagramWork
-	if d.unpaid >= workBatch && d.pay != nil {
-		d.pay(d.unpaid)
-		d.unpaid = 0
-	}
 	d.resetIdleTimer()
 	// An oversized datagram is dropped without ending the flow.
 	if _, err := d.Conn.Write(b); err != nil && !errors.Is(err, sockerr.MessageTooLong) {

@@ -36,9 +36,9 @@
 //
 // # Memory
 //
-// A process has at most [Config.MaxStreams] streams, each entitled to
+// A peer opens at most [Config.MaxStreams] streams in a session, each entitled to
 // [flow.MinWindow]. Larger buffers come from a [flow.Budget]. An idle stream holds
-// no buffer.
+// no buffer, and [Splice] stops reading from its socket while the peer has no room.
 //
 // All exported types are safe for concurrent use.
 package carrier

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -37,11 +36,11 @@ type Config struct {
 	Handle func(ctx context.Context, st *Stream)
 	// Budget is normally shared by the whole process.
 	Budget *flow.Budget
-	// Resources, if not nil, pays for the sessions and streams of peers, by tenant.
-	Resources *fairshare.Pool
-	Logger    *slog.Logger
-	// MaxStreams limits the streams that a peer has open; it waits for further ones. Without
-	// Resources, it also limits those of all peers together, and further ones are rejected.
+	// Admit, if not nil, is called for each stream that the peer opens, and rejects it by
+	// returning an error. It must not block.
+	Admit  func() error
+	Logger *slog.Logger
+	// MaxStreams limits the streams that a peer has open in one session; it waits for further ones.
 	MaxStreams int
 	// ResumeTimeout is how long streams survive without a carrier.
 	ResumeTimeout time.Duration
@@ -70,7 +69,6 @@ type endpoint struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	peerStreams                                   atomic.Int64
 	opened, rejected, withdrawn, resumed, in, out atomic.Uint64
 	violations                                    atomic.Uint64
 

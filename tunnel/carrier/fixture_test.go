@@ -39,7 +39,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const testOwner = "session-1"
 
 // A fixture connects a client to a node through three relays. Its cleanup checks that
-// no budget or stream slot has leaked.
+// no budget has leaked.
 type fixture struct {
 	t    *testing.T
 	ca   *pki.CA
@@ -92,9 +92,6 @@ func newFixture(t *testing.T) *fixture {
 		f.wg.Wait()
 		if n := cfg.Budget.Used(); n != 0 {
 			t.Errorf("%d bytes of the budget leaked", n)
-		}
-		if f.client != nil && (f.client.peerStreams.Load() != 0 || f.node.peerStreams.Load() != 0) {
-			t.Errorf("stream slots leaked: %d on the client, %d on the node", f.client.peerStreams.Load(), f.node.peerStreams.Load())
 		}
 	})
 	return f

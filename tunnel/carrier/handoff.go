@@ -39,7 +39,6 @@ func detectHandoff(cfg *tls.Config, self string) {
 // named. If that process is gone, this one continues and rejects the resumption.
 func (n *Node) acceptTLS(conn net.Conn) (*link, error) {
 	b := newBatchConn(conn)
-	b.isServer = true
 	// A crafted name could otherwise make this process hand a connection to itself forever.
 	_, wasHandedOff := conn.(*Handoff)
 	if n.handoff != nil && !wasHandedOff {
@@ -53,7 +52,5 @@ func (n *Node) acceptTLS(conn net.Conn) (*link, error) {
 	if n.handoff(b.handoffTo, h) == nil {
 		return nil, errHandedOff
 	}
-	b = newBatchConn(h)
-	b.isServer = true
-	return handshakeTLS(b, tls.Server, n.cfg.TLS)
+	return handshakeTLS(newBatchConn(h), tls.Server, n.cfg.TLS)
 }

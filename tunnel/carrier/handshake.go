@@ -32,7 +32,6 @@ func handshakeTLS(conn *batchConn, side func(net.Conn, *tls.Config) *tls.Conn, c
 	t := side(conn, cfg)
 	conn.handshake = new(limit.Handshake)
 	err := t.Handshake()
-	conn.handshake.Yield()
 	conn.handshake = nil
 	if err != nil {
 		return nil, err
@@ -42,7 +41,7 @@ func handshakeTLS(conn *batchConn, side func(net.Conn, *tls.Config) *tls.Conn, c
 		return nil, err
 	}
 	conn.startBatching()
-	return &link{conn: conn, tls: t, in: conn.progress.Watch(t), peer: peer, handshakeRTT: time.Since(start)}, nil
+	return &link{conn: conn, tls: t, peer: peer, handshakeRTT: time.Since(start)}, nil
 }
 
 // writeMessage sends m, preceded by its length in two bytes.
@@ -60,11 +59,11 @@ func (l *link) writeMessage(m proto.Message) error {
 // readMessage receives a message sent by writeMessage.
 func (l *link) readMessage(m proto.Message) error {
 	var size [2]byte
-	if _, err := io.ReadFull(l.in, size[:]); err != nil {
+	if _, err := io.ReadFull(l.tls, size[:]); err != nil {
 		return err
 	}
 	b := make([]byte, binary.BigEndian.Uint16(size[:]))
-	if _, err := io.ReadFull(l.in, b); err != nil {
+	if _, err := io.ReadFull(l.tls, b); err != nil {
 		return err
 	}
 	return proto.Unmarshal(b, m)

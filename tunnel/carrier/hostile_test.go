@@ -12,15 +12,10 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/test/kit/wait"
 	"trivet/tunnel/flow"
@@ -181,7 +176,6 @@ func TestPeerStallsInFrameWithoutReading(t *testing.T) {
 
 func TestPeerCannotGrowTheLogFromInsideAFrame(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
-		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 8 << 20, Files: 1 << 20}, 1)
 		f.startNode()
 		hello := newHello(1)
 		hello.MaxStreams = math.MaxUint32
@@ -190,17 +184,21 @@ func TestPeerCannotGrowTheLogFromInsideAFrame(t *testing.T) {
 		f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
 		check(t, l.write(frame(kindData, 1, make([]byte, 1000)...)[:flow.HeaderSize]))
 		request := &carrierv1.Open{Target: &carrierv1.Open_Warning{Warning: &carrierv1.Warning{Message: strings.Repeat("x", 900)}}}
-		for range 100 {
-			_ = l.write([]byte{0}) // a sign of life; it fails once the node has had enough
-			for range 100 {
-				if st, err := f.node.Open(t.Context(), "hostile", request); err == nil {
-					st.Close()
-				}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		f.wg.Go(func() {
+			for ctx.Err() == nil && l.write([]byte{0}) == nil { // a sign of life
+				time.Sleep(tickInterval) // on the bubble's clock
 			}
-			time.Sleep(tickInterval) // on the bubble's clock
+		})
+		// A stream counts toward the limit until the peer acknowledges its end.
+		for range DefaultMaxStreams {
+			st, err := f.node.Open(ctx, "hostile", request)
+			check(t, err)
+			st.Close()
 		}
-		if n, log := f.node.Stats().Violations, f.log.String(); n != 1 || !strings.Contains(log, "unacknowledged") {
-			t.Errorf("%d violations and log %q, want one for the unacknowledged bytes", n, log)
+		if _, err := f.node.Open(ctx, "hostile", request); err == nil {
+			t.Error("the node keeps logging streams that the peer does not acknowledge")
 		}
 	})
 }
@@ -288,127 +286,4 @@ func FuzzPeer(f *testing.F) {
 			sendUntilClosed(t, l, input)
 		})
 	})
-}
-
-func TestOneTenantCannotTakeAllStreams(t *testing.T) {
-	simulate(t, func(t *testing.T, f *fixture) {
-		const memory = 8 << 20
-		resources := fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: 1 << 20}, 1)
-		t.Cleanup(func() {
-			if used, _ := resources.Usage(); used != (fairshare.Cost{}) {
-				t.Errorf("%+v leaked", used)
-			}
-		})
-		f.nodeConfig.Resources, f.nodeConfig.MaxStreams = resources, 256
-		f.start()
-		// Each session is within its own limit, and together they ask for 48 MiB.
-		for session := range 4 {
-			l, err := f.dialRaw(f.clientTLS("mallory"), newHello(session))
-			if err != nil {
-				wantCode(t, err, codes.ResourceExhausted)
-				continue
-			}
-			f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
-			for id := range uint64(256) {
-				check(t, l.write(frame(kindOpen, 2*id+1)))
-			}
-			synctest.Wait()
-		}
-		if used, _ := resources.Usage(); used.Bytes > memory/2 {
-			t.Errorf("the node holds %d bytes", used.Bytes)
-		}
-		opener := f.own(f.client.Open(t.Context(), &carrierv1.Open{}))
-		for st := f.accept(); ; st = f.accept() {
-			if st.Peer().ID.Name == "alice" {
-				st.Accept()
-				break
-			}
-		}
-		check(t, opener.WaitAccepted(t.Context()))
-	})
-}
-
-func wantCode(t *testing.T, err error, want codes.Code) {
-	t.Helper()
-	if errs.Code(err) != want {
-		t.Errorf("error = %v, want code %v", err, want)
-	}
-}
-
-func TestResumesDoNotPileUp(t *testing.T) {
-	simulate(t, func(t *testing.T, f *fixture) {
-		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 1e-5)
-		f.start()
-		// The handshake alone puts the tenant into debt, so the node does not read this carrier.
-		_, err := f.dialRaw(f.clientTLS("mallory"), newHello(1))
-		check(t, err)
-		const resumes = 5
-		var replaced atomic.Int32
-		for i := range uint64(resumes) {
-			hello := newHello(1)
-			hello.Resume, hello.Generation = true, 2+i
-			f.wg.Go(func() {
-				if _, err := f.dialRaw(f.clientTLS("mallory"), hello); errs.Code(err) == codes.Aborted {
-					replaced.Add(1)
-				}
-			})
-			time.Sleep(time.Second) // on the bubble's clock
-		}
-		if n := replaced.Load(); n != resumes-1 {
-			t.Errorf("%d of %d handshakes still wait, want 1", resumes-n, resumes)
-		}
-	})
-}
-
-func TestFloodOfFramesIsPaced(t *testing.T) {
-	simulate(t, func(t *testing.T, f *fixture) {
-		// At this rate, the burst is 10 ms of CPU time, and the flood is worth 200 ms.
-		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 0.01)
-		f.start()
-		l, err := f.dialRaw(f.clientTLS("mallory"), newHello(1))
-		check(t, err)
-		const pairs = 2000
-		var flood []byte
-		for id := range uint64(pairs) {
-			flood = slices.Concat(flood, frame(kindOpen, 2*id+1, 0xff), frame(kindReset, 2*id+1))
-		}
-		f.wg.Go(func() { _, _ = io.Copy(io.Discard, l.tls) })
-		f.wg.Go(func() { _ = l.write(flood) })
-		time.Sleep(time.Second) // on the bubble's clock
-		if n := f.node.Stats().Opened; n == 0 || n > pairs/4 {
-			t.Errorf("the node has handled %d of %d streams", n, pairs)
-		}
-		opener := f.own(f.client.Open(t.Context(), &carrierv1.Open{}))
-		f.accept().Accept()
-		check(t, opener.WaitAccepted(t.Context()))
-	})
-}
-
-func TestEmptyDatagramsArePaced(t *testing.T) {
-	simulate(t, func(t *testing.T, f *fixture) {
-		// At this rate, the burst is 10 ms of CPU time, and the datagrams are worth 64 ms.
-		f.nodeConfig.Resources = fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 1 << 20}, 0.01)
-		f.start()
-		const datagrams = 16_000
-		node, client := f.inbound()
-		conn, far := net.Pipe()
-		defer far.Close()
-		sink := &countingConn{Conn: conn}
-		f.spliceConn(t.Context(), node, NewDatagrams(sink, 0))
-		f.wg.Go(func() { _, _ = client.Write(make([]byte, 2*datagrams)) })
-		time.Sleep(time.Second) // on the bubble's clock
-		if n := sink.writes.Load(); n == 0 || n > datagrams/2 {
-			t.Errorf("the node has sent %d of %d datagrams", n, datagrams)
-		}
-	})
-}
-
-type countingConn struct {
-	net.Conn
-	writes atomic.Int32
-}
-
-func (c *countingConn) Write(p []byte) (int, error) {
-	c.writes.Add(1)
-	return len(p), nil
 }

@@ -13,7 +13,6 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/tunnel/flow"
 )
 
@@ -34,24 +33,15 @@ const maxWriteBlocks = batchSize/(16<<10) - 1
 // buffer, so that writing them does not block.
 const maxInlineWrite = 4 << 10
 
-// workBatch is the CPU time of frames that a peer pays for at once. A handshake takes about as much.
-const workBatch = time.Millisecond
-
-// wakeWork estimates the CPU time of waking a goroutine in vain.
-const wakeWork = time.Microsecond
-
 var errPaused = errs.Errorf(codes.Unavailable, "process was paused")
 
 // A link is one carrier: a TLS connection that has completed its handshake.
 type link struct {
 	conn         *batchConn
 	tls          *tls.Conn
-	in           io.Reader // reads from tls
 	peer         pki.ID
 	path         string
 	handshakeRTT time.Duration
-	// account pays for the socket. It is nil at the client.
-	account *fairshare.Account
 
 	// The session's mutex guards the remaining fields.
 	err          error
@@ -69,7 +59,6 @@ type link struct {
 func (l *link) fail(cause error) {
 	if l.err == nil {
 		l.err = cause
-		l.account.FlushSocket(l.conn.Conn)
 		_ = l.conn.Close() // closing TLS could block on a write
 	}
 }
@@ -150,23 +139,16 @@ func (s *session) confirmCloseLocked(l *link) {
 func (s *session) readLoop(l *link) error {
 	var header [flow.HeaderSize]byte
 	var body []byte
-	unpaid := workBatch // for the handshake
 	for {
-		if unpaid >= workBatch {
-			// A tenant in debt is not read. If the endpoint closes, reading goes on until the peer confirms.
-			_ = s.account.Pace(s.endpoint.ctx, unpaid)
-			unpaid = 0
-		}
-		if _, err := io.ReadFull(l.in, header[:]); err != nil {
+		if _, err := io.ReadFull(l.tls, header[:]); err != nil {
 			return err
 		}
 		h, err := flow.ParseHeader(&header)
 		if err != nil {
 			return err
 		}
-		unpaid += h.Work()
 		body = slices.Grow(body[:0], h.Size)[:h.Size]
-		if _, err := io.ReadFull(l.in, body); err != nil {
+		if _, err := io.ReadFull(l.tls, body); err != nil {
 			return err
 		}
 		if err := s.receive(l, h, body); err != nil {

@@ -13,11 +13,10 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// Limits on a node's sessions: in total, and for one tenant.
+// Limits on a node's sessions: in total, and for one identity.
 const (
 	maxSessions          = 4096
 	maxSessionsPerClient = 256
@@ -67,12 +66,8 @@ func (n *Node) Serve(conn net.Conn, handshakeDone func()) error {
 		handshakeDone()
 	}
 	if err != nil {
-		if !errors.Is(err, errHandedOff) {
-			fairshare.DropUnsent(conn)
-		}
 		return err
 	}
-	s.account.WatchSocket(l.conn.Conn)
 	if n.retired.Load() {
 		s.goAway()
 	}
@@ -101,7 +96,6 @@ func (n *Node) handshake(conn net.Conn) (*session, *link, error) {
 	if err := errors.Join(l.writeMessage(welcome), conn.SetDeadline(time.Time{})); err != nil {
 		return nil, nil, err
 	}
-	l.account = s.account
 	_, err = s.attach(l, hello.GetGeneration(), hello.GetReceived())
 	return s, l, err
 }
@@ -136,17 +130,16 @@ func (n *Node) findSession(l *link, hello *carrierv1.Hello) (*session, error) {
 		// The client is looking for the successor and would add a session per attempt.
 		return nil, errs.Errorf(codes.Unavailable, "node process is retiring")
 	}
-	owned, tenant := 0, l.peer.Tenant()
+	owned := 0
 	for _, s := range n.sessions {
-		if s.tenant == tenant {
+		if s.peer.Load().ID == l.peer {
 			owned++
 		}
 	}
-	account := n.cfg.Resources.Open(tenant)
-	if len(n.sessions) >= maxSessions || owned >= maxSessionsPerClient || !account.Take(sessionCost, fairshare.Normal) {
+	if len(n.sessions) >= maxSessions || owned >= maxSessionsPerClient {
 		return nil, errs.Errorf(codes.ResourceExhausted, "too many tunnels: %d on the node, %d of this user", len(n.sessions), owned)
 	}
-	return n.addSessionLocked(id, l, owner, false, hello.GetMaxStreams(), account), nil
+	return n.addSessionLocked(id, l, owner, false, hello.GetMaxStreams()), nil
 }
 
 func (n *Node) isSameClient(s *session, l *link) bool {

@@ -15,7 +15,6 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/gostack"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel"
@@ -34,10 +33,6 @@ const (
 	// closeTimeout limits the wait for the peer to confirm the end of a session.
 	closeTimeout = 3 * time.Second
 )
-
-// What a peer pays for a session, which has a log and buffers for its carrier, and for a stream
-// that it opens, which has the smallest window and usually leads to a socket.
-var sessionCost, streamCost = fairshare.Cost{Bytes: 1152 << 10, Files: 1}, fairshare.Cost{Bytes: 48 << 10, Files: 1}
 
 // sessionID is chosen at random by the client.
 type sessionID [16]byte
@@ -67,10 +62,6 @@ type session struct {
 	peer     atomic.Pointer[Peer] // its TLS state is that of the latest carrier
 	client   bool
 	created  time.Time
-	tenant   string // of the peer
-	// account has paid sessionCost. It is nil without Config.Resources.
-	account *fairshare.Account
-	budget  *flow.Budget
 	// goingAway is closed when the node retires; done when the session has ended.
 	goingAway, done chan struct{}
 
@@ -92,18 +83,17 @@ type session struct {
 }
 
 // addSessionLocked starts a session that has no carrier yet.
-func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client bool, peerMaxStreams uint32, account *fairshare.Account) *session {
+func (e *endpoint) addSessionLocked(id sessionID, l *link, owner string, client bool, peerMaxStreams uint32) *session {
 	now := time.Now()
 	s := &session{
 		endpoint: e, id: id, client: client, created: now, suspendedAt: now,
-		tenant: l.peer.Tenant(), account: account, budget: e.cfg.Budget.Share(account),
 		local: l.conn.LocalAddr(), remote: l.conn.RemoteAddr(),
 		goingAway: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.peer.Store(&Peer{ID: l.peer, TLS: l.tls.ConnectionState(), Owner: owner})
 	s.output.L = &s.mu
 	s.flow = flow.NewSession(flow.Config{
-		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(min(peerMaxStreams, DefaultMaxStreams)), Budget: s.budget,
+		Client: client, MaxStreams: e.cfg.MaxStreams, PeerMaxStreams: int(min(peerMaxStreams, DefaultMaxStreams)), Budget: e.cfg.Budget,
 		Now: func() time.Duration { return time.Since(now) }, OnOpen: s.handleOpen,
 	})
 	e.sessions[id], e.byOwner[owner] = s, append(e.byOwner[owner], s)
@@ -193,10 +183,6 @@ func (s *session) tick() {
 	case s.link != nil:
 		s.flow.Tick()
 		s.checkPeerLocked(s.link)
-		if err := s.flow.CheckLog(); err != nil {
-			s.detachLocked(err)
-			s.endOnViolationLocked(err)
-		}
 	case suspended >= timeout:
 		s.endLocked(errs.New(codes.Unavailable, ReasonLost, "no carrier for %s", timeout))
 	case !s.client && s.state == stateSuspended && suspended >= absentAfter+reconnectTrips*s.flow.RTT():
@@ -267,7 +253,6 @@ func (s *session) endLocked(err error) {
 		st.failLocked(err, false)
 	}
 	s.flow.Release()
-	s.account.Give(sessionCost)
 	close(s.done)
 }
 
@@ -291,10 +276,7 @@ func (s *session) beginResume(generation uint64) (uint64, error) {
 	s.generation = generation
 	if l := s.link; l != nil {
 		l.fail(errReplaced)
-		// The old carrier's reader may wait long for its tenant's turn. Only the newest
-		// carrier waits for it, or a client could pile them up.
-		s.progress.notify()
-		_ = s.waitLocked(context.Background(), func() bool { return s.link != l || s.generation != generation })
+		_ = s.waitLocked(context.Background(), func() bool { return s.link != l })
 	}
 	if s.generation != generation {
 		return 0, errReplaced
@@ -356,14 +338,7 @@ func (s *session) open(ctx context.Context, req *carrierv1.Open) (*Stream, error
 	s.mu.Lock()
 	defer s.unlock()
 	unusable := func() bool { return s.state == stateAbsent || (s.client && s.flow.GoingAway()) }
-	ready := func() bool {
-		if unusable() || s.flow.CanOpen() {
-			return true
-		}
-		// The peer sets the limit, and each of its acknowledgments wakes all who wait.
-		s.account.Charge(wakeWork)
-		return false
-	}
+	ready := func() bool { return unusable() || s.flow.CanOpen() }
 	if err := s.waitLocked(ctx, ready); err != nil {
 		return nil, err
 	}
@@ -380,13 +355,13 @@ func (s *session) handleOpen(fs *flow.Stream, metadata []byte) {
 	e := s.endpoint
 	st := s.newStream(new(carrierv1.Open))
 	st.flow, fs.Handler, st.fromPeer = fs, (*streamEvents)(st), true
-	st.paid = s.account.Take(streamCost, fairshare.Normal)
 	var err error
+	if e.cfg.Admit != nil {
+		err = e.cfg.Admit()
+	}
 	switch {
-	case e.peerStreams.Add(1) > int64(e.cfg.MaxStreams) && s.account == nil:
-		err = errs.Errorf(codes.ResourceExhausted, "stream limit of %d reached", e.cfg.MaxStreams)
-	case !st.paid:
-		err = errs.Errorf(codes.ResourceExhausted, "the connections of %s have used up its share of the node", s.tenant)
+	case err != nil:
+		// The peer gets the refusal as it is.
 	case e.ctx.Err() != nil:
 		err = errClosed // a node may already have withdrawn the stream
 	case proto.Unmarshal(metadata, st.stats.Request) != nil:

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/gostack"
 	"trivet/tunnel"
 	"trivet/tunnel/flow"
@@ -32,13 +31,10 @@ func Splice(ctx context.Context, st *Stream, conn net.Conn) error {
 func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) error {
 	// If this process dies, the local peer must not mistake the truncation for EOF.
 	tunnel.ResetOnClose(conn, true)
+	tunnel.LimitUnsent(conn)
 	s := st.session
 	sp := &splicer{stream: st, socket: newSocket(conn), observer: o}
-	if d, ok := conn.(*Datagrams); ok {
-		d.pay = func(work time.Duration) { _ = s.account.Pace(ctx, work) } // ctx also resets st
-	}
 	defer context.AfterFunc(ctx, func() { st.Reset(errCanceled) })()
-	defer sp.dropEarly()
 
 	var uploader sync.WaitGroup
 	s.mu.Lock()
@@ -52,7 +48,6 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 
 	if errors.Is(err, ErrDetached) {
 		tunnel.ResetOnClose(conn, false)
-		st.Account().FlushSocket(conn)
 		_ = conn.Close()
 		uploader.Wait()
 		return err
@@ -66,7 +61,6 @@ func SpliceObserved(ctx context.Context, st *Stream, conn net.Conn, o Observer) 
 		return &UndeliveredError{Data: sp.early}
 	case err == nil, !aborted && tunnel.Drain(ctx, conn) && sp.finDelivered:
 		tunnel.ResetOnClose(conn, false)
-		st.Account().FlushSocket(conn)
 		_ = conn.Close()
 	default:
 		tunnel.Reset(conn)
@@ -83,8 +77,6 @@ type splicer struct {
 	// early holds the data read while the connection can still go elsewhere. Flow control
 	// bounds it until the stream is delivered, and maxDeclinable after that. upload owns it.
 	early []byte
-	// earlyCharge is the part of early that the peer's account pays for.
-	earlyCharge int
 
 	// The session's mutex guards the remaining fields.
 	uploadDone, finDelivered, detached bool
@@ -115,7 +107,7 @@ func (sp *splicer) upload() {
 // copyToStream returns the error that ends reading. If the stream fails, it keeps
 // reading, so that a local peer that is blocked in a write gets to read its response.
 func (sp *splicer) copyToStream() error {
-	st, buffers := sp.stream, &uploadBuffers{budget: sp.stream.session.budget}
+	st, buffers := sp.stream, &uploadBuffers{budget: sp.stream.session.endpoint.cfg.Budget}
 	retain := !st.fromPeer && !st.session.client
 	for {
 		buf, n, err := sp.socket.read(buffers)
@@ -123,7 +115,6 @@ func (sp *splicer) copyToStream() error {
 			return err
 		}
 		p := (*buf)[:n]
-		buffers.bulk = n >= smallBuffers.size
 		if retain {
 			retain = sp.retainEarly(p)
 		}
@@ -135,27 +126,36 @@ func (sp *splicer) copyToStream() error {
 		if err != nil && retain && sp.retainEarly(nil) {
 			return err // undelivered: leave the rest in the socket
 		}
+		buffers.credit = 0
+		if n >= smallBuffers.size { // more is probably waiting
+			buffers.credit = st.credit()
+		}
 	}
 }
 
-// uploadBuffers is a bufferSource that lends large buffers while bulk is set and the budget allows.
+// uploadBuffers is a bufferSource that lends large buffers for bulk data while the budget allows.
+// It cuts them to what the peer has room for, so a stalled stream holds only a small one.
 type uploadBuffers struct {
 	budget *flow.Budget
-	bulk   bool
+	// credit is the peer's room in bytes, or 0 if the stream has no bulk data.
+	credit int
 }
 
 func (u *uploadBuffers) get() *[]byte {
-	if u.bulk && u.budget.Reserve(largeBuffers.size) {
-		return largeBuffers.get()
+	if u.credit <= flow.MinWindow || !u.budget.Reserve(largeBuffers.size) {
+		return smallBuffers.get()
 	}
-	return smallBuffers.get()
+	buf := largeBuffers.get()
+	*buf = (*buf)[:min(u.credit, largeBuffers.size)]
+	return buf
 }
 
 func (u *uploadBuffers) put(buf *[]byte) {
-	if len(*buf) == smallBuffers.size {
+	if cap(*buf) == smallBuffers.size {
 		smallBuffers.put(buf)
 		return
 	}
+	*buf = (*buf)[:largeBuffers.size]
 	largeBuffers.put(buf)
 	u.budget.Release(largeBuffers.size)
 }
@@ -166,25 +166,13 @@ func (sp *splicer) retainEarly(p []byte) bool {
 	st := sp.stream
 	st.session.mu.Lock()
 	defer st.session.mu.Unlock()
-	// A peer that never answers must pay for what is kept in case it declines.
-	declinable := !st.flow.Accepted() && len(sp.early)+len(p) <= maxDeclinable && st.Account().Take(fairshare.Bytes(len(p)), fairshare.Urgent)
-	if declinable {
-		sp.earlyCharge += len(p)
-	}
+	declinable := !st.flow.Accepted() && len(sp.early)+len(p) <= maxDeclinable
 	if st.flow.Delivered() && !declinable && !st.withdrawn {
-		st.committed = true
-		sp.dropEarly()
+		st.committed, sp.early = true, nil
 		return false
 	}
 	sp.early = append(sp.early, p...)
 	return true
-}
-
-func (sp *splicer) dropEarly() {
-	if sp.earlyCharge > 0 {
-		sp.stream.Account().Give(fairshare.Bytes(sp.earlyCharge))
-	}
-	sp.early, sp.earlyCharge = nil, 0
 }
 
 // downloadLocked copies from the stream to the socket until both directions have

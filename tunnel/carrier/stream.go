@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/fairshare"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/tunnel/flow"
 )
@@ -21,7 +20,6 @@ import (
 type Stream struct {
 	session  *session
 	fromPeer bool
-	paid     bool       // the session's account holds streamCost
 	writeMu  sync.Mutex // serializes Write
 
 	// The session's mutex guards the remaining fields.
@@ -108,12 +106,25 @@ func (st *Stream) Accept() {
 // which the peer rejected it. Reading and writing need not wait for this.
 func (st *Stream) WaitAccepted(ctx context.Context) error {
 	s := st.session
+	// Waiting on the session would wake every waiter for each stream of a burst.
+	stop := context.AfterFunc(ctx, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		st.write.ready.Broadcast()
+	})
+	defer stop()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.waitLocked(ctx, func() bool { return st.flow.Accepted() || st.err != nil }); err != nil || st.flow.Accepted() {
-		return err
+	for !st.flow.Accepted() {
+		if st.err != nil {
+			return st.err
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		st.write.ready.Wait()
 	}
-	return st.err
+	return nil
 }
 
 // Read implements [net.Conn]. After a reset by the peer, it returns the data sent
@@ -173,6 +184,13 @@ func (st *Stream) Write(p []byte) (int, error) {
 	st.stats.Out += uint64(n)
 	s.endpoint.out.Add(uint64(n))
 	return n, err
+}
+
+// credit returns the number of bytes that the peer has room for.
+func (st *Stream) credit() int {
+	st.session.mu.Lock()
+	defer st.session.mu.Unlock()
+	return st.flow.Credit()
 }
 
 func (st *Stream) writeErrLocked() error {
@@ -255,16 +273,7 @@ func (st *Stream) closeLocked() {
 	st.flow.Close()
 	st.read.setDeadline(time.Time{})
 	st.write.setDeadline(time.Time{})
-	if st.fromPeer {
-		st.session.endpoint.peerStreams.Add(-1)
-	}
-	if st.paid {
-		st.session.account.Give(streamCost)
-	}
 }
-
-// Account returns the account that pays for what the peer asks of this side. It may be nil.
-func (st *Stream) Account() *fairshare.Account { return st.session.account }
 
 // failLocked records the first error and wakes all waiters. If abort is set, buffered
 // data is no longer delivered.
@@ -275,9 +284,6 @@ func (st *Stream) failLocked(err error, abort bool) {
 	st.aborted = st.aborted || abort
 	st.read.ready.Broadcast()
 	st.write.ready.Broadcast()
-	if !st.flow.Accepted() {
-		st.session.progress.notify()
-	}
 	if st.splice != nil {
 		st.splice.limitWriteLocked()
 	}
@@ -323,7 +329,7 @@ type streamEvents Stream
 
 func (e *streamEvents) Readable() { e.read.ready.Broadcast() }
 func (e *streamEvents) Sent()     { e.write.ready.Broadcast() }
-func (e *streamEvents) Accepted() { e.session.progress.notify() }
+func (e *streamEvents) Accepted() { e.write.ready.Broadcast() }
 
 // Deliver writes straight to a spliced socket, which saves a copy and a goroutine switch.
 func (e *streamEvents) Deliver(p []byte) int {

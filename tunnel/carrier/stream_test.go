@@ -1,11 +1,13 @@
 package carrier
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
 	"net"
 	"os"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -193,15 +195,81 @@ func TestOpenStopsWaitingForAbsentClient(t *testing.T) {
 	})
 }
 
-func TestClientsShareStreamLimitOfNode(t *testing.T) {
+func TestRefusalSparesOpenStreams(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
-		f.nodeConfig.MaxStreams = 1
-		_, held := f.start().outbound()
-		f.startClient()
-		wantReason(t, readAll(t, f.own(f.client.Open(t.Context(), &carrierv1.Open{})), ""), "RESOURCE_EXHAUSTED: limit")
-		held.Close()
-		a, b := f.outbound()
+		var full atomic.Bool
+		f.nodeConfig.Admit = func() error {
+			if full.Load() {
+				return errs.Errorf(codes.ResourceExhausted, "no room")
+			}
+			return nil
+		}
+		a, b := f.start().outbound()
+		full.Store(true)
+		refused := f.own(f.client.Open(t.Context(), &carrierv1.Open{}))
+		wantReason(t, refused.WaitAccepted(t.Context()), "RESOURCE_EXHAUSTED: no room")
 		check(t, exchange(a, b, 10))
+		full.Store(false)
+		a, b = f.outbound()
+		check(t, exchange(a, b, 10))
+	})
+}
+
+func TestTenThousandStreams(t *testing.T) {
+	for name, open := range directions {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, f *fixture) {
+				f.start()
+				var openers, acceptors []*Stream
+				for range 10_000 {
+					a, b := open(f)
+					openers, acceptors = append(openers, a), append(acceptors, b)
+					f.wg.Go(func() {
+						if err := a.WaitAccepted(t.Context()); err != nil {
+							t.Errorf("WaitAccepted() = %v", err)
+						}
+					})
+				}
+				for i, b := range acceptors {
+					b.Accept()
+					check(t, exchange(openers[i], b, 10))
+				}
+			})
+		})
+	}
+}
+
+// The node must stop reading for a client that does not read, and keep its budget for others.
+func TestStalledClientLeavesTheBudgetToOthers(t *testing.T) {
+	simulate(t, func(t *testing.T, f *fixture) {
+		const streams = 1000
+		budget := &flow.Budget{Bytes: 64 << 20}
+		f.nodeConfig.Budget = budget
+		f.start()
+		data := randomBytes(1 << 20)
+		var stalled *Stream
+		for range streams {
+			a, b := f.inbound()
+			b.Accept()
+			app, conn := net.Pipe()
+			defer app.Close()
+			f.spliceConn(t.Context(), a, conn)
+			f.wg.Go(func() { _, _ = app.Write(data) })
+			stalled = b
+		}
+		time.Sleep(time.Minute) // on the bubble's clock
+		if used := budget.Used(); used > budget.Bytes/2 {
+			t.Errorf("stalled streams hold %d of %d bytes", used, budget.Bytes)
+		}
+		if n := f.node.Stats().Out; n > streams*uint64(len(data))/8 {
+			t.Errorf("the node has sent %d bytes that nobody reads", n)
+		}
+		a, b := f.inbound()
+		check(t, exchange(a, b, len(data)))
+		got := make([]byte, len(data))
+		if _, err := io.ReadFull(stalled, got); err != nil || !bytes.Equal(got, data) {
+			t.Errorf("a stalled stream did not continue intact: %v", err)
+		}
 	})
 }
 

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"time"
 )
 
 // Frame size limits, in bytes.
@@ -82,15 +81,4 @@ func (h Header) encode() (b [HeaderSize]byte) {
 	binary.BigEndian.PutUint32(b[:], uint32(h.kind)<<24|uint32(h.Size))
 	binary.BigEndian.PutUint64(b[4:], h.id)
 	return b
-}
-
-// Work estimates the CPU time that a frame costs its receiver, apart from copying its body.
-func (h Header) Work() time.Duration {
-	switch h.kind {
-	case kindOpen, kindWithdrawn:
-		return 100 * time.Microsecond // a handler, a grant to verify, and usually a socket
-	case kindPing:
-		return 20 * time.Microsecond // a write
-	}
-	return time.Microsecond
 }

@@ -10,12 +10,10 @@ import (
 )
 
 const (
-	// Control frames are exempt from the pacer, so a peer that provokes replies but
-	// never acknowledges them could grow the log without bound. A log may exceed the
-	// pacer's limit by logAllowance; beyond that, its peer's account
-	// pays, or all sessions share maxOverdraft.
-	logAllowance = 512 << 10
-	maxOverdraft = 64 << 20
+	// Control frames are exempt from the pacer, so a peer that provokes replies but never
+	// acknowledges them could grow the log without bound. maxLog, in bytes, fits maxInFlight and
+	// the largest open and reset of each of 16,384 streams.
+	maxLog = 64 << 20
 	// sharedFor is how long a session counts as shared after it last had two streams.
 	sharedFor = 10 * time.Second
 	// idleAfter is the inactivity after which large windows return to the budget.
@@ -45,8 +43,7 @@ type Session struct {
 	cfg   Config
 	pacer pacer
 
-	log       buffer
-	overdraft int
+	log buffer
 	// Log offsets: the carrier was given the bytes before sent and no longer refers
 	// to those before written. The peer has those before acked.
 	sent, written, acked uint64
@@ -152,32 +149,13 @@ func (s *Session) SendClose() bool {
 	return true
 }
 
-// Release returns the session's share of the budget once it has no carrier and will
-// get none. Streams return theirs when they are closed.
+// Release returns what the session has reserved from the budget once it has no carrier and
+// will get none. Streams return theirs when they are closed.
 func (s *Session) Release() {
 	s.pacer.setLimit(minInFlight)
-	s.setOverdraft(0)
 	// A stream that is still draining keeps the session in memory.
 	s.log.discard(s.log.end)
 	s.sent, s.written, s.probes = s.log.end, s.log.end, nil
-}
-
-// CheckLog returns an error that wraps [ErrProtocol] if the peer leaves too much unacknowledged.
-// Receive calls it. Call it with each Tick too, because the log also grows while no frame arrives.
-func (s *Session) CheckLog() error {
-	if !s.setOverdraft(max(s.log.len()-s.pacer.limit-logAllowance, 0)) {
-		return violation("%d bytes are unacknowledged", s.log.len())
-	}
-	return nil
-}
-
-// setOverdraft records the log's excess size and reports whether it is tolerable.
-func (s *Session) setOverdraft(n int) bool {
-	ok := n == s.overdraft || s.cfg.Budget.overdraw(n-s.overdraft)
-	if ok {
-		s.overdraft = n
-	}
-	return ok
 }
 
 // Tick sends delayed acknowledgments and shrinks idle windows. Call it a few times
@@ -297,8 +275,8 @@ func (s *Session) schedule() {
 // Receive processes one complete frame. It does not retain body. An error is either
 // [ErrClosed] or wraps [ErrProtocol].
 func (s *Session) Receive(h Header, body []byte) error {
-	if err := s.CheckLog(); err != nil {
-		return err
+	if s.log.len() > maxLog {
+		return violation("%d bytes are unacknowledged", s.log.len())
 	}
 	s.received += uint64(HeaderSize + len(body))
 	if h.kind == kindAck {

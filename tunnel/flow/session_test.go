@@ -233,11 +233,10 @@ func TestProtocolViolations(t *testing.T) {
 
 func TestLogIsBoundedWithoutAcks(t *testing.T) {
 	s := newPair(t).client
-	s.budget.overdraft.Store(maxOverdraft - logAllowance) // used by other sessions
 	blocks := make([][]byte, 0, 2)
 	for s.Receive(Header{kind: kindPing}, nil) == nil {
 		s.Output(blocks)
-		if s.InFlight() > 4*logAllowance {
+		if s.InFlight() > 2*maxLog {
 			t.Fatal("log grows without bound")
 		}
 	}
@@ -249,7 +248,7 @@ func TestReleaseFreesTheLog(t *testing.T) {
 	st.Write(make([]byte, MinWindow))
 	p.client.Release()
 	if n := len(p.client.log.blocks); n > 0 {
-		t.Errorf("the log still has %d blocks, which nobody pays for", n)
+		t.Errorf("the log still has %d blocks", n)
 	}
 	st.Close()
 }

@@ -105,6 +105,9 @@ func (st *Stream) Write(p []byte) {
 // Unsent returns the number of bytes left of the current Write.
 func (st *Stream) Unsent() int { return len(st.pending) }
 
+// Credit returns the number of bytes that the peer has room for.
+func (st *Stream) Credit() int { return st.credit }
+
 // CancelWrite abandons the rest of the current Write.
 func (st *Stream) CancelWrite() { st.pending = nil }
 

@@ -134,5 +134,5 @@ func (s *session) watchStalls(check func()) (stop func()) {
 }
 
 func (s *session) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{Account: s.opts.Account, HalfClosed: s.opts.StallTimeout})
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: s.opts.StallTimeout})
 }

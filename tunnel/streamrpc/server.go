@@ -17,7 +17,6 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/limit"
 	"trivet/tunnel"
 	"trivet/tunnel/carrier"
@@ -30,8 +29,6 @@ const (
 	resumeTimeout = 8 * time.Second
 	// maxConns limits the gRPC connections of one user's session.
 	maxConns = 1024
-	// memory and files are what the users of one listener share.
-	memory, files = 128 << 20, 2 * maxConns
 	// windowBudget limits the flow control windows of one listener, in bytes.
 	windowBudget = 32 << 20
 )
@@ -75,7 +72,6 @@ func NewListener(inner net.Listener, certs *pki.Source, roles []pki.Role, logger
 		TLS:    pki.ServerConfig(certs, pki.Policy{ALPN: []string{carrier.ALPN}, Roles: roles}),
 		Handle: l.handleStream, Budget: &flow.Budget{Bytes: windowBudget}, Logger: logger,
 		MaxStreams: maxConns, ResumeTimeout: resumeTimeout, Recheck: certs.Recheck,
-		Resources: fairshare.NewPool(fairshare.Cost{Bytes: memory, Files: files}, 1),
 	}})
 	l.wg.Go(func() {
 		defer close(l.done)
@@ -145,11 +141,8 @@ func (l *listener) Close() error {
 // client could make a dynamic one grow to 16 MiB.
 func Limits(maxCalls uint32, maxRequestBytes int) []grpc.ServerOption {
 	window := int32(max(maxRequestBytes/4, 64<<10))
-	return []grpc.ServerOption{
-		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4 * window),
-		grpc.MaxConcurrentStreams(maxCalls), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WriteBufferSize(limit.WriteBufferBytes),
-		grpc.MaxHeaderListSize(limit.MaxHeaderBytes), grpc.ConnectionTimeout(limit.PrefaceTimeout), limit.RefuseGzip(),
-	}
+	return append(limit.ServerOptions(maxRequestBytes, maxCalls),
+		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(4*window))
 }
 
 // Credentials returns transport credentials that accept only carrier streams, and

@@ -1,0 +1,26 @@
+package tunnel
+
+import (
+	"net"
+
+	"golang.org/x/sys/unix"
+)
+
+// unsentBytes bounds what a socket queues beyond the data in flight. A smaller send buffer
+// would also limit the throughput of long paths.
+const unsentBytes = 256 << 10
+
+// LimitUnsent makes writes to c wait for a slow reader before the kernel has queued megabytes
+// for it. It does nothing unless c is a TCP connection.
+func LimitUnsent(c net.Conn) {
+	tcp, ok := innermost(c).(*net.TCPConn)
+	if !ok {
+		return
+	}
+	// These calls fail only if c is closed.
+	if raw, err := tcp.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, unsentBytes)
+		})
+	}
+}
