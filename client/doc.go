@@ -18,9 +18,10 @@
 // # Limits
 //
 // A Session dials only the local addresses that its own intercepts target,
-// whatever a server requests. By default it handles 256 dials at a time, queues
-// 1,024 more before applying backpressure, and keeps up to 4,096 connections
-// open. It buffers 1,024 events. [Session.Stats] counts every rejection and drop.
+// whatever a server requests. By default it makes [DefaultMaxDials] dials at a time
+// to each port, and keeps up to [DefaultMaxConns] connections from each node open.
+// Further ones wait. It buffers 1,024 events. [Session.Stats] counts every
+// rejection and drop.
 //
 // # Errors
 //

@@ -19,7 +19,7 @@ var missedCauses = map[string]string{
 	"node_stalled":   "the node was not responding",
 	"agent_starting": "a pod was being set up for the intercept",
 	"not_moved":      "an older connection had not been moved yet",
-	"open_limit":     "a pod had more traffic than its share of the node",
+	"open_limit":     "the node was overloaded",
 	"filter_limit":   "the filter was too expensive to be checked",
 	"head_limit":     "the headers were too large or too slow for the filter",
 	"copy_dropped":   "the local process was unreachable or too slow",

@@ -95,7 +95,7 @@ func TestMissedConnectionsAreReported(t *testing.T) {
 	it := interceptTo(t, s, 8080, func(sp *InterceptSpec) { sp.ExtraPorts = []PortMapping{{Local: 5353, Remote: "53/UDP"}} })
 	for want, m := range map[string]*carrierv1.Missed{
 		"sent 7 connections to the application while this client was unreachable": {Intercept: it.ID(), Count: 7, Reason: "owner_away"},
-		"dropped 1 connection on port 53/UDP while a pod had more traffic than its share of the node": {
+		"dropped 1 connection on port 53/UDP while the node was overloaded": {
 			Intercept: it.ID() + "-53-udp", Count: 1, Reason: "open_limit", Dropped: true,
 		},
 	} {

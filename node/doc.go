@@ -5,7 +5,6 @@
 //
 //	trivet node run      Run         package supervisor  restarts children, owns listeners
 //	  ├─ node traffic    RunTraffic  package traffic     intercepts and tunnels
-//	  │  └─ node lookup  RunLookup   package podfs       paths in pods (on demand)
 //	  ├─ node modules    RunModules  package module      modules and profiles (optional)
 //	  └─ node debug      RunDebug    package debug       logs, traces, images (optional)
 //

@@ -50,8 +50,6 @@ func TestMain(m *testing.M) {
 		switch os.Args[1] {
 		case trafficArg:
 			os.Exit(asProcess(withSocket(node.RunTraffic)))
-		case "node": // a traffic process starts its helper as "node lookup"
-			os.Exit(asProcess(withSocket(node.RunLookup)))
 		case debugArg:
 			os.Exit(asProcess(withSocket(node.RunDebug)))
 		case modulesArg:

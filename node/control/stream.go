@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// maxDesiredState is the receive limit in bytes. It is high so that one tenant's
+	// maxDesiredState is the receive limit in bytes. It is high so that many large
 	// filters cannot keep a node from receiving its state.
 	maxDesiredState = 256 << 20
 	// flushRetryDelay is the pause after Stream.Flush has failed.

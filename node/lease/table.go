@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/tenant"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/serverpool"
@@ -31,11 +30,9 @@ const (
 	idleRetention = 2 * ticket.TTL
 	// maxDecisionAge is the interval of confirmations. Confirm accepts none that is older.
 	maxDecisionAge = time.Second
-	// maxHolders limits the connections of one user to one workload.
-	maxHolders = 4096
-	// maxOwnerBytes bounds the accesses of one tenant. The same amount is reserved for intercepts,
-	// of which those of one namespace may take as much as they leave free.
-	maxOwnerBytes = carrier.MaxHeldBytes / 4
+	// interceptBytes is the part of [carrier.MaxHeldBytes] that only intercepts may use, so that
+	// connections to many destinations cannot keep one from starting.
+	interceptBytes = carrier.MaxHeldBytes / 4
 	// maxRequestBytes bounds one access and the additions of one request. A request that
 	// exceeded the servers' limit would prevent all revocations.
 	maxRequestBytes = 1 << 20
@@ -44,10 +41,7 @@ const (
 // ErrExpired is the cause with which an unconfirmed access ends.
 var ErrExpired = errs.New(codes.Unavailable, "POD_ACCESS_REVOKED", "node could not confirm access to the workload before its lease ended")
 
-var (
-	errTooMany = errs.Errorf(codes.ResourceExhausted, "limit of %d connections per user and workload reached", maxHolders)
-	errFull    = errs.Errorf(codes.ResourceExhausted, "too many different workloads and destinations are in use on the node")
-)
+var errFull = errs.Errorf(codes.ResourceExhausted, "too many different workloads and destinations are in use on the node")
 
 // An Access is a permission that connections depend on. It has one of five shapes:
 //
@@ -67,17 +61,6 @@ type Access struct {
 	Intercept                 string
 	CreateRevision            uint64
 	Observer                  bool
-}
-
-// owner returns the key under which a counts toward maxOwnerBytes.
-func (a Access) owner() string {
-	if a.Intercept != "" {
-		return "intercepts in " + a.Namespace
-	}
-	if t := tenant.Of(a.Client); t != tenant.Anonymous {
-		return t
-	}
-	return a.Client + a.Session
 }
 
 // isGranted reports whether a user can begin a with a pod grant alone. Its lease must
@@ -131,12 +114,11 @@ type Table struct {
 	logger *slog.Logger
 	wake   chan struct{} // signals unsent changes
 
-	mu         sync.Mutex
-	leases     map[Access]*lease
-	byID       map[uint64]*lease
-	lastID     uint64
-	bytes      int
-	ownerBytes map[string]int
+	mu     sync.Mutex
+	leases map[Access]*lease
+	byID   map[uint64]*lease
+	lastID uint64
+	bytes  int
 	// added and released are the changes that the current stream has yet to send.
 	added    map[uint64]*lease
 	released []uint64
@@ -148,7 +130,7 @@ type Table struct {
 func New(pool *serverpool.Pool, logger *slog.Logger) *Table {
 	return &Table{
 		pool: pool, logger: logger, wake: make(chan struct{}, 1),
-		leases: map[Access]*lease{}, byID: map[uint64]*lease{}, ownerBytes: map[string]int{}, added: map[uint64]*lease{},
+		leases: map[Access]*lease{}, byID: map[uint64]*lease{}, added: map[uint64]*lease{},
 	}
 }
 
@@ -218,8 +200,6 @@ func (t *Table) add(access Access, h *holder) (release func(), err error) {
 		return nil, err
 	case l.denial != nil && h.watch == nil:
 		return nil, l.denial
-	case len(l.holders) >= maxHolders:
-		return nil, errTooMany
 	}
 	l.holders[h] = true
 	if h.watch != nil {
@@ -245,20 +225,17 @@ func (t *Table) findOrCreate(access Access) (*lease, error) {
 		return nil, fmt.Errorf("encode access: %w", err)
 	}
 	size := carrier.AccessSize(msg)
-	free := min(maxRequestBytes, maxOwnerBytes-t.ownerBytes[access.owner()], carrier.MaxHeldBytes-t.bytes)
+	free := carrier.MaxHeldBytes - t.bytes
 	if access.Intercept == "" {
-		free = min(free, carrier.MaxHeldBytes-maxOwnerBytes-t.bytes)
-	} else {
-		free = min(free, (carrier.MaxHeldBytes-t.bytes-t.ownerBytes[access.owner()])/2)
+		free -= interceptBytes
 	}
-	if size > free {
+	if size > min(free, maxRequestBytes) {
 		return nil, errFull
 	}
 	t.lastID++
 	l := &lease{id: t.lastID, access: access, size: size, holders: map[*holder]bool{}, renewed: time.Now()}
 	t.leases[access], t.byID[l.id], t.added[l.id] = l, l, l
 	t.bytes += size
-	t.ownerBytes[access.owner()] += size
 	t.signal()
 	return l, nil
 }
@@ -277,12 +254,7 @@ func (t *Table) removeHolder(l *lease, h *holder) {
 func (t *Table) remove(l *lease) {
 	delete(t.leases, l.access)
 	delete(t.byID, l.id)
-	owner := l.access.owner()
 	t.bytes -= l.size
-	t.ownerBytes[owner] -= l.size
-	if t.ownerBytes[owner] == 0 {
-		delete(t.ownerBytes, owner)
-	}
 	if t.added[l.id] != nil {
 		delete(t.added, l.id) // the server never knew it
 		return

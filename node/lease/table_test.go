@@ -77,7 +77,7 @@ func TestDenialOutlivesGrants(t *testing.T) {
 		open(t, table, alice, "").release()
 		time.Sleep(idleRetention + 1)
 		table.sweep(time.Hour)
-		if len(table.leases) > 0 || table.bytes != 0 || len(table.ownerBytes) > 0 {
+		if len(table.leases) > 0 || table.bytes != 0 {
 			t.Errorf("idle leases remain: %v, %d bytes", table.leases, table.bytes)
 		}
 	})
@@ -114,13 +114,18 @@ func TestUnconfirmedAccessExpires(t *testing.T) {
 	}
 }
 
-func TestHoldersAreLimited(t *testing.T) {
+func TestDenialEndsManyConnections(t *testing.T) {
 	table, bob := newTable(), Access{Client: "bob", Verb: "connect"}
-	for range maxHolders {
-		open(t, table, bob, "")
+	var conns []*conn
+	for range 10_000 {
+		conns = append(conns, open(t, table, bob, ""))
 	}
-	open(t, table, bob, "RESOURCE_EXHAUSTED")
-	open(t, table, Access{Client: "alice", Verb: "connect"}, "")
+	table.decide(bob, deny)
+	for i, c := range conns {
+		if errs.Reason(c.cause) != revoked {
+			t.Fatalf("connection %d ended with %v", i, c.cause)
+		}
+	}
 }
 
 func TestManyLeasesDoNotPreventRevocation(t *testing.T) {
@@ -129,17 +134,14 @@ func TestManyLeasesDoNotPreventRevocation(t *testing.T) {
 		t.Error("an access that cannot be encoded was held")
 	}
 	open(t, table, Access{User: strings.Repeat("g", maxRequestBytes)}, "RESOURCE_EXHAUSTED")
-	held, ended := map[string]int{}, 0
-	for _, user := range []string{"a", "b", "c", "d", "e"} {
-		for {
-			if _, err := table.Hold(Access{Client: user, User: groups, Workload: fmt.Sprint(held[user])}, func(error) { ended++ }); err != nil {
-				break
-			}
-			held[user]++
+	held, ended := 0, 0
+	for ; ; held++ {
+		if _, err := table.Hold(Access{Client: "alice", User: groups, Workload: fmt.Sprint(held)}, func(error) { ended++ }); err != nil {
+			break
 		}
 	}
-	if held["a"] < 1000 || held["b"] != held["a"] {
-		t.Errorf("users hold %v, want the same share of at least 1000 for the first two", held)
+	if held < 2000 {
+		t.Errorf("a user with many groups holds %d accesses, want at least 2000", held)
 	}
 	intercept := open(t, table, Access{Intercept: groups}, "")
 
@@ -174,16 +176,6 @@ func TestConfirmWaitsForManager(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestNamespaceCannotTakeAllInterceptLeases(t *testing.T) {
-	table, id := newTable(), strings.Repeat("i", 500)
-	for i := 0; ; i++ {
-		if _, err := table.Watch(Access{Intercept: fmt.Sprint(id, i), Namespace: "evil"}, nil); err != nil {
-			break
-		}
-	}
-	open(t, table, Access{Intercept: id + id, Namespace: "shop"}, "")
 }
 
 func TestWatchOutlastsLosses(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 // listenerIdleConns is the number of idle connections per relay for [Listen].
 const listenerIdleConns = 2
 
-// Limits on the connections of observers, for each tenant and in total.
-const maxTenantConns, maxObserverConns = 32, 512
+// Limits on the connections of observers, for each identity and in total.
+const maxIdentityConns, maxObserverConns = 256, 1024
 
 // Listen returns a listener for relayed connections to service. The caller must
 // perform the TLS handshake on them. The listener's goroutines run in wg until
@@ -25,7 +25,7 @@ const maxTenantConns, maxObserverConns = 32, 512
 func Listen(ctx context.Context, wg *sync.WaitGroup, pool *serverpool.Pool, logger *slog.Logger, service carrierv1.Service) *Listener {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Listener{leases: lease.New(pool, logger), conns: make(chan net.Conn), closed: make(chan struct{})}
-	l.observers = limit.NewQuota[string](maxTenantConns, maxObserverConns)
+	l.observers = limit.NewQuota[string](maxIdentityConns, maxObserverConns)
 	l.close = sync.OnceFunc(func() {
 		close(l.closed)
 		cancel()
@@ -49,7 +49,7 @@ var _ streamrpc.Gatekeeper = (*Listener)(nil)
 
 // A Listener accepts relayed connections and ends those of users who lose their access.
 type Listener struct {
-	observers *limit.Quota[string] // connections by tenant
+	observers *limit.Quota[string] // connections by identity
 	leases    *lease.Table
 	conns     chan net.Conn
 	closed    chan struct{}

@@ -18,7 +18,7 @@ import (
 const loginInterval = time.Second
 
 var (
-	errTooManyConns = errs.Errorf(codes.ResourceExhausted, "too many connections read rows on this node (limit %d for each user)", maxTenantConns)
+	errTooManyConns = errs.Errorf(codes.ResourceExhausted, "too many connections read rows on this node (limit %d for each user)", maxIdentityConns)
 	errNewLogin     = errs.Errorf(codes.Unavailable, "the user has logged in again")
 )
 
@@ -59,10 +59,10 @@ func (l *Listener) Admit(ctx context.Context, peer carrier.Peer) error {
 // Monitor implements streamrpc.Gatekeeper.
 func (l *Listener) Monitor(ctx context.Context, peer func() carrier.Peer) error {
 	if first := peer(); roleOf(first).Observer {
-		if !l.observers.TryAcquire(first.ID.Tenant()) {
+		if !l.observers.TryAcquire(first.ID.String()) {
 			return errTooManyConns
 		}
-		defer l.observers.Release(first.ID.Tenant())
+		defer l.observers.Release(first.ID.String())
 	}
 	held, end := context.WithCancelCause(ctx)
 	defer end(nil)

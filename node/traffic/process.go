@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"os/exec"
 	"os/signal"
 	"sync"
 	"syscall"
@@ -22,7 +21,6 @@ import (
 	"trivet/internal/log/loglevel"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/rpc/serverpool"
-	"trivet/internal/sys/cgroup"
 	"trivet/node/actortree"
 	"trivet/node/control"
 	"trivet/node/ipc"
@@ -72,10 +70,6 @@ type ProcessConfig struct {
 	OwnPod string
 	// Memory is the part of the node's memory limit that is left for this process, in bytes.
 	Memory int64
-	// Cgroup is the node's cgroup, or nil if it could not be divided. LookupCommand is as
-	// [podfs.Helpers.Command].
-	Cgroup        *cgroup.Subtree
-	LookupCommand func() *exec.Cmd
 
 	Logger   *slog.Logger
 	Level    *loglevel.Var
@@ -134,7 +128,7 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 
 	resources := claimResources(cfg.Memory, registry)
 	clients := carriers.New(carriers.Config{
-		Name: cfg.Name, Certs: certs, Pool: pool, Resources: resources, Logger: logger, Process: welcome.Process,
+		Name: cfg.Name, Certs: certs, Pool: pool, Logger: logger, Process: welcome.Process,
 		Pass: func(process string, c *carrier.Handoff) error { return sendHandoff(cfg.StateDir, process, c) },
 	})
 	ipc.RemoveStaleSockets(cfg.StateDir, handoffSocket(""))
@@ -183,7 +177,6 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Resources: resources,
-		Resolver:      newResolver(cfg, resources, sources.Get),
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },
 		Logger:        logger, Level: cfg.Level, Registry: registry, ControlMetrics: metrics,
 	})

@@ -25,7 +25,6 @@ import (
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/podapi"
-	"trivet/node/traffic/podfs"
 	"trivet/node/traffic/podstream"
 	"trivet/node/traffic/steal"
 	"trivet/node/traffic/telepresence"
@@ -79,8 +78,6 @@ type Config struct {
 	Meter *forward.Meter
 	// Resources pays for the traffic of pods. If it is nil, there are no limits.
 	Resources *fairshare.Pool
-	// Resolver looks up the files of pods. It may be nil.
-	Resolver *podfs.Resolver
 	// Native accepts carriers from trivet clients. It may be nil.
 	Native *carriers.Native
 	// ShutdownGrace overrides DefaultShutdownGrace if nonzero.
@@ -164,7 +161,7 @@ func Run(ctx context.Context, cfg Config) error {
 // spawn starts the actors in dependency order.
 func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	p.drains.Set(p.cfg.Fences.Last().GetDrain())
-	p.volumes = volumes.NewServer(p.cfg.Resolver, p.cfg.Registry)
+	p.volumes = volumes.NewServer(p.cfg.Registry)
 	p.leases = lease.New(p.cfg.Pool, p.cfg.Logger)
 	metrics := agent.NewMetrics(p.cfg.Registry)
 	var err error
@@ -176,8 +173,8 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 	}
 	adapter := telepresence.New(telepresence.Config{
 		APIPort: p.cfg.AgentPort, APINamespaces: p.cfg.AgentNamespaces,
-		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes, Resolver: p.cfg.Resolver,
-		Resources: p.cfg.Resources, Registry: p.cfg.Registry,
+		Pool: p.cfg.Pool, Leases: p.leases, Forwarder: p.forwarder, Volumes: p.volumes,
+		Registry: p.cfg.Registry,
 	})
 	attached, listening := ipc.SplitAttachments(p.cfg.AttachedPods)
 	p.podAPI = podapi.New(podapi.Config{
@@ -239,7 +236,7 @@ func (p *process) spawnNative() error {
 	ports := podstream.New(podstream.Config{
 		Node: p.cfg.Hello.GetName(), GrantKeys: p.cfg.Native.GrantKeys, Manager: carriersvc.NewCarriersClient(p.cfg.Pool),
 		Registry: p.cfg.Registry, Logger: p.cfg.Logger,
-		Volumes: p.volumes, Resolver: p.cfg.Resolver, Leases: p.leases, Workloads: p.cfg.Source.Get,
+		Volumes: p.volumes, Leases: p.leases, Workloads: p.cfg.Source.Get,
 	})
 	p.cfg.Native.SetHandler(func(ctx context.Context, st *carrier.Stream) {
 		if err := p.checkInService(); err != nil {

@@ -74,14 +74,13 @@ func TestModulesOnTheMachine(t *testing.T) {
 	firstNode.checkModuleLimits(t, 1024)
 }
 
-func TestLookupsHaveALimit(t *testing.T) {
+func TestVolumeInMemory(t *testing.T) {
 	t.Parallel()
-	firstNode.readThroughHelper(t, newNamespace(t))
+	firstNode.readMemoryVolume(t, newNamespace(t))
 }
 
-// readThroughHelper checks that a volume arrives although its lookups need the helper, and that
-// this has a cgroup for the namespace. Linux caches no missing name in a tmpfs.
-func (m machine) readThroughHelper(t *testing.T, ns namespace) {
+// readMemoryVolume checks that the files of a tmpfs arrive, also through a link.
+func (m machine) readMemoryVolume(t *testing.T, ns namespace) {
 	ns.apply(t, deployment("files", 1, m.place()+`volumes: [{name: data, emptyDir: {medium: Memory}}], containers: [{name: app, image: $IMAGE,
 command: [sh, -c, "cd /data; echo hello >file; ln -s file link; ln -s missing broken; exec sample"],
 ports: [{containerPort: 8080}], readinessProbe: {httpGet: {port: 8080}, timeoutSeconds: 5}, volumeMounts: [{name: data, mountPath: /data}]}]`))
@@ -89,10 +88,6 @@ ports: [{containerPort: 8080}], readinessProbe: {httpGet: {port: 8080}, timeoutS
 	r := ns.newDeveloper(t, "reader").trivet(t, "intercept", "create", "files", "-w", "files", "-p", laptopPort(), "--mount", "files", "--", "cat", "files/data/link")
 	if r.Code != 0 || !strings.Contains(r.Out, "hello") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
-	}
-	limit := m.run(t, `cat $(find /sys/fs/cgroup/ -path '*/tenant-`+ns.name+`/memory.max' -o -path '*/tenant-`+ns.name+`/memory.limit_in_bytes' 2>/dev/null) </dev/null`)
-	if want := fmt.Sprint(32 << 20); strings.TrimSpace(limit) != want {
-		t.Errorf("the namespace's lookups have the limit %q, want %s", limit, want)
 	}
 }
 

@@ -51,7 +51,7 @@ func TestVirtualNode(t *testing.T) {
 	}
 	v.startIntercept(t)
 	t.Run("replace", func(t *testing.T) { v.replaceBehindWrapper(t, newNamespace(t)) })
-	t.Run("files", func(t *testing.T) { v.readThroughHelper(t, newNamespace(t)) })
+	t.Run("files", func(t *testing.T) { v.readMemoryVolume(t, newNamespace(t)) })
 	t.Run("packets", func(t *testing.T) { v.recordPackets(t, v.shop) })
 	t.Run("memory", v.exhaustMemory)
 	t.Run("upgrade", v.upgrade)

@@ -133,11 +133,10 @@ func (s *Subtree) Enter(leaf Leaf) (err error) {
 	return err
 }
 
-// Remove deletes the limited child and the leaves of tenants, unless they have processes.
+// Remove deletes the limited child, unless it has processes.
 func (s *Subtree) Remove() {
-	s.RemoveTenants(nil)
 	for _, c := range s.controllers() {
-		for _, dir := range []Leaf{Shared, Capped, limitedChild, tenantsChild} {
+		for _, dir := range []Leaf{Shared, Capped, limitedChild} {
 			_ = c.dir.Remove(string(dir)) // controllers can share a hierarchy
 		}
 	}

@@ -38,7 +38,7 @@ func newSubtree(t *testing.T) *Subtree {
 		c.dir, err = parent.OpenRoot(name)
 		must(t, err)
 		t.Cleanup(func() {
-			for _, dir := range []string{string(Shared), string(Capped), limitedChild, tenantsChild + "/tenant-kept", tenantsChild, mainChild, ""} {
+			for _, dir := range []string{string(Shared), string(Capped), limitedChild, mainChild, ""} {
 				_ = parent.Remove(name + "/" + dir)
 			}
 			parent.Close()
@@ -98,27 +98,5 @@ func TestSubtree(t *testing.T) {
 	}
 	if pid, err := unix.Wait4(bystander, nil, unix.WNOHANG, nil); pid != 0 {
 		t.Errorf("the other process has exited: %v", err)
-	}
-}
-
-func TestConfine(t *testing.T) {
-	s := newSubtree(t)
-	must(t, s.Limit(Limits{Memory: 128 << 20, CappedMemory: 64 << 20, Tasks: 10}))
-	for _, tenant := range []string{"kept", "../tasks"} {
-		cmd := exec.Command("sleep", "1000")
-		must(t, cmd.Start())
-		err := s.Confine(cmd.Process.Pid, tenant, 16<<20, 32<<20)
-		groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", cmd.Process.Pid))
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if err != nil || !strings.Contains(string(groups), tenantsChild+"/"+tenantLeaf(tenant)+"\n") {
-			t.Errorf("Confine(%q) = %v, and the process is in:\n%s", tenant, err, groups)
-		}
-	}
-	s.RemoveTenants([]string{"kept"})
-	for dir, want := range map[string]int64{".": 32 << 20, tenantLeaf("kept"): 16 << 20, tenantLeaf("../tasks"): Unlimited} {
-		if got := s.memory.readLimit(tenantsChild + "/" + dir + "/" + s.memoryFile()); got != want {
-			t.Errorf("the limit of %s is %d, want %d", dir, got, want)
-		}
 	}
 }

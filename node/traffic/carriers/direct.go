@@ -1,3 +1,5 @@
+//go:build linux
+
 package carriers
 
 import (
@@ -8,17 +10,17 @@ import (
 	"strconv"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/limit"
 	"trivet/internal/retry"
+	"trivet/tunnel"
 )
 
 // maxHandshakes limits direct connections that have not authenticated yet.
 const maxHandshakes = 256
 
-// handshakeRate is the number of those that start in a second. They take about a tenth of a CPU,
-// which they share with all intercepted traffic.
-const handshakeRate = 200
+// handshakeRate is the number of those that start in a second. They take about a tenth of a CPU.
+// A client that is refused connects through a relay.
+const handshakeRate, handshakeBurst = 200, 2 * maxHandshakes
 
 // Direct is the listener for clients that connect without a relay.
 type Direct struct {
@@ -75,45 +77,28 @@ func (n *Native) acceptLoop(ctx context.Context, d *Direct) {
 	}
 }
 
-// ServeConn serves a direct client connection in the background. It evicts another
-// if too many handshakes are pending.
+// ServeConn serves a direct client connection in the background. It refuses conn if handshakes
+// start too fast, and evicts another if too many are pending.
 func (n *Native) ServeConn(conn net.Conn) {
-	fairshare.FixReadBuffer(conn, true)
-	pending, stopWaiting := context.WithCancel(context.Background())
-	release := n.handshakes.Admit(conn.RemoteAddr(), func() {
+	reject := func() {
 		n.rejected.Add(1)
-		stopWaiting()
-		fairshare.DropUnsent(conn)
-		conn.Close()
-	})
+		tunnel.Reset(conn) // the kernel keeps nothing for the peer
+	}
+	if !n.starts.Allow(limit.Source(conn.RemoteAddr()).String()) {
+		reject()
+		return
+	}
+	release := n.handshakes.Admit(conn.RemoteAddr(), reject)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed {
-		stopWaiting()
 		release()
 		conn.Close()
 		return
 	}
 	n.carriers.Go(func() {
-		defer stopWaiting()
-		if n.awaitTurn(pending, conn) != nil {
-			return // evicted
-		}
 		start := time.Now()
-		err := n.Serve(conn, func() {
-			release()
-			fairshare.FixReadBuffer(conn, false)
-		})
+		err := n.Serve(conn, release)
 		n.cfg.Logger.Debug("direct carrier closed", "client", conn.RemoteAddr(), "after", time.Since(start), "err", err)
 	})
-}
-
-// awaitTurn waits until conn may start its handshake. It waits for the rate during its turn, so
-// that the addresses share the rate equally.
-func (n *Native) awaitTurn(ctx context.Context, conn net.Conn) error {
-	if err := n.turns.Acquire(ctx, limit.Source(conn.RemoteAddr())); err != nil {
-		return err
-	}
-	defer n.turns.Release()
-	return n.starts.Wait(ctx)
 }

@@ -1,14 +1,16 @@
+//go:build linux
+
 package carriers
 
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +18,8 @@ import (
 	"go.uber.org/goleak"
 
 	"trivet/internal/auth/pki"
+	"trivet/internal/limit"
+	"trivet/test/kit/errtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -54,31 +58,27 @@ func TestHandshakesShareARate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNative(t)
 		defer n.Close()
-		// connect returns the time until the node reads from a new connection.
-		connect := func(host byte) time.Duration {
+		// connect reports whether the node reads from a new connection.
+		connect := func(host byte) bool {
 			client, server := net.Pipe()
 			defer client.Close()
-			start := time.Now()
 			n.ServeConn(pipeFrom{server, host})
-			_, _ = client.Write([]byte{0}) // a failure would show as a wrong time
-			return time.Since(start)
+			_, err := client.Write([]byte{0})
+			return err == nil
 		}
-		var flood sync.WaitGroup
-		start := time.Now()
-		for range handshakeRate / 2 {
-			flood.Go(func() {
-				for range 10 {
-					connect(1)
-				}
-			})
+		served := 0
+		for range 4 * handshakeBurst {
+			if connect(1) {
+				served++
+			}
+			synctest.Wait()
 		}
-		synctest.Wait()
-		if delay := connect(2); delay > 3*time.Second/handshakeRate {
-			t.Errorf("another address waited %s", delay)
+		if served < handshakeBurst || served > 2*handshakeBurst {
+			t.Errorf("a flood began %d handshakes at once, want about %d", served, handshakeBurst)
 		}
-		flood.Wait()
-		if took := time.Since(start); took < 3*time.Second {
-			t.Errorf("%d handshakes began in %s", 5*handshakeRate, took)
+		// Two addresses may hash to the same allowance.
+		if !connect(2) && !connect(3) {
+			t.Error("the flood locks out other addresses")
 		}
 	})
 }
@@ -115,7 +115,7 @@ func TestHandshakeLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := conn.Read(make([]byte, 1))
-		if closed := errors.Is(err, io.EOF); closed != (i < excess) || (!closed && !errors.Is(err, os.ErrDeadlineExceeded)) {
+		if closed := errors.Is(err, syscall.ECONNRESET); closed != (i < excess) || (!closed && !errors.Is(err, os.ErrDeadlineExceeded)) {
 			t.Fatalf("connection %d: unexpected read result %v", i+1, err)
 		}
 	}
@@ -128,6 +128,18 @@ func TestHandshakeLimit(t *testing.T) {
 	cancel()
 	listening.Wait()
 	n.Close()
+}
+
+func TestStreamsAreRefusedNearTheLimit(t *testing.T) {
+	n := newNative(t)
+	defer n.Close()
+	if err := n.checkRoom(); err != nil {
+		t.Errorf("without a monitor: %v", err)
+	}
+	n.cfg.Monitor = limit.NewMonitor(func() limit.Usage { return limit.Usage{Memory: 1} })
+	if err := n.checkRoom(); !errtest.Is(err, "RESOURCE_EXHAUSTED: nearly out of memory") {
+		t.Errorf("without memory: %v", err)
+	}
 }
 
 func TestAdvertiseAddress(t *testing.T) {

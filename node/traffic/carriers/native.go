@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package carriers accepts carriers from trivet's own clients, directly ([Direct]) or
 // through the servers' relays (package relayclient). A client authenticates with
 // its certificate and a session grant signed by the manager.
@@ -9,18 +11,15 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/fault"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
@@ -49,8 +48,8 @@ type Config struct {
 	Certs  *pki.Source
 	Pool   *serverpool.Pool
 	Logger *slog.Logger
-	// Resources pays for the carriers, streams and windows of clients. It may be nil.
-	Resources *fairshare.Pool
+	// Monitor says when to refuse the new streams of clients. It may be nil.
+	Monitor *limit.Monitor
 	// Dial connects to relays; nil means the system's dialer.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Process and Pass route resumed streams between traffic processes; see
@@ -66,13 +65,11 @@ type Native struct {
 	budget flow.Budget
 	// acceptLoops and carriers track the goroutines that Run and Close wait for.
 	acceptLoops, carriers sync.WaitGroup
-	// handshakes holds unauthenticated connections. rejected counts the
-	// connections that found it full.
+	// handshakes holds unauthenticated connections, and starts is the rate at which they
+	// arrive. rejected counts the connections that either has ended.
 	handshakes *limit.Gate
+	starts     *limit.Rate
 	rejected   atomic.Uint64
-	// starts is the rate at which those begin their handshakes, and turns divides it.
-	starts *rate.Limiter
-	turns  *limit.Turns[netip.Addr]
 	// acceptCtx is canceled by Retire and Close.
 	acceptCtx     context.Context
 	stopAccepting context.CancelFunc
@@ -89,11 +86,12 @@ type Native struct {
 // New returns a Native. Call Run to accept carriers.
 func New(cfg Config) *Native {
 	n := &Native{cfg: cfg, budget: flow.Budget{Bytes: windowBudget}, handshakes: limit.NewGate(maxHandshakes)}
-	n.starts, n.turns = rate.NewLimiter(handshakeRate, maxHandshakes), limit.NewTurns[netip.Addr](1)
+	n.starts = limit.NewRate(handshakeRate, handshakeBurst)
 	n.acceptCtx, n.stopAccepting = context.WithCancel(context.Background())
 	n.Node = carrier.NewNode(carrier.NodeConfig{
 		Config: carrier.Config{
-			TLS: n.tlsConfig(), Recheck: n.recheckClient, Budget: &n.budget, Resources: cfg.Resources, Logger: cfg.Logger, Handle: n.handleStream,
+			TLS: n.tlsConfig(), Recheck: n.recheckClient, Budget: &n.budget, Logger: cfg.Logger,
+			Admit: n.checkRoom, Handle: n.handleStream,
 		},
 		Authorize: n.verifyGrant, MayResume: hasSameGroups, Process: cfg.Process, Handoff: cfg.Pass,
 	})
@@ -191,6 +189,14 @@ func (n *Native) Close() {
 // SetHandler sets the function that takes ownership of the streams that clients open.
 func (n *Native) SetHandler(handler func(context.Context, *carrier.Stream)) {
 	n.handler.Store(&handler)
+}
+
+// checkRoom refuses a client's new stream while the process is near one of its limits.
+func (n *Native) checkRoom() error {
+	if err := n.cfg.Monitor.Check(); err != nil {
+		return errs.Errorf(codes.ResourceExhausted, "node %s takes no new connections: %w", n.cfg.Name, err)
+	}
+	return nil
 }
 
 func (n *Native) handleStream(ctx context.Context, st *carrier.Stream) {

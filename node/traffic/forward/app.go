@@ -74,7 +74,7 @@ func (f onRead) Read([]byte) (int, error) {
 }
 
 func (c *connection) splice(ctx context.Context, caller, server net.Conn) {
-	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{Account: c.account, HalfClosed: c.forwarder.cfg.StallTimeout})
+	tunnel.SpliceWithin(ctx, caller, server, tunnel.SpliceLimits{HalfClosed: c.forwarder.cfg.StallTimeout})
 }
 
 // dialApp connects to the application on behalf of source. The caller must hold a reference.

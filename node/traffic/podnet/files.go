@@ -4,6 +4,7 @@ package podnet
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -13,10 +14,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/sys/fsutil"
 	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
@@ -62,19 +63,19 @@ func etcLocations(pod *workload.Pod, name string) (out []location) {
 
 // open opens the file if it is regular. The pod could have put a FIFO, a device or a link
 // to /proc/kmsg there, and merely opening a device such as a watchdog has effects.
-func (p location) open(ctx context.Context, paths *podfs.Resolver, namespace string) (*podfs.File, error) {
-	fail := func(err error) (*podfs.File, error) {
+func (p location) open() (*os.File, error) {
+	fail := func(err error) (*os.File, error) {
 		return nil, fmt.Errorf("open %s: %w", filepath.Join(p.root, p.path), err)
 	}
-	root, err := os.Open(p.root)
+	root, err := podfs.Open(unix.AT_FDCWD, p.root, 0)
 	if err != nil {
-		return nil, err
+		return fail(err)
 	}
-	defer root.Close()
+	defer unix.Close(root)
 	if !workload.IsInContainer(p.pid, p.container) {
 		return fail(os.ErrNotExist)
 	}
-	fd, err := paths.For(ctx, namespace)(int(root.Fd()), p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+	fd, err := podfs.Open(root, p.path, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {
 		return fail(err)
 	}
@@ -87,34 +88,65 @@ func (p location) open(ctx context.Context, paths *podfs.Resolver, namespace str
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG || fsutil.IsKernelFileSystem(&mount) {
 		return fail(errors.New("not a regular file"))
 	}
-	return paths.Reopen(ctx, namespace, fd)
+	return podfs.Reopen(fd)
 }
 
-// readFirst calls parse on each readable location until it succeeds. The account of ctx pays.
-func (n Network) readFirst(ctx context.Context, locations []location, parse func(io.Reader) error) error {
-	done, err := fairshare.FromContext(ctx).StartWork(ctx)
+// A fileRead is a read of a location. Its other fields are set before done is closed.
+type fileRead struct {
+	done chan struct{}
+	data []byte
+	err  error
+}
+
+// reads maps a location to its *fileRead in progress. A system call on a hung file system cannot be
+// interrupted, so lookups share a read, which takes one thread however many of them give up.
+var reads sync.Map
+
+// read returns up to maxFile bytes of the file, which the caller must not modify.
+func (p location) read(ctx context.Context) ([]byte, error) {
+	entry, started := reads.LoadOrStore(p, &fileRead{done: make(chan struct{})})
+	r := entry.(*fileRead)
+	if !started {
+		go func() {
+			r.data, r.err = p.readBlocking()
+			reads.Delete(p)
+			close(r.done)
+		}()
+	}
+	select {
+	case <-r.done:
+		return r.data, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (p location) readBlocking() ([]byte, error) {
+	f, err := p.open()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer done()
-	var errs []error
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, maxFile))
+}
+
+// readFirst calls use with each readable location until it returns true. It fails only if ctx is done.
+func readFirst(ctx context.Context, locations []location, use func(io.Reader) bool) error {
 	for _, p := range locations {
-		f, err := p.open(ctx, n.paths, n.namespace)
-		if err == nil {
-			err = parse(io.NewSectionReader(f, 0, maxFile))
-			f.Close()
+		data, err := p.read(ctx)
+		if ctx.Err() != nil {
+			// The file may exist, so the next location is no substitute.
+			return fmt.Errorf("read the pod's %s: %w", filepath.Base(p.path), ctx.Err())
 		}
-		// The file may exist, so the next location is no substitute.
-		if err == nil || errors.Is(err, podfs.ErrUnavailable) {
-			return err
+		if err == nil && use(bytes.NewReader(data)) {
+			break
 		}
-		errs = append(errs, err)
 	}
-	return errors.Join(errs...)
+	return nil
 }
 
 // parseHosts returns the addresses of the matching names in a hosts file.
-func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr, err error) {
+func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr) {
 	lines := bufio.NewScanner(r)
 	for len(out) < maxHostAddresses && lines.Scan() {
 		line, _, _ := strings.Cut(lines.Text(), "#")
@@ -133,8 +165,5 @@ func parseHosts(r io.Reader, match func(host string) bool) (out []netip.Addr, er
 			}
 		}
 	}
-	if errors.Is(lines.Err(), podfs.ErrUnavailable) {
-		return nil, lines.Err()
-	}
-	return out, nil // other errors are the file's fault
+	return out // a line that is too long ends the file
 }

@@ -5,7 +5,6 @@ package podnet
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/netip"
@@ -16,15 +15,10 @@ import (
 	"github.com/miekg/dns"
 
 	"trivet/internal/dnsutil"
-	"trivet/node/traffic/podfs"
 )
 
 // maxSearch is the limit of Kubernetes for a search list.
 const maxSearch = 32
-
-// LookupMemory is what a lookup holds while it waits, in bytes: the resolver configuration, the
-// candidates, the addresses so far, and one response before it is decoded.
-const LookupMemory = 256 << 10
 
 // Candidates returns the full names that a process in the pod tries for name, in the order
 // of the search list and ndots. The trailing dot of name does not make it absolute, because
@@ -62,21 +56,18 @@ func (n Network) Lookup(ctx context.Context, name string, candidates []string) (
 // LookupHosts returns the addresses of a name with a trailing dot in the pod's hosts
 // file, which need not exist.
 func (n Network) LookupHosts(ctx context.Context, name string) (ips []netip.Addr, err error) {
-	err = n.readFirst(ctx, n.hosts, func(r io.Reader) (err error) {
-		ips, err = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
-		return err
+	err = readFirst(ctx, n.hosts, func(r io.Reader) bool {
+		ips = parseHosts(r, func(host string) bool { return strings.EqualFold(host+".", dns.Fqdn(name)) })
+		return true
 	})
-	if errors.Is(err, podfs.ErrUnavailable) {
-		return nil, err
-	}
-	return ips, nil
+	return ips, err
 }
 
 // LacksDomain reports whether no name in a domain is in the pod's hosts file, or is found
 // through the search list. candidates are those of the domain itself. A name that does not
 // exist has none below it (RFC 8020).
 func (n Network) LacksDomain(ctx context.Context, domain string, candidates []string) bool {
-	if len(candidates) == 0 || n.hasHostsIn(ctx, domain) {
+	if len(candidates) == 0 || n.mayHaveHostsIn(ctx, domain) {
 		return false
 	}
 	servers := n.ReadResolvConf(ctx).Servers
@@ -91,26 +82,26 @@ func (n Network) LacksDomain(ctx context.Context, domain string, candidates []st
 	return true
 }
 
-func (n Network) hasHostsIn(ctx context.Context, domain string) (found bool) {
-	_ = n.readFirst(ctx, n.hosts, func(r io.Reader) error {
-		ips, err := parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })
-		found = len(ips) > 0
-		return err
+// mayHaveHostsIn reports whether the hosts file has a name in domain, or could not be read in time.
+func (n Network) mayHaveHostsIn(ctx context.Context, domain string) (found bool) {
+	err := readFirst(ctx, n.hosts, func(r io.Reader) bool {
+		found = len(parseHosts(r, func(host string) bool { return dns.IsSubDomain(domain, dns.Fqdn(host)) })) > 0
+		return true
 	})
-	return found
+	return found || err != nil
 }
 
 // ReadResolvConf returns the pod's first resolver configuration that has a name server. It is
-// empty if there is none.
+// empty if there is none, or if ctx is done first.
 func (n Network) ReadResolvConf(ctx context.Context) *dns.ClientConfig {
 	conf := new(dns.ClientConfig)
-	_ = n.readFirst(ctx, n.resolvers, func(r io.Reader) error {
+	_ = readFirst(ctx, n.resolvers, func(r io.Reader) bool {
 		parsed := parseResolvConf(r)
 		if len(parsed.Servers) == 0 {
-			return errors.New("no nameserver in resolv.conf")
+			return false
 		}
 		conf = parsed
-		return nil
+		return true
 	})
 	return conf
 }

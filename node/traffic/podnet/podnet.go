@@ -17,7 +17,6 @@ import (
 
 	"trivet/internal/sys/netns"
 	"trivet/internal/sys/tcplisten"
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 	"trivet/tunnel"
 )
@@ -30,20 +29,11 @@ type Network struct {
 	pod *workload.Pod
 	// hosts and resolvers locate /etc/hosts and /etc/resolv.conf.
 	hosts, resolvers []location
-	// paths looks up these locations on behalf of namespace.
-	paths     *podfs.Resolver
-	namespace string
 }
 
 // Of returns the network of a pod.
 func Of(pod *workload.Pod) Network {
 	return Network{pod: pod, hosts: etcLocations(pod, "hosts"), resolvers: etcLocations(pod, "resolv.conf")}
-}
-
-// WithResolver returns a copy of n that finds the pod's files with r, as name lookups should.
-func (n Network) WithResolver(r *podfs.Resolver) Network {
-	n.paths, n.namespace = r, n.pod.Namespace
-	return n
 }
 
 // DialContext connects from the pod to a literal address; network is "tcp" or

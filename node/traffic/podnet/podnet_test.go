@@ -3,20 +3,15 @@
 package podnet
 
 import (
-	"context"
 	"io"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
-
-	"trivet/internal/fairshare"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -47,7 +42,7 @@ func TestOpenStaysInRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"link", "up", "pipe", ".", "none"} {
-		if f, err := (location{root: root, path: name}).open(t.Context(), nil, ""); err == nil {
+		if f, err := (location{root: root, path: name}).open(); err == nil {
 			text, _ := io.ReadAll(io.NewSectionReader(f, 0, maxFile))
 			f.Close()
 			t.Errorf("open(%s) succeeded and read %q, want an error", name, text)
@@ -59,7 +54,7 @@ func FuzzPodFiles(f *testing.F) {
 	f.Add("nameserver 10.0.0.1\nnameserver ::1 x\n", "a")
 	f.Add("10.0.0.1 a b # c\n", "b")
 	f.Fuzz(func(t *testing.T, text, name string) {
-		ips, _ := parseHosts(strings.NewReader(text), func(host string) bool { return host == name })
+		ips := parseHosts(strings.NewReader(text), func(host string) bool { return host == name })
 		for _, ip := range ips {
 			if !ip.IsValid() || ip.Zone() != "" || ip.Is4In6() {
 				t.Errorf("%v", ip)
@@ -84,7 +79,7 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range []location{{root: dir, path: "hosts"}, {root: "/", path: "proc/version"}} {
-		if _, err := p.open(t.Context(), nil, ""); err == nil || !strings.Contains(err.Error(), "not a regular file") {
+		if _, err := p.open(); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 			t.Errorf("open(%s) = %v, want a refusal", p.path, err)
 		}
 	}
@@ -97,17 +92,4 @@ func TestHugeFilesAreNotRetained(t *testing.T) {
 	if hosts, servers := len(ips), cap(n.ReadResolvConf(t.Context()).Servers); hosts != maxHostAddresses || servers > maxResolvConf {
 		t.Errorf("retained %d addresses and %d name servers", hosts, servers)
 	}
-}
-
-func TestReadingFilesIsCharged(t *testing.T) {
-	n := Network{hosts: []location{writeFile(t, t.TempDir(), "hosts", strings.Repeat("::1 a\n", 100_000)+"::2 b\n")}}
-	synctest.Test(t, func(t *testing.T) {
-		account := fairshare.NewPool(fairshare.Cost{}, 1e-6).Open("mallory")
-		ctx, cancel := context.WithTimeout(fairshare.NewContext(t.Context(), account), time.Minute)
-		defer cancel()
-		first, _ := n.LookupHosts(ctx, "b")
-		if second, _ := n.LookupHosts(ctx, "b"); len(first) != 1 || len(second) != 0 {
-			t.Errorf("found %v and then %v, want the second lookup to wait for the first to be paid for", first, second)
-		}
-	})
 }

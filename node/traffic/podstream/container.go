@@ -14,31 +14,23 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-const (
-	// maxEnvironment is the most that Linux passes to a program, in bytes. The
-	// specification of a container that cannot start may have more.
-	maxEnvironment = 6 << 20
-	// These limit the environments that are being sent, per tenant and in total.
-	maxUserReplies, maxReplies = 16, 64
-	// sftpMemory is for the buffers of an SFTP session, in bytes.
-	sftpMemory = 512 << 10
-)
+// maxEnvironment is the most that Linux passes to a program, in bytes. The
+// specification of a container that cannot start may have more.
+const maxEnvironment = 6 << 20
 
-// limitReplies calls reply unless too many responses occupy the node's memory.
-func (s *Server) limitReplies(user pki.ID, reply func() error) error {
-	if !s.replies.TryAcquire(user.Tenant()) {
-		s.refusedReplies.Inc()
-		return errs.Errorf(codes.ResourceExhausted, "too many environments are being read from node %s", s.cfg.Node).WithHint("try again")
+// replyInfo is [reply] for a description of a container.
+func replyInfo(ctx context.Context, r podRequest, info *carrierv1.ContainerInfo) error {
+	data, err := proto.Marshal(info)
+	if err != nil {
+		return err
 	}
-	defer s.replies.Release(user.Tenant())
-	return reply()
+	return reply(ctx, r.stream, data)
 }
 
 // findContainer returns the selected container, by default the first. Clients name the
@@ -60,7 +52,7 @@ func serveEnvironment(ctx context.Context, r podRequest, req *carrierv1.PodConta
 	if err != nil {
 		return err
 	}
-	return reply(ctx, r.stream, func() ([]byte, error) { return proto.Marshal(describeEnvironment(c, r.admission)) })
+	return replyInfo(ctx, r, describeEnvironment(c, r.admission))
 }
 
 func describeEnvironment(c workload.Container, admission *carrierv1.AdmitPodStreamResponse) *carrierv1.ContainerInfo {
@@ -101,9 +93,7 @@ func serveVolumes(ctx context.Context, r podRequest, req *carrierv1.PodContainer
 	if err != nil {
 		return err
 	}
-	return reply(ctx, r.stream, func() ([]byte, error) {
-		return proto.Marshal(&carrierv1.ContainerInfo{Name: c.Name, Volumes: c.Volumes()})
-	})
+	return replyInfo(ctx, r, &carrierv1.ContainerInfo{Name: c.Name, Volumes: c.Volumes()})
 }
 
 func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1.PodSnapshot) error {
@@ -111,11 +101,11 @@ func (s *Server) serveSnapshot(ctx context.Context, r podRequest, req *carrierv1
 	if err != nil {
 		return err
 	}
-	files, err := s.cfg.Volumes.Snapshot(ctx, r.stream.Peer().ID.Tenant(), r.pod.Namespace, c, req.GetSkip())
+	files, err := s.cfg.Volumes.Snapshot(ctx, r.pod.UID, c, req.GetSkip())
 	if err != nil {
 		return err
 	}
-	return reply(ctx, r.stream, func() ([]byte, error) { return proto.Marshal(&carrierv1.ContainerInfo{Name: c.Name, Files: files}) })
+	return replyInfo(ctx, r, &carrierv1.ContainerInfo{Name: c.Name, Files: files})
 }
 
 func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.PodContainer) error {
@@ -123,12 +113,9 @@ func (s *Server) serveFiles(ctx context.Context, r podRequest, req *carrierv1.Po
 	if err != nil {
 		return err
 	}
-	if err := reserve(ctx, sftpMemory); err != nil {
-		return err
-	}
 	r.stream.Accept()
 	done, err := s.cfg.Volumes.Start(ctx, r.stream, volumes.Export{
-		Owner: r.stream.Peer().ID.Tenant(), Namespace: r.pod.Namespace, Containers: map[string]workload.Container{"": c}, Annotate: true,
+		Pod: r.pod.UID, Containers: map[string]workload.Container{"": c}, Annotate: true,
 	})
 	if err != nil {
 		return err

@@ -39,25 +39,23 @@ func (s *Server) serveLookup(ctx context.Context, st *carrier.Stream, pod *workl
 	if !dns.IsFqdn(req.GetName()) || req.GetType() > math.MaxUint16 || qtype == dns.TypeAXFR || qtype == dns.TypeIXFR {
 		return errs.Errorf(codes.InvalidArgument, "invalid DNS query: name %q, type %d", req.GetName(), req.GetType())
 	}
-	if err := reserve(ctx, podnet.LookupMemory); err != nil {
-		return err
-	}
 	msg, err := s.resolve(ctx, st, pod, req.GetName(), qtype)
 	if err != nil {
 		return err
 	}
 	msg.Compress = true
-	return reply(ctx, st, func() ([]byte, error) {
-		wire, err := msg.Pack()
-		return slices.Clone(wire), err // Pack allocates the size without compression
-	})
+	wire, err := msg.Pack()
+	if err != nil {
+		return err
+	}
+	return reply(ctx, st, wire)
 }
 
 // resolve tries the workloads, and then the pod's hosts file and name servers.
 func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.Pod, name string, qtype uint16) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	network, req := podnet.Of(pod).WithResolver(s.cfg.Resolver), st.Request().GetPod()
+	network, req := podnet.Of(pod), st.Request().GetPod()
 	admission, err := s.askManager(ctx, st, req, network.Candidates(ctx, name))
 	if err != nil {
 		return nil, err
@@ -87,9 +85,6 @@ func (s *Server) resolve(ctx context.Context, st *carrier.Stream, pod *workload.
 		resp, err := dnsutil.Exchange(ctx, network.DialContext, servers, candidate, qtype)
 		if err != nil {
 			return nil, errs.Errorf(codes.Unavailable, "look up %s in pod %s: %w", candidate, pod.Name, err)
-		}
-		if err := reserve(ctx, dnsutil.Memory(resp)); err != nil {
-			return nil, err
 		}
 		// The name of a namespace exists without records, and must not end the search.
 		noAddresses := resp.Rcode == dns.RcodeNameError ||

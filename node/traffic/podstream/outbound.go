@@ -20,10 +20,6 @@ import (
 	"trivet/tunnel/carrier"
 )
 
-// datagramMemory is for the largest datagram in each direction, and for the socket's queue at
-// the default of net.core.rmem_default, in bytes.
-const datagramMemory = (2*64 + 208) << 10
-
 // serveDial connects a stream to an address from inside its pod.
 func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.PodDial) error {
 	to := r.admission.GetDestination()
@@ -42,11 +38,6 @@ func (s *Server) serveDial(ctx context.Context, r podRequest, req *carrierv1.Pod
 		return err
 	}
 	defer release()
-	if req.GetUdp() {
-		if err := reserve(ctx, datagramMemory); err != nil {
-			return err
-		}
-	}
 	conn, err := s.dialFromPod(ctx, r, req)
 	if err != nil {
 		return err

@@ -17,17 +17,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
-	"trivet/internal/limit"
 	"trivet/internal/rpc/unknownfield"
 	"trivet/node/lease"
-	"trivet/node/traffic/drops"
-	"trivet/node/traffic/podfs"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
@@ -59,27 +56,23 @@ type Config struct {
 	Manager   carriersvc.CarriersClient
 	Leases    *lease.Table
 	Volumes   *volumes.Server
-	Resolver  *podfs.Resolver // may be nil
 	Registry  prometheus.Registerer
 	Logger    *slog.Logger
 }
 
 // A Server serves the port-forward streams of a traffic process.
 type Server struct {
-	cfg      Config
-	replies  *limit.Quota[string] // by tenant
-	open     prometheus.Gauge
-	outcomes *prometheus.CounterVec
-
-	refusedReplies prometheus.Counter
+	cfg        Config
+	admissions *semaphore.Weighted // of maxAdmissions
+	open       prometheus.Gauge
+	outcomes   *prometheus.CounterVec
 }
 
 // New returns a Server and registers its metrics.
 func New(cfg Config) *Server {
 	s := &Server{
-		refusedReplies: drops.Counter(cfg.Registry, "environment_read"),
-		cfg:            cfg,
-		replies:        limit.NewQuota[string](maxUserReplies, maxReplies),
+		cfg:        cfg,
+		admissions: semaphore.NewWeighted(maxAdmissions),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "trivet_node_port_forward_connections_open", Help: "Port-forward connections currently open.",
 		}),
@@ -97,10 +90,6 @@ func New(cfg Config) *Server {
 // Serve connects st to its pod and copies data until either side closes or ctx is
 // done. It takes ownership of st.
 func (s *Server) Serve(ctx context.Context, st *carrier.Stream) {
-	// The user pays for all that is done with ctx, and gets its memory back when the stream ends.
-	account := st.Account().Scope()
-	defer account.Close()
-	ctx = fairshare.NewContext(ctx, account)
 	req := st.Request()
 	var err error
 	switch {
@@ -132,9 +121,6 @@ func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 	if err != nil {
 		return err
 	}
-	if err := reservePod(ctx, pod); err != nil {
-		return err
-	}
 	release, err := s.acquireLease(st, pod.Namespace, pod.Workload, carrier.VerbConnect)
 	if err != nil {
 		return err
@@ -146,7 +132,11 @@ func (s *Server) servePort(ctx context.Context, st *carrier.Stream) error {
 	}
 	defer to.close()
 	if req.GetDryRun() {
-		return reply(ctx, st, func() ([]byte, error) { return nil, to.checkListener() })
+		if err := to.checkListener(); err != nil {
+			return err
+		}
+		st.Accept()
+		return st.Close()
 	}
 	conn, err := to.dial(ctx)
 	if err != nil {
@@ -170,7 +160,6 @@ func userOf(st *carrier.Stream) string { return pki.Attributes(st.Peer().TLS.Pee
 
 // splice copies between st and conn, which was made in pod, until either ends or the pod is gone.
 func (s *Server) splice(ctx context.Context, pod *workload.Pod, st *carrier.Stream, conn net.Conn) {
-	st.Account().WatchSocket(conn)
 	s.outcomes.WithLabelValues(outcomeConnected).Inc()
 	s.open.Inc()
 	defer s.open.Dec()

@@ -13,6 +13,10 @@ import (
 	"trivet/tunnel/carrier"
 )
 
+// maxAdmissions is the number of streams about which the manager is asked at once. Further ones
+// wait, so that a burst does not crowd out the node's other calls.
+const maxAdmissions = 64
+
 // A podRequest is a stream that the manager has admitted.
 type podRequest struct {
 	stream *carrier.Stream
@@ -49,11 +53,11 @@ func (s *Server) servePod(ctx context.Context, st *carrier.Stream) error {
 	case *carrierv1.PodStream_Dial:
 		return s.serveDial(ctx, r, action.Dial)
 	case *carrierv1.PodStream_Environment:
-		return s.limitReplies(st.Peer().ID, func() error { return serveEnvironment(ctx, r, action.Environment) })
+		return serveEnvironment(ctx, r, action.Environment)
 	case *carrierv1.PodStream_Volumes:
 		return serveVolumes(ctx, r, action.Volumes)
 	case *carrierv1.PodStream_Snapshot:
-		return s.limitReplies(st.Peer().ID, func() error { return s.serveSnapshot(ctx, r, action.Snapshot) })
+		return s.serveSnapshot(ctx, r, action.Snapshot)
 	case *carrierv1.PodStream_Files:
 		return s.serveFiles(ctx, r, action.Files)
 	}
@@ -71,5 +75,27 @@ func (s *Server) admit(ctx context.Context, st *carrier.Stream, pod *workload.Po
 	if pod == nil {
 		return podRequest{}, s.newPodGoneError()
 	}
-	return podRequest{st, pod, resp}, reservePod(ctx, pod)
+	return podRequest{st, pod, resp}, nil
+}
+
+// askManager asks the manager to admit req, which came from st.
+func (s *Server) askManager(
+	ctx context.Context, st *carrier.Stream, req *carrierv1.PodStream, names []string,
+) (*carrierv1.AdmitPodStreamResponse, error) {
+	if err := s.admissions.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer s.admissions.Release(1)
+	return s.cfg.Manager.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: req, User: userOf(st), Names: names})
+}
+
+// reply sends data and closes st. It waits for a slow client until ctx is done.
+func reply(ctx context.Context, st *carrier.Stream, data []byte) error {
+	stop := context.AfterFunc(ctx, func() { st.Reset(nil) })
+	defer stop()
+	st.Accept()
+	if _, err := st.Write(data); err != nil {
+		return err
+	}
+	return st.Close()
 }

@@ -6,8 +6,6 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,17 +13,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
-	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/node/lease"
 	"trivet/node/workload"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
-	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
 	"trivet/tunnel/carrier"
@@ -33,9 +27,9 @@ import (
 )
 
 // startNode serves one pod, and returns a client with a grant for it.
-func startNode(t *testing.T, manager carriersvc.CarriersClient, resources *fairshare.Pool, containers ...workload.Container) (*carrier.Client, []byte) {
+func startNode(t *testing.T, manager carriersvc.CarriersClient) (*carrier.Client, []byte) {
 	ca, key, logger := fakemanager.New(t, 0), []byte("key"), slog.New(slog.DiscardHandler)
-	pod := &workload.Pod{Namespace: "shop", Workload: "web", UID: "1", Containers: containers}
+	pod := &workload.Pod{Namespace: "shop", Workload: "web", UID: "1", Containers: []workload.Container{{Name: "app"}}}
 	set := workload.NewSet([]*workload.Workload{{Namespace: "shop", Name: "web", Pods: []*workload.Pod{pod}}})
 	s := New(Config{
 		Node: "a", GrantKeys: func() [][]byte { return [][]byte{key} }, Workloads: func() (*workload.Set, <-chan struct{}) { return set, nil },
@@ -43,7 +37,7 @@ func startNode(t *testing.T, manager carriersvc.CarriersClient, resources *fairs
 	})
 	policy := pki.Policy{ALPN: []string{carrier.ALPN}, Roles: []pki.Role{pki.RoleClient, pki.RoleNode}}
 	node := carrier.NewNode(carrier.NodeConfig{Config: carrier.Config{
-		TLS: pki.ServerConfig(ca.Credentials(pki.RoleNode, "a"), policy), Budget: new(flow.Budget), Logger: logger, Handle: s.Serve, Resources: resources,
+		TLS: pki.ServerConfig(ca.Credentials(pki.RoleNode, "a"), policy), Budget: new(flow.Budget), Logger: logger, Handle: s.Serve,
 	}})
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
@@ -63,11 +57,15 @@ func startNode(t *testing.T, manager carriersvc.CarriersClient, resources *fairs
 
 	return client, ticket.MintPodGrant(key, ticket.PodGrant{
 		Node: "a", Client: pki.ID{Cluster: fakemanager.Cluster, Role: pki.RoleClient, Name: "alice"}.String(),
-		Namespace: "shop", Workload: "web", PodUID: "1", Verbs: []string{carrier.VerbFiles}, Expires: time.Now().Add(time.Hour),
+		Namespace: "shop", Workload: "web", PodUID: "1", Verbs: []string{carrier.VerbOf(readEnvironment(nil))}, Expires: time.Now().Add(time.Hour),
 	})
 }
 
-// A slowManager admits streams with many volumes once release is closed.
+func readEnvironment(grant []byte) *carrierv1.PodStream {
+	return &carrierv1.PodStream{Grant: grant, Action: &carrierv1.PodStream_Environment{Environment: new(carrierv1.PodContainer)}}
+}
+
+// A slowManager admits streams once release is closed.
 type slowManager struct {
 	carriersvc.CarriersClient
 	release chan struct{}
@@ -77,15 +75,13 @@ type slowManager struct {
 func (m *slowManager) AdmitPodStream(context.Context, *carrierv1.AdmitPodStreamRequest, ...grpc.CallOption) (*carrierv1.AdmitPodStreamResponse, error) {
 	m.calls.Add(1)
 	<-m.release
-	volumes := slices.Repeat([]*nodev1.VolumeMount{{}}, 16384)
-	return &carrierv1.AdmitPodStreamResponse{Spec: &nodev1.PodSpec{Containers: []*nodev1.ContainerSpec{{Name: "app", Volumes: volumes}}}}, nil
+	return new(carrierv1.AdmitPodStreamResponse), nil
 }
 
-func TestAdmissionsAreLimitedAndCharged(t *testing.T) {
-	const streams = 4 * fairshare.MaxCalls
-	// The user's share has room for the streams, but not for one of the specifications as well.
-	manager, pool := &slowManager{release: make(chan struct{})}, fairshare.NewPool(fairshare.Cost{Bytes: 35 << 19, Files: 1 << 20}, 1)
-	client, grant := startNode(t, manager, pool)
+func TestBurstOfStreamsWaitsForAdmission(t *testing.T) {
+	const streams = 8 * maxAdmissions
+	manager := &slowManager{release: make(chan struct{})}
+	client, grant := startNode(t, manager)
 	open := func(req *carrierv1.PodStream) *carrier.Stream {
 		st, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Pod{Pod: req}})
 		if err != nil {
@@ -96,40 +92,25 @@ func TestAdmissionsAreLimitedAndCharged(t *testing.T) {
 	}
 	var waiting []*carrier.Stream
 	for range streams {
-		waiting = append(waiting, open(&carrierv1.PodStream{Grant: grant, Action: &carrierv1.PodStream_Volumes{Volumes: new(carrierv1.PodContainer)}}))
+		waiting = append(waiting, open(readEnvironment(grant)))
 	}
 	// A stream that needs no admission does not wait, and follows the others.
 	if err := open(&carrierv1.PodStream{Grant: grant}).WaitAccepted(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if n := manager.calls.Load(); n > fairshare.MaxCalls {
+	if n := manager.calls.Load(); n > maxAdmissions {
 		t.Errorf("%d admissions are in progress", n)
 	}
 	close(manager.release)
-	if !slices.ContainsFunc(waiting, func(st *carrier.Stream) bool {
-		return errs.Code(st.WaitAccepted(t.Context())) == codes.ResourceExhausted
-	}) {
-		t.Error("the specifications were not charged")
-	}
-}
-
-func TestStreamPaysForItsPod(t *testing.T) {
-	manager, pool := &slowManager{release: make(chan struct{})}, fairshare.NewPool(fairshare.Cost{Bytes: 64 << 20, Files: 100}, 1)
-	close(manager.release)
-	client, grant := startNode(t, manager, pool, workload.Container{Name: "app", Mounts: []string{strings.Repeat("a", 32<<20)}})
-	req := &carrierv1.PodStream{Grant: grant, Action: &carrierv1.PodStream_Volumes{Volumes: new(carrierv1.PodContainer)}}
-	st, err := client.Open(t.Context(), &carrierv1.Open{Target: &carrierv1.Open_Pod{Pod: req}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer st.Close()
-	if err := st.WaitAccepted(t.Context()); errs.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a stream for a pod that exceeds the user's share got %v", err)
+	for i, st := range waiting {
+		if err := st.WaitAccepted(t.Context()); err != nil {
+			t.Fatalf("stream %d: %v", i, err)
+		}
 	}
 }
 
 func TestRequestOfNewerClientIsAnError(t *testing.T) {
-	client, grant := startNode(t, nil, nil)
+	client, grant := startNode(t, nil)
 	const unsupported = "UNIMPLEMENTED: does not support"
 	unknown := []byte{0xfa, 0x7f, 0} // an empty message in field 2047
 	for name, tt := range map[string]struct {

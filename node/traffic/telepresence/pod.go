@@ -17,13 +17,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"trivet/internal/fairshare"
+	"trivet/internal/limit"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/podfs"
 	"trivet/node/traffic/podnet"
 	"trivet/node/traffic/telepresence/agentapi"
 	"trivet/node/traffic/volumes"
@@ -49,10 +48,9 @@ type Config struct {
 	Leases    *lease.Table
 	Forwarder *forward.Forwarder
 	Volumes   *volumes.Server
-	Resolver  *podfs.Resolver // may be nil
-	// Resources pays for what stock clients ask of a pod, by its namespace. It may be nil.
-	Resources *fairshare.Pool
-	Registry  prometheus.Registerer
+	// Monitor says when to refuse the new calls and outbound connections of clients. It may be nil.
+	Monitor  *limit.Monitor
+	Registry prometheus.Registerer
 }
 
 // An Adapter holds what the pods of a traffic process share.
@@ -77,26 +75,21 @@ func New(cfg Config) *Adapter {
 // A Pod serves the stock clients of one pod. It is safe for concurrent use.
 type Pod struct {
 	*Adapter
-	pod      *workload.Pod
-	specCost fairshare.Cost
-	account  *fairshare.Account
-	session  func() string
-	logger   *slog.Logger
-	api      *agentapi.Service // nil if disabled
+	pod     *workload.Pod
+	session func() string
+	logger  *slog.Logger
+	api     *agentapi.Service // nil if disabled
 }
 
 // NewPod returns a Pod. session returns the session ID of the pod's agent, or "" while
 // it has none.
 func (a *Adapter) NewPod(pod *workload.Pod, session func() string, logger *slog.Logger) *Pod {
-	p := &Pod{
-		Adapter: a, pod: pod, specCost: fairshare.Bytes(pod.Size()), account: a.cfg.Resources.Open(pod.Tenant()),
-		session: session, logger: logger,
-	}
+	p := &Pod{Adapter: a, pod: pod, session: session, logger: logger}
 	if p.APIPort() != 0 {
 		p.api = agentapi.New(agentapi.Config{
-			Network: podnet.Of(pod).WithResolver(a.cfg.Resolver), Version: contractVersion,
+			Network: podnet.Of(pod), Version: contractVersion,
 			Clients: agentapi.NewAdmitter(a.cfg.Pool, a.cfg.Leases, pod.UID),
-			Dial:    p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Account: p.account, OnEvict: a.evictions.Inc, Logger: logger,
+			Dial:    p.dialFromPod, Dialer: a.cfg.Forwarder.Dialer(), Monitor: a.cfg.Monitor, OnEvict: a.evictions.Inc, Logger: logger,
 		})
 	}
 	return p

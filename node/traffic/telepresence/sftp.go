@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"trivet/internal/fairshare"
 	"trivet/node/traffic/podnet"
 	"trivet/node/traffic/volumes"
 	"trivet/node/workload"
@@ -36,19 +35,21 @@ func MountPoint(container string) string { return "/tel_app_exports/" + containe
 func (p *Pod) dialFromPod(ctx context.Context, network, address string) (net.Conn, error) {
 	if address != netip.AddrPortFrom(p.pod.IP, compat.SFTPPort).String() {
 		conn, err := podnet.Of(p.pod).DialContext(ctx, network, address)
-		p.account.WatchSocket(conn)
+		if err == nil {
+			tunnel.LimitUnsent(conn)
+		}
 		return conn, err
 	}
 	if network != "tcp" || SFTPPort(p.pod) == 0 {
 		return nil, fmt.Errorf("pod %s serves no volumes over %s", p.pod.Name, network)
 	}
-	export := volumes.Export{Owner: p.pod.Tenant(), Namespace: p.pod.Namespace, Containers: map[string]workload.Container{}}
+	export := volumes.Export{Pod: p.pod.UID, Containers: map[string]workload.Container{}}
 	for _, container := range p.pod.Containers {
 		export.Containers[MountPoint(container.Name)] = container
 	}
 	near, far := tunnel.Pipe()
 	// The session ends when the tunnel closes near.
-	if _, err := p.cfg.Volumes.Start(fairshare.NewContext(context.WithoutCancel(ctx), p.account), far, export); err != nil {
+	if _, err := p.cfg.Volumes.Start(context.WithoutCancel(ctx), far, export); err != nil {
 		return nil, err
 	}
 	return near, nil

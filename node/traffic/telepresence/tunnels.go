@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/traffic/forward"
 	"trivet/node/traffic/telepresence/agentapi"
@@ -129,10 +128,8 @@ func (p *Pod) serveDial(ctx context.Context, server *serverpool.Conn, session st
 		return err
 	}
 	defer stream.Abort()
-	// The tunnel keeps the pod's spec, which may change meanwhile.
-	if !p.account.Take(p.specCost, fairshare.Normal) {
-		return p.cfg.Forwarder.Dialer().Refuse(stream, errs.Errorf(codes.ResourceExhausted, "the pod's namespace has used up its share of the node"))
+	if err := agentapi.CheckRoom(p.cfg.Monitor); err != nil {
+		return p.cfg.Forwarder.Dialer().Refuse(stream, err)
 	}
-	defer p.account.Give(p.specCost)
-	return p.cfg.Forwarder.Dialer().Serve(fairshare.NewContext(ctx, p.account), stream, compat.Opener, info, p.dialFromPod)
+	return p.cfg.Forwarder.Dialer().Serve(ctx, stream, compat.Opener, info, p.dialFromPod)
 }

@@ -27,6 +27,12 @@ const (
 // errNotRunning differs from ENOENT so that clients keep their copies during a restart.
 var errNotRunning = errors.New("the container is not running")
 
+// isShortage reports whether err is about the node's resources, and says nothing about a file.
+// A client must not take it for a deletion.
+func isShortage(err error) bool {
+	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM)
+}
+
 // A ref is an O_PATH descriptor, which pins a file without opening it.
 type ref struct {
 	fd   int
@@ -36,8 +42,8 @@ type ref struct {
 // A fileID identifies a file on one mount. Btrfs subvolumes differ only in device.
 type fileID struct{ mount, device, inode uint64 }
 
-func openRef(open podfs.OpenFunc, dir int, name string, resolve uint64) (*ref, error) {
-	fd, err := open(dir, name, resolve)
+func openRef(dir int, name string, resolve uint64) (*ref, error) {
+	fd, err := podfs.Open(dir, name, resolve)
 	if err != nil {
 		return nil, err
 	}
@@ -66,15 +72,14 @@ func (f *ref) id() fileID {
 // A root is a container's file system for the duration of one request.
 type root struct {
 	*ref
-	open    podfs.OpenFunc
 	user    user
 	volumes map[fileID]bool
 }
 
-func openRoot(open podfs.OpenFunc, c workload.Container) (*root, error) {
+func openRoot(c workload.Container) (*root, error) {
 	pid, id := c.PID(), c.ID()
 	proc := "/proc/" + strconv.Itoa(pid)
-	top, err := openRef(podfs.Open, unix.AT_FDCWD, proc+"/root", 0)
+	top, err := openRef(unix.AT_FDCWD, proc+"/root", 0)
 	switch {
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ESRCH):
 		return nil, errNotRunning
@@ -83,7 +88,7 @@ func openRoot(open podfs.OpenFunc, c workload.Container) (*root, error) {
 	case err != nil:
 		return nil, fmt.Errorf("open the container's root: %w", err)
 	}
-	r := &root{ref: top, open: open, volumes: map[fileID]bool{}}
+	r := &root{ref: top, volumes: map[fileID]bool{}}
 	r.user, err = readUser(proc)
 	if err != nil || id == "" || !workload.IsInContainer(pid, id) {
 		r.close()
@@ -91,7 +96,7 @@ func openRoot(open podfs.OpenFunc, c workload.Container) (*root, error) {
 	}
 	for _, v := range c.Volumes() {
 		// After any other error, only the requests for this volume fail.
-		if err := r.addVolume(v.GetPath(), c.IsBare()); errors.Is(err, podfs.ErrUnavailable) {
+		if err := r.addVolume(v.GetPath(), c.IsBare()); isShortage(err) {
 			r.close()
 			return nil, err
 		}
@@ -106,7 +111,7 @@ func (r *root) addVolume(name string, bare bool) error {
 	if bare {
 		resolve |= unix.RESOLVE_NO_SYMLINKS
 	}
-	f, err := openRef(r.open, r.fd, name, resolve)
+	f, err := openRef(r.fd, name, resolve)
 	if err != nil {
 		return err
 	}
@@ -121,7 +126,7 @@ func (r *root) addVolume(name string, bare bool) error {
 // resolve returns the file at name if it may be served. The caller must close it.
 func (r *root) resolve(name string) (*ref, error) {
 	for range maxAttempts {
-		f, err := openRef(r.open, r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+		f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 		if err != nil {
 			return nil, err
 		}
@@ -179,8 +184,8 @@ func (r *root) checkAncestors(f *ref) error {
 		if inside && !r.user.may(at, unix.X_OK) {
 			return unix.EACCES
 		}
-		at, err = openRef(r.open, at.fd, part, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS)
-		if errors.Is(err, podfs.ErrUnavailable) {
+		at, err = openRef(at.fd, part, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS)
+		if isShortage(err) {
 			return err
 		}
 		if err != nil {
@@ -200,7 +205,7 @@ func (r *root) checkAncestors(f *ref) error {
 // passesThrough reports whether name or one of its prefixes resolves to dir.
 func (r *root) passesThrough(name string, dir *ref) bool {
 	for ; name != "/"; name = path.Dir(name) {
-		if f, err := openRef(r.open, r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS); err == nil {
+		if f, err := openRef(r.fd, name, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS); err == nil {
 			f.close()
 			if f.id() == dir.id() {
 				return true

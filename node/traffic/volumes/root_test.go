@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
@@ -18,10 +17,10 @@ func TestReusedPIDExposesNothing(t *testing.T) {
 	process.Set(os.Getpid(), id)
 	c := workload.NewContainer("app", nil, nil, process)
 	c.Mounts, c.Sandbox = []string{"/proc"}, workload.Sandbox{PID: os.Getpid(), ID: id}
-	if _, err := openRoot(podfs.Open, c); !errors.Is(err, errNotRunning) {
+	if _, err := openRoot(c); !errors.Is(err, errNotRunning) {
 		t.Errorf("the container's root: %v", err)
 	}
-	if _, err := openStopped(podfs.Open, c); !errors.Is(err, errNotRunning) {
+	if _, err := openStopped(c); !errors.Is(err, errNotRunning) {
 		t.Errorf("the sandbox's root: %v", err)
 	}
 }

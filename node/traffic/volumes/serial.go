@@ -8,9 +8,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"time"
-
-	"trivet/internal/fairshare"
 )
 
 const (
@@ -18,8 +15,6 @@ const (
 	lengthSize = 4
 	// maxRequest fits a request with two paths of PATH_MAX bytes. Only writes are larger.
 	maxRequest = 9 << 10
-	// requestWork estimates the CPU time of a request outside its handler. Many reach none.
-	requestWork = 20 * time.Microsecond
 )
 
 var errLongRequest = errors.New("SFTP request is too long")
@@ -38,8 +33,7 @@ type serialConn struct {
 	unsent int    // bytes of the current response
 }
 
-// newSerialConn wraps conn. The account of ctx pays for each request, and the end of ctx
-// interrupts a Read that waits for a response.
+// newSerialConn wraps conn. The end of ctx interrupts a Read that waits for a response.
 func newSerialConn(ctx context.Context, conn io.ReadWriteCloser) *serialConn {
 	return &serialConn{ReadWriteCloser: conn, ctx: ctx, busy: make(chan struct{}, 1)}
 }
@@ -67,9 +61,6 @@ func (c *serialConn) awaitRequest() ([]byte, error) {
 	request := c.buf[:lengthSize+length]
 	if _, err := io.ReadFull(c.ReadWriteCloser, request[lengthSize:]); err != nil {
 		return nil, err
-	}
-	if fairshare.FromContext(c.ctx).Pace(c.ctx, requestWork) != nil {
-		return nil, net.ErrClosed
 	}
 	select {
 	case c.busy <- struct{}{}:

@@ -17,7 +17,7 @@ func TestHostileClient(t *testing.T) {
 	dir := t.TempDir()
 	populate(t, dir, "file")
 	near, far := net.Pipe()
-	done, err := NewServer(nil, prometheus.NewRegistry()).Start(t.Context(), far, exportBare(dir))
+	done, err := NewServer(prometheus.NewRegistry()).Start(t.Context(), far, exportBare(dir))
 	must(t, err)
 	const rounds = 200
 	go func() {

@@ -13,14 +13,14 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/limit"
 	"trivet/node/traffic/drops"
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
 
 const (
-	// Each owner gets a part of the node's limits. The CLI uses a session per volume.
-	maxOwnerSessions, maxSessions = 128, 1024
-	maxOwnerHandles, maxHandles   = 1024, 8192
+	// Limits for one pod and for the node. The CLI uses a session per volume. A session on a hung
+	// file system keeps a thread, of which Go allows 10,000, and counts against its pod meanwhile.
+	maxPodSessions, maxSessions = 1024, 4096
+	maxPodHandles, maxHandles   = 4096, 16384
 	// maxRead is the largest read that sshfs requests, in bytes. It takes a shorter
 	// response for the end of the file.
 	maxRead = 64 << 10
@@ -28,10 +28,8 @@ const (
 
 // An Export describes the files of a session.
 type Export struct {
-	// Owner is the key under which sessions share limits.
-	Owner string
-	// Namespace is that of the containers.
-	Namespace string
+	// Pod is the UID of the containers' pod, whose sessions share limits.
+	Pod string
 	// Containers maps an absolute directory, or "" for the root, to the container whose
 	// volumes appear below it. No directory may contain another.
 	Containers map[string]workload.Container
@@ -43,29 +41,27 @@ type Export struct {
 // A Server serves the SFTP sessions of a node. It is safe for concurrent use.
 type Server struct {
 	sessions, handles *quota
-	resolver          *podfs.Resolver
 }
 
-// NewServer returns a Server and registers its metrics. The resolver may be nil.
-func NewServer(resolver *podfs.Resolver, reg prometheus.Registerer) *Server {
+// NewServer returns a Server and registers its metrics.
+func NewServer(reg prometheus.Registerer) *Server {
 	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "trivet_node_sftp_open", Help: "SFTP resources in use, by kind (sessions, handles).",
 	}, []string{"kind"})
 	reg.MustRegister(open)
-	newQuota := func(kind string, perOwner, total int) *quota {
+	newQuota := func(kind string, perPod, total int) *quota {
 		return &quota{
-			kind: kind, units: limit.NewQuota[string](perOwner, total),
+			kind: kind, units: limit.NewQuota[string](perPod, total),
 			open: open.WithLabelValues(kind), refused: drops.Counter(reg, "sftp_"+kind),
 		}
 	}
-	return &Server{newQuota("sessions", maxOwnerSessions, maxSessions), newQuota("handles", maxOwnerHandles, maxHandles), resolver}
+	return &Server{newQuota("sessions", maxPodSessions, maxSessions), newQuota("handles", maxPodHandles, maxHandles)}
 }
 
 // Start speaks SFTP version 3 on conn until the peer closes it, ctx is done or a volume
 // stops responding. It then closes conn and done. After an error, conn is untouched.
-// The fairshare account of ctx, if any, pays for CPU time and open files.
 func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (done <-chan struct{}, err error) {
-	if err := s.sessions.acquire(e.Owner); err != nil {
+	if err := s.sessions.acquire(e.Pod); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -74,12 +70,12 @@ func (s *Server) Start(ctx context.Context, conn io.ReadWriteCloser, e Export) (
 		_ = conn.Close()
 		close(closed)
 	})
-	h := &session{Export: e, handles: s.handles, resolver: s.resolver, ctx: ctx, abort: cancel}
+	h := &session{Export: e, handles: s.handles, ctx: ctx, abort: cancel}
 	// A system call on a dead network volume cannot be interrupted, so this goroutine may
-	// outlive done. It keeps its share of the quota meanwhile.
+	// outlive done. It keeps its quota meanwhile.
 	go func() {
 		defer cancel()
-		defer s.sessions.release(e.Owner)
+		defer s.sessions.release(e.Pod)
 		handlers := sftp.Handlers{FileGet: h, FilePut: h, FileCmd: h, FileList: h}
 		_ = sftp.NewRequestServer(newSerialConn(ctx, conn), handlers, sftp.WithRSMaxTxPacket(maxRead)).Serve() // fails only because of the peer
 	}()
@@ -94,16 +90,16 @@ type quota struct {
 	refused prometheus.Counter
 }
 
-func (q *quota) acquire(owner string) error {
-	if !q.units.TryAcquire(owner) {
+func (q *quota) acquire(pod string) error {
+	if !q.units.TryAcquire(pod) {
 		q.refused.Inc()
-		return errs.Errorf(codes.ResourceExhausted, "too many SFTP %s are open on the node", q.kind)
+		return errs.Errorf(codes.ResourceExhausted, "too many SFTP %s are open for the pod or on its node", q.kind)
 	}
 	q.open.Inc()
 	return nil
 }
 
-func (q *quota) release(owner string) {
-	q.units.Release(owner)
+func (q *quota) release(pod string) {
+	q.units.Release(pod)
 	q.open.Dec()
 }

@@ -100,7 +100,7 @@ func connectTo(t *testing.T, s *Server, e Export) *sftp.Client {
 
 func connect(t *testing.T, e Export) *sftp.Client {
 	t.Helper()
-	return connectTo(t, NewServer(nil, prometheus.NewRegistry()), e)
+	return connectTo(t, NewServer(prometheus.NewRegistry()), e)
 }
 
 func read(c *sftp.Client, name string) (string, error) {
@@ -282,14 +282,38 @@ func TestAnnotations(t *testing.T) {
 	}
 }
 
+// Forty commands each read five volumes of one pod, and keep ten files open in each.
+func TestManyParallelReads(t *testing.T) {
+	dir := t.TempDir()
+	populate(t, dir, "file")
+	s := NewServer(prometheus.NewRegistry())
+	var readers sync.WaitGroup
+	for range 40 * 5 {
+		c := connectTo(t, s, exportBare(dir))
+		for range 10 {
+			readers.Go(func() {
+				f, err := c.Open(dir + "/file")
+				if err != nil {
+					t.Errorf("Open() = %v", err)
+					return
+				}
+				if data, err := io.ReadAll(f); err != nil || string(data) != "file" {
+					t.Errorf("read %q, %v", data, err)
+				}
+			})
+		}
+	}
+	readers.Wait()
+}
+
 func TestLimits(t *testing.T) {
-	s, e := NewServer(nil, prometheus.NewRegistry()), exportBare(t.TempDir())
+	s, e := NewServer(prometheus.NewRegistry()), exportBare(t.TempDir())
 	s.sessions.units, s.handles.units = limit.NewQuota[string](1, maxSessions), limit.NewQuota[string](2, 3)
 	first := connectTo(t, s, e)
 	if _, err := s.Start(t.Context(), nil, e); !errtest.Is(err, "RESOURCE_EXHAUSTED: too many SFTP") {
 		t.Errorf("second Start() = %v, want RESOURCE_EXHAUSTED: too many SFTP", err)
 	}
-	e.Owner = "other"
+	e.Pod = "other"
 	second := connectTo(t, s, e)
 	for i, c := range []*sftp.Client{first, first, first, second, second} {
 		if _, err := c.Open("/"); (err != nil) != (i == 2 || i == 4) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -17,7 +18,6 @@ import (
 	"github.com/pkg/sftp"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/fairshare"
 	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 )
@@ -29,18 +29,11 @@ const requestTimeout = 20 * time.Second
 // CLI copies.
 const maxAnnotated = 16384
 
-// The memory of a handle with its paths and directory buffer, and of an entry of a virtual
-// directory besides the directory's path, in bytes.
-const handleMemory, entryMemory = 24 << 10, 512
-
-var errNoShare = errors.New("open files have used up their share of the node")
-
 // A session implements the handlers of an sftp.RequestServer, which cleans all paths.
 type session struct {
 	Export
-	handles  *quota
-	resolver *podfs.Resolver
-	// ctx carries the account that pays, and abort cancels it.
+	handles *quota
+	// ctx lasts as long as the session, and abort cancels it.
 	ctx   context.Context
 	abort func()
 	// mu serializes requests. Responses are sent in order, so they would otherwise pile up
@@ -51,15 +44,13 @@ type session struct {
 // beginRequest must precede any access to a volume. It fails once the session has ended.
 func (s *session) beginRequest() (end func(), err error) {
 	s.mu.Lock()
-	done, err := fairshare.FromContext(s.ctx).StartWork(s.ctx)
-	if err != nil {
+	if err := s.ctx.Err(); err != nil {
 		s.mu.Unlock()
 		return nil, err
 	}
 	timer := time.AfterFunc(requestTimeout, s.abort)
 	return func() {
 		timer.Stop()
-		done()
 		s.mu.Unlock()
 	}, nil
 }
@@ -121,12 +112,9 @@ func (s *session) listVirtual(name string) (children []string, err error) {
 	return slices.Compact(children), nil
 }
 
-func (s *session) openTree(c workload.Container) (tree, error) {
-	return openTree(s.resolver.For(s.ctx, s.Namespace), c)
-}
-
-func (s *session) resolve(c workload.Container, name string) (*ref, error) {
-	r, err := s.openTree(c)
+// resolveIn returns the file at name in c if it may be served. The caller must close it.
+func resolveIn(c workload.Container, name string) (*ref, error) {
+	r, err := openTree(c)
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +137,7 @@ func (s *session) describePath(name string) (fs.FileInfo, error) {
 		_, err := s.listVirtual(name)
 		return &fileInfo{name: path.Base(name), mode: fs.ModeDir | 0o555}, err
 	}
-	f, err := s.resolve(c, inside)
+	f, err := resolveIn(c, inside)
 	if err != nil {
 		return nil, err
 	}
@@ -163,20 +151,14 @@ func (s *session) open(name string) (*handle, error) {
 		return nil, err
 	}
 	defer end()
-	if err := s.handles.acquire(s.Owner); err != nil {
+	if err := s.handles.acquire(s.Pod); err != nil {
 		return nil, err
 	}
 	h := &handle{session: s}
 	if err := h.open(name); err != nil {
-		s.handles.release(s.Owner)
+		s.handles.release(s.Pod)
 		return nil, err
 	}
-	cost := fairshare.Cost{Bytes: int64(handleMemory + len(h.virtual)*(entryMemory+len(name))), Files: 1}
-	if !fairshare.FromContext(s.ctx).Take(cost, fairshare.Normal) {
-		_ = h.Close()
-		return nil, errNoShare
-	}
-	h.cost = cost
 	return h, nil
 }
 
@@ -184,10 +166,9 @@ func (s *session) open(name string) (*handle, error) {
 type handle struct {
 	session   *session
 	container workload.Container
-	name      string      // in the container
-	file      *podfs.File // nil for a virtual directory
+	name      string   // in the container
+	file      *os.File // nil for a virtual directory
 	virtual   listing
-	cost      fairshare.Cost // held by the session's account
 }
 
 func (h *handle) open(name string) error {
@@ -202,24 +183,23 @@ func (h *handle) open(name string) error {
 			switch info, err := h.session.describePath(path.Join(name, child)); {
 			case err == nil:
 				h.virtual = append(h.virtual, info)
-			case errors.Is(err, podfs.ErrUnavailable):
+			case isShortage(err):
 				return err
 			}
 		}
 		return err
 	}
-	f, err := h.session.resolve(h.container, h.name)
+	f, err := resolveIn(h.container, h.name)
 	if err != nil {
 		return err
 	}
 	defer f.close()
-	h.file, err = h.session.resolver.Reopen(h.session.ctx, h.session.Namespace, f.fd)
+	h.file, err = podfs.Reopen(f.fd)
 	return err
 }
 
 func (h *handle) Close() error {
-	defer h.session.handles.release(h.session.Owner)
-	defer fairshare.FromContext(h.session.ctx).Give(h.cost)
+	defer h.session.handles.release(h.session.Pod)
 	if h.file == nil {
 		return nil
 	}
@@ -251,7 +231,7 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 		return 0, err
 	}
 	defer end()
-	r, err := h.session.openTree(h.container)
+	r, err := openTree(h.container)
 	if err != nil {
 		return 0, err
 	}
@@ -275,7 +255,7 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 		}
 	}
 	// An exiting container loses its mounts, which must not look like deleted files.
-	dir, err := h.session.resolve(h.container, h.name)
+	dir, err := resolveIn(h.container, h.name)
 	if err != nil {
 		return 0, err
 	}
@@ -284,21 +264,21 @@ func (h *handle) ListAt(out []fs.FileInfo, offset int64) (n int, err error) {
 }
 
 // describeEntry returns nil for an entry that is not listed.
-func (h *handle) describeEntry(r tree, entry podfs.Entry) (fs.FileInfo, error) {
-	isLink := entry.MayBeLink
-	f, err := r.resolve(path.Join(h.name, entry.Name))
-	if errors.Is(err, podfs.ErrUnavailable) {
+func (h *handle) describeEntry(r tree, entry fs.DirEntry) (fs.FileInfo, error) {
+	isLink := entry.Type() == fs.ModeSymlink
+	f, err := r.resolve(path.Join(h.name, entry.Name()))
+	if isShortage(err) {
 		return nil, err
 	}
 	if err == nil {
 		defer f.close()
 		loops := isLink && f.isDir() && r.passesThrough(h.name, f)
-		if info, err := describe(entry.Name, f, h.session.Annotate); err == nil && !loops {
+		if info, err := describe(entry.Name(), f, h.session.Annotate); err == nil && !loops {
 			return info, nil
 		}
 	}
 	if deleted := !isLink && errors.Is(err, unix.ENOENT); deleted || !h.session.Annotate {
 		return nil, nil
 	}
-	return &fileInfo{name: entry.Name, mode: fs.ModeSymlink}, nil
+	return &fileInfo{name: entry.Name(), mode: fs.ModeSymlink}, nil
 }

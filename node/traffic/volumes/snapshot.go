@@ -28,19 +28,19 @@ var errNotSmall = errors.New("the volume does not fit in a snapshot")
 // Snapshot returns the files of the volumes of c that are small and respond quickly, as an
 // annotated session shows them. It omits hostPath volumes and the paths in skip, and never
 // returns a part of a volume.
-func (s *Server) Snapshot(ctx context.Context, owner, namespace string, c workload.Container, skip []string) (files []*carrierv1.VolumeFile, err error) {
-	if err := s.sessions.acquire(owner); err != nil {
+func (s *Server) Snapshot(ctx context.Context, pod string, c workload.Container, skip []string) (files []*carrierv1.VolumeFile, err error) {
+	if err := s.sessions.acquire(pod); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
-	export := Export{Owner: owner, Namespace: namespace, Containers: map[string]workload.Container{"": c}, Annotate: true}
-	w := &walker{session: &session{Export: export, handles: s.handles, resolver: s.resolver, ctx: ctx, abort: cancel}, free: maxSnapshotBytes}
+	export := Export{Pod: pod, Containers: map[string]workload.Container{"": c}, Annotate: true}
+	w := &walker{session: &session{Export: export, handles: s.handles, ctx: ctx, abort: cancel}, free: maxSnapshotBytes}
 	complete := make(chan []*carrierv1.VolumeFile, len(c.Volumes()))
 	// As in Start, this goroutine may block on a dead volume and keeps its quota meanwhile.
 	go func() {
 		defer close(complete)
-		defer s.sessions.release(owner)
+		defer s.sessions.release(pod)
 		w.readVolumes(ctx, c, skip, complete)
 	}()
 	for {

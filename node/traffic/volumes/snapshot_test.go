@@ -28,11 +28,11 @@ func TestSnapshotHasOnlyWholeVolumes(t *testing.T) {
 	for name := range strings.FieldsSeq("big many missing skipped conf conf/nested") {
 		c.Mounts = append(c.Mounts, dir+"/"+name)
 	}
-	s := NewServer(nil, prometheus.NewRegistry())
+	s := NewServer(prometheus.NewRegistry())
 	const want = "conf/ conf/key=conf/..1/key conf/nested/ conf/nested/y=conf/nested/y conf/out@ conf/sub/ conf/sub/x=conf/sub/x"
 	// A slow machine may leave volumes out.
 	wait.For(t, wait.Timeout, "the snapshot has the small volumes", func() error {
-		files, err := s.Snapshot(t.Context(), "ann", "shop", c, []string{dir + "/skipped", dir + "/conf/private"})
+		files, err := s.Snapshot(t.Context(), "pod", c, []string{dir + "/skipped", dir + "/conf/private"})
 		must(t, err)
 		var got []string
 		for _, f := range files {

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/node/traffic/podfs"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
@@ -27,13 +26,13 @@ type tree interface {
 }
 
 // openTree returns the files that c has, or would have if it were running.
-func openTree(open podfs.OpenFunc, c workload.Container) (tree, error) {
-	r, err := openRoot(open, c)
+func openTree(c workload.Container) (tree, error) {
+	r, err := openRoot(c)
 	switch {
 	case err == nil:
 		return r, nil
 	case errors.Is(err, errNotRunning) && c.Sandbox.PID > 0:
-		return openStopped(open, c)
+		return openStopped(c)
 	}
 	return nil, err
 }
@@ -43,14 +42,13 @@ func openTree(open podfs.OpenFunc, c workload.Container) (tree, error) {
 // there is no container in which to resolve them.
 type stopped struct {
 	host      *ref
-	open      podfs.OpenFunc
 	container workload.Container
 	files     *workload.Files // nil if the container has not been created
 	user      user
 }
 
-func openStopped(open podfs.OpenFunc, c workload.Container) (tree, error) {
-	s := &stopped{open: open, container: c, files: c.Files()}
+func openStopped(c workload.Container) (tree, error) {
+	s := &stopped{container: c, files: c.Files()}
 	host, err := c.Sandbox.HostRoot()
 	if err != nil {
 		return nil, errNotRunning
@@ -68,7 +66,7 @@ func openStopped(open podfs.OpenFunc, c workload.Container) (tree, error) {
 		}
 		s.user.privileged = false
 	}
-	s.host, err = openRef(podfs.Open, unix.AT_FDCWD, host, 0)
+	s.host, err = openRef(unix.AT_FDCWD, host, 0)
 	if err != nil {
 		return nil, errNotRunning
 	}
@@ -104,17 +102,17 @@ func (s *stopped) openVolume(name string) (_ *root, rest string, err error) {
 	if source == "" {
 		return nil, "", errNeedsContainer
 	}
-	top, err := openRef(podfs.Open, s.host.fd, source, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
+	top, err := openRef(s.host.fd, source, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {
 		return nil, "", errNotRunning
 	}
 	if subPath != "" {
 		defer top.close()
-		if top, err = openRef(s.open, top.fd, subPath, withinVolume); err != nil {
+		if top, err = openRef(top.fd, subPath, withinVolume); err != nil {
 			return nil, "", err
 		}
 	}
-	return &root{ref: top, open: s.open, user: s.user, volumes: map[fileID]bool{top.id(): true}}, strings.TrimPrefix(name, mount.GetPath()), nil
+	return &root{ref: top, user: s.user, volumes: map[fileID]bool{top.id(): true}}, strings.TrimPrefix(name, mount.GetPath()), nil
 }
 
 // withinVolume confines a lookup to one directory and its mount.
@@ -128,7 +126,7 @@ func (s *stopped) resolve(name string) (*ref, error) {
 	f := volume.ref // it may be a single file
 	if rest != "" {
 		defer volume.close()
-		f, err = openRef(s.open, volume.fd, "."+rest, withinVolume)
+		f, err = openRef(volume.fd, "."+rest, withinVolume)
 	}
 	if errors.Is(err, unix.EXDEV) {
 		return nil, unix.EACCES

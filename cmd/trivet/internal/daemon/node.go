@@ -56,7 +56,6 @@ such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 	run.Flags().StringVar(&token, "token", "", "Enrollment `token` for the first start, @FILE to read a file, or - for standard input")
 	cmd.AddCommand(run,
 		newNodeProcessCmd("traffic", "Run the traffic process (internal)", node.RunTraffic),
-		newNodeProcessCmd("lookup", "Look up the files of pods (internal)", node.RunLookup),
 		newNodeProcessCmd("debug", "Run the debug process (internal)", node.RunDebug),
 		newNodeProcessCmd("modules", "Run the modules process (internal)", node.RunModules),
 		newNodeProcessCmd("module", "Run a module worker (internal)", worker.Run),

@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/limit"
 	"trivet/internal/rpc/serverpool"
 	"trivet/node/lease"
@@ -27,6 +27,8 @@ const (
 	// maxAdmitted sessions are tracked.
 	admissionTTL = time.Minute
 	maxAdmitted  = 4096
+	// maxChecks is the number of admission checks in progress. Further ones wait.
+	maxChecks = 32
 	// admitTimeout bounds one admission check.
 	admitTimeout = 5 * time.Second
 )
@@ -38,6 +40,7 @@ type Admitter struct {
 	pool           *serverpool.Pool
 	leases         *lease.Table
 	unknownLimiter *limit.Rate
+	checks         *semaphore.Weighted
 
 	mu       sync.Mutex
 	admitted map[string]time.Time // guarded by mu; last admission by session
@@ -47,7 +50,7 @@ type Admitter struct {
 func NewAdmitter(pool *serverpool.Pool, leases *lease.Table, pod string) *Admitter {
 	return &Admitter{
 		pod: pod, pool: pool, leases: leases, unknownLimiter: limit.NewRate(unknownSessionRate, unknownSessionBurst),
-		admitted: make(map[string]time.Time),
+		checks: semaphore.NewWeighted(maxChecks), admitted: make(map[string]time.Time),
 	}
 }
 
@@ -57,16 +60,16 @@ func (a *Admitter) Admit(ctx context.Context, req *nodev1.AdmitClientRequest) (*
 	if session == "" || len(session) > compat.MaxSessionID {
 		return nil, errs.New(codes.NotFound, "SESSION_NOT_FOUND", "session %.64q not found", session).WithHint("send the session that ArriveAsClient returned")
 	}
+	// Waiting comes first, so that most of a new client's burst finds its session admitted.
+	if err := a.checks.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer a.checks.Release(1)
 	if !a.isAdmitted(session) && !a.unknownLimiter.AllowSource(ctx) {
 		return nil, errs.Errorf(codes.ResourceExhausted, "too many new clients for this agent").WithRetry(time.Second)
 	}
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
-	done, err := fairshare.FromContext(ctx).StartCall(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer done()
 	req.PodUid = a.pod
 	resp, err := nodesvc.NewNodeControlClient(a.pool).AdmitClient(ctx, req)
 	if err == nil {

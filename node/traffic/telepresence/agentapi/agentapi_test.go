@@ -10,6 +10,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -33,6 +34,7 @@ import (
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/leasetest"
+	"trivet/test/kit/wait"
 	"trivet/tunnel"
 	"trivet/tunnel/compat"
 )
@@ -53,6 +55,8 @@ type fixture struct {
 	agent         agentsvc.AgentClient
 	stopListening func()
 	address       string
+	// full makes the service's monitor report that memory has run out.
+	full atomic.Bool
 }
 
 func dialInsecure(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
@@ -72,7 +76,14 @@ func newFixture(t *testing.T) *fixture {
 	})
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 	pool := r.manager.NodePool(logger)
+	monitor := limit.NewMonitor(func() (usage limit.Usage) {
+		if r.full.Load() {
+			usage.Memory = 1
+		}
+		return usage
+	})
 	r.service = New(Config{
+		Monitor: monitor,
 		Network: podnet.Of(&workload.Pod{Name: "echo-0", IP: netip.MustParseAddr("10.1.2.3")}), Version: "v2.30.0",
 		Clients: NewAdmitter(pool, leasetest.Start(t, pool, logger), "uid-0"), Dialer: r.dialer, Logger: logger,
 	})
@@ -419,6 +430,81 @@ func TestOpenTunnelsOutliveTheListener(t *testing.T) {
 	<-finished
 }
 
+func TestShortageRefusesOnlyNewCalls(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	open := r.openTunnel(connID(t, startEcho(t)))
+	if err := compat.WaitDialOK(r.ctx, open); err != nil {
+		t.Fatal(err)
+	}
+	awaitCode := func(want codes.Code) {
+		wait.Until(t, "new calls get "+want.String(), func() bool {
+			_, err := r.agent.Version(r.ctx, &emptypb.Empty{})
+			return status.Code(err) == want
+		})
+	}
+	r.full.Store(true)
+	awaitCode(codes.ResourceExhausted)
+	if got := exchange(t, open, "hello"); got != "hello" {
+		t.Errorf("an open tunnel returned %q", got)
+	}
+	r.full.Store(false)
+	awaitCode(codes.OK)
+}
+
+func TestBurstOfDialRequests(t *testing.T) {
+	t.Parallel()
+	const burst = 5000
+	r := newFixture(t)
+	stream := r.watchDial()
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	tunnels := make(chan *ClientTunnel, burst)
+	for port := range uint16(burst) {
+		from := netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), 1+port)
+		id, err := tunnel.NewConnID(tunnel.TCP, from, netip.MustParseAddrPort("127.0.0.1:80"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		callers.Go(func() {
+			got, err := r.service.RequestDial(r.ctx, client, compat.StreamInfo{ConnID: id})
+			if err != nil {
+				t.Errorf("RequestDial() = %v", err)
+				return
+			}
+			tunnels <- got
+		})
+	}
+	t.Cleanup(func() {
+		for len(tunnels) > 0 {
+			(<-tunnels).Close(nil)
+		}
+	})
+	for range burst {
+		req, err := stream.Recv()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := r.openTunnel(tunnel.ConnID(req.GetConnId())).Send(compat.NewDialOK()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestBurstOfNewClientIsAdmitted(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	var calls sync.WaitGroup
+	for range 5 * unknownSessionBurst {
+		calls.Go(func() {
+			if _, err := r.service.cfg.Clients.Admit(r.ctx, &nodev1.AdmitClientRequest{SessionId: client}); err != nil {
+				t.Errorf("Admit() = %v", err)
+			}
+		})
+	}
+	calls.Wait()
+}
+
 func TestDialStreamsAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
@@ -448,7 +534,7 @@ func TestPendingDialsExpire(t *testing.T) {
 				t.Fatal(err)
 			}
 			key := dialKey{client, id}
-			if _, _, err := o.sendRequest(key, &manager.DialRequest{DialTimeout: int64(timeout), RoundtripLatency: int64(timeout)}); err != nil {
+			if _, _, err := o.addRequest(key, &manager.DialRequest{DialTimeout: int64(timeout), RoundtripLatency: int64(timeout)}); err != nil {
 				t.Fatal(err)
 			}
 			o.stopWaiting(key)

@@ -23,14 +23,11 @@ const (
 	// needs one, but dead ones can linger.
 	maxStreams   = 1024
 	maxPerClient = 4
-	// maxQueue limits the requests queued on a dial stream. Each holds a stolen
-	// connection.
-	maxQueue = 256
 	// lateTunnelGrace is how long a request is kept after its timeout, so that a late
 	// tunnel is not mistaken for an outbound connection.
 	lateTunnelGrace = 10 * time.Second
 	// maxPending is the number of requests beyond which none is kept for that.
-	maxPending = 4096
+	maxPending = maxCalls
 	// maxDialTimeout caps client-supplied timeouts.
 	maxDialTimeout = time.Minute
 	// sweepInterval is the minimum time between scans for expired requests.
@@ -97,7 +94,7 @@ func (o *dialTable) addStream(client string) (*dialStream, error) {
 	if o.streams == nil {
 		o.streams = make(map[string][]*dialStream)
 	}
-	s := &dialStream{requests: make(chan *manager.DialRequest, maxQueue), closed: make(chan struct{})}
+	s := &dialStream{requests: make(chan *manager.DialRequest), closed: make(chan struct{})}
 	o.streams[client] = append(o.streams[client], s)
 	o.count++
 	o.notifyLocked()
@@ -142,9 +139,9 @@ func (s *Service) DialClients() (sessions []string, changed <-chan struct{}) {
 	return slices.Collect(maps.Keys(o.streams)), o.changed
 }
 
-// sendRequest queues req on the client's newest stream; older ones may be dead
+// addRequest registers req and returns the client's newest stream; older ones may be dead
 // after a reconnect.
-func (o *dialTable) sendRequest(key dialKey, req *manager.DialRequest) (*dialStream, chan dialResult, error) {
+func (o *dialTable) addRequest(key dialKey, req *manager.DialRequest) (*dialStream, chan dialResult, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	list := o.streams[key.client]
@@ -157,11 +154,6 @@ func (o *dialTable) sendRequest(key dialKey, req *manager.DialRequest) (*dialStr
 		return nil, nil, errs.Errorf(codes.AlreadyExists, "dial for connection %s is already in progress", key.id)
 	}
 	s := list[len(list)-1]
-	select {
-	case s.requests <- req:
-	default:
-		return nil, nil, errs.Errorf(codes.ResourceExhausted, "client's dial queue is full")
-	}
 	a := pendingDial{results: make(chan dialResult, 1), expires: now.Add(clampTimeout(req.GetRoundtripLatency()) + clampTimeout(req.GetDialTimeout()) + lateTunnelGrace)}
 	if o.pending == nil {
 		o.pending = make(map[dialKey]pendingDial)
@@ -226,13 +218,14 @@ func (o *dialTable) deliverTunnel(key dialKey, s compat.Stream) (done <-chan err
 // and an error with tunnel.ReasonRejected if the client's dial failed.
 func (s *Service) RequestDial(ctx context.Context, client string, info compat.StreamInfo) (*ClientTunnel, error) {
 	key := dialKey{client, info.ConnID}
-	stream, results, err := s.dials.sendRequest(key, &manager.DialRequest{
+	req := &manager.DialRequest{
 		ConnId: []byte(info.ConnID), RoundtripLatency: int64(info.RoundtripLatency), DialTimeout: int64(info.DialTimeout),
-	})
+	}
+	stream, results, err := s.dials.addRequest(key, req)
 	if err != nil {
 		return nil, err
 	}
-	got, err := s.dials.awaitTunnel(ctx, key, stream, results, info.RoundtripLatency)
+	got, err := s.dials.awaitTunnel(ctx, key, req, stream, results)
 	if err != nil {
 		return nil, err
 	}
@@ -243,11 +236,15 @@ func (s *Service) RequestDial(ctx context.Context, client string, info compat.St
 	return &ClientTunnel{got.stream, got.done}, nil
 }
 
-// awaitTunnel waits for the client to open the requested tunnel.
-func (o *dialTable) awaitTunnel(ctx context.Context, key dialKey, stream *dialStream, results <-chan dialResult, latency time.Duration) (dialResult, error) {
-	closed := stream.closed
+// awaitTunnel sends req once stream takes it, and waits for the client to open the tunnel.
+func (o *dialTable) awaitTunnel(
+	ctx context.Context, key dialKey, req *manager.DialRequest, stream *dialStream, results <-chan dialResult,
+) (dialResult, error) {
+	requests, closed := stream.requests, stream.closed
 	for {
 		select {
+		case requests <- req:
+			requests = nil
 		case got := <-results:
 			o.stopWaiting(key)
 			return got, nil
@@ -256,7 +253,7 @@ func (o *dialTable) awaitTunnel(ctx context.Context, key dialKey, stream *dialSt
 			// round trip.
 			closed = nil
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeoutCause(ctx, latency, ErrNoDialStream)
+			ctx, cancel = context.WithTimeoutCause(ctx, time.Duration(req.GetRoundtripLatency()), ErrNoDialStream)
 			defer cancel()
 		case <-ctx.Done():
 			if late := o.stopWaiting(key); late != nil {

@@ -14,5 +14,6 @@
 // authorizes every session and destination (see [Admitter]): it admits only the
 // unguessable session IDs of clients without certificates, with the permissions
 // they have on its compat listener. Checks for unknown sessions are rate limited.
-// Connections, streams, queued requests and outbound dials are all bounded.
+// Connections and streams are bounded, and new calls are refused while the node is
+// nearly out of memory or file descriptors.
 package agentapi

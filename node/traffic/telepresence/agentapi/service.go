@@ -14,10 +14,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/internal/errs"
-	"trivet/internal/fairshare"
 	"trivet/internal/limit"
 	"trivet/node/traffic/podnet"
 	"trivet/proto/telepresence/agentsvc"
@@ -31,15 +31,16 @@ const (
 	// maxConnections limits a pod's connections of admitted clients, and separately all
 	// others, which evict each other.
 	maxConnections = 1024
-	// maxCalls limits concurrent streams per connection.
-	maxCalls = 4096
+	// maxCalls limits concurrent streams per connection. Each tunnel is one.
+	maxCalls = 16384
 	// maxMessage is the receive limit in bytes. Stock clients send payloads of up to
 	// 1 MiB.
 	maxMessage = 4 << 20
-	// The flow control windows are static, because a client could make dynamic ones grow to 16 MiB.
-	streamWindow, connWindow = 2 << 20, 8 << 20
-	// gRPC keepalive parameters.
-	pingIdle, pingTimeout = 30 * time.Second, 10 * time.Second
+	// The flow control windows are static, because gRPC would grow those of all streams to 16 MiB.
+	// A tunnel to a slow reader buffers streamWindow besides the message that it is writing.
+	streamWindow, connWindow = 256 << 10, 8 << 20
+	// gRPC keepalive parameters. On a slow link, a ping waits behind the data in the network.
+	pingIdle, pingTimeout = 30 * time.Second, 30 * time.Second
 	// minPing is lenient because stock clients choose their own ping interval.
 	minPing = time.Second
 	// lookupTimeout bounds a name lookup.
@@ -58,8 +59,8 @@ type Config struct {
 	Clients *Admitter
 	// Dialer makes outbound connections. It may be shared between pods.
 	Dialer *compat.Dialer
-	// Account pays for lookups and admissions. It may be nil.
-	Account *fairshare.Account
+	// Monitor says when to refuse new calls. It may be nil.
+	Monitor *limit.Monitor
 	// OnEvict, if not nil, is called for each evicted connection.
 	OnEvict func()
 	Logger  *slog.Logger
@@ -83,32 +84,50 @@ func New(cfg Config) *Service {
 		cfg.Dial = cfg.Network.DialContext
 	}
 	s := &Service{cfg: cfg, conns: limit.NewPort(maxConnections, cfg.OnEvict), stopping: make(chan struct{})}
-	s.grpc = grpc.NewServer(
+	s.grpc = grpc.NewServer(append(limit.ServerOptions(maxMessage, maxCalls),
 		grpc.ForceServerCodecV2(compat.Codec{}),
-		grpc.MaxRecvMsgSize(maxMessage), limit.RefuseGzip(),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
-		grpc.MaxHeaderListSize(limit.MaxHeaderBytes),
-		grpc.ConnectionTimeout(limit.PrefaceTimeout),
-		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
+		grpc.InTapHandle(func(ctx context.Context, _ *tap.Info) (context.Context, error) {
+			return ctx, errs.PlainStatus(CheckRoom(s.cfg.Monitor))
+		}),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			resp, err := next(fairshare.NewContext(ctx, cfg.Account), req)
+			resp, err := next(ctx, req)
 			return resp, errs.PlainStatus(err)
 		}),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 			return errs.PlainStatus(next(srv, ss))
 		}),
-	)
+	)...)
 	agentsvc.RegisterAgentServer(s.grpc, s)
 	return s
+}
+
+// CheckRoom returns the error with which a client's new work is refused while m reports a shortage.
+func CheckRoom(m *limit.Monitor) error {
+	if err := m.Check(); err != nil {
+		return errs.Errorf(codes.ResourceExhausted, "the pod's node takes no new connections: %w", err).WithRetry(time.Second)
+	}
+	return nil
+}
+
+// A shortQueueListener keeps data from piling up in the kernel ahead of pings and dial requests.
+type shortQueueListener struct{ net.Listener }
+
+func (l shortQueueListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		tunnel.LimitUnsent(conn)
+	}
+	return conn, err
 }
 
 // Serve accepts connections on ln until ctx is done, and closes ln. Open tunnels
 // continue; the caller must call Shutdown.
 func (s *Service) Serve(ctx context.Context, ln net.Listener) error {
-	ln = s.conns.Wrap(ln)
+	ln = s.conns.Wrap(shortQueueListener{ln})
 	end := context.AfterFunc(ctx, func() {
 		s.markStopping()
 		_ = ln.Close() // gRPC closes it too
@@ -139,7 +158,7 @@ func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo
 // WatchDial streams dial requests to a client.
 func (s *Service) WatchDial(client *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DialRequest]) error {
 	id := client.GetSessionId()
-	ctx, err := s.cfg.Clients.Hold(fairshare.NewContext(stream.Context(), s.cfg.Account), id, "")
+	ctx, err := s.cfg.Clients.Hold(stream.Context(), id, "")
 	if err != nil {
 		return err
 	}
@@ -189,12 +208,12 @@ func (s *Service) Tunnel(stream grpc.BidiStreamingServer[manager.TunnelMessage, 
 	case requested:
 		return errs.Errorf(codes.DeadlineExceeded, "dial request for connection %s expired", info.ConnID)
 	}
-	ctx, err := s.cfg.Clients.Hold(fairshare.NewContext(stream.Context(), s.cfg.Account), info.SessionID, info.ConnID.Destination().String())
+	ctx, err := s.cfg.Clients.Hold(stream.Context(), info.SessionID, info.ConnID.Destination().String())
 	if err != nil {
 		return s.cfg.Dialer.Refuse(stream, err)
 	}
 	s.conns.Protect(ctx)
-	return s.cfg.Dialer.Serve(fairshare.NewContext(ctx, s.cfg.Account), stream, compat.Server, info, s.cfg.Dial)
+	return s.cfg.Dialer.Serve(ctx, stream, compat.Server, info, s.cfg.Dial)
 }
 
 // Lookup resolves a name as the pod would, with its search list, and falls back on the
@@ -205,13 +224,13 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 	if _, valid := dns.IsDomainName(name); !valid || !dns.IsFqdn(name) || name == "." {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid DNS name %.300q", name).WithHint("use a name that ends with a dot")
 	}
-	// Callers are not known yet, and must leave room for the traffic of the pod.
-	cost := fairshare.Bytes(podnet.LookupMemory)
-	if !s.cfg.Account.Take(cost, fairshare.Optional) {
-		return nil, errs.Errorf(codes.ResourceExhausted, "too many lookups are in progress in this pod").WithRetry(time.Second)
+	reading, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	candidates := s.cfg.Network.Candidates(reading, name)
+	if reading.Err() != nil {
+		return nil, errs.Errorf(codes.DeadlineExceeded, "read the pod's resolv.conf: %w", reading.Err())
 	}
-	defer s.cfg.Account.Give(cost)
-	allowed, err := s.cfg.Clients.Admit(ctx, &nodev1.AdmitClientRequest{SessionId: session, Name: name, Candidates: s.cfg.Network.Candidates(ctx, name)})
+	allowed, err := s.cfg.Clients.Admit(ctx, &nodev1.AdmitClientRequest{SessionId: session, Name: name, Candidates: candidates})
 	if err != nil {
 		return nil, err
 	}
