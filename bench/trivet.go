@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/listener"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
@@ -54,8 +54,8 @@ func newTrivet(o trivetOptions) (*trivetStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	// One identity simulates many clients, so disable the per-tenant limits.
-	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: limits.Config{MemoryMiB: -1, CallsPerSecond: -1, Watches: -1}}
+	// One identity simulates many clients, so disable the limits for each identity.
+	defaults := cluster.ConfigFile{RaftMultiplier: o.multiplier, AllowWithoutPolicies: true, Limits: listener.Limits{CallsPerSecond: -1, ConnectionsPerIdentity: -1}}
 	t := &trivetStore{
 		store:   store{dialect: trivetDialect{}, name: cmp.Or(o.name, "trivet"), desc: "mutual TLS everywhere, log synced to disk", topo: topo},
 		cluster: &launch.Cluster{Exe: o.exe, Dir: o.dir, Defaults: defaults},

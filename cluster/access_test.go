@@ -319,7 +319,6 @@ func TestHeldAccessesAreBounded(t *testing.T) {
 	f := newFixture(t, 1)
 	held := f.holdAccess()
 	for id := range uint64(carrier.MaxHeldBytes >> 20) {
-		// Each namespace stays within its own limit.
 		large := &carrierv1.Access{Intercept: strings.Repeat("x", 1<<20), Workload: &carrierv1.Workload{Namespace: fmt.Sprint(id)}}
 		must(t, held.stream.Send(&carrierv1.HoldAccessRequest{Added: map[uint64]*carrierv1.Access{id: large}}))
 	}

@@ -31,7 +31,7 @@ func (s *Server) wireCatalog(svc *services) error {
 	if err != nil {
 		s.log.Warn("cannot discover the cluster domain", "err", err)
 	}
-	// The callers' budget is half of the heap; see package limits.
+	// The rest of the heap is for the state and the callers.
 	svc.feeds, err = feed.NewClient(s.cfg.Kubernetes.Client, debug.SetMemoryLimit(-1)/3)
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ package cluster
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"trivet/cluster/auth/identity"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
@@ -28,6 +26,7 @@ import (
 	"trivet/cluster/listener"
 	"trivet/cluster/presence"
 	"trivet/fsm"
+	"trivet/internal/limit"
 )
 
 // open binds the ports and opens the data directory. On error it leaves nothing open.
@@ -39,14 +38,10 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 	if err := cfg.Source.LoadRevocations(cfg.DataDir); err != nil {
 		return nil, err
 	}
-	s.limiter = limits.New(cfg.Quotas, limits.Callers{
-		HasGrant:  s.hasGrant,
-		IsRevoked: func(chain []*x509.Certificate) bool { return s.verifier.Check(chain) != nil },
-	})
 	s.ports, err = listener.Open(listener.Config{
 		Main: cfg.Listen, Listener: cfg.Listener, Compat: cfg.Compat.Listen, Admin: cfg.Admin,
-		Source: cfg.Source, Quotas: cfg.Quotas, Limiter: s.limiter, VerifyServer: s.denyList.Verify, Logger: s.log,
-		IsTenantName: func(name string) bool { return s.authority.IsTenantName(name) },
+		Source: cfg.Source, Limits: cfg.Quotas, VerifyServer: s.denyList.Verify, Logger: s.log,
+		HasGrant: s.hasGrant, CheckRevoked: s.verifier.Check, Monitor: limit.NewMonitor(cfg.Usage),
 	})
 	if err != nil {
 		return nil, err

@@ -14,13 +14,14 @@ import (
 
 	"trivet/actors"
 	"trivet/cluster/api/telepresenceapi/dns"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/consensus/membership"
 	"trivet/cluster/kubernetes/bootstrap"
+	"trivet/cluster/listener"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/seal"
 	"trivet/internal/kube"
+	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
 	"trivet/tunnel"
@@ -104,8 +105,10 @@ type Config struct {
 	Modules map[string][]byte
 	// Limits holds the leader's timeouts. The zero value selects the defaults.
 	Limits actors.Limits
-	// Quotas limits connections, streams and RPCs. Zero fields select the defaults.
-	Quotas limits.Config
+	// Quotas limits connections and calls. Zero fields select the defaults.
+	Quotas listener.Limits
+	// Usage measures the process. It defaults to [limit.Measure].
+	Usage func() limit.Usage
 	// Version is the build version to report.
 	Version string
 	Logger  *slog.Logger
@@ -157,6 +160,9 @@ func (c Config) withDefaults() Config {
 	c.Backups.Retain = cmp.Or(c.Backups.Retain, backup.DefaultRetain)
 	c.Backups.Dir = cmp.Or(c.Backups.Dir, filepath.Join(c.DataDir, "backups"))
 	c.Quotas = c.Quotas.WithDefaults()
+	if c.Usage == nil {
+		c.Usage = limit.Measure
+	}
 	return c
 }
 

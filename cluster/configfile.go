@@ -15,9 +15,9 @@ import (
 
 	"trivet/cluster/api/deployerapi"
 	"trivet/cluster/api/telepresenceapi/dns"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/kubernetes/bootstrap"
+	"trivet/cluster/listener"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
 	"trivet/internal/build"
@@ -53,7 +53,7 @@ type ConfigFile struct {
 	Snapshot       SnapshotConfig       `json:"snapshot,omitzero" doc:"Raft log compaction."`
 	Backups        backupsConfig        `json:"backups,omitzero" doc:"Scheduled snapshots of the state and the module bundles."`
 	DrainTimeout   config.Duration      `json:"drainTimeout,omitzero" doc:"Maximum wait for open streams at shutdown. Defaults to 5s."`
-	Limits         limits.Config        `json:"limits,omitzero" doc:"Limits on the callers of this server. 0 selects the default and -1 is unlimited."`
+	Limits         listener.Limits      `json:"limits,omitzero" doc:"Limits on the callers of this server. 0 selects the default and -1 is unlimited."`
 	Compat         Compat               `json:"compat,omitzero" doc:"Unauthenticated listener for stock Telepresence and Tricorder peers. Disabled unless an address is set."`
 	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for the stock Tricorder agents that compat.modules accepts."`
 	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API for queue consumers: /consume-here and /intercept-info."`
@@ -116,7 +116,7 @@ func (f *ConfigFile) SetDefaults() {
 	f.Listen, f.Admin = DefaultListen, DefaultAdmin
 	f.RaftMultiplier = 1
 	f.Backups.Retain = backup.DefaultRetain
-	f.Limits = limits.Config{}.WithDefaults()
+	f.Limits = listener.Limits{}.WithDefaults()
 	f.TunnelIdle = idleConfig{TCP: config.Duration(tunnel.IdleTCP), UDP: config.Duration(tunnel.IdleUDP)}
 	f.Log = logConfig{Level: "info", Format: "json"}
 }

@@ -5,7 +5,6 @@ package cluster_test
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -179,66 +178,4 @@ func TestServersAreExemptFromConnectionLimit(t *testing.T) {
 		t.Error("a viewer connected beyond the limit")
 	}
 	must(t, check(pki.RoleServer))
-}
-
-// All users of port-forwards come from one address.
-func TestHandshakesOfOneTenantEvictNoOther(t *testing.T) {
-	const limit = 8
-	c := clustertest.Start(t, 1, func(c *cluster.Config) { c.Quotas.Unauthenticated = limit })
-	target := c.Leader()
-	login := func(user string) *tls.Config {
-		id := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: pki.KubernetesName(user)}
-		creds, err := c.CA.Issue(pki.Template{ID: id, Attributes: "{}"}, time.Now())
-		must(t, err)
-		return pki.ClientConfig(pki.NewSource(creds), pki.Policy{ALPN: []string{"h2"}})
-	}
-	// begin stops before the client's last flight. The returned function sends it.
-	begin := func(conf *tls.Config) (finish func() error) {
-		conn, err := net.Dial("tcp", target.Address)
-		must(t, err)
-		t.Cleanup(func() { conn.Close() })
-		held := &heldConn{Conn: conn}
-		conf.VerifyConnection = func(tls.ConnectionState) error {
-			held.holding = true
-			return nil
-		}
-		secure := tls.Client(held, conf)
-		must(t, secure.HandshakeContext(testContext(t)))
-		return func() error {
-			if _, err := conn.Write(held.unsent); err != nil {
-				return err
-			}
-			_, err := secure.Read(make([]byte, 1)) // the server's HTTP/2 settings
-			return err
-		}
-	}
-	wait.For(t, clustertest.Timeout, "a handshake that outlasts a flood", func() error {
-		finish := begin(login("alice"))
-		for i := range limit {
-			account := fmt.Sprintf("system:serviceaccount:evil:%d", i)
-			begin(login(account))
-			forged := login(account)
-			forged.ServerName = fmt.Sprint(i, forged.ServerName)
-			begin(forged)
-		}
-		return finish()
-	})
-	if target.Server.Ports().Evictions()["main"] == 0 {
-		t.Error("the flood did not overflow the port")
-	}
-}
-
-// A heldConn keeps what is written to it while holding is set.
-type heldConn struct {
-	net.Conn
-	holding bool
-	unsent  []byte
-}
-
-func (c *heldConn) Write(p []byte) (int, error) {
-	if !c.holding {
-		return c.Conn.Write(p)
-	}
-	c.unsent = append(c.unsent, p...)
-	return len(p), nil
 }

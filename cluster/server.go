@@ -14,7 +14,6 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/backup"
 	"trivet/cluster/blobs"
 	"trivet/cluster/catalog"
@@ -47,7 +46,6 @@ type Server struct {
 	machine  *fsm.Machine
 	denyList identity.DenyList
 	verifier *identity.Verifier
-	limiter  *limits.Limiter
 	ports    *listener.Ports
 	sealer   *identity.Sealer
 	pool     *peers.Pool
@@ -130,9 +128,6 @@ func (s *Server) Checks() []health.Check { return s.health.Checks() }
 
 // Ports returns the server's listeners, for inspection.
 func (s *Server) Ports() *listener.Ports { return s.ports }
-
-// Limiter returns the accounts of the server's callers, for inspection.
-func (s *Server) Limiter() *limits.Limiter { return s.limiter }
 
 // Run blocks until ctx is done or a fatal error occurs, then shuts the server down.
 func (s *Server) Run(ctx context.Context) error {

@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"context"
+	"math"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -35,7 +36,6 @@ import (
 	"trivet/cluster/listener/portmux"
 	"trivet/cluster/relay"
 	"trivet/cluster/sessions"
-	"trivet/internal/auth/tenant"
 	"trivet/proto/telepresence/managersvc"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	"trivet/proto/trivet/module/v1/modulesvc"
@@ -69,7 +69,7 @@ func (s *Server) wireServices() (err error) {
 	cfg := s.cfg
 	svc := &services{
 		guard:    &roles.Guard{Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux, Logger: s.log},
-		outbound: &compat.Dialer{Idle: cfg.TunnelIdle},
+		outbound: &compat.Dialer{Idle: cfg.TunnelIdle, MaxOpen: math.MaxInt64}, // the listener watches the descriptors
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
 	}
@@ -99,13 +99,6 @@ func (s *Server) wireServices() (err error) {
 	svc.exchange = rendezvous.New(rendezvous.Config{
 		Self: s.ID(), Registry: s.registry, View: s.view, Peers: rendezvous.WirePeers{Directory: s.dir},
 		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
-		TenantOf: func(session string) string {
-			row, _ := s.engine.Root().Session(session)
-			if name := tenant.Of(row.GetIdentity()); name != tenant.Anonymous {
-				return name
-			}
-			return session
-		},
 	})
 	svc.sessions = sessions.New(sessions.Config{
 		Core: s.engine, Catalog: s.catalog, Access: svc.access, Environment: s.sealer.InterceptEnvironment, APIPort: cfg.APIPort, Logger: s.log,
@@ -121,7 +114,7 @@ func (s *Server) wireServices() (err error) {
 	})
 	s.relay = relay.New(relay.Config{
 		Self: s.ID(), Keys: s.sealer.Tickets, Registry: s.registry, LocateNode: s.relaysOfNode, Denied: s.denyList.Contains,
-		Limiter: s.limiter, Overloaded: s.ports.Crowded, Logger: s.log.With("component", "relay"),
+		Admit: s.ports.AdmitRelay, Logger: s.log.With("component", "relay"),
 	})
 	svc.diagnosis = diagnosis.New(diagnosis.Config{
 		Raft: s.replica, Root: s.machine.Root, Health: s.health, Source: cfg.Source,
@@ -135,7 +128,7 @@ func (s *Server) wireServices() (err error) {
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), s.replica.Collector(),
 		metrics.Raft(s.replica, s.engine), metrics.State(s.machine, s.monitor), metrics.Membership(s.dir, s.watch),
 		metrics.Health(s.health), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
-		metrics.Admission(s.ports, svc.guard, s.limiter), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
+		metrics.Admission(s.ports, svc.guard), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns), metrics.Findings(svc.diagnosis),
 		metrics.Audit(s.machine.Root),
 	)
@@ -144,7 +137,7 @@ func (s *Server) wireServices() (err error) {
 		Core: s.engine, CloseStreams: svc.guard.CloseStreams, CloseRelayed: s.relay.Disconnect, SelectConns: s.ports.Mux.Select,
 		Verifier: s.verifier, CaughtUp: s.engine.CaughtUp, Logger: s.log,
 	}
-	s.tasks = append(s.tasks, s.limiter.Run, s.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
+	s.tasks = append(s.tasks, s.authority.Run, evictor.Run, s.sweepBundles, svc.diagnosis.Run, svc.manager.Run)
 	return nil
 }
 
@@ -217,7 +210,6 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Guard:    svc.guard,
 		Access:   svc.access,
 		Gate:     listener.Gate{s.discovery.Err, s.monitor.Err},
-		Limiter:  s.limiter,
 		Revision: func() uint64 { return s.machine.Root().Revision() },
 		Ready:    s.health.Ready,
 		Members:  s.describeMembers,

@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster"
 	"trivet/internal/auth/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
@@ -61,7 +60,7 @@ func TestStockClientResumesAfterItsServerDies(t *testing.T) {
 }
 
 func TestStockClientsAreBoundedTogether(t *testing.T) {
-	f := newFixture(t, 1, withCompat, func(c *cluster.Config) { c.Quotas.Watches = 1 })
+	f := newFixture(t, 1, withCompat)
 	op := operatorsvc.NewOperatorClient(f.Conn(f.Servers[0], pki.RoleOperator, "root"))
 	_, err := op.SetLimits(f.ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{SessionsPerIdentity: 1}})
 	must(t, err)
@@ -78,12 +77,5 @@ func TestStockClientsAreBoundedTogether(t *testing.T) {
 	}
 	_, err = arrive(64)
 	wantCode(t, "one more session", err, codes.ResourceExhausted, "the compat port has reached its limit of 64 sessions")
-	// Callers without a session share the limits of their address.
-	watch, err := m.WatchClusterInfo(f.ctx, new(manager.SessionInfo))
-	receive(t, watch, err)
-	watch, err = managersvc.NewManagerClient(f.compatConn(0)).WatchClusterInfo(f.ctx, new(manager.SessionInfo))
-	must(t, err)
-	_, err = watch.Recv()
-	wantCode(t, "one more watch", err, codes.ResourceExhausted, "address 127.0.0.1 reached the limit of 1 open watches")
 	f.arriveClient(f.manager(0, pki.RoleClient, "alice"), "alice")
 }

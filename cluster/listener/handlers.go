@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
-	"trivet/cluster/auth/limits"
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
@@ -32,6 +32,7 @@ import (
 
 // Limits of the main and compat ports.
 const (
+	maxMessageBytes       = 4 << 20
 	maxStreams            = 10_000
 	minPingInterval       = 500 * time.Millisecond
 	compatMinPingInterval = time.Second
@@ -68,11 +69,11 @@ type Handlers struct {
 	// Metrics runs first, so that it counts rejected RPCs too.
 	Metrics Interceptor
 	// Guard authorizes RPCs on the main port, and CompatGuard on the compat port.
-	Guard, CompatGuard Interceptor
+	Guard       *roles.Guard
+	CompatGuard Interceptor
 	// Access applies namespace grants and RBAC on both ports.
-	Access  Interceptor
-	Gate    Gate
-	Limiter *limits.Limiter
+	Access Interceptor
+	Gate   Gate
 	// Revision returns the revision of the local state.
 	Revision func() uint64
 	// Members returns the servers as ID@HOST:PORT, and whether callers should avoid this one.
@@ -83,19 +84,28 @@ type Handlers struct {
 	// Ready and Gatherer back /readyz and /metrics on the admin port.
 	Ready    func() error
 	Gatherer prometheus.Gatherer
+
+	admission *admission // set by Register
 }
 
-// streamWorkers goroutines are reused for handlers, which saves growing a stack for
-// each RPC. When all are busy, gRPC starts a new goroutine.
-const streamWorkers = 64
+const (
+	// streamWindowBytes is what the server buffers of a tunnel whose other end does not read. It
+	// allows 25 Mbit/s toward the server for each stream at a round trip of 40 ms.
+	streamWindowBytes = 128 << 10
+	// connWindowBytes bounds only the data in flight, because gRPC returns this credit on receipt.
+	connWindowBytes = 8 << 20
+	// streamWorkers goroutines are reused for handlers, which saves growing a stack for
+	// each RPC. When all are busy, gRPC starts a new goroutine.
+	streamWorkers = 64
+)
 
 func (h Handlers) newMainServer() *grpc.Server {
-	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval)
+	g := h.newAPIServer(portmux.Credentials(), h.Guard, minPingInterval, grpc.InTapHandle(h.admission.newTap(h.Guard)))
 	h.Main(g)
 	healthpb.RegisterHealthServer(g, &memberHealth{Server: health.NewServer(), members: h.Members, access: h.AccessHeaders})
 	// Only this endpoint offers reflection, as the others accept anonymous callers.
 	reflection.Register(g)
-	return g.Server
+	return g
 }
 
 func (h Handlers) newCompatServer(port *limit.Port, tricorder grpc.StreamServerInterceptor) *grpc.Server {
@@ -104,7 +114,7 @@ func (h Handlers) newCompatServer(port *limit.Port, tricorder grpc.StreamServerI
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout, MaxConnectionIdle: compatMaxIdle}))...)
 	h.Compat(g)
 	healthpb.RegisterHealthServer(g, health.NewServer())
-	return g.Server
+	return g
 }
 
 // streamsThrough passes the streams that an Interceptor admits through another interceptor.
@@ -117,18 +127,21 @@ func (s streamsThrough) Stream(srv any, stream grpc.ServerStream, info *grpc.Str
 	return s.Interceptor.Stream(srv, stream, info, func(srv any, stream grpc.ServerStream) error { return s.inner(srv, stream, info, next) })
 }
 
-func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration, extra ...grpc.ServerOption) limits.Server {
-	options := []grpc.ServerOption{
-		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.Limiter.Unary, h.Access.Unary),
-		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.Limiter.Stream, h.Access.Stream),
-		grpc.MaxConcurrentStreams(maxStreams),
+func (h Handlers) newAPIServer(creds credentials.TransportCredentials, guard Interceptor, minPing time.Duration, extra ...grpc.ServerOption) *grpc.Server {
+	options := append(limit.ServerOptions(maxMessageBytes, maxStreams),
+		grpc.Creds(creds),
+		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.setRevisionHeader, guard.Unary, h.Gate.Unary, h.admission.Unary, h.Access.Unary),
+		grpc.ChainStreamInterceptor(h.Metrics.Stream, guard.Stream, h.Gate.Stream, h.admission.Stream, h.Access.Stream),
+		// Tunnel frames and shared watch snapshots bypass protobuf encoding.
+		grpc.ForceServerCodecV2(encoded.Codec{CodecV2: compat.Codec{}}),
+		// Dynamic windows cost a ping and its response for almost every small request.
+		grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minPing, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingIdle, Timeout: pingTimeout}),
 		grpc.WaitForHandlers(true),
-	}
-	// Tunnel frames and shared watch snapshots bypass protobuf encoding.
-	return h.Limiter.NewServer(creds, encoded.Codec{CodecV2: compat.Codec{}}, append(options, extra...)...)
+	)
+	return grpc.NewServer(append(options, extra...)...)
 }
 
 // setRevisionHeader reports the revision that a response reflects, so the caller
@@ -141,17 +154,16 @@ func (h Handlers) setRevisionHeader(ctx context.Context, req any, _ *grpc.UnaryS
 }
 
 func (h Handlers) newEnrollServer() *grpc.Server {
-	g := h.Limiter.NewServer(portmux.CredentialsFor(pki.ALPNEnroll), compat.Codec{},
+	g := grpc.NewServer(append(limit.ServerOptions(enrollMaxMessageBytes, enrollMaxStreams),
+		grpc.Creds(portmux.CredentialsFor(pki.ALPNEnroll)),
 		grpc.ChainUnaryInterceptor(h.Metrics.Unary, h.Guard.Unary),
 		grpc.ChainStreamInterceptor(h.Metrics.Stream, h.Guard.Stream),
-		grpc.MaxRecvMsgSize(enrollMaxMessageBytes),
-		grpc.MaxConcurrentStreams(enrollMaxStreams),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			MaxConnectionIdle: enrollMaxIdle, MaxConnectionAge: enrollMaxAge, MaxConnectionAgeGrace: enrollGrace,
 		}),
-	)
+	)...)
 	h.Enroll(g)
-	return g.Server
+	return g
 }
 
 func (h Handlers) newAdminServer() *http.Server {

@@ -6,16 +6,17 @@
 //   - the optional plaintext compat port for stock Telepresence and Tricorder peers;
 //   - the optional HTTP admin port for probes and metrics.
 //
-// It defines their limits and interceptor chains. The caller supplies the services.
+// It defines their interceptor chains and applies all limits on callers, so that no handler has to.
+// The caller supplies the services.
 package listener
 
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"net"
 	"net/http"
 	"slices"
@@ -25,12 +26,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/peers"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/internal/kube"
 	"trivet/internal/limit"
 	"trivet/internal/sys/tcplisten"
 )
@@ -53,13 +54,16 @@ type Config struct {
 	// Listener, if not nil, replaces Main. Open takes ownership of it.
 	Listener net.Listener
 	Source   *pki.Source
-	Quotas   limits.Config
-	Limiter  *limits.Limiter
+	Limits   Limits
+	// Monitor says when to refuse the new work of users.
+	Monitor *limit.Monitor
+	// HasGrant reports whether a user with the client role seems to have a grant, and CheckRevoked
+	// returns an error for a revoked chain. They must not block, and are not called before Serve.
+	HasGrant     func(pki.ID, kube.User) bool
+	CheckRevoked func([]*x509.Certificate) error
 	// VerifyServer authorizes Raft and death watch connections, which bypass the
 	// gRPC interceptors.
 	VerifyServer func(pki.ID) error
-	// IsTenantName is as in [portmux.Options]. It is not called before Serve.
-	IsTenantName func(string) bool
 	Logger       *slog.Logger
 }
 
@@ -75,13 +79,14 @@ type Ports struct {
 	tricorder               tricorderStreams
 	members                 func() (servers []string, removed bool)
 
-	cfg      Config
-	maxConns int
-	api      []*restartableServer // main port first, then the compat port if enabled
-	enroll   *grpc.Server
-	admin    *http.Server
-	done     chan error
-	wg       sync.WaitGroup
+	cfg       Config
+	maxConns  int
+	admission *admission
+	api       []*restartableServer // main port first, then the compat port if enabled
+	enroll    *grpc.Server
+	admin     *http.Server
+	done      chan error
+	wg        sync.WaitGroup
 }
 
 // Open binds the configured addresses without accepting connections yet.
@@ -93,12 +98,9 @@ func Open(cfg Config) (*Ports, error) {
 			return nil, fmt.Errorf("open the main port: %w", err)
 		}
 	}
-	p := &Ports{cfg: cfg, maxConns: cfg.Quotas.MaxConnections, done: make(chan error, 1)}
+	p := &Ports{cfg: cfg, maxConns: orUnlimited(cfg.Limits.MaxConnections), admission: newAdmission(cfg), done: make(chan error, 1)}
 	p.tricorder.logger = cfg.Logger
-	if p.maxConns < 0 {
-		p.maxConns = math.MaxInt32
-	}
-	maxPending := cmp.Or(max(cfg.Quotas.Unauthenticated, 0), portmux.DefaultMaxPending)
+	maxPending := cmp.Or(max(cfg.Limits.Unauthenticated, 0), portmux.DefaultMaxPending)
 	p.compatConns, p.adminConns = limit.NewPort(compatFactor*maxPending, nil), limit.NewAdminPort(nil)
 	serverOnly := []pki.Role{pki.RoleServer}
 	p.Mux = portmux.New(cfg.Listener, pki.ServerConfig(cfg.Source, pki.Policy{
@@ -106,8 +108,8 @@ func Open(cfg Config) (*Ports, error) {
 		RolesFor: map[string][]pki.Role{peers.ALPNRaft: serverOnly, peers.ALPNWatch: serverOnly},
 		NamesFor: map[string]func(pki.ID) error{peers.ALPNRaft: cfg.VerifyServer, peers.ALPNWatch: cfg.VerifyServer},
 	}), portmux.Options{
-		AnonymousALPN: pki.ALPNEnroll, IsTenantName: cfg.IsTenantName,
-		MaxPending: maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: cfg.Limiter.CheckConn, Expires: roles.Expires,
+		AnonymousALPN: pki.ALPNEnroll,
+		MaxPending:    maxPending, MaxConns: p.maxConns, Exempt: p.isServer, Admit: p.admission.admitConn, Expires: roles.Expires,
 		OnReject: func(r portmux.Rejection) {
 			cfg.Logger.Debug("connection rejected", "remote", r.Remote, "reason", r.Reason, "err", r.Err)
 		},
@@ -129,14 +131,19 @@ func Open(cfg Config) (*Ports, error) {
 	return p, nil
 }
 
-// Crowded reports whether the main port is close to its connection limit.
-func (p *Ports) Crowded() bool {
-	s := p.Mux.Stats()
-	return s.Open-s.Pending >= p.maxConns/100*crowdedPercent
+// AdmitRelay counts a relay connection of an identity until release is called, or returns an error
+// if the server has no room for it.
+func (p *Ports) AdmitRelay(identity string) (release func(), err error) {
+	if s := p.Mux.Stats(); s.Open-s.Pending >= p.maxConns/100*crowdedPercent {
+		return nil, errors.New("the main port is close to its connection limit")
+	}
+	id, _ := pki.ParseID(identity) // servers sign only tickets with valid ones
+	return p.admission.countConn(caller{id: id})
 }
 
 // Register creates the gRPC and HTTP servers for h.
 func (p *Ports) Register(h Handlers) {
+	h.admission = p.admission
 	p.api = []*restartableServer{newRestartableServer(h.newMainServer)}
 	if p.Compat != nil {
 		p.api = append(p.api, newRestartableServer(func() *grpc.Server { return h.newCompatServer(p.compatConns, p.tricorder.newInterceptor()) }))

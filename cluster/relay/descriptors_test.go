@@ -19,9 +19,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
+	"trivet/internal/limit"
 )
 
 // childEnv makes the test binary run a relay. Its value is the descriptor limit.
@@ -36,12 +36,12 @@ func runChild() int {
 		if err != nil {
 			return err
 		}
-		var limit unix.Rlimit
-		if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		var files unix.Rlimit
+		if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
 			return err
 		}
-		limit.Cur = min(limit.Cur, n)
-		if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		files.Cur = min(files.Cur, n)
+		if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
 			return err
 		}
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -50,7 +50,8 @@ func runChild() int {
 		}
 		r := New(Config{
 			Self: "s1", Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: presence.NewRegistry(),
-			Limiter:    limits.New(limits.Config{}, limits.Callers{}),
+			// A new Monitor has no earlier sample to reuse.
+			Admit:      func(string) (func(), error) { return func() {}, limit.NewMonitor(limit.Measure).Check() },
 			LocateNode: func(string) []Server { return nil }, Denied: func(string) bool { return false },
 			Logger: slog.New(slog.DiscardHandler),
 		})

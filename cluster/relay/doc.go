@@ -18,7 +18,6 @@
 //
 // # Limits
 //
-// Idle connections per node and pipes are bounded. A stream and its kernel buffers are
-// charged to the client's tenant, and reset if they exceed its budget. The relay rejects connections at
-// 80% of the file descriptor limit, which leaves room for Raft and the API.
+// Idle connections per node and pipes are bounded. [Config.Admit] decides on new connections. A stream
+// lasts however slowly its peers read, and ends when TCP finds one of them gone.
 package relay

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/auth/ticket"
-	"trivet/internal/fairshare"
 )
 
 const (
@@ -23,9 +22,6 @@ const (
 	// flow control leave nothing queued here.
 	maxWindow   = 4 << 20
 	unsentBytes = 256 << 10
-	// maxDescriptorPercent is the share of RLIMIT_NOFILE at which connections are
-	// rejected.
-	maxDescriptorPercent = 80
 )
 
 // keepAlive detects dead peers on idle connections and streams.
@@ -70,19 +66,6 @@ func (e *endpoint) protect() {
 	}
 }
 
-// nearDescriptorLimit reports whether the process is running out of file
-// descriptors. The kernel assigns the lowest free number, so a new socket's number
-// approximates the count in use.
-func (e *endpoint) nearDescriptorLimit() bool {
-	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
-		return false
-	}
-	var number uint64
-	err := e.raw.Control(func(fd uintptr) { number = uint64(fd) })
-	return err == nil && number >= limit.Cur/100*maxDescriptorPercent+limit.Cur%100*maxDescriptorPercent/100
-}
-
 // waitClosed blocks until the peer closes the connection or wake is called, and
 // reports whether the peer closed it. It consumes no data.
 func (e *endpoint) waitClosed() (closed bool) {
@@ -124,7 +107,6 @@ func (e *endpoint) linger() {
 	if e.tcp.CloseWrite() == nil {
 		_, _ = io.CopyN(io.Discard, e.tcp, lingerBytes)
 	}
-	fairshare.DropUnsent(e.tcp)
 	e.close()
 }
 

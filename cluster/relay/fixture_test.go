@@ -15,7 +15,6 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
 	"trivet/test/kit/wait"
@@ -55,7 +54,7 @@ func newFixture(t testing.TB, id string, opts ...func(*Config)) *fixture {
 	fx.others.Store(new([]Server))
 	cfg := Config{
 		Self: id, Keys: func(time.Time) ticket.Keys { return clusterKeys }, Registry: fx.reg, Logger: slog.New(slog.DiscardHandler),
-		Limiter:    limits.New(limits.Config{CallsPerSecond: -1}, limits.Callers{}),
+		Admit:      func(string) (func(), error) { return func() {}, nil },
 		LocateNode: func(string) []Server { return *fx.others.Load() },
 		Denied:     func(id string) bool { _, ok := fx.denied.Load(id); return ok },
 	}

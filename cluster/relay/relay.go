@@ -11,10 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
-	"trivet/internal/retry"
 )
 
 const (
@@ -22,8 +20,6 @@ const (
 	preambleTimeout = 15 * time.Second
 	// hopTimeout bounds dialing another server and reading its status.
 	hopTimeout = 3 * time.Second
-	// refusalDelay keeps a client at its limit from connecting in a tight loop.
-	refusalDelay = 500 * time.Millisecond
 	// lingerTime and lingerBytes bound the draining of a rejected connection.
 	lingerTime  = time.Second
 	lingerBytes = 64 << 10
@@ -44,12 +40,10 @@ type Config struct {
 	LocateNode func(node string) []Server
 	// Denied reports whether identity is on the deny list.
 	Denied func(identity string) bool
-	// Limiter charges each stream to the tenant of its client.
-	Limiter *limits.Limiter
-	// Overloaded, if set, reports whether the server has too many connections to
-	// accept more.
-	Overloaded func() bool
-	Logger     *slog.Logger
+	// Admit returns an error if the server has no room for a connection of identity. Otherwise the
+	// relay calls release when it is done with the connection.
+	Admit  func(identity string) (release func(), err error)
+	Logger *slog.Logger
 }
 
 // A Relay joins client and node connections. It is safe for concurrent use.
@@ -97,8 +91,14 @@ func (r *Relay) Serve(conn net.Conn) {
 		r.reject(e, status, reason)
 		return
 	}
+	release, err := r.cfg.Admit(claims.Subject)
+	if err != nil {
+		r.reject(e, ticket.Overloaded, refusedOverloaded)
+		return
+	}
+	defer release()
+	e.protect()
 	if claims.Use == ticket.Offer {
-		e.protect()
 		r.serveNode(e, claims)
 		return
 	}
@@ -126,10 +126,6 @@ func (r *Relay) admit(e *endpoint) (ticket.RelayTicket, ticket.Status, refusal) 
 	if r.isDraining() {
 		return claims, ticket.Draining, refusedDraining
 	}
-	overloaded := r.cfg.Overloaded != nil && r.cfg.Overloaded()
-	if overloaded || e.nearDescriptorLimit() {
-		return claims, ticket.Overloaded, refusedOverloaded
-	}
 	return claims, ticket.Joined, 0
 }
 
@@ -142,21 +138,12 @@ func (r *Relay) reject(e *endpoint, status ticket.Status, reason refusal) {
 // serveClient joins a client to the requested node and returns when the stream
 // ends.
 func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
-	holding, err := r.cfg.Limiter.HoldRelay(claims.Subject)
-	if err != nil {
-		_ = retry.Sleep(r.ctx, refusalDelay) // a relay that stops does not wait
-		r.reject(e, ticket.Overloaded, refusedStreamLimit)
-		return
-	}
-	defer holding.Release()
-	e.protect()
-	holding.Wait()
 	for c := r.popIdle(claims.Node); c != nil; c = r.popIdle(claims.Node) {
 		if c.endpoint.writeStatus(ticket.Joined) != nil {
 			c.endpoint.reset()
 			continue
 		}
-		r.join(&stream{client: e, node: c.endpoint, clientID: claims.Subject, nodeID: c.subject}, holding)
+		r.join(&stream{client: e, node: c.endpoint, clientID: claims.Subject, nodeID: c.subject})
 		return
 	}
 	if claims.Use == ticket.Hop {
@@ -168,7 +155,7 @@ func (r *Relay) serveClient(e *endpoint, claims ticket.RelayTicket) {
 		r.reject(e, status, refusedNoNode)
 		return
 	}
-	r.join(&stream{client: e, node: other, clientID: claims.Subject}, holding)
+	r.join(&stream{client: e, node: other, clientID: claims.Subject})
 }
 
 // forward connects to the node through another server.

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"sync"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/auth/ticket"
 	"trivet/test/kit/wait"
@@ -224,14 +224,24 @@ func TestStop(t *testing.T) {
 	}
 }
 
-func TestStreamsOfATenantAreBounded(t *testing.T) {
+func TestStreamsAreAdmittedAndReleased(t *testing.T) {
 	t.Parallel()
+	const allowed = 4
+	var open atomic.Int32 // of the first client
 	fx := newFixture(t, "s1", func(c *Config) {
-		c.Limiter = limits.New(limits.Config{MemoryMiB: 32}, limits.Callers{})
+		c.Admit = func(identity string) (func(), error) {
+			if !strings.Contains(identity, "/client/") || strings.HasSuffix(identity, "/bob") {
+				return func() {}, nil
+			}
+			if open.Load() == allowed {
+				return nil, io.ErrShortBuffer
+			}
+			open.Add(1)
+			return func() { open.Add(-1) }, nil
+		}
 	})
-	const affordable = 16 // of 192 KiB in three quarters of an eighth
 	first, _ := fx.openStream("n1")
-	for range affordable - 1 {
+	for range allowed - 1 {
 		fx.openStream("n1")
 	}
 	node := fx.addIdle("n1", 1)[0]
@@ -248,29 +258,6 @@ func TestStreamsOfATenantAreBounded(t *testing.T) {
 	echo(t, client, node)
 	_ = first.SetLinger(0)
 	_ = first.Close()
-	wait.Until(t, "first stream closed", func() bool { return fx.cfg.Limiter.Stats().Bytes["granted"] == affordable*192<<10 })
+	wait.Until(t, "first stream closed", func() bool { return open.Load() == allowed-1 })
 	fx.openStream("n1")
-}
-
-// A client that reads nothing makes the kernel buffer what its nodes send.
-func TestKernelBuffersOfATenantAreBounded(t *testing.T) {
-	t.Parallel()
-	limiter := limits.New(limits.Config{MemoryMiB: 32}, limits.Callers{})
-	fx := newFixture(t, "s1", func(c *Config) { c.Limiter = limiter })
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	var nodes []*net.TCPConn
-	for range 16 {
-		_, node := fx.openStream("n1")
-		nodes = append(nodes, node)
-	}
-	for _, node := range nodes {
-		defer node.Close()
-		wg.Go(func() { _, _ = node.Write(make([]byte, 8<<20)) })
-	}
-	wg.Go(func() { limiter.Run(t.Context()) })
-	wait.Until(t, "a stream is reset", func() bool { return fx.Stats().Open < 16 })
-	if n := limiter.Stats().Bytes["granted"]; n > 4<<20 {
-		t.Errorf("the tenant holds %d bytes, want at most 4 MiB", n)
-	}
 }

@@ -13,7 +13,6 @@ const (
 	refusedAbandoned // the peer found another path or wanted another server
 	refusedNoNode
 	refusedIdleLimit
-	refusedStreamLimit
 	refusedOverloaded
 	refusedDraining
 	numRefusals
@@ -22,7 +21,7 @@ const (
 // refusalNames holds the values of the metric's reason label.
 var refusalNames = [numRefusals]string{
 	refusedPreamble: "preamble", refusedTicket: "ticket", refusedAbandoned: "abandoned", refusedNoNode: "no_node",
-	refusedIdleLimit: "idle_limit", refusedStreamLimit: "stream_limit", refusedOverloaded: "overloaded", refusedDraining: "draining",
+	refusedIdleLimit: "idle_limit", refusedOverloaded: "overloaded", refusedDraining: "draining",
 }
 
 type counters struct {

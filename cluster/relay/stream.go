@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/cluster/auth/limits"
 	"trivet/internal/auth/ticket"
 )
 
@@ -21,9 +20,8 @@ type stream struct {
 
 // join notifies the client, copies data until both directions end, and closes both
 // connections.
-func (r *Relay) join(s *stream, holding *limits.Holding) {
+func (r *Relay) join(s *stream) {
 	client, node := s.client, s.node
-	defer holding.Attach(s.reset, client.raw, node.raw)()
 	if !r.addStream(s) {
 		node.reset()
 		r.reject(client, ticket.Draining, refusedDraining)
@@ -43,10 +41,8 @@ func (r *Relay) join(s *stream, holding *limits.Holding) {
 	wg.Go(func() { r.copyDirection(s, client, node, &r.count.toClient) })
 	r.copyDirection(s, node, client, &r.count.toNode)
 	wg.Wait()
-	for _, e := range []*endpoint{client, node} {
-		holding.Flush(e.tcp)
-		e.close()
-	}
+	client.close()
+	node.close()
 }
 
 // copyDirection copies one direction of s. It propagates EOF and resets both sides

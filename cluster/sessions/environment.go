@@ -9,7 +9,6 @@ import (
 	"strconv"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/http/appapi"
@@ -18,33 +17,15 @@ import (
 )
 
 // OwnerEnvironment returns the variables that the caller, who owns row, may read. The
-// error says why there are none. The caller pays for them until its call ends, and must not
-// be in [limits.Work].
+// error says why there are none.
 func (s *Service) OwnerEnvironment(ctx context.Context, row *commandv1.InterceptRow) (map[string]string, error) {
-	var env map[string]string
-	err := limits.Work(ctx, func() (err error) {
-		env, err = s.openEnvironment(row)
-		if err != nil || len(env) == 0 {
-			return err
-		}
-		return limits.KeepPart(ctx, "environment of "+row.GetId(), SizeOfEnvironment(env))
-	})
+	env, err := s.openEnvironment(row)
 	if err != nil {
 		return nil, err
 	}
 	sub := grants.Caller(ctx)
 	sub.Identity = row.GetIdentity()
 	return s.FilterEnvironment(ctx, sub, row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload(), env)
-}
-
-// SizeOfEnvironment estimates the bytes of memory that a watch needs for env: a decrypted copy
-// and the one that it sent last. A variable of three bytes takes some tens in a map.
-func SizeOfEnvironment(env map[string]string) (size int) {
-	const entryBytes = 64
-	for name, value := range env {
-		size += 2 * (len(name) + len(value) + entryBytes)
-	}
-	return size
 }
 
 // APIPort returns the port of the API for applications, or 0 if it is disabled.

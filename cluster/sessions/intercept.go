@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
@@ -62,17 +61,14 @@ func (s *Service) Authorize(ctx context.Context, sess *commandv1.SessionRow, spe
 
 // CheckFilter validates the filter of spec. The state machine cannot, because servers
 // built with different Go versions could disagree about a regular expression.
-// It runs as [limits.Work].
-func CheckFilter(ctx context.Context, spec *commandv1.InterceptSpec) error {
+func CheckFilter(spec *commandv1.InterceptSpec) error {
 	if len(spec.GetHeaderFilters())+len(spec.GetPathFilters()) == 0 {
 		return nil
 	}
-	return limits.Work(ctx, func() error {
-		if _, err := httpfilter.Parse(spec.GetHeaderFilters(), spec.GetPathFilters()); err != nil {
-			return errs.Errorf(codes.InvalidArgument, "%w", err).WithHint(httpfilter.SyntaxHint)
-		}
-		return nil
-	})
+	if _, err := httpfilter.Parse(spec.GetHeaderFilters(), spec.GetPathFilters()); err != nil {
+		return errs.Errorf(codes.InvalidArgument, "%w", err).WithHint(httpfilter.SyntaxHint)
+	}
+	return nil
 }
 
 // HoldWorkload puts a Kubernetes workload into the replicated state for a session. Other

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
@@ -55,7 +54,7 @@ func New(cfg Config) *Service {
 }
 
 // Get returns the caller's session if it has the given kind; zero matches any. It
-// charges a stock peer's connection to the session, and lets the caller's login adopt its intercepts.
+// lets the caller's login adopt its intercepts.
 func (s *Service) Get(ctx context.Context, id string, kind commandv1.SessionKind) (*commandv1.SessionRow, error) {
 	row, err := s.Lookup(ctx, id)
 	if err != nil {
@@ -67,8 +66,7 @@ func (s *Service) Get(ctx context.Context, id string, kind commandv1.SessionKind
 	if err := CheckOwner(ctx, row); err != nil {
 		return nil, err
 	}
-	limits.Recognize(ctx, "session "+id)
-	if err := limits.Meter(ctx, func() error { return s.cfg.Access.Adopt(ctx, Subject(ctx, row), id) }); err != nil {
+	if err := s.cfg.Access.Adopt(ctx, Subject(ctx, row), id); err != nil {
 		return nil, err
 	}
 	return row, nil

@@ -13,27 +13,19 @@ import (
 // connections to a peer at once.
 const reservedConns = 16
 
-// A Party stands for the unauthenticated peers that share a limit.
-type Party struct {
-	// Source is their address; see [Source].
-	Source netip.Addr
-	// Tenant, if not empty, sets them apart from the other peers at that address.
-	Tenant string
-}
-
 // A Gate counts unauthenticated connections. It is safe for concurrent use.
 type Gate struct {
 	limit     int
 	evictions atomic.Uint64
 
 	mu       sync.Mutex
-	entries  list.List           // of *entry, oldest first; guarded by mu
-	sources  map[Party]*source   // guarded by mu
-	reserved map[netip.Addr]bool // guarded by mu
+	entries  list.List              // of *entry, oldest first; guarded by mu
+	sources  map[netip.Addr]*source // guarded by mu
+	reserved map[netip.Addr]bool    // guarded by mu
 }
 
 type source struct {
-	party Party
+	addr  netip.Addr
 	count int
 	free  int // connections that chooseVictim does not count
 }
@@ -45,28 +37,23 @@ type entry struct {
 
 // NewGate returns a Gate that holds up to limit connections. limit must be positive.
 func NewGate(limit int) *Gate {
-	return &Gate{limit: limit, sources: make(map[Party]*source)}
+	return &Gate{limit: limit, sources: make(map[netip.Addr]*source)}
 }
 
 // Admit counts a connection from remote until release is called, which is
 // idempotent. Until then a later Admit may call evict, once, to close the connection.
 func (g *Gate) Admit(remote net.Addr, evict func()) (release func()) {
-	return g.AdmitTenant(remote, "", evict)
-}
-
-// AdmitTenant is like Admit, but counts each tenant at an address as a source of its own.
-func (g *Gate) AdmitTenant(remote net.Addr, tenant string, evict func()) (release func()) {
 	g.mu.Lock()
-	party, free := Party{Source: Source(remote), Tenant: tenant}, 0
+	addr, free := Source(remote), 0
 	if host := hostAddr(remote); g.reserved[host] {
-		party.Source, free = host, reservedConns
+		addr, free = host, reservedConns
 	}
-	if g.sources[party] == nil {
-		g.sources[party] = &source{party: party}
+	if g.sources[addr] == nil {
+		g.sources[addr] = &source{addr: addr}
 	}
-	g.sources[party].count++
-	g.sources[party].free = free
-	added := g.entries.PushBack(&entry{source: g.sources[party], evict: evict})
+	g.sources[addr].count++
+	g.sources[addr].free = free
+	added := g.entries.PushBack(&entry{source: g.sources[addr], evict: evict})
 	var victim *entry
 	if g.entries.Len() > g.limit {
 		victim = g.remove(g.chooseVictim())
@@ -120,7 +107,7 @@ func (g *Gate) remove(el *list.Element) *entry {
 	if e.source != nil {
 		e.source.count--
 		if e.source.count == 0 {
-			delete(g.sources, e.source.party)
+			delete(g.sources, e.source.addr)
 		}
 		e.source = nil
 	}

@@ -21,27 +21,26 @@ const adminHeaderBytes = 8 << 10
 // cannot stop during that wait, which is two minutes by default.
 const PrefaceTimeout = 10 * time.Second
 
-// An admin port starts at most one scrape and one other request in these intervals.
-const scrapeInterval, probeInterval = 100 * time.Millisecond, time.Millisecond
+// Rate (per second) and burst of the scrapes from one address. Gathering takes milliseconds, which
+// is far more than a request costs its sender.
+const scrapeRate, scrapeBurst = 10, 10
 
-// NewAdminServer returns an HTTP server that bounds the size, duration and rate of requests.
-// Source addresses take turns. A response may take 10 seconds, the default scrape timeout of
-// Prometheus.
+// NewAdminServer returns an HTTP server that bounds the size and duration of requests, and the rate
+// of scrapes. A response may take 10 seconds, the default scrape timeout of Prometheus.
 func NewAdminServer(handler http.Handler) *http.Server {
-	scrapes, probes := NewTurns[netip.Addr](1), NewTurns[netip.Addr](1)
+	scrapes := NewPacer[netip.Addr](scrapeRate, scrapeBurst)
 	paced := func(w http.ResponseWriter, r *http.Request) {
-		turns, interval := probes, probeInterval
 		if r.URL.Path == "/metrics" {
-			turns, interval = scrapes, scrapeInterval
+			remote, _ := netip.ParseAddrPort(r.RemoteAddr) // other kinds of address share a rate
+			if err := scrapes.Wait(r.Context(), Source(net.TCPAddrFromAddrPort(remote))); err != nil {
+				http.Error(w, err.Error(), http.StatusTooManyRequests)
+				return
+			}
 		}
-		remote, _ := netip.ParseAddrPort(r.RemoteAddr) // other kinds of address share a turn
-		if turns.Acquire(r.Context(), Source(net.TCPAddrFromAddrPort(remote))) != nil {
-			return // the caller has gone
-		}
-		time.AfterFunc(interval, turns.Release)
 		handler.ServeHTTP(w, r)
 	}
 	return &http.Server{
-		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: adminHeaderBytes,
+		Handler: http.HandlerFunc(paced), ReadTimeout: 5 * time.Second, WriteTimeout: 10 * time.Second,
+		IdleTimeout: time.Minute, MaxHeaderBytes: adminHeaderBytes,
 	}
 }

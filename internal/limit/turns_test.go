@@ -2,12 +2,9 @@ package limit
 
 import (
 	"context"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 )
 
 func TestTurnsServeOwnersInTurn(t *testing.T) {
@@ -30,26 +27,6 @@ func TestTurnsServeOwnersInTurn(t *testing.T) {
 		turns.Release()
 		if got := <-served + <-served + <-served + <-served + <-served + <-served; got != "abcaba" {
 			t.Errorf("order = %s, want abcaba", got)
-		}
-	})
-}
-
-func TestScrapeFloodDelaysOnlyItself(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		server := NewAdminServer(http.NotFoundHandler())
-		get := func(remote, path string) time.Duration {
-			req, start := httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil), time.Now()
-			req.RemoteAddr = remote
-			server.Handler.ServeHTTP(httptest.NewRecorder(), req)
-			return time.Since(start)
-		}
-		for range 100 {
-			go get("10.0.0.1:1", "/metrics")
-		}
-		synctest.Wait()
-		probe, other, own := get("10.0.0.1:1", "/livez"), get("10.0.0.2:1", "/metrics"), get("10.0.0.1:1", "/metrics")
-		if probe > 0 || other > 2*scrapeInterval || own < 90*scrapeInterval {
-			t.Errorf("a probe waited %s, another address %s and the flood's %s", probe, other, own)
 		}
 	})
 }

@@ -54,19 +54,6 @@ var stockCases = []testCase{
 			}
 		}
 	}},
-	{"a session exhausts only its own watches", func(f *fixture) {
-		m := f.compatClient()
-		greedy := f.arriveAs(m, f.user("alice")+"@laptop")
-		for range 256 {
-			stream, err := m.WatchIntercepts(f.ctx, greedy)
-			f.must(firstRecvErr(f, stream, err))
-		}
-		stream, err := m.WatchIntercepts(f.ctx, greedy)
-		err = firstRecvErr(f, stream, err)
-		f.wantCode(err, codes.ResourceExhausted)
-		f.wantText(err, "the session reached the limit of 256 open watches on this server; ")
-		f.connect22("alice")
-	}},
 	{"a watch without a session shows others' intercepts but not their sessions", func(f *fixture) {
 		f.arriveAgent(f.modernAgent("web", 0))
 		m := f.compatClient()

@@ -86,12 +86,6 @@ func (b *batchConn) Write(p []byte) (int, error) {
 	if b.handoffTo != "" {
 		return len(p), nil
 	}
-	if !b.batching && b.handshake != nil {
-		b.handshake.Yield() // the peer can block the write
-		if b.isServer {
-			b.handshake.LimitAlert(b.Conn)
-		}
-	}
 	if !b.batching || b.buffered+len(p) > batchSize {
 		if err := b.flushLocked(); err != nil {
 			return 0, err

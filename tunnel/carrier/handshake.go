@@ -32,7 +32,6 @@ func handshakeTLS(conn *batchConn, side func(net.Conn, *tls.Config) *tls.Conn, c
 	t := side(conn, cfg)
 	conn.handshake = new(limit.Handshake)
 	err := t.Handshake()
-	conn.handshake.Yield()
 	conn.handshake = nil
 	if err != nil {
 		return nil, err

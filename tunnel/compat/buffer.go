@@ -6,10 +6,11 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Read buffer sizes. Idle and interactive streams use the small one. The cost per
-// byte stops falling at 64 KiB.
+// Read buffer sizes. Idle and interactive streams use the small one. A stream whose reader is slow
+// keeps gRPC's queue of 64 KiB and up to two reads, so only datagrams use the large one.
 const (
 	smallRead = 4 << 10
+	bulkRead  = 32<<10 - 1 // with the frame code, a size that the allocator does not round up
 	largeRead = 64 << 10
 )
 
@@ -23,6 +24,7 @@ var _ mem.BufferPool = (*bufferPool)(nil)
 
 var (
 	smallBuffers = &bufferPool{size: 1 + smallRead}
+	bulkBuffers  = &bufferPool{size: 1 + bulkRead}
 	largeBuffers = &bufferPool{size: 1 + largeRead}
 )
 

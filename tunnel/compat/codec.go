@@ -32,8 +32,21 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 	if m.data == nil {
 		return encoding.GetCodecV2(protoName).Marshal(m.TunnelMessage)
 	}
+	if isMostlyEmpty(m.data) {
+		return mem.BufferSlice{mem.SliceBuffer(m.data.Materialize())}, nil
+	}
 	m.data.Ref()
 	return m.data, nil
+}
+
+// isMostlyEmpty reports whether data fills less than half of its buffers. gRPC bounds the queue for
+// a slow reader by its content, so thousands of small messages could each keep a whole buffer.
+func isMostlyEmpty(data mem.BufferSlice) bool {
+	var capacity int
+	for _, b := range data {
+		capacity += cap(b.ReadOnlyData())
+	}
+	return 2*data.Len() < capacity
 }
 
 // minFrameBytes is the average payload of a message's frames below which it is copied.

@@ -154,3 +154,21 @@ func FuzzCodec(f *testing.F) {
 		}
 	})
 }
+
+// gRPC queues thousands of small messages for a slow reader.
+func TestSmallMessageKeepsNoLargeBuffer(t *testing.T) {
+	b := largeBuffers.Get(0)
+	*b = (*b)[:10]
+	var m message
+	m.setNormal(mem.NewBuffer(b, largeBuffers))
+	defer m.release()
+	data, err := Codec{}.Marshal(&m)
+	if err != nil || data.Len() < 10 {
+		t.Fatalf("Marshal() = %d bytes, %v", data.Len(), err)
+	}
+	for _, part := range data {
+		if n := cap(part.ReadOnlyData()); n >= smallRead {
+			t.Errorf("a message of %d bytes keeps a buffer of %d", data.Len(), n)
+		}
+	}
+}

@@ -72,7 +72,7 @@ func (e *endpoint) connToStream() outcome {
 func nextPool(p *bufferPool, n int, full bool) *bufferPool {
 	switch {
 	case full:
-		return largeBuffers
+		return bulkBuffers
 	case n <= smallRead:
 		return smallBuffers
 	}

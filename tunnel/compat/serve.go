@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"trivet/internal/fairshare"
 	"trivet/tunnel"
 )
 
@@ -152,7 +151,6 @@ func (e *endpoint) run(ctx context.Context) outcome {
 	}
 	// Both directions closed cleanly, so a Close error cannot mean data loss.
 	tunnel.ResetOnClose(e.conn, false)
-	fairshare.FromContext(ctx).FlushSocket(e.conn)
 	_ = e.conn.Close()
 	return clean
 }

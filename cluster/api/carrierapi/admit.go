@@ -16,7 +16,6 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/egress"
@@ -47,12 +46,7 @@ func (s *Service) AdmitPodStream(ctx context.Context, req *carrierv1.AdmitPodStr
 		return nil, errs.Errorf(codes.Unavailable, "access to the pod has expired by the server's clock, but not by the node's").
 			WithHint("check the clocks with `trivet doctor`")
 	}
-	var resp *carrierv1.AdmitPodStreamResponse
-	err = limits.Delegate(ctx, g.Client, "", func(ctx context.Context) (err error) {
-		resp, err = s.admit(ctx, g, req)
-		return err
-	})
-	return resp, err
+	return s.admit(ctx, g, req)
 }
 
 // admit decides a stream whose grant is valid.
@@ -163,9 +157,6 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 	}
 	pod, resp := placements[i].Pod, new(carrierv1.AdmitPodStreamResponse)
 	if len(pod.GetSpec()) > 0 {
-		if err := limits.Keep(ctx, len(pod.GetSpec())); err != nil {
-			return nil, err
-		}
 		resp.Spec = new(nodev1.PodSpec)
 		if err := proto.Unmarshal(pod.GetSpec(), resp.GetSpec()); err != nil {
 			return nil, fmt.Errorf("decode the specification of pod %s: %w", pod.GetName(), err)

@@ -4,7 +4,6 @@ package carrierapi
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -18,7 +17,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
-	"trivet/internal/limit"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -69,15 +67,12 @@ type Service struct {
 	carriersvc.UnimplementedCarriersServer
 	cfg  Config
 	pods *egress.Pods
-	// holders counts the HoldAccess streams by node.
-	holders *limit.Quota[string]
-	held    heldBudget
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	authority, _ := cfg.Catalog.(catalog.Authority)
-	return &Service{cfg: cfg, pods: egress.NewPods(cfg.Core, authority), holders: limit.NewQuota[string](maxNodeStreams, math.MaxInt)}
+	return &Service{cfg: cfg, pods: egress.NewPods(cfg.Core, authority)}
 }
 
 // GetRelayTickets issues tickets with which a node offers a service or a user reaches it.

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -88,13 +87,7 @@ func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destinati
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ips: listAddresses(pod),
 			DefaultContainer: fsm.IndexPorts(row).DefaultContainer(d.target.Service, nil),
 		}}
-		err := limits.Work(ctx, func() error {
-			d.lender, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
-			return limits.Keep(ctx, d.size())
-		})
-		if err != nil {
-			return destination{workload: d.workload, err: err}
-		}
+		d.lender, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
 		return d
 	}
 	d.err = errs.New(codes.NotFound, fsm.ReasonWorkloadNotFound, "workload %s/%s has no replicas, and the namespace has no other ready pod that you may connect from",

@@ -4,13 +4,11 @@ package carrierapi
 
 import (
 	"cmp"
-	"context"
 	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -34,32 +32,7 @@ type destination struct {
 }
 
 // findDestination resolves a reference to its best pods: the ready ones, if there are any.
-func (s *Service) findDestination(ctx context.Context, w *carrierv1.Workload, ports []string) destination {
-	d := destination{workload: w}
-	err := limits.Work(ctx, func() error {
-		d = s.resolve(w, ports)
-		return limits.Keep(ctx, d.size())
-	})
-	if err != nil {
-		return destination{workload: d.workload, err: err}
-	}
-	return d
-}
-
-// size estimates the memory of d in bytes.
-func (d destination) size() int {
-	const variableBytes = 192
-	size := catalog.SizeOf(d.target.Workloads()...)
-	for _, c := range d.declared {
-		size += variableBytes * len(c.GetVariables())
-		for _, v := range c.GetVolumes() {
-			size += variableBytes * (1 + len(v.GetFiles()))
-		}
-	}
-	return size
-}
-
-func (s *Service) resolve(w *carrierv1.Workload, ports []string) destination {
+func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destination {
 	target, err := s.cfg.Catalog.Find(w.GetNamespace(), w.GetName())
 	row := target.Workload
 	ref, _ := catalog.ParseRef(w.GetName()) // Find reports the error

@@ -13,11 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/egress"
 	"trivet/fsm"
-	"trivet/internal/auth/tenant"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/settings"
@@ -33,9 +31,6 @@ const (
 	changeDelay = 50 * time.Millisecond
 	// confirmTimeout bounds the read that confirms denials. The node then tries another server.
 	confirmTimeout = 5 * time.Second
-	// maxNodeStreams bounds the memory that one node can take. Each of its processes has
-	// up to two streams, and replaced ones keep theirs while they drain.
-	maxNodeStreams = 16
 	// A response ends with the decision that exceeds maxResponseBytes, well below gRPC's
 	// limit of 4 MiB. decisionOverhead is the size of a map entry.
 	maxResponseBytes, decisionOverhead = 512 << 10, 16
@@ -60,15 +55,12 @@ const (
 // A heldAccess is an access of a HoldAccess stream.
 type heldAccess struct {
 	id     uint64
-	access *carrierv1.Access // nil if it was refused
-	sent   verdict           // what the node knows
-	err    error             // the result of the latest check
+	access *carrierv1.Access
+	sent   verdict // what the node knows
+	err    error   // the result of the latest check
 	// For an observer, view is the latest result and sentView what the node knows.
 	view, sentView *carrierv1.View
 }
-
-// isRefused reports whether the access did not fit its tenant's budget. It is never checked.
-func (h *heldAccess) isRefused() bool { return h.access == nil }
 
 // isSent reports whether the node knows the result of the latest check.
 func (h *heldAccess) isSent() bool {
@@ -101,14 +93,9 @@ func (h *heldAccess) verdict() verdict {
 
 // HoldAccess checks the accesses of a node for as long as it holds them.
 func (s *Service) HoldAccess(stream carriersvc.Carriers_HoldAccessServer) error {
-	node := roles.Caller(stream.Context()).Name
-	if !s.holders.TryAcquire(node) {
-		return errs.Errorf(codes.ResourceExhausted, "node %s has reached its limit of %d access streams", node, maxNodeStreams)
-	}
-	defer s.holders.Release(node)
 	ctx, fail := context.WithCancelCause(stream.Context())
 	defer fail(nil)
-	held := newHeldAccesses(&s.held)
+	held := newHeldAccesses()
 	go func() { fail(held.receive(stream)) }() // ends with the stream
 	var cursor *fsm.Cursor
 	var nextRound time.Time
@@ -211,21 +198,19 @@ func (s *Service) recheckAll(ctx context.Context, accesses []*heldAccess) {
 	defer cancel()
 	network := sync.OnceValue(s.cfg.Network)
 	grants.CheckEach(accesses, (*heldAccess).group, func(h *heldAccess) {
-		switch {
-		case h.isRefused():
-		case h.access.GetObserver():
+		if h.access.GetObserver() {
 			h.err = s.recheckView(ctx, h)
-		default:
+		} else {
 			h.err = s.recheck(ctx, h.access, network)
 		}
 	})
 }
 
 // group returns the namespace in which the access is reviewed. An observer's may be any, so its
-// tenant stands in.
+// identity stands in.
 func (h *heldAccess) group() string {
 	if h.access.GetObserver() {
-		return "observers of " + tenant.Of(h.access.GetClient())
+		return "observer " + h.access.GetClient()
 	}
 	return h.access.GetWorkload().GetNamespace()
 }

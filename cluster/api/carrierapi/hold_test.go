@@ -4,7 +4,6 @@ package carrierapi
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -81,48 +80,4 @@ func TestSlowAccessesBuildNoBacklog(t *testing.T) {
 			t.Errorf("the other namespace had no decision when the stream ended with %v", err)
 		}
 	})
-}
-
-func TestTenantCannotFillServerThroughManyNodes(t *testing.T) {
-	var budget heldBudget
-	// hold adds n accesses of 1 KiB on a new stream, and returns it with the number that it keeps.
-	hold := func(client string, n uint64) (*heldAccesses, int) {
-		set, added := newHeldAccesses(&budget), map[uint64]*carrierv1.Access{}
-		for id := range n {
-			added[id] = &carrierv1.Access{Client: "spiffe://c/client/" + client, User: strings.Repeat("a", 1<<10)}
-		}
-		if err := set.apply(&carrierv1.HoldAccessRequest{Added: added}); err != nil {
-			t.Fatal(err)
-		}
-		for _, h := range set.takeAdded() {
-			if h.isRefused() && h.verdict() != denied {
-				t.Fatal("a refused access is not denied")
-			}
-		}
-		return set, len(set.all())
-	}
-	const nodes, perNode = 20, 5000
-	var streams []*heldAccesses
-	total := 0
-	for range nodes {
-		set, kept := hold("mallory", perNode)
-		streams, total = append(streams, set), total+kept
-		if kept < 50 {
-			t.Errorf("a node keeps only %d accesses", kept)
-		}
-	}
-	if total<<10 > maxTenantBytes+nodes*guaranteedBytes {
-		t.Errorf("the server keeps %d accesses of one tenant", total)
-	}
-	if _, kept := hold("alice", perNode); kept != perNode {
-		t.Errorf("another tenant keeps %d accesses, want %d", kept, perNode)
-	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	for _, set := range streams {
-		_ = set.receive(holdStream{ctx: ended})
-	}
-	if _, kept := hold("mallory", perNode); kept != perNode {
-		t.Errorf("after its streams ended, the tenant keeps %d accesses, want %d", kept, perNode)
-	}
 }

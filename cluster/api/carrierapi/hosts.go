@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
@@ -23,9 +22,7 @@ import (
 const (
 	// maxHostNamespaces bounds the lists of namespaces in a request and in a response.
 	maxHostNamespaces = 64
-	// hostBytes estimates the memory of a host.
-	hostBytes = 256
-	// hostsRest is the least time between two listings, which any tenant's Services cause.
+	// hostsRest is the least time between two listings, which a change of any Service causes.
 	hostsRest = 500 * time.Millisecond
 	// hostsInterval is the greatest. Nothing announces a new grant, or a new port of a pod.
 	hostsInterval = 5 * time.Second
@@ -83,27 +80,24 @@ func (s *Service) listHosts(ctx context.Context, sub grants.Subject, req *carrie
 		return nil, err
 	}
 	var list catalog.HostList
-	err = limits.Work(ctx, func() error {
-		others := slices.Clone(req.GetOtherNamespaces())
-		if len(others) == 0 {
-			others = s.cfg.Catalog.HostNamespaces()
-		}
-		others = slices.DeleteFunc(others, func(namespace string) bool {
-			return namespace == "" || namespace == req.GetNamespace() || !visible(namespace)
-		})
-		slices.Sort(others)
-		namespaces := append([]string{req.GetNamespace()}, slices.Compact(others)...)
-		// As in DNS, the name of the API server is never hidden.
-		if authority, ok := s.cfg.Catalog.(catalog.Authority); ok && !slices.Contains(namespaces, "default") {
-			authority.AddAPIServer(&list)
-		}
-		for _, namespace := range namespaces {
-			if len(list.Incomplete) < maxHostNamespaces {
-				s.cfg.Catalog.AddHosts(&list, namespace)
-			}
-		}
-		return limits.Keep(ctx, 2*hostBytes*len(list.Hosts)) // the previous list is kept too
+	others := slices.Clone(req.GetOtherNamespaces())
+	if len(others) == 0 {
+		others = s.cfg.Catalog.HostNamespaces()
+	}
+	others = slices.DeleteFunc(others, func(namespace string) bool {
+		return namespace == "" || namespace == req.GetNamespace() || !visible(namespace)
 	})
+	slices.Sort(others)
+	namespaces := append([]string{req.GetNamespace()}, slices.Compact(others)...)
+	// As in DNS, the name of the API server is never hidden.
+	if authority, ok := s.cfg.Catalog.(catalog.Authority); ok && !slices.Contains(namespaces, "default") {
+		authority.AddAPIServer(&list)
+	}
+	for _, namespace := range namespaces {
+		if len(list.Incomplete) < maxHostNamespaces {
+			s.cfg.Catalog.AddHosts(&list, namespace)
+		}
+	}
 	domain := strings.TrimSuffix(s.cfg.Network().Domain(), ".")
-	return &carrierv1.WatchHostsResponse{Domain: domain, Hosts: list.Hosts, IncompleteNamespaces: list.Incomplete}, err
+	return &carrierv1.WatchHostsResponse{Domain: domain, Hosts: list.Hosts, IncompleteNamespaces: list.Incomplete}, nil
 }

@@ -60,7 +60,7 @@ func (s *Service) WatchPodGrants(req *carrierv1.WatchPodGrantsRequest, stream gr
 	// Only a command that stands in for the workload can do with another pod's network.
 	mayBorrow := slices.Contains(req.GetVerbs(), string(grants.Connect)) && slices.Contains(req.GetVerbs(), string(grants.Env))
 	find := func() destination {
-		d := s.findDestination(ctx, w, req.GetPorts())
+		d := s.findDestination(w, req.GetPorts())
 		// A borrowed network lasts until the first replica has one.
 		if mayBorrow && (fsm.HasNoReplicas(d.target.Workload) || sent.GetLender() != "") {
 			return s.borrowPod(ctx, sub, d)
@@ -173,12 +173,12 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 		return err
 	}
 	// The last known pods keep a port-forward going without the API server.
-	if s.findDestination(ctx, w, nil).err != nil {
+	if s.findDestination(w, nil).err != nil {
 		if err := s.cfg.Catalog.Ready(ctx); err != nil {
 			return err
 		}
 	}
-	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(ctx, w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
+	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
 		return err
 	}
 	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
@@ -250,7 +250,7 @@ func (s *Service) workloadTickets(ctx context.Context, m minter, req *carrierv1.
 	if len(nodes) != 1 {
 		return nil, errs.Errorf(codes.InvalidArgument, "tickets requested for %d nodes; must be 1", len(nodes))
 	}
-	d := s.findDestination(ctx, w, nil)
+	d := s.findDestination(w, nil)
 	if err := s.checkDestination(ctx, grants.Caller(ctx), d.workload, podVerbs); err != nil {
 		return nil, err
 	}

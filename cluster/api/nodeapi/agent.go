@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/actors"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
@@ -45,7 +44,6 @@ func (s *Service) ServeAgent(stream grpc.BidiStreamingServer[nodev1.AgentReport,
 	}
 	// The environments can take a megabyte, and the stream lasts.
 	first.Agent = nil
-	limits.DropRequest(ctx)
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
 	detach := s.cfg.Registry.OpenWatch(id)
@@ -112,11 +110,7 @@ func (s *Service) registerAgent(ctx context.Context, report *nodev1.AgentReport)
 		return "", sessions.NotFound(report.GetSessionId())
 	}
 	// The state machine admits only the pods of the calling node.
-	var res *commandv1.Result
-	err := limits.ChargeNamespace(ctx, report.GetAgent().GetNamespace(), func(ctx context.Context) (err error) {
-		res, err = s.cfg.Sessions.ArriveAgent(ctx, &commandv1.ArriveAgent{Info: toAgentInfo(report.GetAgent())})
-		return err
-	})
+	res, err := s.cfg.Sessions.ArriveAgent(ctx, &commandv1.ArriveAgent{Info: toAgentInfo(report.GetAgent())})
 	if err != nil {
 		return "", err
 	}
@@ -150,10 +144,7 @@ func (s *Service) ReviewIntercept(ctx context.Context, req *nodev1.ReviewInterce
 	default:
 		return nil, errs.Errorf(codes.InvalidArgument, "a review cannot have the state %v", req.GetState())
 	}
-	err = limits.ChargeNamespace(ctx, agent.GetAgent().GetNamespace(), func(ctx context.Context) error {
-		return s.cfg.Sessions.Review(ctx, agent, review)
-	})
-	return new(nodev1.ReviewInterceptResponse), err
+	return new(nodev1.ReviewInterceptResponse), s.cfg.Sessions.Review(ctx, agent, review)
 }
 
 func toAgentInfo(a *nodev1.Agent) *commandv1.AgentInfo {

@@ -34,7 +34,7 @@ func (s *Service) ListConfig(ctx context.Context, req *operatorv1.ListConfigRequ
 		return nil, err
 	}
 	out := &operatorv1.ListConfigResponse{Revision: root.Revision()}
-	out.Keys, out.NextPageToken, err = paginate(ctx, root.Configs, req.GetPage(), (*commandv1.ConfigRow).GetKey,
+	out.Keys, out.NextPageToken, err = paginate(root.Configs, req.GetPage(), (*commandv1.ConfigRow).GetKey,
 		func(row *commandv1.ConfigRow) (*operatorv1.ConfigKey, bool) {
 			return &operatorv1.ConfigKey{Key: row.GetKey(), ModifyRevision: row.GetModifyRevision(), Bytes: uint64(len(row.GetValue()))}, true
 		})

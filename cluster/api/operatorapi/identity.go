@@ -44,7 +44,7 @@ func (s *Service) ListTokens(ctx context.Context, req *operatorv1.ListTokensRequ
 		return nil, err
 	}
 	out := &operatorv1.ListTokensResponse{Revision: root.Revision()}
-	out.Tokens, out.NextPageToken, err = paginate(ctx, root.Tokens, req.GetPage(), (*commandv1.TokenRow).GetId,
+	out.Tokens, out.NextPageToken, err = paginate(root.Tokens, req.GetPage(), (*commandv1.TokenRow).GetId,
 		func(row *commandv1.TokenRow) (*operatorv1.Token, bool) { return toToken(row), true })
 	return out, err
 }
@@ -65,7 +65,7 @@ func (s *Service) ListIdentities(ctx context.Context, req *operatorv1.ListIdenti
 		return nil, err
 	}
 	out := &operatorv1.ListIdentitiesResponse{Revision: root.Revision()}
-	out.Identities, out.NextPageToken, err = paginate(ctx, root.Identities, req.GetPage(), (*commandv1.IdentityRow).GetUri,
+	out.Identities, out.NextPageToken, err = paginate(root.Identities, req.GetPage(), (*commandv1.IdentityRow).GetUri,
 		func(row *commandv1.IdentityRow) (*operatorv1.Identity, bool) {
 			return &operatorv1.Identity{
 				Uri: row.GetUri(), Denied: row.GetDenied(), Reason: row.GetReason(), ChangedAt: toTimestamp(row.GetChangedAt()),

@@ -10,10 +10,8 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
@@ -39,7 +37,7 @@ func (s *Service) ListIntercepts(ctx context.Context, req *operatorv1.ListInterc
 	caller := roles.Caller(ctx)
 	ownOnly := req.GetOwn() || !canSeeAll(caller)
 	out := &operatorv1.ListInterceptsResponse{Revision: root.Revision()}
-	out.Intercepts, out.NextPageToken, err = paginate(ctx, root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
+	out.Intercepts, out.NextPageToken, err = paginate(root.Intercepts, req.GetPage(), (*commandv1.InterceptRow).GetId,
 		func(row *commandv1.InterceptRow) (*operatorv1.Intercept, bool) {
 			own := s.isOwn(ctx, row)
 			ns := req.GetNamespace()
@@ -66,12 +64,7 @@ func (s *Service) listRoutes(ctx context.Context, root *fsm.Root, namespace, ref
 	if err != nil {
 		return nil, err
 	}
-	var out *operatorv1.ListInterceptsResponse
-	err = limits.Work(ctx, func() error {
-		out = describeRoutes(root, target, convert)
-		return limits.Keep(ctx, proto.Size(out))
-	})
-	return out, err
+	return describeRoutes(root, target, convert), nil
 }
 
 func describeRoutes(root *fsm.Root, target catalog.Target, convert interceptConverter) *operatorv1.ListInterceptsResponse {
@@ -126,15 +119,6 @@ func (s *Service) GetIntercept(ctx context.Context, req *operatorv1.GetIntercept
 	if err != nil {
 		return nil, err
 	}
-	var found *operatorv1.Intercept
-	err = limits.Work(ctx, func() (err error) {
-		found, err = s.findIntercept(ctx, root, req)
-		return err
-	})
-	return found, err
-}
-
-func (s *Service) findIntercept(ctx context.Context, root *fsm.Root, req *operatorv1.GetInterceptRequest) (*operatorv1.Intercept, error) {
 	caller := roles.Caller(ctx)
 	var found []*commandv1.InterceptRow
 	for row := range root.Intercepts {

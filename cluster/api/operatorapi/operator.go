@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/backup/archive"
 	"trivet/cluster/catalog"
@@ -152,10 +151,8 @@ func (s *Service) Status(ctx context.Context, _ *operatorv1.StatusRequest) (*ope
 	if err != nil {
 		return nil, err
 	}
-	return out, limits.Work(ctx, func() error {
-		s.count(out, root, visible)
-		return nil
-	})
+	s.count(out, root, visible)
+	return out, nil
 }
 
 // count sets the numbers of objects in out.

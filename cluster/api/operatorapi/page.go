@@ -3,14 +3,12 @@
 package operatorapi
 
 import (
-	"context"
 	"encoding/base64"
 	"iter"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/auth/limits"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
@@ -22,18 +20,10 @@ const (
 )
 
 // paginate returns one page of rows, which must be sorted by key. convert returns a
-// row's API form and whether to include it. It runs as [limits.Work].
+// row's API form and whether to include it.
 func paginate[R any, M proto.Message](
-	ctx context.Context, rows iter.Seq[R], req *operatorv1.Page, key func(R) string, convert func(R) (M, bool),
+	rows iter.Seq[R], req *operatorv1.Page, key func(R) string, convert func(R) (M, bool),
 ) (items []M, next string, err error) {
-	err = limits.Work(ctx, func() (err error) {
-		items, next, err = fillPage(rows, req, key, convert)
-		return err
-	})
-	return items, next, err
-}
-
-func fillPage[R any, M proto.Message](rows iter.Seq[R], req *operatorv1.Page, key func(R) string, convert func(R) (M, bool)) (items []M, next string, err error) {
 	after, err := base64.RawURLEncoding.DecodeString(req.GetToken())
 	if err != nil {
 		return nil, "", errs.Errorf(codes.InvalidArgument, "invalid page token %q", req.GetToken()).

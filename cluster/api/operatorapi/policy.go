@@ -19,7 +19,7 @@ func (s *Service) ListPolicies(ctx context.Context, req *operatorv1.ListPolicies
 		return nil, err
 	}
 	out := &operatorv1.ListPoliciesResponse{Revision: root.Revision()}
-	out.Policies, out.NextPageToken, err = paginate(ctx, root.Policies, req.GetPage(), (*commandv1.PolicyRow).GetName,
+	out.Policies, out.NextPageToken, err = paginate(root.Policies, req.GetPage(), (*commandv1.PolicyRow).GetName,
 		func(row *commandv1.PolicyRow) (*operatorv1.Policy, bool) { return toPolicy(row), true })
 	return out, err
 }

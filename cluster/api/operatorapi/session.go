@@ -17,7 +17,7 @@ func (s *Service) ListSessions(ctx context.Context, req *operatorv1.ListSessions
 		return nil, err
 	}
 	out := &operatorv1.ListSessionsResponse{Revision: root.Revision()}
-	out.Sessions, out.NextPageToken, err = paginate(ctx, root.Sessions, req.GetPage(), (*commandv1.SessionRow).GetId,
+	out.Sessions, out.NextPageToken, err = paginate(root.Sessions, req.GetPage(), (*commandv1.SessionRow).GetId,
 		func(row *commandv1.SessionRow) (*operatorv1.Session, bool) {
 			x := toSession(row)
 			for _, id := range s.cfg.View.Servers(row.GetId()) {

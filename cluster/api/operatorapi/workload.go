@@ -43,7 +43,7 @@ func (s *Service) ListNodes(ctx context.Context, req *operatorv1.ListNodesReques
 		return nil, err
 	}
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
-	out.Nodes, out.NextPageToken, err = paginate(ctx, root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			n := toNode(row)
 			n.Connected = len(s.cfg.View.Servers(nodeapi.AttachmentID(row.GetName()))) > 0
@@ -82,7 +82,7 @@ func (s *Service) listRowNodes(ctx context.Context, root *fsm.Root, req *operato
 	}
 	hasPods := false
 	out := &operatorv1.ListNodesResponse{Revision: root.Revision()}
-	out.Nodes, out.NextPageToken, err = paginate(ctx, root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
+	out.Nodes, out.NextPageToken, err = paginate(root.Nodes, req.GetPage(), (*commandv1.NodeRow).GetName,
 		func(row *commandv1.NodeRow) (*operatorv1.Node, bool) {
 			name := row.GetName()
 			if row.GetStockAgent() != nil || !catalog.MayHaveRows(s.cfg.Catalog, row, isWanted) {
@@ -193,7 +193,7 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
 	keys := func(yield func(catalog.Key) bool) { slices.Values(s.cfg.Catalog.Select(visible))(yield) }
 	listing := catalog.NewListing(ctx, s.cfg.Catalog, visible)
-	out.Workloads, out.NextPageToken, err = paginate(ctx, keys, req.GetPage(), catalog.Key.String,
+	out.Workloads, out.NextPageToken, err = paginate(keys, req.GetPage(), catalog.Key.String,
 		func(key catalog.Key) (*operatorv1.Workload, bool) {
 			if req.GetName() != "" && key.Name != req.GetName() && !strings.HasPrefix(key.Name, req.GetName()+":") {
 				return nil, false
@@ -208,7 +208,7 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 			}
 			return x, true
 		})
-	return out, cmp.Or(err, listing.Err())
+	return out, err
 }
 
 var podStates = map[commandv1.PodPhase]string{

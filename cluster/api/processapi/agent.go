@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
@@ -27,7 +26,6 @@ const appearTimeout, agentPoll = 5 * time.Second, time.Second
 func AdmitStockAgent(ctx context.Context, c catalog.Catalog, node string) (context.Context, error) {
 	authority, onKubernetes := c.(catalog.Authority)
 	if !onKubernetes {
-		limits.Recognize(ctx, "node "+node)
 		return ctx, nil
 	}
 	var from netip.Addr
@@ -44,7 +42,6 @@ func AdmitStockAgent(ctx context.Context, c catalog.Catalog, node string) (conte
 			return nil, refusal
 		}
 	}
-	limits.Recognize(ctx, "node "+node)
 	admitted, end := context.WithCancelCause(ctx)
 	go func() {
 		for retry.Sleep(admitted, agentPoll) == nil {

@@ -14,8 +14,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/auth/limits"
-	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -73,19 +71,8 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 		if !spec.GetWholeService() || !fsm.ClaimsTraffic(row.GetDisposition()) {
 			continue
 		}
-		var ports []*commandv1.InterceptRow
-		var others map[string][]*commandv1.InterceptRow
-		var backends []*commandv1.WorkloadRow
-		err := limits.Work(ctx, func() error {
-			ports, others = splitFamily(root, row)
-			backends = w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
-			return limits.Keep(ctx, catalog.SizeOf(backends...))
-		})
-		if err != nil {
-			// The intercept must not seem to cover workloads that are unknown.
-			w.refusals[row.GetId()] = map[string]refusal{"": refuse(spec, "(unknown)", err)}
-			continue
-		}
+		ports, others := splitFamily(root, row)
+		backends := w.s.cfg.Sessions.Backends(spec.GetNamespace(), spec.GetServiceName())
 		for name, children := range others {
 			recreated := slices.ContainsFunc(backends, func(b *commandv1.WorkloadRow) bool { return b.GetName() == name })
 			if root.WorkloadOf(children[0].GetSpec()).GetKubernetes().GetDeleted() && !recreated {

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/presence"
@@ -89,7 +88,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 		return nil, err
 	}
 	spec := toSpec(sess.GetClient(), req)
-	if err := sessions.CheckFilter(ctx, spec); err != nil {
+	if err := sessions.CheckFilter(spec); err != nil {
 		return nil, err
 	}
 	workload, err := s.cfg.Sessions.Authorize(ctx, sess, spec)
@@ -124,13 +123,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	if current, ok := root.Intercept(row.GetId()); ok {
 		row = current
 	}
-	var described *sessionv1.Intercept
-	env := s.readEnvironment(ctx, row)
-	err = limits.Work(ctx, func() error {
-		described = s.describe(root, row, env, nil)
-		return nil
-	})
-	return described, err
+	return s.describe(root, row, s.readEnvironment(ctx, row), nil), nil
 }
 
 // DeleteIntercept deletes one of a session's intercepts.

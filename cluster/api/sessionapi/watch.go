@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
@@ -37,7 +36,7 @@ const (
 	// workloads are behind a Service.
 	retryInterval = time.Second
 	// environmentsTimeout bounds the access reviews for one state, so that a session with many
-	// intercepts gets it within the limit of [limits.Busy] while Kubernetes does not answer.
+	// intercepts still gets it while Kubernetes does not answer.
 	environmentsTimeout = 30 * time.Second
 )
 
@@ -124,7 +123,7 @@ type rowVersion struct {
 // maxUnsentEnds is far more intercepts than a session can have at once.
 const maxUnsentEnds = 4096
 
-// remainsOf returns what describeEnded needs of row, which may be large and no longer paid for.
+// remainsOf returns what describeEnded needs of row, which may be large.
 func remainsOf(row *commandv1.InterceptRow) *commandv1.InterceptRow {
 	return &commandv1.InterceptRow{LeaseUntil: row.GetLeaseUntil(), Disposition: row.GetDisposition()}
 }
@@ -160,7 +159,6 @@ func (w *watch) run(ctx context.Context) error {
 		if _, ok := root.Session(w.session.GetId()); !ok {
 			return sessions.NotFound(w.session.GetId())
 		}
-		limits.Busy(ctx)
 		// Only send empties known, so the owner must not be able to put that off forever.
 		if w.coverServices(ctx, root) && len(w.known) < maxUnsentEnds {
 			// The state must not call an intercept active that lacks the new workloads.
@@ -170,7 +168,6 @@ func (w *watch) run(ctx context.Context) error {
 			}
 		}
 		next, err := w.send(ctx, root)
-		limits.Idle(ctx)
 		if err != nil {
 			return err
 		}
@@ -227,25 +224,17 @@ func (w *watch) mayRival(row *commandv1.InterceptRow) bool {
 // it must be called again even if nothing changes, or 0.
 func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, err error) {
 	var rows []*commandv1.InterceptRow
-	var peers []peer
-	var complete bool
-	err = limits.Work(ctx, func() error {
-		all := slices.Collect(root.InterceptsOf(w.session.GetId()))
-		w.workloads = make(map[catalog.Key]bool)
-		for _, row := range all {
-			w.workloads[catalog.Key{Namespace: row.GetSpec().GetNamespace(), Name: row.GetSpec().GetWorkload()}] = true
-			if row.GetParent() == "" {
-				rows = append(rows, row)
-			}
+	all := slices.Collect(root.InterceptsOf(w.session.GetId()))
+	w.workloads = make(map[catalog.Key]bool)
+	for _, row := range all {
+		w.workloads[catalog.Key{Namespace: row.GetSpec().GetNamespace(), Name: row.GetSpec().GetWorkload()}] = true
+		if row.GetParent() == "" {
+			rows = append(rows, row)
 		}
-		peers, complete = listPeers(root, all)
-		return nil
-	})
-	if err != nil {
-		return 0, err
 	}
+	peers, complete := listPeers(root, all)
 	current := new(sessionv1.SessionState)
-	previous, size := w.environments, 0
+	previous := w.environments
 	w.environments = make(map[rowVersion]environment, len(rows))
 	envCtx, cancel := context.WithTimeout(ctx, environmentsTimeout)
 	defer cancel()
@@ -257,15 +246,7 @@ func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, e
 			env = w.s.readEnvironment(envCtx, row)
 		}
 		w.environments[version] = env
-		var described *sessionv1.Intercept
-		err := limits.Work(ctx, func() error {
-			described = w.s.describe(root, row, env, w.listUncovered(row.GetId()))
-			size += proto.Size(described)
-			return limits.Keep(ctx, size)
-		})
-		if err != nil {
-			return 0, err
-		}
+		described := w.s.describe(root, row, env, w.listUncovered(row.GetId()))
 		if !complete {
 			described.Warnings = appendProblem(described.Warnings, errs.New(codes.ResourceExhausted, "TOO_LARGE",
 				"a session reaches at most %d nodes; traffic on the others goes to the application", maxNodes))

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/egress"
@@ -33,18 +32,13 @@ func (s *Service) AdmitClient(ctx context.Context, req *nodev1.AdmitClientReques
 	if err := checkCompatClient(req.GetSessionId(), client); err != nil {
 		return nil, err
 	}
-	resp := new(nodev1.AdmitClientResponse)
-	err = limits.Delegate(ctx, grants.SessionOwner(client).Identity, req.GetSessionId(), func(ctx context.Context) error {
-		err := s.confirmAdmission(ctx, client, req)
-		if err == nil && req.GetName() != "" {
-			resp, err = s.admitLookup(ctx, client, req)
-		}
-		return err
-	})
-	if err != nil {
+	if err := s.confirmAdmission(ctx, client, req); err != nil {
 		return nil, err
 	}
-	return resp, nil
+	if req.GetName() == "" {
+		return new(nodev1.AdmitClientResponse), nil
+	}
+	return s.admitLookup(ctx, client, req)
 }
 
 // admitLookup tells a pod how to answer a name as [Service.Lookup] would.

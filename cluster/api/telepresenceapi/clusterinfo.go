@@ -15,7 +15,6 @@ import (
 	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/api/telepresenceapi/encoded"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
@@ -73,16 +72,9 @@ func (s *Service) listExtraRoutes(ctx context.Context, sub grants.Subject, names
 		return s.Network().ExtraRoutes(false), err
 	}
 	// The grant may name single workloads.
-	const requestBytes = 64
 	var workloads []grants.Request
-	err := limits.Work(ctx, func() error {
-		for _, key := range s.cfg.Catalog.List(namespace) {
-			workloads = append(workloads, grants.Request{Namespace: key.Namespace, Workload: key.Name, Verb: grants.Connect})
-		}
-		return limits.Keep(ctx, cap(workloads)*requestBytes)
-	})
-	if err != nil {
-		return nil, err
+	for _, key := range s.cfg.Catalog.List(namespace) {
+		workloads = append(workloads, grants.Request{Namespace: key.Namespace, Workload: key.Name, Verb: grants.Connect})
 	}
 	if ok, err := s.cfg.Access.AllowsAny(ctx, asNetworkUser(sub), workloads); !ok {
 		return nil, err

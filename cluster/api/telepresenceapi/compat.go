@@ -13,7 +13,6 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -41,8 +40,8 @@ func (s *Service) authorizeCompatAgent(ctx context.Context, info *manager.AgentI
 	if err := checkManaged(ctx, info.GetNamespace()); err != nil {
 		return err
 	}
-	if row, err := catalog.Lookup(ctx, s.cfg.Catalog, info.GetNamespace(), info.GetName()); err != nil || isSidecarOf(ctx, row, info) {
-		return err
+	if row, _ := s.cfg.Catalog.Get(info.GetNamespace(), info.GetName()); isSidecarOf(ctx, row, info) {
+		return nil
 	}
 	if s.authority != nil {
 		// The agent retries, in case its pod is too new to be known.

@@ -12,7 +12,6 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -167,19 +166,15 @@ func (s *Service) GetAgentConfig(ctx context.Context, req *manager.AgentConfigRe
 	if err != nil {
 		return nil, err
 	}
-	out := new(manager.AgentConfigResponse)
-	err = limits.Work(ctx, func() (err error) {
-		row, ok := s.cfg.Catalog.Get(ns, target.Workload.GetName())
-		if !ok {
-			return workloadNotFound(ns, req.GetName())
-		}
-		out.Data, err = yaml.Marshal(s.sidecar(row))
-		if err != nil {
-			return fmt.Errorf("encode agent configuration: %w", err)
-		}
-		return nil
-	})
-	return out, err
+	row, ok := s.cfg.Catalog.Get(ns, target.Workload.GetName())
+	if !ok {
+		return nil, workloadNotFound(ns, req.GetName())
+	}
+	data, err := yaml.Marshal(s.sidecar(row))
+	if err != nil {
+		return nil, fmt.Errorf("encode agent configuration: %w", err)
+	}
+	return &manager.AgentConfigResponse{Data: data}, nil
 }
 
 func workloadNotFound(ns, name string) error {

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
@@ -38,8 +37,6 @@ type watchSource[V proto.Message] struct {
 	changes *catalog.Subscription
 	// listing is set if the items are the catalog's workloads, by workloadKey.
 	listing *catalog.Listing
-	// mayWait is set if item and all can wait for Kubernetes.
-	mayWait bool
 	// alarm, if set, is called before each wait. When the channel that it returns delivers,
 	// the watch sends even though no item has changed.
 	alarm func() <-chan time.Time
@@ -53,32 +50,6 @@ type delta[V proto.Message] struct {
 }
 
 func (d delta[V]) empty() bool { return len(d.upserts) == 0 && len(d.removals) == 0 }
-
-// itemBytes estimates the memory of an item besides its text.
-const itemBytes = 1 << 10
-
-// keptSizes holds the memory of each item that a watch keeps, and their total.
-type keptSizes struct {
-	byKey map[string]int
-	total int
-}
-
-// account applies d to k, and returns the new total.
-func (d delta[V]) account(k *keptSizes) int {
-	if k.byKey == nil {
-		k.byKey = make(map[string]int)
-	}
-	for _, key := range d.removals {
-		k.total -= k.byKey[key]
-		delete(k.byKey, key)
-	}
-	for key, v := range d.upserts {
-		size := itemBytes + proto.Size(v)
-		k.total += size - k.byKey[key]
-		k.byKey[key] = size
-	}
-	return k.total
-}
 
 // sentItems mirrors the items that the receiver of a watch holds.
 type sentItems[V proto.Message] map[string]V
@@ -125,21 +96,13 @@ func (it watchSource[V]) collect(root *fsm.Root) map[string]V {
 	return out
 }
 
-// charge runs f, which reads items, at the expense of the watch's caller.
-func (it watchSource[V]) charge(ctx context.Context, f func()) error {
+// read runs f, which reads items. A listing may first pause.
+func (it watchSource[V]) read(f func()) error {
 	if it.listing != nil {
 		return it.listing.Update(f)
 	}
-	run := limits.Work
-	if it.mayWait {
-		run = limits.Meter
-		limits.Busy(ctx)
-		defer limits.Idle(ctx)
-	}
-	return run(ctx, func() error {
-		f()
-		return nil
-	})
+	f()
+	return nil
 }
 
 // watch is a stream that follows the state.
@@ -252,20 +215,10 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 	w.changes = it.changes
 	known := make(sentItems[V])
 	var first delta[V]
-	if err := it.charge(w.ctx, func() { first = known.replace(it.collect(root)) }); err != nil {
+	if err := it.read(func() { first = known.replace(it.collect(root)) }); err != nil {
 		return err
 	}
-	var kept keptSizes
-	deliver := func(d delta[V], at encoded.State) error {
-		// A listing pays for its own items.
-		if it.listing == nil {
-			if err := limits.KeepPart(w.ctx, "items", d.account(&kept)); err != nil {
-				return err
-			}
-		}
-		return send(d, known, at)
-	}
-	if err := deliver(first, stateOf(root)); err != nil {
+	if err := send(first, known, stateOf(root)); err != nil {
 		return err
 	}
 	for {
@@ -281,9 +234,9 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		keys := make(map[string]struct{})
 		switch changed, all := it.changes.Take(); {
 		case b.Resync || all:
-			err = it.charge(w.ctx, func() { d = known.replace(it.collect(b.Root)) })
+			err = it.read(func() { d = known.replace(it.collect(b.Root)) })
 		default:
-			touch := func(e fsm.Event) {
+			for _, e := range b.Events {
 				it.touched(b.Root, e, func(key string) {
 					keys[key] = struct{}{}
 					// Use the last relevant revision, so that watches that woke at different
@@ -291,18 +244,8 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 					at.Revision = e.Revision
 				})
 			}
-			// Only the search for the first event that concerns the caller is free.
-			events := b.Events
-			for ; len(events) > 0 && len(keys) == 0; events = events[1:] {
-				touch(events[0])
-			}
 			if len(keys) > 0 || len(changed) > 0 {
-				err = it.charge(w.ctx, func() {
-					for _, e := range events {
-						touch(e)
-					}
-					d = known.update(b.Root, it.addStale(keys, changed), it.item)
-				})
+				err = it.read(func() { d = known.update(b.Root, it.addStale(keys, changed), it.item) })
 			}
 		}
 		if err != nil {
@@ -311,7 +254,7 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		if d.empty() && !w.rang {
 			continue
 		}
-		if err := deliver(d, at); err != nil {
+		if err := send(d, known, at); err != nil {
 			return err
 		}
 	}

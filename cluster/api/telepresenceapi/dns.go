@@ -16,7 +16,6 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/dns"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
@@ -33,9 +32,6 @@ const (
 	// maxLookups limits concurrent DNS queries. Each holds an RPC and possibly a
 	// socket.
 	maxLookups = 2048
-	// lookupBytes is what a query costs its tenant while it has a slot. It leaves six sevenths of
-	// the slots to the others.
-	lookupBytes = 256 << 10
 	// firstWithCodes is the first Telepresence version whose clients expect lookup
 	// failures as an RCode rather than a gRPC status.
 	firstWithCodes = "2.22.0"
@@ -186,9 +182,6 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 
 // acquireLookup reserves one of maxLookups slots until done is called.
 func (s *Service) acquireLookup(ctx context.Context) (done func(), err error) {
-	if err := limits.Keep(ctx, lookupBytes); err != nil {
-		return nil, err
-	}
 	select {
 	case s.lookups <- struct{}{}:
 		return func() { <-s.lookups }, nil
@@ -213,16 +206,11 @@ func (s *Service) scope(ctx context.Context, sub grants.Subject, sess *commandv1
 	visible, err := s.cfg.Access.Visible(ctx, asNetworkUser(sub))
 	return dns.Scope{
 		Namespace: sess.GetClient().GetNamespace(), Domain: s.Network().Domain(), Visible: visible,
-		Workload: func(namespace, name string) (ips []netip.Addr) {
+		Workload: func(namespace, name string) []netip.Addr {
 			if !visible(namespace) {
 				return nil
 			}
-			// This fails only if the caller has left, as any resolver does within a minute.
-			_ = limits.Work(ctx, func() error {
-				ips = catalog.Addresses(s.cfg.Catalog, namespace, name)
-				return nil
-			})
-			return ips
+			return catalog.Addresses(s.cfg.Catalog, namespace, name)
 		},
 	}, err
 }

@@ -77,7 +77,7 @@ func (h *workloadHistory) record(d delta[*manager.WorkloadInfo], now time.Time) 
 	}
 	for _, key := range d.removals {
 		last := proto.CloneOf(h.entries[key].info)
-		// They can be large, and no namespace's budget covers them any longer.
+		// They can be large, and the record outlives the workload.
 		last.Services, last.InterceptClients = nil, nil
 		h.entries[key] = workloadRecord{info: last, changed: now, deleted: true}
 		h.deleted++

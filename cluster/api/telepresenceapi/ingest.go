@@ -14,7 +14,6 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/encoded"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/sessions"
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -37,9 +36,9 @@ func (s *Service) describeForIngest(ctx context.Context, sess *commandv1.Session
 	described map[string]*manager.AgentInfo, omitted error,
 ) {
 	described = make(map[string]*manager.AgentInfo)
-	remaining, kept := maxIngestBytes, 0
+	remaining := maxIngestBytes
 	for _, row := range agents {
-		info, err := s.addEnvironments(ctx, sessions.Subject(ctx, sess), row, &kept)
+		info, err := s.addEnvironments(ctx, sessions.Subject(ctx, sess), row)
 		if err != nil {
 			omitted = cmp.Or(omitted, err)
 			continue
@@ -53,16 +52,9 @@ func (s *Service) describeForIngest(ctx context.Context, sess *commandv1.Session
 	return described, omitted
 }
 
-// addEnvironments describes an agent with its environments, and adds their memory to kept.
-func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent *commandv1.SessionRow, kept *int) (*manager.AgentInfo, error) {
-	var envs map[string]map[string]string
-	err := limits.Work(ctx, func() (err error) {
-		envs, err = s.cfg.ContainerEnvironments(agent)
-		for _, env := range envs {
-			*kept += sessions.SizeOfEnvironment(env)
-		}
-		return cmp.Or(err, limits.Keep(ctx, *kept))
-	})
+// addEnvironments describes an agent with its environments.
+func (s *Service) addEnvironments(ctx context.Context, sub grants.Subject, agent *commandv1.SessionRow) (*manager.AgentInfo, error) {
+	envs, err := s.cfg.ContainerEnvironments(agent)
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
@@ -53,7 +52,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *manager.CreateInterc
 	}
 	// The state machine validates the other fields in the order of the contract.
 	spec := specOf(sess, req)
-	if err := sessions.CheckFilter(ctx, spec); err != nil {
+	if err := sessions.CheckFilter(spec); err != nil {
 		return nil, err
 	}
 	workload, err := s.cfg.Sessions.Authorize(ctx, sess, spec)
@@ -121,18 +120,14 @@ func (s *Service) waitAgents(ctx context.Context, w *commandv1.WorkloadRow, enou
 	cur := s.cfg.Core.WatchFrom(s.cfg.Core.Root())
 	for {
 		root := s.cfg.Core.Root()
-		var complete bool
-		err := limits.Work(ctx, func() error {
-			row, _ := root.Workload(ns, name)
-			if pods := row.GetPods(); len(pods) > 0 && !slices.ContainsFunc(pods, func(p *commandv1.Pod) bool { return p.GetSidecar() || !root.IsDrained(p.GetNode()) }) {
-				return errs.New(codes.FailedPrecondition, "NODE_DRAINED", "all pods of workload %s are on drained nodes", name).
-					WithHint("ask an operator to run `trivet node undrain %s`", pods[0].GetNode())
-			}
-			complete = countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row))
-			return nil
-		})
-		if complete || err != nil {
-			return root, err
+		row, _ := root.Workload(ns, name)
+		canHaveAgent := func(p *commandv1.Pod) bool { return p.GetSidecar() || !root.IsDrained(p.GetNode()) }
+		if pods := row.GetPods(); len(pods) > 0 && !slices.ContainsFunc(pods, canHaveAgent) {
+			return root, errs.New(codes.FailedPrecondition, "NODE_DRAINED", "all pods of workload %s are on drained nodes", name).
+				WithHint("ask an operator to run `trivet node undrain %s`", pods[0].GetNode())
+		}
+		if countAgents(root, ns, name) >= min(enough, s.countExpectedAgents(row)) {
+			return root, nil
 		}
 		select {
 		case <-cur.Wait():
@@ -208,17 +203,11 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 	}
 	// A Kubernetes workload that is not in use has no row and no agents.
 	names := slices.Compact(slices.Sorted(slices.Values(req.GetAgents())))
-	err = limits.Work(ctx, func() error {
-		names = slices.DeleteFunc(names, func(name string) bool {
-			w, _ := s.cfg.Catalog.Read(catalog.Key{Namespace: sess.GetClient().GetNamespace(), Name: name}, 0)
-			_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
-			return w != nil && !stored
-		})
-		return nil
+	names = slices.DeleteFunc(names, func(name string) bool {
+		w, _ := s.cfg.Catalog.Read(catalog.Key{Namespace: sess.GetClient().GetNamespace(), Name: name}, 0)
+		_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
+		return w != nil && !stored
 	})
-	if err != nil {
-		return nil, err
-	}
 	if len(names) == 0 && len(req.GetAgents()) > 0 {
 		return new(emptypb.Empty), nil
 	}

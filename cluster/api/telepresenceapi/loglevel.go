@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
@@ -112,7 +111,7 @@ func (s *Service) findLevelKeys(ctx context.Context) (sub grants.Subject, keys [
 		case grants.IsDenied(err):
 		case err != nil:
 			return sub, nil, err
-		case !slices.Contains(listed, ns) && !s.hasWorkloads(ctx, ns):
+		case !slices.Contains(listed, ns) && len(s.cfg.Catalog.List(ns)) == 0:
 			// Configuration keys are limited, so a client must not be able to invent namespaces.
 			err = refusef("namespace %s has no workloads", ns).WithHint("connect to another namespace")
 		default:
@@ -209,13 +208,4 @@ func (w *watch) nextEvent(at <-chan time.Time, matches func(fsm.Event) bool) (*f
 			return b.Root, nil
 		}
 	}
-}
-
-// hasWorkloads returns false if ctx is done first.
-func (s *Service) hasWorkloads(ctx context.Context, namespace string) (has bool) {
-	_ = limits.Work(ctx, func() error {
-		has = len(s.cfg.Catalog.List(namespace)) > 0
-		return nil
-	})
-	return has
 }

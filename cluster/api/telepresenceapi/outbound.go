@@ -11,7 +11,6 @@ import (
 
 	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
 	"trivet/internal/errs"
@@ -36,14 +35,8 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
 	sub, to := sessions.Subject(ctx, row), info.ConnID.Destination()
-	var route egress.Route
-	var mountAgent *commandv1.SessionRow
-	// Finding the owner of a Service can read every object of its namespace.
-	err := limits.Work(ctx, func() (err error) {
-		route, err = s.route(ctx, sub, row, to, func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 })
-		mountAgent = s.findMountAgent(to, route)
-		return err
-	})
+	route, err := s.route(ctx, sub, row, to, func(session string) bool { return len(s.cfg.View.DialServers(session)) > 0 })
+	mountAgent := s.findMountAgent(to, route)
 	if local && err != nil {
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
@@ -68,13 +61,22 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	if route.Agent != "" {
 		return s.cfg.Exchange.Await(ctx, stream, info, route.Agent, rendezvous.ByClient)
 	}
-	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, func(dialCtx context.Context, network, address string) (net.Conn, error) {
-		conn, err := tunnel.SystemDial(dialCtx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		return limits.KeepSocket(ctx, conn), nil
-	})
+	return s.cfg.Outbound.Serve(ctx, stream, compat.Server, info, dialOutbound)
+}
+
+// socketBufferBytes is the kernel's buffer for each direction of an outbound connection, which
+// would otherwise grow to several MiB behind a slow reader. It allows 1 Gbit/s at a round trip of 1 ms.
+const socketBufferBytes = 128 << 10
+
+// dialOutbound is a [tunnel.DialFunc] for connections with fixed buffers.
+func dialOutbound(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := tunnel.SystemDial(ctx, network, address)
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		// These fail only for a closed socket.
+		_ = tcp.SetReadBuffer(socketBufferBytes)
+		_ = tcp.SetWriteBuffer(socketBufferBytes)
+	}
+	return conn, err
 }
 
 const reasonNotAllowed = "OUTBOUND_NOT_ALLOWED"

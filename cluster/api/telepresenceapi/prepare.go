@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
@@ -54,15 +53,10 @@ func (s *Service) prepare(ctx context.Context, root *fsm.Root, sess *commandv1.S
 	if err != nil {
 		return nil, err
 	}
-	if err := sessions.CheckFilter(ctx, spec); err != nil {
+	if err := sessions.CheckFilter(spec); err != nil {
 		return nil, err
 	}
-	var prepared *manager.PreparedIntercept
-	err = limits.Work(ctx, func() (err error) {
-		prepared, err = s.prepareFor(root, sess, workload, spec)
-		return err
-	})
-	return prepared, err
+	return s.prepareFor(root, sess, workload, spec)
 }
 
 func (s *Service) prepareFor(

@@ -102,9 +102,9 @@ func (s *Service) restoreAgents(ctx context.Context, sess *commandv1.SessionRow,
 	if err := s.cfg.Catalog.Ready(ctx); err != nil {
 		return err
 	}
-	workload, err := catalog.Lookup(ctx, s.cfg.Catalog, key.Namespace, key.Name)
-	if workload == nil || err != nil {
-		return cmp.Or(err, workloadNotFound(key.Namespace, key.Name))
+	workload, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
+	if !ok {
+		return workloadNotFound(key.Namespace, key.Name)
 	}
 	return s.cfg.Sessions.RequestAgents(ctx, sess, workload)
 }
@@ -136,7 +136,7 @@ func (s *Service) restoreIntercept(ctx context.Context, sess *commandv1.SessionR
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(sessions.CheckFilter(ctx, spec), checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
+	if err := cmp.Or(sessions.CheckFilter(spec), checkOptions(workload, spec), s.checkReplace(workload, spec)); err != nil {
 		return err
 	}
 	if err := s.cfg.Sessions.RequestAgents(ctx, sess, workload); err != nil {

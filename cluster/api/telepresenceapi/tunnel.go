@@ -12,7 +12,6 @@ import (
 	"trivet/actors"
 	"trivet/cluster/api/telepresenceapi/rendezvous"
 	"trivet/cluster/auth/grants"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -105,12 +104,7 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 	if target.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return errs.New(codes.Canceled, "SESSION_NOT_FOUND", "session cancelled: client session %q not found", client)
 	}
-	// The client decides how many connections its intercept gets, and how many rows it has.
-	var grounds inboundGrounds
-	err = limits.Delegate(ctx, grants.SessionOwner(target).Identity, client, func(ctx context.Context) (err error) {
-		grounds, err = s.admitInbound(ctx, client, row.GetAgent())
-		return err
-	})
+	grounds, err := s.admitInbound(ctx, client, row.GetAgent())
 	if err != nil {
 		return err
 	}

@@ -140,7 +140,6 @@ func (s *Service) foreignIntercept(row *commandv1.InterceptRow) *manager.Interce
 
 func (v interceptView) items() watchSource[*manager.InterceptInfo] {
 	return watchSource[*manager.InterceptInfo]{
-		mayWait: true, // to learn who may read an environment
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {
 			if e.Table == fsm.TableIntercepts && eitherRow(e, v.matches) {
 				key(e.Key)

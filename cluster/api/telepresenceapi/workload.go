@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"trivet/cluster/api/telepresenceapi/encoded"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -66,14 +65,8 @@ func (s *Service) WatchWorkloads(req *manager.WorkloadEventsRequest, stream grpc
 			out.Events = append(out.Events, e)
 		}
 		if since == nil && req.GetSince() != nil {
-			err := limits.Work(stream.Context(), func() error {
-				if events, ok := s.history.eventsSince(req.GetSince().AsTime(), sent, in); ok {
-					out.Since, out.Events = req.GetSince(), events
-				}
-				return nil
-			})
-			if err != nil {
-				return err
+			if events, ok := s.history.eventsSince(req.GetSince().AsTime(), sent, in); ok {
+				out.Since, out.Events = req.GetSince(), events
 			}
 		}
 		since = timestamppb.Now()

@@ -31,9 +31,3 @@ func (a *Authority) IssueLogin(t pki.Template, csr []byte) ([]byte, error) {
 	t.TTL = min(t.TTL, a.cfg.TTL(t.ID.Role), max(ca.NotAfter().Sub(now), time.Second))
 	return ca.SignCSR(csr, t, now)
 }
-
-// IsTenantName reports whether name is a tenant's in the logins of the active issuing CA.
-func (a *Authority) IsTenantName(name string) bool {
-	ca, err := a.activeCA(a.cfg.Core.Root())
-	return err == nil && ca.IsTenantName(name)
-}

@@ -94,7 +94,7 @@ func TestAllowDoesNotReviveStolenCredentials(t *testing.T) {
 
 func TestRevokedKeyHasItsOwnCallRate(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 20 })
+	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 1 })
 	fetchList := func(conn grpc.ClientConnInterface) error {
 		_, err := operatorsvc.NewOperatorClient(conn).GetRevocations(f.ctx, new(operatorv1.GetRevocationsRequest))
 		return err
@@ -106,17 +106,14 @@ func TestRevokedKeyHasItsOwnCallRate(t *testing.T) {
 			f.wantReason("set identity", err, "")
 		}
 		owner, thief := f.ConnWith(f.Servers[0], f.enroll(role, "eve")), f.ConnWith(f.Servers[0], stolen)
-		delays := func() map[string]uint64 { return f.Servers[0].Server.Limiter().Stats().Delays }
-		before := delays()
+		refusals := func() uint64 { return f.Servers[0].Server.Ports().Refusals()["rate"] }
+		before := refusals()
 		var wg sync.WaitGroup
-		for range 50 {
+		wait.Until(t, "the thief has used up its rate", func() bool {
 			wg.Go(func() { _ = fetchList(thief) })
-		}
-		wait.Until(t, "the thief is delayed", func() bool { return delays()["ungranted"] > before["ungranted"] })
+			return refusals() > before
+		})
 		f.wantReason("call of the owner", fetchList(owner), "")
-		if delays()["granted"] > 0 {
-			t.Error("the owner was delayed")
-		}
 		_ = thief.Close()
 		wg.Wait()
 	}

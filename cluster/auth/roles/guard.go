@@ -69,6 +69,16 @@ type Guard struct {
 // Denials returns the number of denied RPCs by reason.
 func (g *Guard) Denials() map[string]uint64 { return g.denials.snapshot() }
 
+// Refuse returns the status with which Unary or Stream would deny a call whatever its request, and
+// counts the denial. It does not block. It leaves an unknown method to gRPC.
+func (g *Guard) Refuse(ctx context.Context, method string) error {
+	if _, known := Roles(method); !known {
+		return nil
+	}
+	_, err := g.authorize(ctx, method)
+	return errs.Status(err)
+}
+
 // Unary is a grpc.UnaryServerInterceptor.
 func (g *Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	id, err := g.authorize(ctx, info.FullMethod)

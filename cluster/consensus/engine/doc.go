@@ -8,8 +8,7 @@
 // reflects it. A rejected command yields an *errs.Error with the state machine's
 // reason.
 //
-// A tenant's command enters the log only if it would change the state, its caller has a
-// grant, and its tenant has the budget.
+// A user's command enters the log only if it would change the state and its caller has a grant.
 //
 // Reads are served from the local state once it satisfies the requested [Level].
 package engine

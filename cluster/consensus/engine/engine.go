@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"k8s.io/utils/lru"
 
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
@@ -90,7 +89,6 @@ type Engine struct {
 	reads     *readRounds
 	forwarder *forwarder
 	touch     *touchBatcher
-	budgets   budgets
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -104,7 +102,7 @@ type Engine struct {
 
 // New starts an Engine. The caller must close it.
 func New(cfg Config) *Engine {
-	e := &Engine{cfg: cfg, budgets: budgets{byTenant: lru.New(maxBudgets)}}
+	e := &Engine{cfg: cfg}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 	e.writer.Store(newWriter("server/" + cfg.Replica.ID() + "/" + cfg.BootID))

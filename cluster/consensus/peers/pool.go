@@ -31,8 +31,9 @@ var connectParams = grpc.ConnectParams{
 // rate.
 var keepaliveParams = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second, PermitWithoutStream: true}
 
-// Fixed flow-control windows spare each response the ping that would size a dynamic one.
-const streamWindowBytes, connWindowBytes = 1 << 20, 8 << 20
+// Fixed flow-control windows spare each response the ping that would size a dynamic one. A stream's
+// is also what a server buffers of a relayed tunnel whose client does not read.
+const streamWindowBytes, connWindowBytes = 128 << 10, 8 << 20
 
 // Pool keeps one connection per address.
 type Pool struct {

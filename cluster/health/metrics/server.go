@@ -8,7 +8,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"trivet/cluster/auth/identity"
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/health"
 	"trivet/cluster/health/diagnosis"
@@ -51,7 +50,7 @@ func Identity(source *pki.Source, sealer *identity.Sealer) prometheus.Collector 
 }
 
 // Admission returns a collector for connections and rejected callers.
-func Admission(ports *listener.Ports, guard *roles.Guard, limiter *limits.Limiter) prometheus.Collector {
+func Admission(ports *listener.Ports, guard *roles.Guard) prometheus.Collector {
 	return collector(func(e emitter) {
 		stats := ports.Mux.Stats()
 		e.gauge("connections", "Open connections on the main port.", float64(stats.Open))
@@ -60,11 +59,6 @@ func Admission(ports *listener.Ports, guard *roles.Guard, limiter *limits.Limite
 		}
 		e.counters("connections_evicted_total", "Unauthenticated connections closed to make room for newer ones.", "port", ports.Evictions())
 		e.denied("main", guard.Denials())
-		usage := limiter.Stats()
-		e.counters("limit_refused_total", "Calls rejected and connections closed by a tenant's limit.", "limit", usage.Refused)
-		e.counters("limit_delays_total", "Waits of connections whose tenant exceeded its rate.", "class", usage.Delays)
-		for class, n := range usage.Bytes {
-			e.labeledGauge("limit_memory_bytes", "Memory charged to callers.", "class", class, float64(n))
-		}
+		e.counters("limit_refused_total", "Calls and connections refused by a limit.", "limit", ports.Refusals())
 	})
 }

@@ -17,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/lru"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/feed"
@@ -316,13 +315,7 @@ func (v *Inventory) Resolve(ctx context.Context, namespace, ref string) (catalog
 	defer changes.Close()
 	timeout := time.After(appearTimeout)
 	for {
-		var target catalog.Target
-		err := limits.Work(ctx, func() (err error) {
-			if target, err = v.Find(namespace, ref); err != nil {
-				return err
-			}
-			return limits.Keep(ctx, catalog.SizeOf(target.Workloads()...))
-		})
+		target, err := v.Find(namespace, ref)
 		if errs.Code(err) != codes.NotFound {
 			return target, err
 		}
@@ -341,11 +334,7 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
 		return nil
 	}
-	err := limits.Work(ctx, func() error {
-		_, _, err := v.read(keyOf(w), maxAssemblyBytes)
-		return err
-	})
-	if err != nil {
+	if _, _, err := v.read(keyOf(w), maxAssemblyBytes); err != nil {
 		return err
 	}
 	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
@@ -353,7 +342,7 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
 	}
 	op := &commandv1.HoldWorkload{SessionId: session, Workload: diff(nil, w).GetWorkload()}
-	_, err = v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
+	_, err := v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
 	return err
 }
 

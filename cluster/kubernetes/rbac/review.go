@@ -20,7 +20,6 @@ import (
 	authorizationv1 "k8s.io/api/authorization/v1"
 	"k8s.io/utils/lru"
 
-	"trivet/cluster/auth/limits"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
@@ -56,8 +55,6 @@ const (
 	heldRate, heldBurst, nodeHeldRate, nodeHeldBurst = 200, 2000, 50, 1000
 	// minPrune is the number of rates from which the unused ones are forgotten.
 	minPrune = 4096
-	// reviewCost is the price of a review in calls; see package limits.
-	reviewCost = 2
 )
 
 // A Reviewer makes and caches SubjectAccessReviews. It is safe for concurrent use.
@@ -273,7 +270,6 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	if l == &r.requests && r.rateOf(owner, tenantRate, tenantBurst).Wait(ctx) != nil {
 		return decision{}, tooManyChecks(owner)
 	}
-	limits.Spend(ctx, reviewCost)
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 		User: info.Username, UID: info.UID, Groups: info.Groups, Extra: map[string]authorizationv1.ExtraValue{},
 		ResourceAttributes: &authorizationv1.ResourceAttributes{

@@ -29,7 +29,7 @@ func handshakeKey(chain []*x509.Certificate) any { return &chain[0] }
 
 // trackCertificate registers the peer's chain, which must not be empty. From then on, other goroutines may close c.
 func (m *Mux) trackCertificate(c *conn, state tls.ConnectionState) {
-	c.onClose = func() { m.untrackCertificate(state.PeerCertificates) }
+	c.onClose = append(c.onClose, func() { m.untrackCertificate(state.PeerCertificates) })
 	key, p := handshakeKey(state.PeerCertificates), &peerCertificate{conn: c, chain: state.PeerCertificates}
 	if m.opts.Expires != nil && m.opts.Expires(state) {
 		// The reader of the socket then closes c.

@@ -3,14 +3,14 @@ package portmux
 import (
 	"context"
 	"errors"
-	"io"
 	"net"
 	"sync"
 	"sync/atomic"
 
-	"trivet/internal/fairshare"
 	"trivet/internal/limit"
 )
+
+var errTooManyBytes = errors.New("an unprivileged peer has sent too much")
 
 // conn is an accepted connection. It replays the bytes consumed by protocol
 // detection and counts as open until Close.
@@ -18,36 +18,33 @@ type conn struct {
 	net.Conn
 	open   *atomic.Int64
 	closed sync.Once
-	// onClose, if set before delivery, runs on the first Close.
-	onClose func()
+	// onClose runs on the first Close. It must be complete before others can close the connection.
+	onClose []func()
 	prefix  []byte // bytes left to replay; accessed only by the reader
 
-	// tenant is the server name in the ClientHello, if it passes Options.IsTenantName.
-	tenant string
 	// noALPN is set if the ClientHello offers no supported protocol.
 	noALPN bool
 
 	// routing is done when the time for the handshake is over, or the connection is interrupted.
 	routing     context.Context
 	stopRouting context.CancelFunc
-	// endTurn, if set, ends the connection's turn at Mux.signers.
-	endTurn func()
+	// signing is Mux.signers while the connection has a slot in it.
+	signing chan struct{}
 	// handshake is set during the TLS handshake.
 	handshake *limit.Handshake
-	progress  limit.Progress
+	// unprivileged is set until a peer that Options.Admit has called so is authenticated. received
+	// counts its bytes meanwhile, and only the reader accesses it.
+	unprivileged atomic.Bool
+	received     int
 
 	release func() // stops counting the connection as pending
 	evicted atomic.Bool
 }
 
-// Authenticated protects the connection from eviction, and lets its buffer grow.
+// Authenticated protects the connection from eviction, and lifts the limit on its bytes.
 func (c *conn) Authenticated() {
 	c.release()
-	fairshare.FixReadBuffer(c.Conn, false)
-}
-
-func (c *conn) party() limit.Party {
-	return limit.Party{Source: limit.Source(c.RemoteAddr()), Tenant: c.tenant}
+	c.unprivileged.Store(false)
 }
 
 func (c *conn) evict() {
@@ -58,44 +55,39 @@ func (c *conn) evict() {
 // interrupt unblocks the goroutine that routes or reads c, which then closes c.
 func (c *conn) interrupt() {
 	c.stopRouting()
-	fairshare.DropUnsent(c.Conn)
 	_ = c.Conn.Close()
 }
 
-// discard closes a rejected connection.
-func (c *conn) discard() {
-	fairshare.DropUnsent(c.Conn)
-	_ = c.Close()
-}
-
-// yieldTurn keeps a peer from holding a turn while the handshake waits for it.
-func (c *conn) yieldTurn() {
-	if c.endTurn != nil {
-		c.endTurn()
-		c.endTurn = nil
+// stopSigning keeps a peer from holding a slot while the handshake waits for it.
+func (c *conn) stopSigning() {
+	if c.signing != nil {
+		<-c.signing
+		c.signing = nil
 	}
 }
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	c.yieldTurn()
-	if c.handshake != nil {
-		c.handshake.LimitAlert(c.Conn)
-	}
+	c.stopSigning()
 	return c.Conn.Write(p)
 }
 
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
-	c.yieldTurn()
+	c.stopSigning()
 	if c.handshake != nil {
 		return c.handshake.Read(p, c.read)
 	}
-	return c.progress.Read(p, c.read)
+	if !c.unprivileged.Load() {
+		return c.read(p)
+	}
+	if c.received >= MaxUnprivilegedBytes {
+		return 0, errTooManyBytes
+	}
+	n, err := c.read(p[:min(len(p), MaxUnprivilegedBytes-c.received)])
+	c.received += n
+	return n, err
 }
-
-// Watch is [limit.Progress.Watch] for the TLS connection above c.
-func (c *conn) Watch(conn io.Reader) io.Reader { return c.progress.Watch(conn) }
 
 func (c *conn) read(p []byte) (int, error) {
 	if len(c.prefix) > 0 {
@@ -113,8 +105,8 @@ func (c *conn) Close() error {
 		c.open.Add(-1)
 		c.stopRouting()
 		c.release()
-		if c.onClose != nil {
-			c.onClose()
+		for _, f := range c.onClose {
+			f()
 		}
 	})
 	return c.Conn.Close()

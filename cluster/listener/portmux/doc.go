@@ -15,8 +15,7 @@
 // The accept loop does no connection I/O and survives resource exhaustion.
 // [Options] limits the time to route a connection and the numbers of pending,
 // queued and open connections. At the pending limit an older connection is evicted;
-// at the others the new one is rejected. Source addresses, and the tenants at each,
-// take turns at handshakes, and a flood of them is delayed.
+// at the others the new one is rejected. Handshakes use at most half of the CPUs.
 //
 // # Ownership and concurrency
 //

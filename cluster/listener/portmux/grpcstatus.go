@@ -29,11 +29,7 @@ func (m *Mux) rejectWithStatus(c *conn, tc *tls.Conn, reason Reason, code codes.
 	if tc.ConnectionState().NegotiatedProtocol != alpnH2 || c.SetDeadline(time.Now().Add(lingerTime)) != nil {
 		return
 	}
-	peer := struct {
-		io.Reader
-		io.Writer
-	}{c.Watch(tc), tc}
-	if stream, err := readFirstRequest(peer); err == nil {
+	if stream, err := readFirstRequest(tc); err == nil {
 		if _, err := tc.Write(statusFrames(stream, code, msg)); err == nil && tc.CloseWrite() == nil {
 			// Drain so that a reset does not discard the response; see rejectAndDrain.
 			_, _ = io.CopyN(io.Discard, c.Conn, lingerBytes)

@@ -13,10 +13,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/time/rate"
-
-	"trivet/internal/fairshare"
-	"trivet/internal/limit"
 	"trivet/internal/retry"
 )
 
@@ -33,11 +29,10 @@ type Mux struct {
 	opts    Options
 	count   *counters
 	pending *gates
-	// signers lets parties take turns at the costly part of a handshake, and keeps
-	// half of the CPUs for established connections.
-	signers    *limit.Turns[limit.Party]
-	handshakes *rate.Limiter
-	done       chan struct{} // closed by shutdown
+	// signers has a slot for each handshake that is at its costly part. It keeps half of the CPUs
+	// for established connections.
+	signers chan struct{}
+	done    chan struct{} // closed by shutdown
 
 	// wg counts the accept loop and the goroutines of connections. Add is
 	// called under mu while closed is false, so never after Wait.
@@ -60,21 +55,19 @@ type Mux struct {
 // NextProtos must list every ALPN protocol. Call Serve to start accepting.
 func New(ln net.Listener, tlsConf *tls.Config, opts Options) *Mux {
 	opts = opts.withDefaults()
-	signers := max(runtime.GOMAXPROCS(0)/2, 1)
 	m := &Mux{
-		ln:         ln,
-		opts:       opts,
-		count:      newCounters(),
-		pending:    newGates(opts.MaxPending),
-		signers:    limit.NewTurns[limit.Party](signers),
-		handshakes: rate.NewLimiter(rate.Limit(signers*handshakeRate), handshakeBurst),
-		done:       make(chan struct{}),
-		listeners:  make(map[string]*listener),
-		handlers:   make(map[string]func(net.Conn)),
-		prefixes:   []string{RelayPreamble},
-		owned:      make(map[*conn]struct{}),
-		delivered:  make(map[string]uint64),
-		rawCount:   make(map[string]uint64),
+		ln:        ln,
+		opts:      opts,
+		count:     newCounters(),
+		pending:   newGates(opts.MaxPending),
+		signers:   make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
+		done:      make(chan struct{}),
+		listeners: make(map[string]*listener),
+		handlers:  make(map[string]func(net.Conn)),
+		prefixes:  []string{RelayPreamble},
+		owned:     make(map[*conn]struct{}),
+		delivered: make(map[string]uint64),
+		rawCount:  make(map[string]uint64),
 	}
 	m.conf = m.withHelloHook(tlsConf)
 	return m
@@ -248,7 +241,6 @@ func isTemporary(err error) bool {
 // admit starts routing nc, or rejects it.
 func (m *Mux) admit(nc net.Conn) {
 	m.count.accepted.Add(1)
-	fairshare.FixReadBuffer(nc, true)
 	c := &conn{Conn: nc, open: &m.count.open}
 	c.routing, c.stopRouting = context.WithTimeout(context.Background(), m.opts.HandshakeTimeout)
 	m.count.open.Add(1)
@@ -282,7 +274,7 @@ func (m *Mux) disown(c *conn) {
 // reject counts and closes a connection.
 func (m *Mux) reject(c *conn, reason Reason, err error) {
 	m.report(c, reason, err)
-	c.discard()
+	_ = c.Close()
 }
 
 // report counts the rejection of a connection.

@@ -23,19 +23,16 @@ type Options struct {
 	// HandshakeTimeout limits the time from accepting a connection to routing it.
 	HandshakeTimeout time.Duration
 	// MaxPending limits the connections before a ClientHello, and separately those in
-	// the rest of the handshake; see package admission. Each uses a goroutine and 20 to
-	// 190 KiB. A quarter as many may stay open without a client certificate.
+	// the rest of the handshake; see package limit. Each uses a goroutine and 20 to
+	// 190 KiB. A quarter as many may stay open without a client certificate, and an eighth as
+	// many that are unprivileged.
 	MaxPending int
 	// AnonymousALPN is a protocol whose peers count as having no certificate, because it
 	// accepts expired and revoked ones.
 	AnonymousALPN string
-	// IsTenantName, if set, reports whether the server name in a ClientHello stands for a tenant.
-	// Such a handshake then competes only with those of its tenant, and not with all from its
-	// address. A peer must be unable to make such names.
-	IsTenantName func(string) bool
-	// Admit, if set, may refuse a peer that has a certificate. After refusalDelay, a gRPC
-	// peer receives ResourceExhausted.
-	Admit func(tls.ConnectionState) error
+	// Admit, if set, decides on a peer that has a certificate. After refusalDelay, a gRPC peer
+	// receives the code and the text of an error.
+	Admit func(tls.ConnectionState, Conn) (Admission, error)
 	// Expires, if set, reports whether a connection closes when its certificate expires.
 	Expires func(tls.ConnectionState) bool
 	// MaxConns limits open connections. Excess connections are rejected after the
@@ -49,6 +46,25 @@ type Options struct {
 	// concurrently and must not block or call Close. Unauthenticated peers can
 	// trigger it, so rate-limit any logging.
 	OnReject func(Rejection)
+}
+
+// A Conn is a connection that [Options.Admit] decides on.
+type Conn interface {
+	RemoteAddr() net.Addr
+	// Authenticated ends the limits of an unprivileged peer. Call it only once the connection is in use.
+	Authenticated()
+}
+
+// MaxUnprivilegedBytes is all that is read from an unprivileged peer after its handshake. It
+// allows some hundred small calls, after which the peer must connect again.
+const MaxUnprivilegedBytes = 64 << 10
+
+// An Admission is the result of [Options.Admit].
+type Admission struct {
+	// Unprivileged leaves the connection evictable, and ends it after [MaxUnprivilegedBytes].
+	Unprivileged bool
+	// Release, if set, is called when the connection closes.
+	Release func()
 }
 
 // A Rejection describes a rejected connection.
@@ -70,6 +86,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.MaxConns <= 0 {
 		o.MaxConns = DefaultMaxConns
+	}
+	if o.Admit == nil {
+		o.Admit = func(tls.ConnectionState, Conn) (Admission, error) { return Admission{}, nil }
 	}
 	if o.Backlog <= 0 {
 		o.Backlog = DefaultBacklog

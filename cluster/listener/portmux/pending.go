@@ -2,6 +2,7 @@ package portmux
 
 import (
 	"net/netip"
+	"os"
 
 	"trivet/internal/limit"
 )
@@ -11,24 +12,25 @@ import (
 type stage int
 
 const (
-	stageAccepted  stage = iota
-	stageHello           // has sent a complete ClientHello
-	stageAnonymous       // has completed TLS without a certificate
+	stageAccepted     stage = iota
+	stageHello              // has sent a complete ClientHello
+	stageAnonymous          // has completed TLS without a certificate
+	stageUnprivileged       // has a certificate, but see Admission.Unprivileged
 	stageCount
 )
 
-// anonymousWeight is the cost of an anonymous connection, which can buffer requests,
-// relative to a handshake.
-const anonymousWeight = 4
+// The costs of these connections, which can buffer requests, relative to a handshake.
+const anonymousWeight, unprivilegedWeight = 4, 8
 
 // gates holds the unauthenticated connections.
 type gates [stageCount]*limit.Gate
 
 func newGates(size int) *gates {
 	return &gates{
-		stageAccepted:  limit.NewGate(size),
-		stageHello:     limit.NewGate(size),
-		stageAnonymous: limit.NewGate(max(size/anonymousWeight, 1)),
+		stageAccepted:     limit.NewGate(size),
+		stageHello:        limit.NewGate(size),
+		stageAnonymous:    limit.NewGate(max(size/anonymousWeight, 1)),
+		stageUnprivileged: limit.NewGate(max(size/unprivilegedWeight, 1)),
 	}
 }
 
@@ -37,25 +39,18 @@ func (g *gates) enter(c *conn, s stage) {
 	if c.release != nil {
 		defer c.release()
 	}
-	c.release = g[s].AdmitTenant(c.RemoteAddr(), c.tenant, c.evict)
+	c.release = g[s].Admit(c.RemoteAddr(), c.evict)
 }
 
-// Rate (per second) and burst of the handshakes of each signer.
-const handshakeRate, handshakeBurst = 200, 2 * DefaultMaxPending
-
-// awaitTurn waits until c may use the CPU for its handshake. It waits for the rate during its
-// turn, so that the parties share the rate equally.
-func (m *Mux) awaitTurn(c *conn) error {
-	// An address can stand for many peers that name no tenant, such as those behind a NAT.
-	if err := m.signers.AcquireFirst(c.routing, c.party()); err != nil {
-		return err
+// startSigning waits until c may use the CPU for its handshake.
+func (m *Mux) startSigning(c *conn) error {
+	select {
+	case m.signers <- struct{}{}:
+		c.signing = m.signers
+		return nil
+	case <-c.routing.Done():
+		return os.ErrDeadlineExceeded
 	}
-	if err := m.handshakes.Wait(c.routing); err != nil {
-		m.signers.Release()
-		return err
-	}
-	c.endTurn = m.signers.Release
-	return nil
 }
 
 func (g *gates) count() (n int) {

@@ -246,18 +246,18 @@ func TestStalledFloodSparesHandshakeAtSameAddress(t *testing.T) {
 func TestAdmit(t *testing.T) {
 	t.Parallel()
 	var full atomic.Bool
-	c, m := start(t, Options{Admit: func(s tls.ConnectionState) error {
+	c, m := start(t, Options{Admit: func(s tls.ConnectionState, _ Conn) (Admission, error) {
 		if id, _ := pki.PeerID(s); id.Role == pki.RoleClient && full.Swap(true) {
-			return io.ErrShortBuffer
+			return Admission{}, errs.Errorf(codes.ResourceExhausted, "close some")
 		}
-		return nil
+		return Admission{}, nil
 	}})
 	l := m.ALPN(alpnH2)
 	first := dialTLS(t, m, c.client(pki.RoleClient, alpnH2))
 	server := accept(t, l)
 	wantRPCError(t, c, m, codes.ResourceExhausted, "close some")
-	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonTenantLimit] > 0 })
-	if diff := cmp.Diff(map[Reason]uint64{ReasonTenantLimit: 1}, rejected(m)); diff != "" {
+	wait.Until(t, "a rejection", func() bool { return m.Stats().Rejected[ReasonRefused] > 0 })
+	if diff := cmp.Diff(map[Reason]uint64{ReasonRefused: 1}, rejected(m)); diff != "" {
 		t.Errorf("rejections (-want +got):\n%s", diff)
 	}
 	echo(t, dialTLS(t, m, c.client(pki.RoleOperator, alpnH2)), accept(t, l))

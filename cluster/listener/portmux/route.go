@@ -26,8 +26,8 @@ const (
 // refusalDelay keeps a refused peer from making handshakes in a tight loop.
 const refusalDelay = 500 * time.Millisecond
 
-// withHelloHook returns a copy of conf that moves a connection to stageHello, waits for its
-// turn, and sets conn.noALPN if there is no common protocol.
+// withHelloHook returns a copy of conf that moves a connection to stageHello, waits for a
+// CPU, and sets conn.noALPN if there is no common protocol.
 // crypto/tls has no typed error for that, and tolerates clients that
 // offer no ALPN, or only http/1.1 to an h2 server.
 func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
@@ -47,14 +47,9 @@ func (m *Mux) withHelloHook(conf *tls.Config) *tls.Config {
 			offered = chosen.NextProtos
 		}
 		if c, ok := hello.Conn.(*conn); ok {
-			c.handshake.Yield()
-			if m.opts.IsTenantName != nil && m.opts.IsTenantName(hello.ServerName) {
-				c.tenant = hello.ServerName
-				c.handshake.Party = c.party()
-			}
 			m.pending.enter(c, stageHello)
-			if m.awaitTurn(c) != nil {
-				return nil, os.ErrDeadlineExceeded
+			if err := m.startSigning(c); err != nil {
+				return nil, err
 			}
 			c.noALPN = !slices.ContainsFunc(hello.SupportedProtos, func(p string) bool {
 				return slices.Contains(offered, p)
@@ -146,11 +141,10 @@ func (m *Mux) rawHandler(c *conn, prefix string) func(net.Conn) {
 // handshake does the TLS handshake and hands the connection to its listener.
 func (m *Mux) handshake(c *conn) {
 	tc := tls.Server(c, m.conf)
-	c.handshake = &limit.Handshake{Party: c.party(), Context: c.routing}
+	c.handshake = new(limit.Handshake)
 	err := tc.Handshake()
-	c.handshake.Yield()
 	c.handshake = nil
-	c.yieldTurn()
+	c.stopSigning()
 	if err != nil {
 		m.rejectAndDrain(c, handshakeReason(c, err), err)
 		return
@@ -182,17 +176,35 @@ func (m *Mux) handshake(c *conn) {
 	case state.NegotiatedProtocol == m.opts.AnonymousALPN:
 		m.trackCertificate(c, state)
 		m.pending.enter(c, stageAnonymous)
-	case m.opts.Admit != nil && m.opts.Admit(state) != nil:
-		_ = retry.Sleep(c.routing, refusalDelay) // it only ends sooner
-		m.rejectWithStatus(c, tc, ReasonTenantLimit, codes.ResourceExhausted, "you or your namespace have too many open connections and calls; close some")
-		return
 	default:
-		m.trackCertificate(c, state)
-		c.Authenticated()
+		if err := m.admitPeer(c, state); err != nil {
+			_ = retry.Sleep(c.routing, refusalDelay) // it only ends sooner
+			m.rejectWithStatus(c, tc, ReasonRefused, errs.Code(err), err.Error())
+			return
+		}
 	}
 	if reason, ok := m.deliver(c, l, tc); !ok {
 		m.reject(c, reason, nil)
 	}
+}
+
+// admitPeer applies Options.Admit to a peer with a certificate.
+func (m *Mux) admitPeer(c *conn, state tls.ConnectionState) error {
+	admission, err := m.opts.Admit(state, c)
+	if err != nil {
+		return err
+	}
+	if admission.Release != nil {
+		c.onClose = append(c.onClose, admission.Release)
+	}
+	if admission.Unprivileged {
+		c.unprivileged.Store(true)
+		m.pending.enter(c, stageUnprivileged)
+	} else {
+		c.Authenticated()
+	}
+	m.trackCertificate(c, state)
+	return nil
 }
 
 // isFull ignores pending connections, or a flood could use up MaxConns.
@@ -219,7 +231,7 @@ func (m *Mux) deliver(c *conn, l *listener, tc *tls.Conn) (Reason, bool) {
 func (m *Mux) rejectAndDrain(c *conn, reason Reason, err error) {
 	// This comes first, because err can hold the peer's parsed certificate, of several MiB.
 	m.report(c, reason, err)
-	defer c.discard()
+	defer c.Close()
 	if reason == ReasonTimeout || reason == ReasonPeerClosed || c.CloseWrite() != nil {
 		return
 	}

@@ -14,8 +14,8 @@ const (
 	ReasonConnLimit Reason = "conn_limit"
 	// ReasonHandshakeLimit means the connection was evicted at MaxPending.
 	ReasonHandshakeLimit Reason = "handshake_limit"
-	// ReasonTenantLimit means that Admit refused the peer.
-	ReasonTenantLimit Reason = "tenant_limit"
+	// ReasonRefused means that Admit refused the peer.
+	ReasonRefused Reason = "refused"
 	// ReasonTimeout means HandshakeTimeout expired.
 	ReasonTimeout Reason = "timeout"
 	// ReasonPeerClosed means the peer disconnected early, as TCP health checks do.
@@ -42,7 +42,7 @@ const (
 // Reasons returns all reasons, in a new slice.
 func Reasons() []Reason {
 	return []Reason{
-		ReasonConnLimit, ReasonHandshakeLimit, ReasonTenantLimit, ReasonTimeout, ReasonPeerClosed, ReasonHTTP, ReasonUnknown,
+		ReasonConnLimit, ReasonHandshakeLimit, ReasonRefused, ReasonTimeout, ReasonPeerClosed, ReasonHTTP, ReasonUnknown,
 		ReasonNoHandler, ReasonALPN, ReasonCertificate, ReasonHandshake, ReasonBacklog, ReasonShutdown,
 	}
 }

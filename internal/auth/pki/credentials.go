@@ -45,8 +45,6 @@ type Credentials struct {
 	chain   []*x509.Certificate
 	cert    tls.Certificate
 	roots   *x509.CertPool
-	// tenantName is the server name for handshakes, if the leaf has one.
-	tenantName string
 }
 
 // ParseCredentials parses PEM credentials. It verifies that the key matches the leaf,
@@ -79,7 +77,7 @@ func parseCredentials(rootPEM, chainPEM, keyPEM []byte, dir string) (*Credential
 	}
 	creds := &Credentials{
 		dir: dir, rootPEM: rootPEM, keyPEM: keyPEM, chain: chain, roots: x509.NewCertPool(),
-		NotBefore: chain[0].NotBefore, NotAfter: chain[0].NotAfter, tenantName: openTenantName(chain[0], key),
+		NotBefore: chain[0].NotBefore, NotAfter: chain[0].NotAfter,
 	}
 	creds.ID, err = CertID(chain[0])
 	if err != nil {

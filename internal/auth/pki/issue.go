@@ -182,13 +182,6 @@ func (ca *CA) sign(t Template, pub *ecdsa.PublicKey, now time.Time) ([]byte, err
 	if t.ID.Role == RoleServer {
 		tmpl.DNSNames = append([]string{ServerDNSName}, t.DNS...)
 	}
-	if t.ID.IsKubernetes() {
-		name, err := ca.sealTenantName(t.ID, pub)
-		if err != nil {
-			return nil, invalidError("encrypt tenant name: %w", err)
-		}
-		tmpl.Subject.ExtraNames = append(tmpl.Subject.ExtraNames, name)
-	}
 	if t.ID.Role.needsServerAuth() {
 		tmpl.ExtKeyUsage = append(tmpl.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}

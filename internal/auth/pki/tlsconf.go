@@ -77,8 +77,7 @@ func ServerConfig(src *Source, p Policy) *tls.Config {
 }
 
 // ClientConfig returns a configuration that authenticates the peer by identity
-// rather than host name, since server addresses change. The server name that it sends
-// is that of the caller's tenant, if any; see [CA.IsTenantName].
+// rather than host name, since server addresses change.
 //
 // InsecureSkipVerify disables only the default verification. VerifyConnection runs
 // on every handshake and checks the chain, validity period, key usage, cluster,
@@ -91,7 +90,6 @@ func ClientConfig(src *Source, p Policy) *tls.Config {
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         slices.Clone(p.ALPN),
 		Time:               src.now,
-		ServerName:         src.Credentials().tenantName,
 		InsecureSkipVerify: true,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return &src.Credentials().cert, nil

@@ -12,10 +12,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
-	"trivet/internal/limit"
 	"trivet/proto/telepresence/manager"
 	peerv1 "trivet/proto/trivet/peer/v1"
 	"trivet/tunnel"
@@ -29,8 +27,6 @@ const (
 	// maxWaiting limits the unpaired ends. Each holds a stream and a user's
 	// connection.
 	maxWaiting = 8192
-	// maxTenantWaiting limits those that wait for the sessions of one tenant.
-	maxTenantWaiting = maxWaiting / 4
 	// recentOrigins limits the dial requests whose origin server is remembered.
 	recentOrigins = 8192
 )
@@ -56,8 +52,6 @@ type Config struct {
 	Registry *presence.Registry
 	View     *presence.View
 	Peers    Peers
-	// TenantOf, if set, returns the tenant of a session. By default, each session is one.
-	TenantOf func(session string) string
 	// Idle sets the tunnels' idle timeouts.
 	Idle   tunnel.IdleLimits
 	Logger *slog.Logger
@@ -68,8 +62,6 @@ type Config struct {
 // An Exchange pairs tunnel ends. It is safe for concurrent use.
 type Exchange struct {
 	cfg Config
-	// places counts the waiting ends by the tenant that they wait for.
-	places *limit.Quota[string]
 
 	mu      sync.Mutex
 	waiting map[key]*waiter
@@ -96,7 +88,6 @@ func (x *Exchange) options(k key) compat.Options {
 // A waiter is a tunnel's first end. It accepts one arrival.
 type waiter struct {
 	arrivals chan *arrival
-	tenant   string
 }
 
 // arrival is the second end. Its handler waits for done and then returns err.
@@ -108,10 +99,7 @@ type arrival struct {
 
 // New returns an Exchange.
 func New(cfg Config) *Exchange {
-	if cfg.TenantOf == nil {
-		cfg.TenantOf = func(session string) string { return session }
-	}
-	return &Exchange{cfg: cfg, places: limit.NewQuota[string](maxTenantWaiting, maxWaiting), waiting: make(map[key]*waiter), origins: make(map[key]string)}
+	return &Exchange{cfg: cfg, waiting: make(map[key]*waiter), origins: make(map[key]string)}
 }
 
 // Stats holds tunnel counters. Open and Waiting are current values; the rest are
@@ -147,11 +135,6 @@ const (
 // Await sends session a dial request, waits for its end of the tunnel, and relays
 // between it and first until the tunnel closes.
 func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.StreamInfo, session string, by Initiator) error {
-	release, err := limits.KeepWindow(ctx)
-	if err != nil {
-		return err
-	}
-	defer release()
 	k := key{session, info.ConnID}
 	w, err := x.register(k)
 	if err != nil {
@@ -193,18 +176,17 @@ func (x *Exchange) register(k key) (*waiter, error) {
 	if _, dup := x.waiting[k]; dup {
 		return nil, errs.Errorf(codes.AlreadyExists, "connection %s of session %q is already being established", k.id, k.session)
 	}
-	w := &waiter{arrivals: make(chan *arrival, 1), tenant: x.cfg.TenantOf(k.session)}
-	if !x.places.TryAcquire(w.tenant) {
+	if len(x.waiting) >= maxWaiting {
 		return nil, errs.New(codes.ResourceExhausted, "BACKPRESSURE", "too many pending tunnels (%d)", len(x.waiting)).
 			WithRetry(time.Second)
 	}
+	w := &waiter{arrivals: make(chan *arrival, 1)}
 	x.waiting[k] = w
 	return w, nil
 }
 
 // unregister removes w and rejects a late arrival.
 func (x *Exchange) unregister(k key, w *waiter) {
-	x.places.Release(w.tenant)
 	x.mu.Lock()
 	if x.waiting[k] == w {
 		delete(x.waiting, k)
@@ -333,11 +315,6 @@ func (x *Exchange) recordOrigin(k key, origin string) {
 // Answer joins second to the waiting end and returns when the tunnel closes. joined
 // is false if no server has a waiting end.
 func (x *Exchange) Answer(ctx context.Context, second compat.Stream, info compat.StreamInfo) (joined bool, err error) {
-	release, err := limits.KeepWindow(ctx)
-	if err != nil {
-		return true, err
-	}
-	defer release()
 	k := key{info.SessionID, info.ConnID}
 	if err := x.JoinLocal(ctx, second, k.session, k.id); !errors.Is(err, ErrNoWaiter) {
 		return true, err

@@ -264,13 +264,10 @@ func TestArrivalThatLosesTheRace(t *testing.T) {
 
 func TestWaiterLimit(t *testing.T) {
 	withFixture(t, func(t *testing.T, r *fixture) {
-		for port := range uint16(maxTenantWaiting) {
+		for port := range uint16(maxWaiting) {
 			if _, err := r.register(key{client, connID(t, 2+port)}); err != nil {
 				t.Fatal(err)
 			}
-		}
-		if _, err := r.register(key{"another tenant", connID(t, 1)}); err != nil {
-			t.Error(err)
 		}
 		if e := errs.From(<-r.await(connID(t, 1), time.Second).result); !errtest.Is(e, "BACKPRESSURE") || e.Code != codes.ResourceExhausted {
 			t.Errorf("got %+v, want ResourceExhausted with BACKPRESSURE", e)

@@ -1,0 +1,271 @@
+//go:build linux
+
+package listener
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"maps"
+	"math"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/tap"
+
+	"trivet/cluster/auth/roles"
+	"trivet/cluster/listener/portmux"
+	"trivet/internal/auth/pki"
+	"trivet/internal/errs"
+	"trivet/internal/fault"
+	"trivet/internal/kube"
+	"trivet/internal/limit"
+	"trivet/proto/telepresence/managersvc"
+	"trivet/proto/trivet/operator/v1/operatorsvc"
+	"trivet/proto/trivet/session/v1/sessionsvc"
+)
+
+// Limits are the limits on the callers of one server. In each field, zero means the default and a
+// negative value means no limit.
+type Limits struct {
+	CallsPerSecond         int `json:"callsPerSecond" doc:"Calls of one user, or of one connection to the compat port. More are delayed. The burst is twice the rate."`
+	ConnectionsPerIdentity int `json:"connectionsPerIdentity" doc:"Open connections of one user, including relayed ones."`
+	MaxConnections         int `json:"connections" doc:"Open connections of the server. Other servers may exceed it."`
+	// Unauthenticated cannot be disabled.
+	Unauthenticated int `json:"unauthenticatedConnections" doc:"Connections at each stage of authentication on the main port. More evict older ones. A negative value selects the default."`
+}
+
+// WithDefaults returns l with zero fields set to their defaults.
+func (l Limits) WithDefaults() Limits {
+	l.CallsPerSecond = cmp.Or(l.CallsPerSecond, 1000)
+	// This allows 40 CI jobs of one identity, each with relayed connections to 100 nodes.
+	l.ConnectionsPerIdentity = cmp.Or(l.ConnectionsPerIdentity, 5000)
+	l.MaxConnections = cmp.Or(l.MaxConnections, portmux.DefaultMaxConns)
+	l.Unauthenticated = cmp.Or(l.Unauthenticated, portmux.DefaultMaxPending)
+	return l
+}
+
+// orUnlimited returns a field of Limits as a number that can be compared.
+func orUnlimited(n int) int {
+	if n < 0 {
+		return math.MaxInt32
+	}
+	return n
+}
+
+// maxCallsWithoutGrant limits the open calls on the connection of a caller without a grant.
+const maxCallsWithoutGrant = 16
+
+// essential lists the calls that keep a session or a login alive, or that free something. Neither
+// a rate nor an overload holds them up.
+var essential = map[string]bool{
+	healthpb.Health_Check_FullMethodName:                 true,
+	managersvc.Manager_Remain_FullMethodName:             true,
+	managersvc.Manager_Depart_FullMethodName:             true,
+	managersvc.Manager_RemoveIntercept_FullMethodName:    true,
+	sessionsvc.Sessions_CloseSession_FullMethodName:      true,
+	sessionsvc.Sessions_DeleteIntercept_FullMethodName:   true,
+	operatorsvc.Enrollment_Renew_FullMethodName:          true,
+	operatorsvc.Enrollment_Reauthenticate_FullMethodName: true,
+}
+
+// A caller is what has one rate and one number of connections.
+type caller struct {
+	id pki.ID
+	// revoked keeps a stolen key from using up the limits of its successor, or keeping its role's exemption.
+	revoked bool
+	// conn is set on the compat port, where all users of port-forwards have one address.
+	conn net.Addr
+}
+
+// isExempt reports whether the cluster depends on c, so that no limit applies.
+func (c caller) isExempt() bool {
+	role := c.id.Role
+	return !c.revoked && (role == pki.RoleServer || role == pki.RoleNode || role == pki.RoleOperator)
+}
+
+// An admission decides which connections and calls a server takes. It is an [Interceptor] that
+// must run after authentication. It decides no access, and is safe for concurrent use.
+type admission struct {
+	cfg   Config
+	conns *limit.Quota[caller]
+	calls *limit.Pacer[caller]
+	// ungranted holds an *ungrantedConn by the pointer that its RemoteAddr returns.
+	ungranted   sync.Map
+	overloadLog rate.Sometimes
+
+	mu      sync.Mutex
+	refused map[string]uint64 // by limit; guarded by mu
+}
+
+// An ungrantedConn is a connection whose caller has not had a grant since it connected.
+type ungrantedConn struct {
+	portmux.Conn
+	hasGrant func() bool
+	calls    atomic.Int32
+}
+
+func newAdmission(cfg Config) *admission {
+	perSecond := orUnlimited(cfg.Limits.CallsPerSecond)
+	return &admission{
+		cfg:         cfg,
+		conns:       limit.NewQuota[caller](orUnlimited(cfg.Limits.ConnectionsPerIdentity), math.MaxInt),
+		calls:       limit.NewPacer[caller](rate.Limit(perSecond), 2*perSecond),
+		overloadLog: rate.Sometimes{Interval: time.Minute},
+		refused:     map[string]uint64{"connections": 0, "rate": 0, "overload": 0, "no_grant": 0},
+	}
+}
+
+// admitConn is [portmux.Options.Admit]. A caller without a grant may still learn why it is refused
+// and end its session, but within the limits of an unprivileged peer.
+func (a *admission) admitConn(state tls.ConnectionState, conn portmux.Conn) (portmux.Admission, error) {
+	id, err := pki.PeerID(state)
+	if err != nil {
+		return portmux.Admission{}, err
+	}
+	who := caller{id: id, revoked: a.cfg.CheckRevoked(state.PeerCertificates) != nil}
+	release, err := a.countConn(who)
+	if err != nil {
+		return portmux.Admission{}, err
+	}
+	user := kube.User(pki.Attributes(state.PeerCertificates[0]))
+	hasGrant := func() bool {
+		// The other roles are grants themselves.
+		return !who.revoked && (id.Role != pki.RoleClient || a.cfg.HasGrant(id, user))
+	}
+	if hasGrant() || fault.Planted(fault.UnmeteredConnections) {
+		return portmux.Admission{Release: release}, nil
+	}
+	a.ungranted.Store(conn.RemoteAddr(), &ungrantedConn{Conn: conn, hasGrant: hasGrant})
+	return portmux.Admission{Unprivileged: true, Release: func() {
+		a.ungranted.Delete(conn.RemoteAddr())
+		release()
+	}}, nil
+}
+
+// countConn counts a connection of who until release is called.
+func (a *admission) countConn(who caller) (release func(), err error) {
+	if who.isExempt() {
+		return func() {}, nil
+	}
+	if err := a.checkLoad(); err != nil {
+		return nil, err
+	}
+	if !a.conns.TryAcquire(who) {
+		// The status of a refused connection carries no hint.
+		return nil, a.refuse("connections", errs.Errorf(codes.ResourceExhausted,
+			"you have %d connections to this server; close some, or raise limits.connectionsPerIdentity on the servers",
+			a.cfg.Limits.ConnectionsPerIdentity))
+	}
+	return func() { a.conns.Release(who) }, nil
+}
+
+// newTap returns the function that decides the calls of callers without a grant by their headers,
+// before gRPC reads a request. It runs on the connection's reader, so it must not block.
+func (a *admission) newTap(guard *roles.Guard) tap.ServerInHandle {
+	return func(ctx context.Context, info *tap.Info) (context.Context, error) {
+		value, ok := a.ungranted.Load(remoteAddr(ctx))
+		if !ok {
+			return ctx, nil
+		}
+		conn := value.(*ungrantedConn)
+		if conn.hasGrant() {
+			a.ungranted.Delete(conn.RemoteAddr())
+			conn.Authenticated()
+			return ctx, nil
+		}
+		if err := guard.Refuse(ctx, info.FullMethodName); err != nil {
+			return ctx, err
+		}
+		if conn.calls.Load() >= maxCallsWithoutGrant {
+			err := errs.Errorf(codes.ResourceExhausted, "a caller without a grant may have %d open calls", maxCallsWithoutGrant).
+				WithHint("ask an operator for access to a namespace").WithRetry(time.Second)
+			return ctx, errs.Status(a.refuse("no_grant", err))
+		}
+		conn.calls.Add(1)
+		context.AfterFunc(ctx, func() { conn.calls.Add(-1) })
+		return ctx, nil
+	}
+}
+
+// Unary is a grpc.UnaryServerInterceptor.
+func (a *admission) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if err := a.admitCall(ctx, info.FullMethod); err != nil {
+		return nil, err
+	}
+	return next(ctx, req)
+}
+
+// Stream is a grpc.StreamServerInterceptor.
+func (a *admission) Stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if err := a.admitCall(stream.Context(), info.FullMethod); err != nil {
+		return err
+	}
+	return next(srv, stream)
+}
+
+// admitCall waits for the rate of the caller.
+func (a *admission) admitCall(ctx context.Context, method string) error {
+	if essential[method] {
+		return nil
+	}
+	who := caller{id: roles.Caller(ctx), revoked: roles.IsRevoked(ctx)}
+	if who.isExempt() {
+		return nil
+	}
+	if roles.Confined(ctx) != nil {
+		who.conn = remoteAddr(ctx)
+	}
+	if err := a.checkLoad(); err != nil {
+		return err
+	}
+	err := a.calls.Wait(ctx, who)
+	if !errors.Is(err, limit.ErrRate) {
+		return err
+	}
+	return a.refuse("rate", errs.Errorf(codes.ResourceExhausted, "you make more than %d calls a second", a.cfg.Limits.CallsPerSecond).
+		WithHint("make fewer calls, or raise limits.callsPerSecond on the servers").WithRetry(time.Second))
+}
+
+// checkLoad returns an error while the server has no room for new work. Its code makes a client
+// try another server.
+func (a *admission) checkLoad() error {
+	shortage := a.cfg.Monitor.Check()
+	if shortage == nil {
+		return nil
+	}
+	a.overloadLog.Do(func() { a.cfg.Logger.Warn("refusing the new connections and calls of users", "cause", shortage) })
+	return a.refuse("overload", errs.Errorf(codes.Unavailable, "this server is %w", shortage).
+		WithHint("try again; if it lasts, an operator must raise the servers' resource limits").WithRetry(time.Second))
+}
+
+// refuse counts err under the name of a limit, and returns it.
+func (a *admission) refuse(name string, err error) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.refused[name]++
+	return err
+}
+
+// Refusals returns the number of refused connections and calls by limit, in a new map.
+func (p *Ports) Refusals() map[string]uint64 {
+	p.admission.mu.Lock()
+	defer p.admission.mu.Unlock()
+	return maps.Clone(p.admission.refused)
+}
+
+// remoteAddr returns the address of an RPC's peer. All RPCs of a connection have the same pointer.
+func remoteAddr(ctx context.Context) net.Addr {
+	if p, ok := peer.FromContext(ctx); ok {
+		return p.Addr
+	}
+	return nil
+}

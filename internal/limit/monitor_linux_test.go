@@ -1,0 +1,69 @@
+package limit
+
+import (
+	"errors"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"trivet/test/kit/wait"
+)
+
+func TestMonitorRecoversBelowTheLowMark(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var usage Usage
+		m := NewMonitor(func() Usage { return usage })
+		for _, step := range []struct {
+			usage Usage
+			want  error
+		}{
+			{Usage{Memory: 0.79, Descriptors: 0.79}, nil},
+			{Usage{Memory: 0.8}, ErrMemory},
+			{Usage{Memory: 0.75}, ErrMemory},
+			{Usage{Memory: 0.69}, nil},
+			{Usage{Descriptors: 0.9}, ErrDescriptors},
+			{Usage{}, nil},
+		} {
+			usage = step.usage
+			time.Sleep(sampleInterval)
+			if err := m.Check(); !errors.Is(err, step.want) {
+				t.Errorf("at %+v, Check() = %v, want %v", usage, err, step.want)
+			}
+		}
+		usage.Memory = 1
+		if err := m.Check(); err != nil {
+			t.Errorf("Check() = %v, want the result of the recent sample", err)
+		}
+	})
+	if err := (*Monitor)(nil).Check(); err != nil {
+		t.Errorf("a nil Monitor reports %v", err)
+	}
+}
+
+func TestMonitorFollowsLiveMemory(t *testing.T) {
+	const limit = 1 << 30
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(limit))
+	m := NewMonitor(Measure)
+	live := make([]byte, limit/100*85) // never touched, so it takes no real memory
+	wait.Until(t, "the memory is short", func() bool { return errors.Is(m.Check(), ErrMemory) })
+	runtime.KeepAlive(live)
+	// Nothing allocates now, so only the Monitor's own collection finds the garbage.
+	wait.Until(t, "the shortage has ended", func() bool { return m.Check() == nil })
+}
+
+func TestMeasureCountsDescriptors(t *testing.T) {
+	before := Measure().Descriptors
+	for range 100 {
+		f, err := os.Open(os.DevNull)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+	}
+	if after := Measure().Descriptors; after <= before || after >= 1 {
+		t.Errorf("100 files changed the usage from %g to %g", before, after)
+	}
+}
