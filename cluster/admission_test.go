@@ -193,7 +193,7 @@ func TestCompressedRequestsAreRefused(t *testing.T) {
 // A stock client starts many downloads and reads none, and then reads them all.
 func TestSlowClientSlowsOnlyItsDownloads(t *testing.T) {
 	const streams, size, clientWindow = 150, 1 << 20, 64 << 10
-	f := newFixture(t, 1, withCompat)
+	f := newFixture(t, 1, withCompat, func(c *cluster.Config) { c.Compat.Namespaces = []string{"*"} })
 	config := &operatorv1.PutConfigRequest{Key: settings.KeyClusterInfo, Value: []byte("alsoProxy: [127.0.0.0/8]")}
 	must(t, errOf(operators(f.Cluster)[0].PutConfig(f.ctx, config)))
 	pod, err := net.Listen("tcp", "127.0.0.1:0")

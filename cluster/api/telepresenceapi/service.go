@@ -129,10 +129,11 @@ func nameSessionKind(err error, id string, kind commandv1.SessionKind) error {
 // keepalive restores an evicted one.
 const maxConnections = 4096
 
-// noteConnection remembers that the caller's connection belongs to a client session.
+// noteConnection remembers that the caller's connection belongs to a client session. All calls of a
+// connection have the same pointer as their address.
 func (s *Service) noteConnection(ctx context.Context, sess *commandv1.SessionRow) {
 	if p, ok := peer.FromContext(ctx); ok && sess.GetClient() != nil {
-		s.connections.Add(p.Addr.String(), sess.GetId())
+		s.connections.Add(p.Addr, sess.GetId())
 	}
 }
 
@@ -143,7 +144,7 @@ func (s *Service) sessionOfConnection(ctx context.Context) *commandv1.SessionRow
 	if !ok {
 		return nil
 	}
-	last, _ := s.connections.Get(p.Addr.String())
+	last, _ := s.connections.Get(p.Addr)
 	id, _ := last.(string)
 	row, _ := s.cfg.Sessions.Get(ctx, id, commandv1.SessionKind_SESSION_KIND_CLIENT) // it may have ended
 	return row
