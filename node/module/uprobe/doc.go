@@ -18,6 +18,6 @@
 // from its own bytes or from a debug file of the host.
 //
 // Containers control these files. Paths cannot leave the container's root, only
-// regular files are opened, reads are limited in size and rate, and each pod or service
-// has a share of the files and namespaces of a Set, and takes turns with the others.
+// regular files are opened, and reads are limited in size and rate. The kernel holds up
+// every fork while it visits the mappings of a probed file, so uprobes trust the node's pods.
 package uprobe

@@ -13,7 +13,6 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf/link"
@@ -73,8 +72,6 @@ type file struct {
 	name string
 	// hostRoot is set if a module names the file and the host has it. It is open during acquire.
 	hostRoot *os.File
-	// owner is the result of ownerOf for the first process that had the file.
-	owner string
 	// sites and results hold the places of each probe and the outcome of attaching it.
 	sites   map[*Probe]sites
 	results map[*Probe]error
@@ -138,9 +135,8 @@ func (f *file) awaited() bool {
 	return lease == unix.F_UNLCK
 }
 
-// attach attaches the probes that were located, in order. If it returns false, the owner has run
-// out of time and the caller must discard f.
-func (f *file) attach(probes []*Probe, specs *specTable) bool {
+// attach attaches the probes that were located, in order.
+func (f *file) attach(probes []*Probe, specs *specTable) {
 	probes = slices.DeleteFunc(slices.Clone(probes), func(p *Probe) bool {
 		_, located := f.results[p]
 		return !located
@@ -156,9 +152,6 @@ func (f *file) attach(probes []*Probe, specs *specTable) bool {
 			f.results[p] = f.attachProbe(p, specs)
 			failure = cmp.Or(failure, f.results[p])
 		}
-		if errors.Is(f.results[p], errMappedTooOften) {
-			return false
-		}
 	}
 	if allOrNone && failure != nil {
 		f.detach()
@@ -167,7 +160,6 @@ func (f *file) attach(probes []*Probe, specs *specTable) bool {
 			f.results[p] = failure
 		}
 	}
-	return true
 }
 
 var errInHeader = errors.New("the file claims that its ELF header is code")
@@ -192,19 +184,18 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 	if err := specs.store(p.Program, sites.arguments, cookies); err != nil {
 		return err
 	}
+	// This needs Linux 6.6, and a program that was loaded for it.
+	options := &link.UprobeMultiOptions{Addresses: sites.offsets, Cookies: cookies, RefCtrOffsets: semaphores}
+	l, err := attachMulti(nil, p.Program, options)
+	if err == nil {
+		f.links = append(f.links, l)
+		return nil
+	}
+	if !errors.Is(err, unix.EINVAL) && !errors.Is(err, link.ErrNotSupported) {
+		return err
+	}
 	for i, offset := range sites.offsets {
-		if !forkLock.mayAttach(f.owner) {
-			return errMappedTooOften
-		}
-		var l link.Link
-		err := forkLock.charge(f.owner, func() (err error) {
-			// This needs Linux 6.6, and a program that was loaded for it.
-			l, err = attachMulti(nil, p.Program, &link.UprobeMultiOptions{Addresses: []uint64{offset}, Cookies: cookies[i : i+1], RefCtrOffsets: semaphores[i : i+1]})
-			if errors.Is(err, unix.EINVAL) || errors.Is(err, link.ErrNotSupported) {
-				l, err = attachPerf(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
-			}
-			return err
-		})
+		l, err := attachPerf(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
 		if err != nil {
 			return err
 		}
@@ -213,7 +204,11 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 	return nil
 }
 
-// detach removes the probes, as fast as the owner can afford.
+// closingLinks has an element for each link that this process is closing. Each blocks a thread,
+// and a process that cannot start another one aborts.
+var closingLinks = make(chan struct{}, 64)
+
+// detach removes the probes.
 func (f *file) detach() {
 	// Each link waits for a grace period. Before Linux 6.6 they do so one after the other,
 	// and the links of other files queue behind those that are being closed.
@@ -221,8 +216,9 @@ func (f *file) detach() {
 	group.SetLimit(4)
 	for _, l := range f.links {
 		group.Go(func() error {
-			time.Sleep(forkLock.delay(f.owner))
-			return forkLock.charge(f.owner, l.Close)
+			closingLinks <- struct{}{}
+			defer func() { <-closingLinks }()
+			return l.Close()
 		})
 	}
 	_ = group.Wait() // fails only if a link is closed

@@ -11,39 +11,16 @@ import (
 	"runtime"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
-	"trivet/internal/sys/cgroup"
 	"trivet/node/module/symbols"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
-
-// makePod creates the cgroups of a pod with two containers. The result returns the
-// attributes of a process in one of them.
-func makePod(t *testing.T) func(i int) *syscall.SysProcAttr {
-	needs.Root(t)
-	pod := fmt.Sprintf("pod%08x-0000-0000-0000-000000000000", os.Getpid())
-	var groups []*os.File
-	// The second container poses as another pod.
-	for _, name := range []string{pod, pod + "/a", pod + "/pod" + strings.Repeat("f", 32)} {
-		group, err := cgroup.Make(name)
-		check(t, err)
-		t.Cleanup(func() {
-			group.Close()
-			wait.Until(t, "the cgroup is removed", func() bool { return cgroup.Remove(name) == nil })
-		})
-		groups = append(groups, group)
-	}
-	return func(i int) *syscall.SysProcAttr {
-		return &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(groups[1+i%2].Fd())}
-	}
-}
 
 func waitForWarning(t *testing.T, s *Set, text string) {
 	t.Helper()
@@ -108,40 +85,6 @@ func TestUnsafeKernelGetsNoReturnProbes(t *testing.T) {
 	}
 }
 
-func TestOnePodCannotTakeAllMemory(t *testing.T) {
-	prog, _ := newCounter(t)
-	inPod, dir := makePod(t), t.TempDir()
-	compileEcho(t, dir+"/app")
-	compileEcho(t, dir+"/other")
-	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: Running, Symbol: uniqueName(t), Program: prog}})
-	check(t, err)
-	defer s.Close()
-	first := exec.Command("cat")
-	first.SysProcAttr = inPod(0)
-	first.SysProcAttr.Unshareflags = syscall.CLONE_NEWNS
-	startEcho(t, first)
-
-	// While one read of the pod is slow, its namespaces start no more, and others go on.
-	endTurn := sync.OnceFunc(s.takeTurn(ownerOf(first.Process.Pid)))
-	defer endTurn()
-	for i := range maxOwnedNamespaces {
-		cmd := exec.Command(dir + "/app")
-		cmd.SysProcAttr = inPod(i)
-		cmd.SysProcAttr.Unshareflags = syscall.CLONE_NEWNS
-		startEcho(t, cmd)
-	}
-	waitForWarning(t, s, "skip 1 mount namespaces")
-	other := exec.Command(dir + "/other")
-	other.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
-	startEcho(t, other)
-	waitForFiles(t, s, 1)
-	if owner := s.listFiles()[0].owner; owner != ownerOf(other.Process.Pid) {
-		t.Errorf("a file of %s was read out of turn", owner)
-	}
-	endTurn()
-	waitForFiles(t, s, 2)
-}
-
 func TestLongPathsAreNotKept(t *testing.T) {
 	dir := t.TempDir() + strings.Repeat("/"+strings.Repeat("d", 250), 14)
 	check(t, os.MkdirAll(dir, 0o755))
@@ -182,9 +125,9 @@ func TestSlowDetachmentHoldsUpNoOtherWriter(t *testing.T) {
 	check(t, err)
 	slow := slowLink{closing: make(chan struct{})}
 	defer close(slow.closing)
-	hostile := &file{owner: "hostile", source: source, links: []link.Link{slow}}
-	s.addReferences(hostile, 1)
-	go s.release(hostile)
+	stalled := &file{source: source, links: []link.Link{slow}}
+	s.addReferences(stalled, 1)
+	go s.release(stalled)
 	slow.closing <- struct{}{}
 	if listed := len(s.listFiles()); listed != 2 {
 		t.Errorf("%d files count against the limits, want 2", listed)
@@ -201,7 +144,7 @@ func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
 	failing, _ := newCounter(t)
 	check(t, failing.Close())
 	dir := t.TempDir()
-	compileEcho(t, dir+"/hostile")
+	compileEcho(t, dir+"/stalled")
 	compile(t, dir+"/built")
 	s, err := Attach(t.Context(), []*Probe{
 		{Name: "failing", Binary: Running, Symbol: uniqueName(t), Program: failing},
@@ -209,7 +152,7 @@ func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
 	})
 	check(t, err)
 	defer s.Close()
-	source, err := os.Open(dir + "/hostile")
+	source, err := os.Open(dir + "/stalled")
 	check(t, err)
 	st, err := readStamp(source)
 	check(t, err)
@@ -218,8 +161,8 @@ func TestStalledAttachmentHoldsUpNoOtherFile(t *testing.T) {
 	defer attachment.Wait()
 	defer close(slow.closing)
 	attachment.Go(func() {
-		hostile := &file{binary: Running, owner: "hostile", source: source, stamp: st, links: []link.Link{slow}}
-		_, _ = s.acquire(t.Context(), hostile)
+		stalled := &file{binary: Running, source: source, stamp: st, links: []link.Link{slow}}
+		_, _ = s.acquire(t.Context(), stalled)
 	})
 	slow.closing <- struct{}{}
 	check(t, os.Rename(dir+"/built", dir+"/later"))

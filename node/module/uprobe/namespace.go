@@ -59,15 +59,13 @@ type namespace struct {
 	listings listings
 	held     map[key]*file // found by name
 	running  map[key]*use
-	lostFile bool   // a discarded file has left running since the last scan
-	uncharge func() // nil until the namespace is admitted
+	lostFile bool // a discarded file has left running since the last scan
 
 	// These are guarded by Set.mu.
 	lastScan                  time.Time // when scans last had room
 	problems, runningProblems []problem
 	started                   map[int]bool // the processes that have mapped new code
 	missed                    bool         // started is incomplete
-	refused                   bool         // its owner has too many namespaces
 }
 
 // run keeps the namespace's files attached until scans is closed.
@@ -77,18 +75,16 @@ func (n *namespace) run(ctx context.Context) {
 	for count := 0; ; {
 		select {
 		case <-n.wake:
-			if pids := n.takeStarted(); len(pids) > 0 && n.admit(pids[0]) {
+			if pids := n.takeStarted(); len(pids) > 0 {
 				n.readProcesses(ctx, pids)
 			}
 		case members, ok := <-n.scans:
 			if !ok {
 				return
 			}
-			if n.admit(members[0]) {
-				n.update(ctx, members[0], count%searchEvery == 0)
-				n.updateRunning(ctx, members, count)
-				count++
-			}
+			n.update(ctx, members[0], count%searchEvery == 0)
+			n.updateRunning(ctx, members, count)
+			count++
 			markSearched()
 		}
 	}
@@ -102,9 +98,6 @@ func (n *namespace) releaseAll() {
 		if u.file != nil {
 			n.set.release(u.file)
 		}
-	}
-	if n.uncharge != nil {
-		n.uncharge()
 	}
 }
 
@@ -135,13 +128,12 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 	found, previous := make(map[key]*file), n.listings
 	n.listings = make(listings)
 	var problems []problem
-	owner := ownerOf(pid)
-	endTurn := n.set.takeTurn(owner)
+	endRead := n.set.beginRead()
 	for binary := range n.set.binaries {
 		names := listCandidates(root, binary, previous, n.listings)
-		problems = append(problems, n.search(ctx, owner, root, binary, names, found)...)
+		problems = append(problems, n.search(ctx, root, binary, names, found)...)
 	}
-	endTurn()
+	endRead()
 	// Running processes keep using a library after an upgrade has replaced it.
 	limit := len(found) + maxMatches
 	for k, f := range n.held {
@@ -161,10 +153,10 @@ func (n *namespace) update(ctx context.Context, pid int, due bool) {
 }
 
 // search attaches the named files below root, and adds them to found.
-func (n *namespace) search(ctx context.Context, owner string, root *os.File, binary string, names []string, found map[key]*file) (problems []problem) {
+func (n *namespace) search(ctx context.Context, root *os.File, binary string, names []string, found map[key]*file) (problems []problem) {
 	limit := len(found) + maxMatches
 	for _, name := range names {
-		f, err := n.hold(ctx, owner, root, name, binary, found, limit)
+		f, err := n.hold(ctx, root, name, binary, found, limit)
 		if !errors.Is(err, fs.ErrNotExist) {
 			problems = n.set.appendProblems(problems, binary, name, f, err)
 		}
@@ -194,7 +186,7 @@ func (s *Set) appendProblems(problems []problem, binary, name string, f *file, o
 
 // hold adds the named file to found, which may grow to limit entries. It returns nil
 // if the file was already found under another name, or is not meant.
-func (n *namespace) hold(ctx context.Context, owner string, root *os.File, name, binary string, found map[key]*file, limit int) (*file, error) {
+func (n *namespace) hold(ctx context.Context, root *os.File, name, binary string, found map[key]*file, limit int) (*file, error) {
 	source, err := openRegular(root, name)
 	if err != nil {
 		return nil, err
@@ -212,7 +204,7 @@ func (n *namespace) hold(ctx context.Context, owner string, root *os.File, name,
 		source.Close()
 		f = n.held[k]
 	default:
-		candidate := &file{binary: binary, source: source, stamp: st, name: name, owner: owner}
+		candidate := &file{binary: binary, source: source, stamp: st, name: name}
 		if n.host {
 			candidate.hostRoot = root
 		}

@@ -204,9 +204,8 @@ func (n *namespace) readProcesses(ctx context.Context, pids []int) {
 }
 
 func (n *namespace) readProcess(ctx context.Context, pid int) {
-	owner := ownerOf(pid)
-	endTurn := n.set.takeTurn(owner)
-	defer endTurn()
+	endRead := n.set.beginRead()
+	defer endRead()
 	list, err := n.set.opener.Open(symbols.Request{Kind: symbols.KindMaps, PID: uint32(pid)})
 	if err != nil {
 		n.remember(key{binary: n.set.wildcards[0]}, &use{name: fmt.Sprint("process ", pid), pid: pid, err: err})
@@ -233,7 +232,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 			}
 			u := &use{name: strings.TrimSpace(fields[5]), link: link, pid: pid, err: err}
 			if err == nil {
-				u.file, u.err = n.holdMapped(ctx, owner, u.name, k, r)
+				u.file, u.err = n.holdMapped(ctx, u.name, k, r)
 			}
 			n.remember(k, u)
 		}
@@ -241,7 +240,7 @@ func (n *namespace) readProcess(ctx context.Context, pid int) {
 }
 
 // holdMapped returns a reference to a mapped file, which must have the stamp in k.
-func (n *namespace) holdMapped(ctx context.Context, owner, name string, k key, r symbols.Request) (*file, error) {
+func (n *namespace) holdMapped(ctx context.Context, name string, k key, r symbols.Request) (*file, error) {
 	source, err := n.set.opener.Open(r)
 	if errors.Is(err, symbols.ErrNotELF) {
 		n.set.ignored.add(k) // only in this mount, because the process may have replaced the mapping
@@ -254,7 +253,7 @@ func (n *namespace) holdMapped(ctx context.Context, owner, name string, k key, r
 		source.Close()
 		return nil, fs.ErrNotExist // the process has replaced the mapping, and is announced again
 	}
-	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, name: name, owner: owner})
+	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, name: name})
 }
 
 // forgetReplaced drops the earlier use of f, to which a pod can give any number of stamps, and

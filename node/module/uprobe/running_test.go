@@ -211,27 +211,27 @@ func TestWriterWaitsForDetachment(t *testing.T) {
 	waitForFiles(t, s, 1)
 }
 
-func TestOnePodCannotTakeAllFiles(t *testing.T) {
+// A build job or a server with plug-ins runs many files, and each of them is traced.
+func TestManyFilesOfOneContainer(t *testing.T) {
+	const files = 40
 	prog, takeCount := newCounter(t)
-	inPod := makePod(t)
 	dir := t.TempDir()
 	compileEcho(t, dir+"/app")
-	for i := range maxOwnedFiles + 1 {
+	var calls []func()
+	for i := range files {
 		copied := fmt.Sprint(dir, "/copy", i)
 		check(t, exec.Command("cp", dir+"/app", copied).Run())
-		cmd := exec.Command(copied)
-		cmd.SysProcAttr = inPod(i)
-		startEcho(t, cmd)
+		calls = append(calls, startEcho(t, exec.Command(copied)))
 	}
 	s, err := Attach(t.Context(), []*Probe{{Name: "p", Binary: Running, Symbol: uniqueName(t), Program: prog}})
 	check(t, err)
 	defer s.Close()
-	wait.Until(t, "the share is reported", func() bool { return strings.Contains(fmt.Sprint(s.Warnings()), "share of 32 files") })
-	other := startEcho(t, exec.Command(dir+"/app"))
-	waitForFiles(t, s, maxOwnedFiles+1)
-	other()
-	if got := takeCount(); got != 1 {
-		t.Errorf("one call in another cgroup was counted %d times", got)
+	waitForFiles(t, s, files)
+	for _, call := range calls {
+		call()
+	}
+	if got := takeCount(); got != files {
+		t.Errorf("a call in each of %d files was counted %d times", files, got)
 	}
 }
 

@@ -29,11 +29,7 @@ import (
 const (
 	// maxFiles limits the files of a Set. Further files are reported as warnings.
 	maxFiles = 512
-	// One owner may add maxOwnedFiles of them, but only minOwnedFiles once half are taken.
-	maxOwnedFiles, minOwnedFiles = 32, 4
-	// maxOwnedNamespaces limits the mount namespaces of one owner that are searched.
-	maxOwnedNamespaces = 64
-	// maxReaders limits the owners whose processes and files are read at one time.
+	// maxReaders limits the processes and roots that are read at one time. Each takes a few megabytes.
 	maxReaders = 16
 	// stallTimeout is the longest wait for a container's file system.
 	stallTimeout = 10 * time.Second
@@ -96,14 +92,11 @@ type Set struct {
 	// which alone can have the same inode. Unlike mu, it is held during I/O.
 	changing keyedLock[uint64]
 	specs    specTable
-	// An owner reads one process or root at a time, and detaches one file at a time.
-	reading, detaching keyedLock[string]
-	readers            chan struct{} // a semaphore
+	readers  chan struct{} // a semaphore of maxReaders
 
 	mu                sync.Mutex
 	namespaces        map[string]*namespace // guarded by mu
 	files             map[*file]int         // guarded by mu; reference counts
-	charged           map[string]int        // guarded by mu; the number of namespaces by owner
 	scanErr, watchErr error                 // guarded by mu
 }
 
@@ -125,7 +118,7 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	s := &Set{
 		probes: probes, self: self, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
 		cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int),
-		readers: make(chan struct{}, maxReaders), charged: make(map[string]int),
+		readers: make(chan struct{}, maxReaders),
 	}
 	for _, p := range probes {
 		s.binaries[p.Binary] = append(s.binaries[p.Binary], p)
@@ -312,15 +305,13 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	if f != nil || err != nil {
 		return f, err
 	}
-	if err := cmp.Or(ctx.Err(), s.checkRoom(candidate.owner)); err != nil {
+	if err := cmp.Or(ctx.Err(), s.checkRoom()); err != nil {
 		return nil, err
 	}
 	if err := candidate.lease(); err != nil {
 		return nil, err
 	}
-	if !candidate.attach(probes, &s.specs) {
-		return nil, errMappedTooOften
-	}
+	candidate.attach(probes, &s.specs)
 	// Other containers must not count on probes that went to a private copy.
 	if err := candidate.checkUnchanged(); err != nil {
 		return nil, err
@@ -352,25 +343,21 @@ func (s *Set) shareFile(candidate *file) (*file, error) {
 	return nil, nil
 }
 
-// checkRoom returns an error if owner may not add a file. The files that other owners are
-// attaching do not count yet, so the total can exceed its limit by maxReaders.
-func (s *Set) checkRoom(owner string) error {
-	files, owned, share := s.listFiles(), 0, maxOwnedFiles
-	for _, f := range files {
-		if f.owner == owner {
-			owned++
-		}
-	}
-	if len(files) >= maxFiles/2 {
-		share = minOwnedFiles
-	}
-	switch {
-	case len(files) >= maxFiles:
+// checkRoom returns an error if the Set is full. The files that are being attached do not
+// count yet, so their number can exceed its limit by maxReaders.
+func (s *Set) checkRoom() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.files) >= maxFiles {
 		return fmt.Errorf("module has reached its limit of %d files", maxFiles)
-	case owned >= share:
-		return fmt.Errorf("its pod or service has reached its share of %d files", share)
 	}
 	return nil
+}
+
+// beginRead waits until the caller may read a process or a root.
+func (s *Set) beginRead() (end func()) {
+	s.readers <- struct{}{}
+	return func() { <-s.readers }
 }
 
 // addReferences adjusts the reference count of f and reports whether f is still in use.
@@ -388,14 +375,12 @@ func (s *Set) release(f *file) {
 	}
 }
 
-// discard detaches f without waiting for other owners, because a writer may be waiting for
-// it. Until then f stays listed, so that it counts against its owner's share and its inode
-// is not probed twice. Namespaces that have a reference then find it stale.
+// discard detaches f without waiting for other files, because a writer may be waiting for
+// it. Until then f stays listed, so that its inode is not probed twice. Namespaces that
+// have a reference then find it stale.
 func (s *Set) discard(f *file) {
-	unlock := s.detaching.lock(f.owner)
 	f.close()
-	unlock()
-	unlock = s.changing.lock(f.stamp.size)
+	unlock := s.changing.lock(f.stamp.size)
 	defer unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -489,23 +474,17 @@ func (s *Set) summarize(lists [][]problem) (warnings []string) {
 func (s *Set) readWarnings() (warnings []string, problems [][]problem) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	stalled, refused := 0, 0
+	stalled := 0
 	for _, n := range s.namespaces {
 		problems = append(problems, n.problems, n.runningProblems)
 		if time.Since(n.lastScan) > stallTimeout {
 			stalled++
-		}
-		if n.refused {
-			refused++
 		}
 	}
 	for _, p := range s.probes {
 		if !matchesRunning(p.Binary) && !s.attachedLocked(p) {
 			warnings = append(warnings, fmt.Sprintf("program %s is attached to no file: neither the host nor a container has a suitable %s", p.Name, p.Binary))
 		}
-	}
-	if refused > 0 {
-		warnings = append(warnings, fmt.Sprintf("uprobes skip %d mount namespaces because their pod or service has more than %d", refused, maxOwnedNamespaces))
 	}
 	if s.watchErr != nil {
 		warnings = append(warnings, fmt.Sprintf("uprobes miss the programs that start later: %v", s.watchErr))
