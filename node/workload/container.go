@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/rpc/decoded"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
 
@@ -79,7 +78,7 @@ func (c Container) Volumes() (volumes []*nodev1.VolumeMount) {
 // Size estimates the bytes that c keeps in memory after it has left the node.
 func (c Container) Size() int {
 	const containerBytes, portBytes, mountBytes = 256, 112, 16
-	size := containerBytes + decoded.SizeOf(c.Spec)
+	size := containerBytes + proto.Size(c.Spec)
 	for _, p := range c.Ports {
 		size += portBytes + len(p.Name)
 	}

@@ -118,7 +118,7 @@ func (a *assembler) groupByPod(records []*record) [][]*record {
 		}
 		uid := r.Labels[criPodUID]
 		switch pod := byPod["pod "+uid]; {
-		case len(pod) > 0 && !sameTenant(pod[0], r):
+		case len(pod) > 0 && !sameNamespaces(pod[0], r):
 			a.problems[r.key] = fmt.Errorf("container ignored: pod UID %s belongs to another namespace", uid)
 			a.states[stateUnusable] += countRunning([]*record{r})
 		case uid != "" && (r.PID != 0 || r.Labels[criKind] != criSandbox):

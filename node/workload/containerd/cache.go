@@ -20,9 +20,6 @@ const (
 	pausedFile  = "paused.yaml"
 )
 
-// maxCachedBytes limits the specBytes of a cached record.
-const maxCachedBytes = 32 << 10
-
 // recordCache stores the last list so that the node can start while containerd is
 // down.
 type recordCache struct {
@@ -43,8 +40,7 @@ func bootID() string {
 func (s *Source) saveCache() {
 	var running []*record
 	for _, r := range s.records {
-		// Any container's change writes the file, so large ones stay out.
-		if r.PID != 0 && r.problem == nil && r.specBytes <= maxCachedBytes {
+		if r.PID != 0 && r.problem == nil {
 			running = append(running, r)
 		}
 	}

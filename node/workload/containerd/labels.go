@@ -120,8 +120,8 @@ func checkIgnoredLabels(r *record) error {
 	return nil
 }
 
-// sameTenant reports whether x and y share their containerd and Kubernetes namespaces.
-func sameTenant(x, y *record) bool {
+// sameNamespaces reports whether x and y share their containerd and Kubernetes namespaces.
+func sameNamespaces(x, y *record) bool {
 	return x.Namespace == y.Namespace && x.Labels[criPodNamespace] == y.Labels[criPodNamespace]
 }
 

@@ -54,12 +54,10 @@ type record struct {
 
 	// problem is why the record is incomplete, if it is. Even its labels may be missing.
 	problem error
-	// envBytes is the memory that Env takes, and specBytes that of Ports, Mounts and Files.
-	envBytes, specBytes int
 }
 
-// tenant returns the Kubernetes namespace of r, or "" if it has none.
-func (r *record) tenant() string { return r.Labels[criPodNamespace] }
+// podNamespace returns the Kubernetes namespace of r, or "" if it has none.
+func (r *record) podNamespace() string { return r.Labels[criPodNamespace] }
 
 // runtimeID returns the container ID in Kubernetes format, or "" if the container
 // is not running.
@@ -155,11 +153,42 @@ func (s *Source) parseContainer(k key, c *containersapi.Container) *record {
 	var spec runtimeSpec
 	if json.Unmarshal(c.GetSpec().GetValue(), &spec) == nil {
 		r.Mounts, r.Files, r.Cgroups = spec.listVolumes(), spec.describeFiles(), spec.Linux.listCgroups(k.ID)
-		tenant := r.tenant() // the function must not keep r alive
-		r.Env = workload.NewEnv(spec.Process.Env, func() ([]string, error) { return s.loadEnv(k, tenant) })
+		r.Env = workload.NewEnv(spec.Process.Env, func() ([]string, error) { return s.loadEnv(k) })
+		if envBytes(spec.Process.Env) > maxKeptEnvBytes {
+			r.Env.Entries = nil
+		}
 	}
-	r.measure()
 	return r
+}
+
+// maxKeptEnvBytes is the size above which an environment is read on demand. In a namespace with
+// thousands of Services, the kubelet gives every container a megabyte of variables.
+const maxKeptEnvBytes = 256 << 10
+
+// envBytes returns the memory that the entries of an environment take.
+func envBytes(entries []string) (n int) {
+	const stringHeader = 16
+	for _, entry := range entries {
+		n += stringHeader + len(entry)
+	}
+	return n
+}
+
+// loadEnv reads an environment that was not kept.
+func (s *Source) loadEnv(k key) ([]string, error) {
+	ctx, cancel := context.WithTimeout(s.store.ctx, s.cfg.Timeout)
+	defer cancel()
+	if err := takeTurn(ctx, s.store.largeTurn); err != nil {
+		return nil, fmt.Errorf("wait for other large containers: %w", err)
+	}
+	defer func() { <-s.store.largeTurn }()
+	c, err := s.store.get(ctx, k, maxBytes)
+	if err != nil {
+		return nil, fmt.Errorf("read it from containerd: %w", err)
+	}
+	var spec runtimeSpec
+	err = json.Unmarshal(c.GetSpec().GetValue(), &spec)
+	return spec.Process.Env, err
 }
 
 func newRecord(k key, c *containersapi.Container) *record {

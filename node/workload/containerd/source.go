@@ -69,8 +69,6 @@ type Source struct {
 	hostNet netns.ID
 	// changed wakes Run.
 	changed chan struct{}
-	// envTurns lets each tenant load one environment at a time.
-	envTurns turns
 
 	// Run owns the remaining fields.
 	docker  *docker

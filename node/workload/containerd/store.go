@@ -224,6 +224,16 @@ func (s *store) readSmall(ctx context.Context, keys []key) error {
 	return requests.Wait()
 }
 
+// takeTurn puts a value into turn, whose capacity is 1. Waiters are served in order.
+func takeTurn(ctx context.Context, turn chan<- struct{}) error {
+	select {
+	case turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // readLarge reads the first of s.large.
 func (s *store) readLarge() {
 	s.largeTurn <- struct{}{}
@@ -283,7 +293,7 @@ func (s *store) read(ctx context.Context, k key, t *ticket, limit int) error {
 		delete(s.unread, k)
 		delete(s.records, k)
 		if r != nil {
-			s.records[k] = fitRecord(r, maps.Values(s.records))
+			s.records[k] = r
 		}
 	})
 	if changed && s.onChange != nil {
@@ -306,11 +316,11 @@ func (s *store) search() {
 		running, _ := s.listTasks(ctx, ns)
 		cancel()
 		_ = s.readSmall(s.ctx, slices.Collect(maps.Keys(running))) // the next refresh tries again
-		tenants := map[string]bool{}
+		searched := map[string]bool{}
 		for _, r := range s.list() {
-			if r.Namespace == ns && r.isKubernetes() && !tenants[r.tenant()] {
-				tenants[r.tenant()] = true
-				_ = s.searchWhere(ns, fmt.Sprintf("labels.%q==%q", criPodNamespace, r.tenant()))
+			if r.Namespace == ns && r.isKubernetes() && !searched[r.podNamespace()] {
+				searched[r.podNamespace()] = true
+				_ = s.searchWhere(ns, fmt.Sprintf("labels.%q==%q", criPodNamespace, r.podNamespace()))
 			}
 		}
 	}
