@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/regexlimit"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
@@ -67,18 +66,14 @@ func badCondition(format string, args ...any) *errs.Error {
 
 // Compile returns the condition as a predicate on values of type t.
 func Compile(c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
-	return compileWithin(new(regexlimit.Budget), c, t)
-}
-
-func compileWithin(budget *regexlimit.Budget, c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
-	test, err := compile(budget, c, t)
+	test, err := compile(c, t)
 	if err != nil {
 		return nil, badCondition("invalid filter on column %s: %w", c.Column, err)
 	}
 	return test, nil
 }
 
-func compile(budget *regexlimit.Budget, c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
+func compile(c Condition, t rowset.Type) (func(rowset.Value) bool, error) {
 	accepts, isComparison := comparisons[c.Operator]
 	switch {
 	case c.Operator == IsNull || c.Operator == IsNotNull:
@@ -91,7 +86,7 @@ func compile(budget *regexlimit.Budget, c Condition, t rowset.Type) (func(rowset
 	case len(c.Values) != 1:
 		return nil, fmt.Errorf("operator %s takes one value", c.Operator)
 	case c.Operator == Match:
-		return compileMatch(budget, t, c.Values[0])
+		return compileMatch(t, c.Values[0])
 	}
 	operand, err := parseValue(t, c.Values[0])
 	compare := comparator(t)
@@ -114,14 +109,19 @@ func compileSet(t rowset.Type, texts []string) (_ func(rowset.Value) bool, err e
 	}, nil
 }
 
-// CompileRegexp is like [regexp.Compile], but refuses expensive expressions and renumbers groups.
+// maxPatternBytes keeps a compiled expression below some tens of megabytes.
+const maxPatternBytes = 4096
+
+// CompileRegexp is like [regexp.Compile], but refuses a very long expression.
 func CompileRegexp(pattern string) (*regexp.Regexp, error) {
-	re, _, err := new(regexlimit.Budget).Compile(pattern)
-	return re.Regexp, err
+	if len(pattern) > maxPatternBytes {
+		return nil, fmt.Errorf("regular expression is longer than %d bytes", maxPatternBytes)
+	}
+	return regexp.Compile(pattern)
 }
 
-func compileMatch(budget *regexlimit.Budget, t rowset.Type, pattern string) (func(rowset.Value) bool, error) {
-	re, _, err := budget.Compile(pattern)
+func compileMatch(t rowset.Type, pattern string) (func(rowset.Value) bool, error) {
+	re, err := CompileRegexp(pattern)
 	if t.Numeric() || t == rowset.IP {
 		return func(v rowset.Value) bool { return v.Valid && re.MatchString(fmt.Sprint(v.Any(t))) }, err
 	}

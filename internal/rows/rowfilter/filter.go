@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/regexlimit"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
@@ -50,14 +49,13 @@ func (f *Filter) Check(known rowset.Columns) error {
 
 func (f *Filter) bind(columns rowset.Columns) (err error) {
 	tests := make([]test, len(f.conditions))
-	var budget regexlimit.Budget
 	for i, c := range f.conditions {
 		t := rowset.Text
 		tests[i].column = columns.Index(c.Column)
 		if tests[i].column >= 0 {
 			t = columns[tests[i].column].Type
 		}
-		tests[i].accept, err = compileWithin(&budget, c, t)
+		tests[i].accept, err = Compile(c, t)
 		if err != nil {
 			return err
 		}

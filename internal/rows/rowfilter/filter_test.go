@@ -35,25 +35,15 @@ func TestConditions(t *testing.T) {
 		"code=-1": 1, "code<0": 1, "load>0.4": 1, "ok=true": 1, "ok!=true": 0, "ok=false": 0,
 		"time>2026-01-02T03:04:04Z": 1, "time<9999-01-01T00:00:00Z": 1, "took<3ms": 0, "took>2.9ms": 1, "from=10.0.0.7": 1, "from~^10[.]": 1,
 		"command=curl=wget": 1, "command~^wget": 0, "command!=curl": 1, "raw=ab01": 1, "pod=": 0, "pod!=a": 0, "pid=12,code=0": 0,
+		"command~" + strings.Repeat("checkout-7d9f8b6c5-x2k4q|", 150) + "curl": 1,
 	} {
 		if got, err := apply(text); err != nil || got.Len != want || got.Validate() != nil {
 			t.Errorf("%s selects %d rows, %v; want %d", text, got.Len, err, want)
 		}
 	}
-	for _, text := range []string{"", "pid", "=12", "pid!12", "pid=twelve", "pid=-1", "none=1", "command~(", "command~(a*b*c*){1000}", "took>3", "ok<x"} {
+	for _, text := range []string{"", "pid", "=12", "pid!12", "pid=twelve", "pid=-1", "none=1", "command~(", "command~" + strings.Repeat("a", 4097), "took>3", "ok<x"} {
 		if _, err := apply(text); errs.Reason(err) != "INVALID_ARGUMENT" {
 			t.Errorf("%q: error = %v, want %s", text, err, "INVALID_ARGUMENT")
 		}
-	}
-}
-
-func TestExpressionsShareOneLimit(t *testing.T) {
-	columns := rowset.Columns{{Name: "a", Type: rowset.Text}}
-	c := rowfilter.Condition{Column: "a", Operator: rowfilter.Match, Values: []string{".{999}"}}
-	if err := rowfilter.New([]rowfilter.Condition{c, c}, nil).Check(columns); err != nil {
-		t.Error(err)
-	}
-	if rowfilter.New([]rowfilter.Condition{c, c, c}, nil).Check(columns) == nil {
-		t.Error("three large expressions were accepted")
 	}
 }

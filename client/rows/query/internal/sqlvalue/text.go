@@ -218,14 +218,13 @@ func (l *Library) compile(pattern string) *regexp.Regexp {
 	if re, ok := l.regexps[pattern]; ok {
 		return re
 	}
-	if _, err := rowfilter.CompileRegexp(pattern); err != nil {
+	re, err := rowfilter.CompileRegexp(pattern)
+	if err != nil {
 		panic(Invalid("%v", err).WithHint("regular expressions have the syntax of RE2"))
 	}
 	if len(l.regexps) == maxRegexps {
 		clear(l.regexps)
 	}
-	// The check's result has other group numbers.
-	re := regexp.MustCompile(pattern)
 	l.regexps[pattern] = re
 	return re
 }
