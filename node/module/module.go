@@ -135,7 +135,10 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer agent.Close()
 
-	profiles := profiler.NewPool(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
+	profiles, err := profiler.New(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
+	if err != nil {
+		return err
+	}
 	defer profiles.Close()
 
 	var wg sync.WaitGroup

@@ -201,7 +201,7 @@ func TestScanCostsOnlyItsNamespace(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.resolver.mu.Lock()
 		defer f.resolver.mu.Unlock()
-		if n := len(f.resolver.tenants); n > 0 {
+		if n := len(f.resolver.scopes); n > 0 {
 			t.Errorf("%d namespaces remain in the cache", n)
 		}
 	})

@@ -47,26 +47,26 @@ type Resolver struct {
 	resolve ResolveFunc
 	wake    chan struct{} // signals a queue that is not empty
 
-	mu      sync.Mutex
-	tenants map[string]*tenant // guarded by mu; by namespace
-	queue   []*entry           // guarded by mu
+	mu     sync.Mutex
+	scopes map[string]*scope // guarded by mu; by namespace
+	queue  []*entry          // guarded by mu
 	// answered is closed and replaced after each call, and err is that call's. mu guards both.
 	answered chan struct{}
 	err      error
 }
 
-// A tenant is the namespace of the rows that have asked for some addresses.
-type tenant struct {
+// A scope holds the addresses that the rows of one namespace have asked for.
+type scope struct {
 	namespace      string
 	entries        map[netip.Addr]*entry
 	unknown, known *rate.Limiter
-	// paidUntil is when the delays so far are within the tenant's share.
+	// paidUntil is when the delays so far are within the namespace's share.
 	paidUntil time.Time
 }
 
 // An entry is what is known about an address.
 type entry struct {
-	tenant  *tenant
+	scope   *scope
 	addr    netip.Addr
 	created time.Time
 	queued  bool // also while its call is in progress
@@ -78,7 +78,7 @@ type entry struct {
 
 // New returns a Resolver. The caller must call [Resolver.Run].
 func New(resolve ResolveFunc) *Resolver {
-	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), tenants: make(map[string]*tenant), answered: make(chan struct{})}
+	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), scopes: make(map[string]*scope), answered: make(chan struct{})}
 }
 
 // Run asks the servers for the queued addresses until ctx is done.
@@ -110,7 +110,7 @@ func (r *Resolver) ask(ctx context.Context) {
 	}
 	req := new(nodev1.ResolvePeersRequest)
 	for _, e := range batch {
-		req.Queries = append(req.Queries, &nodev1.PeerQuery{Namespace: e.tenant.namespace, Address: e.addr.AsSlice()})
+		req.Queries = append(req.Queries, &nodev1.PeerQuery{Namespace: e.scope.namespace, Address: e.addr.AsSlice()})
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -150,10 +150,10 @@ func (r *Resolver) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for namespace, t := range r.tenants {
-		maps.DeleteFunc(t.entries, func(_ netip.Addr, e *entry) bool { return !e.queued && now.Sub(e.sent) > idleAge })
-		if len(t.entries) == 0 && t.paidUntil.Before(now) {
-			delete(r.tenants, namespace)
+	for namespace, s := range r.scopes {
+		maps.DeleteFunc(s.entries, func(_ netip.Addr, e *entry) bool { return !e.queued && now.Sub(e.sent) > idleAge })
+		if len(s.entries) == 0 && s.paidUntil.Before(now) {
+			delete(r.scopes, namespace)
 		}
 	}
 }
@@ -161,28 +161,28 @@ func (r *Resolver) prune() {
 // findLocked returns the entry for an address, and queues it if its answer is missing or
 // about to expire. It returns nil if the namespace may not ask for another address.
 func (r *Resolver) findLocked(namespace []byte, addr netip.Addr, now time.Time) *entry {
-	t := r.tenants[string(namespace)]
-	if t == nil {
-		t = &tenant{
+	s := r.scopes[string(namespace)]
+	if s == nil {
+		s = &scope{
 			namespace: string(namespace), entries: make(map[netip.Addr]*entry),
 			unknown: rate.NewLimiter(unknownRate, burstSeconds*unknownRate), known: rate.NewLimiter(knownRate, burstSeconds*knownRate),
 		}
-		r.tenants[t.namespace] = t
+		r.scopes[s.namespace] = s
 	}
-	e := t.entries[addr]
+	e := s.entries[addr]
 	if e != nil && !e.isDue(now) {
 		return e
 	}
-	budget := t.unknown
+	budget := s.unknown
 	if e != nil && e.hasOwner() {
-		budget = t.known
+		budget = s.known
 	}
 	if !budget.AllowN(now, 1) {
 		return e
 	}
 	if e == nil {
-		e = &entry{tenant: t, addr: addr, created: now}
-		t.entries[addr] = e
+		e = &entry{scope: s, addr: addr, created: now}
+		s.entries[addr] = e
 	}
 	e.queued, r.queue = true, append(r.queue, e)
 	r.signal()
@@ -223,10 +223,10 @@ func (e *entry) findOwner(at time.Time) *nodev1.PeerOwner {
 
 // mayWaitLocked reports whether a row should wait for the answer about e, which may be nil.
 func (r *Resolver) mayWaitLocked(e *entry, now time.Time) bool {
-	return e != nil && e.queued && r.err == nil && e.tenant.paidUntil.Sub(now) < waitDivisor*waitBurst
+	return e != nil && e.queued && r.err == nil && e.scope.paidUntil.Sub(now) < waitDivisor*waitBurst
 }
 
-// awaitLocked waits until the entries have answers, or for limit, and charges their tenants.
+// awaitLocked waits until the entries have answers, or for limit, and charges their namespaces.
 // It releases mu meanwhile.
 func (r *Resolver) awaitLocked(entries []*entry, limit time.Duration) {
 	began := time.Now()
@@ -242,10 +242,10 @@ func (r *Resolver) awaitLocked(entries []*entry, limit time.Duration) {
 		}
 		r.mu.Lock()
 	}
-	now, charged := time.Now(), make(map[*tenant]bool)
+	now, charged := time.Now(), make(map[*scope]bool)
 	for _, e := range entries {
-		if t := e.tenant; !charged[t] {
-			t.paidUntil, charged[t] = now.Add(max(t.paidUntil.Sub(now), 0)+waitDivisor*now.Sub(began)), true
+		if s := e.scope; !charged[s] {
+			s.paidUntil, charged[s] = now.Add(max(s.paidUntil.Sub(now), 0)+waitDivisor*now.Sub(began)), true
 		}
 	}
 }
