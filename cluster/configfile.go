@@ -58,6 +58,7 @@ type ConfigFile struct {
 	Tricorder      tricorderConfig      `json:"tricorder,omitzero" doc:"Settings for the stock Tricorder agents that compat.modules accepts."`
 	ApplicationAPI applicationAPIConfig `json:"applicationAPI,omitzero" doc:"The Telepresence API for queue consumers: /consume-here and /intercept-info."`
 	Modules        ModulesConfig        `json:"modules,omitzero" doc:"Module signature policy, and the modules to deploy."`
+	Requests       RequestsConfig       `json:"requests,omitzero" doc:"The recording of requests, if modules.deploy lists the module requests."`
 	NameServers    []string             `json:"nameServers,omitzero" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
 	TunnelIdle     idleConfig           `json:"tunnelIdle,omitzero" doc:"Idle timeouts of Telepresence gRPC tunnels."`
 	Kubernetes     kubernetesConfig     `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
@@ -85,6 +86,11 @@ type ModulesConfig struct {
 	Trust         []string `json:"trust,omitzero" doc:"Public key files of trusted module signers. Nodes have their own list."`
 	AllowUnsigned bool     `json:"allowUnsigned" doc:"Accept modules without a trusted signature."`
 	Deploy        []string `json:"deploy,omitzero" doc:"Built-in modules that the leader keeps deployed on all nodes, in its own version. Requires allowUnsigned."`
+}
+
+// RequestsConfig configures the built-in module requests.
+type RequestsConfig struct {
+	TLS bool `json:"tls" doc:"Also read requests inside TLS, with uprobes. This trusts the pods of each node."`
 }
 
 // SnapshotConfig configures log compaction. Zero values select the defaults.

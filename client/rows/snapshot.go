@@ -225,6 +225,8 @@ func (s *Snapshot) Columns(module string) (Columns, error) {
 type Source struct {
 	Node    string
 	Running bool
+	// IgnoresTLS is set if the module records requests, but not those inside TLS.
+	IgnoresTLS bool
 	// Start is the time from which the node has rows, apart from gaps. It is zero if the
 	// module has never run there.
 	Start time.Time
@@ -242,7 +244,8 @@ func (s *Snapshot) Sources(module string) []Source {
 			continue
 		}
 		t := s.tables[n.index][module]
-		source := Source{Node: n.name, Running: t.GetState().GetRunning(), ClockOffset: t.clockOffset}
+		state := t.GetState()
+		source := Source{Node: n.name, Running: state.GetRunning(), IgnoresTLS: state.GetIgnoresTls(), ClockOffset: t.clockOffset}
 		if start := t.GetStartTime(); start != nil {
 			source.Start = start.AsTime()
 		}

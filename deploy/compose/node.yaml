@@ -9,6 +9,4 @@ admin: 127.0.0.1:7411
 modules:
   enabled: true
   allowUnsigned: true
-  # Put no probes into the programs of your other containers. The shop uses no TLS.
-  denyUprobes: true
 debug: {enabled: true, allowOperators: true}

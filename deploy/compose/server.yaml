@@ -10,4 +10,7 @@ peers:
   - {name: server-2, address: "server-2:7400"}
   - {name: server-3, address: "server-3:7400"}
 modules: {allowUnsigned: true, deploy: [requests]}
+# With true, the node also reads requests inside TLS, by putting probes into the programs of all
+# your containers. The shop uses no TLS.
+requests: {tls: false}
 log: {format: text}

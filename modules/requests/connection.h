@@ -269,20 +269,9 @@ static __always_inline void set_origin(struct connection *c, u64 sk, u32 sent, u
 	c->sequenced = read_protocol(sk) == IPPROTO_TCP;
 }
 
-/* The decoder sets sample_secret when it starts. */
-static volatile u64 sample_secret SEC(".data.secret");
-
-/* scramble returns a number for is_sampled_out that no pod can compute. A pod chooses its DNS
- * transactions, and a socket filter shows it the generator behind bpf_get_prandom_u32. */
-static __always_inline u32 scramble(u64 n)
-{
-	n = (n ^ sample_secret) * GOLDEN_RATIO;
-	return (n ^ n >> 32) * GOLDEN_RATIO >> 32;
-}
-
 static __always_inline void init_connection(struct connection *c, u64 sk, u64 owner, u8 flags)
 {
-	c->id = tag_with_owner((u64)bpf_get_prandom_u32() << 32 | scramble(bpf_get_prandom_u32()), owner);
+	c->id = tag_with_owner((u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32(), owner);
 	c->owner = owner;
 	c->flags = flags;
 	read_remote_ip(c->peer_address, (void *)sk);

@@ -89,7 +89,7 @@ __noinline int report_datagram(struct call *call)
 	e->time = bpf_ktime_get_ns();
 	/* A server has a single socket, so the sample consists of transactions. */
 	bpf_probe_read_user(&transaction, sizeof(transaction), (void *)read_buffer(call, 0).base);
-	if (is_sampled_out(e, scramble(e->connection << 16 | transaction)))
+	if (is_sampled_out(e, (e->connection + transaction) * GOLDEN_RATIO >> 40))
 		return 0;
 	e->connection = tag_with_owner(e->connection, find_owner(call->sk));
 	emit_gathered(e, call, buffers, MAX_DATAGRAM_BUFFERS, MAX_DATAGRAM);

@@ -11,6 +11,7 @@ programs:
   - {name: on_splice}
   - {name: on_state}
   - {name: on_destroy}
+  # The uprobes need the parameter tls.
   # A file gets its probes in this order. Those that see a session start come last, because
   # they promise that nothing of it is missed.
   - {name: on_ssl_read, binary: "libssl,*", target: SSL_read}
@@ -29,6 +30,7 @@ programs:
 paramHelp:
   pid: Only this process; 0 for all
   dns_port: The port of DNS servers
+  tls: Read requests inside TLS with uprobes, which trusts the pods of the node
 events: events
 columns:
   - {name: time, type: time, description: When the request's first byte moved}

@@ -12,6 +12,9 @@
 
 #define SHUTDOWN_MASK 3 /* both directions */
 
+/* Without tls, the node loads none of the uprobes, and no socket looks for a session. */
+const volatile bool tls = false;
+
 /* A connection that has sent MAX_PRELUDE bytes without a TLS record is not searched for more. */
 #define MAX_PRELUDE (16 << 10)
 
@@ -112,7 +115,7 @@ static __always_inline int report_message(struct call *call, u64 header, u64 pro
 		read_message(call, header);
 	if (protocol == IPPROTO_UDP)
 		return report_datagram(call);
-	return report_stream(call) ? note_record(call) : 0;
+	return report_stream(call) && tls ? note_record(call) : 0;
 }
 
 /* report_unseen reports the size of the data that has moved in one direction since the last

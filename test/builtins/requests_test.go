@@ -36,12 +36,10 @@ const (
 
 func get(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: shop\r\n\r\n" }
 
-// loadRequests returns the module without its uprobes, which need a worker process.
+// loadRequests returns the module with its defaults, which read no TLS.
 func loadRequests(t *testing.T, params ...string) *modbundle.Bundle {
 	t.Helper()
-	b := loadModule(t, "requests", params...)
-	b.Manifest.Programs = slices.DeleteFunc(b.Manifest.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
-	return b
+	return loadModule(t, "requests", params...)
 }
 
 // forEachHook runs test with the programs that the kernel prefers, and with those for old kernels.

@@ -199,7 +199,7 @@ func TestTLS(t *testing.T) {
 		servers, clients = append(servers, s.startServer(pair[1], 8000+i)), append(clients, s.startPeer(pair[0], 8000+i))
 		clients[i].run("before")
 	}
-	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module := startModule(t, loadRequests(t, "tls=true"), "cgroup", s.cgroupID)
 	module.attachUprobes()
 
 	want, total := make(map[*peer][]string), 0
@@ -272,7 +272,7 @@ func TestTLSOutlastsFakeLibrary(t *testing.T) {
 	fake := hostile.startPeer("fake library", 0)
 	server, client := s.startServer("python blocking_server", 443), s.startPeer("python client", 443)
 	client.run("before")
-	b := loadModule(t, "requests")
+	b := loadRequests(t, "tls=true")
 	b.Manifest.Maps = map[string]modbundle.MapSize{"sessions": {Entries: 4096}, "ssl_calls": {Entries: 1024}}
 	b.Manifest.Budget.CPU = 100_000 // no sampling
 	module := startModule(t, b, "cgroup", s.cgroupID)
@@ -290,12 +290,27 @@ func TestTLSOutlastsFakeLibrary(t *testing.T) {
 	}
 }
 
+func TestTLSIsOffByDefault(t *testing.T) {
+	needs.Programs(t, "strip") // the virtual machine runs only TestTLS
+	s := newTLSSandbox(t)
+	server, client := s.startServer("go server", 443), s.startPeer("go client", 443)
+	module := startModule(t, loadRequests(t), "cgroup", s.cgroupID)
+	if n := len(module.pending); n > 0 {
+		t.Errorf("the module has asked for %d uprobes", n)
+	}
+	client.run("new")
+	for _, p := range []*peer{client, server} {
+		wait.Until(t, "the traffic is counted", func() bool { return len(where(module.rows(), "pid", p.cmd.Process.Pid)) > 0 })
+	}
+	wantDistinct(t, module.stop(), "protocol status outcome", "tls encrypted undecoded")
+}
+
 // What the probes miss counts as undecoded: the start of a connection, or a whole program.
 func TestTLSUndecoded(t *testing.T) {
 	needs.Programs(t, "strip") // the virtual machine runs only TestTLS
 	s := newTLSSandbox(t)
 	server, client := s.startServer("go server", 443), s.startPeer("go client", 443)
-	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module := startModule(t, loadRequests(t, "tls=true"), "cgroup", s.cgroupID)
 	client.run("early")
 	module.attachUprobes()
 	client.run("old")
@@ -311,7 +326,7 @@ func TestTLSUndecoded(t *testing.T) {
 	}
 
 	// Uprobes spare the program that attaches them, which here stands in for Java.
-	own := startModule(t, loadModule(t, "requests"), "pid", uint64(os.Getpid()))
+	own := startModule(t, loadRequests(t, "tls=true"), "pid", uint64(os.Getpid()))
 	own.attachUprobes()
 	must(t, s.net.NS.Do(func() error {
 		conn, err := tls.Dial("tcp", "127.0.0.1:443", &tls.Config{InsecureSkipVerify: true})
@@ -330,7 +345,7 @@ func TestTLSUndecoded(t *testing.T) {
 func TestTLSLaterPrograms(t *testing.T) {
 	needs.Programs(t, "curl")
 	s := newTLSSandbox(t)
-	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module := startModule(t, loadRequests(t, "tls=true"), "cgroup", s.cgroupID)
 	module.attachUprobes()
 	s.startServer("go server", 443)
 	client := s.startPeer("go client", 443)
@@ -360,7 +375,7 @@ func TestTLSPostgres(t *testing.T) {
 	must(t, err)
 	db.Stop()
 	must(t, db.Start(t.Context()))
-	module := startModule(t, loadModule(t, "requests"), "tls", 1)
+	module := startModule(t, loadRequests(t, "tls=true"), "tls", 1)
 	module.attachUprobes()
 
 	const clients = 3
@@ -387,7 +402,7 @@ func TestTLSReusedPID(t *testing.T) {
 	must(t, err)
 	defer in.Close()
 	must(t, s.net.NS.Do(cmd.Start))
-	module := startModule(t, loadModule(t, "requests"), "cgroup", s.cgroupID)
+	module := startModule(t, loadRequests(t, "tls=true"), "cgroup", s.cgroupID)
 	module.attachUprobes()
 	_, err = fmt.Fprintln(in)
 	must(t, err)

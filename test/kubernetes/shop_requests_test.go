@@ -61,7 +61,7 @@ func TestRequestsMatchLogs(t *testing.T) {
 
 	// The programs and their connections are older than the module.
 	discardInstallation()
-	run(t, kubetest.Laptop, "helm", "upgrade", kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "requests.enabled=true")
+	run(t, kubetest.Laptop, "helm", "upgrade", kubetest.Namespace, cluster.Chart(), "-n", kubetest.Namespace, "--reuse-values", "--set", "requests.enabled=true,requests.tls=true")
 	awaitTrivet(t)
 	wait.For(t, 2*timeout, "every program is traced", func() error {
 		_, _, err := compareRequests(t, admin, s, ns, 200, false, 5*time.Second)

@@ -18,6 +18,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(pooledAppEnv) != "" {
 		servePooledApp()
 	}
+	if os.Getenv(tlsShopEnv) != "" {
+		runTLSShop()
+	}
 	if os.Getenv(faultyShopEnv) != "" {
 		runFaultyShop(os.Args[1:])
 	}

@@ -47,16 +47,21 @@ const (
 	shopRequests, faultEvery = 100, 25
 )
 
-// runFaultyShop runs a worker that only sends queries, or the checkout service.
-func runFaultyShop(args []string) {
-	// A node under load samples by cgroup, so the machine's other traffic must not share it.
-	group, err := cgroup.Make(os.Getenv(faultyShopEnv))
+// joinCgroup moves this process to a new cgroup. A node under load samples by cgroup, so the
+// machine's other traffic must not share that of a workload.
+func joinCgroup(name string) {
+	group, err := cgroup.Make(name)
 	if err != nil {
 		log.Fatal(err)
 	}
 	if err := cgroup.Join(group); err != nil {
 		log.Fatal(err)
 	}
+}
+
+// runFaultyShop runs a worker that only sends queries, or the checkout service.
+func runFaultyShop(args []string) {
+	joinCgroup(os.Getenv(faultyShopEnv))
 	ctx := context.Background()
 	db, err := pgx.Connect(ctx, args[0])
 	if err != nil {

@@ -115,6 +115,7 @@ func (v *View) update(ctx context.Context) (*Report, error) {
 	if !running && len(report.Workloads) == 0 && len(v.snapshot.Warnings()) == 0 {
 		return nil, notDeployed() // only its old rows are left
 	}
+	report.warnOfTLS(sources)
 	report.warnOfSources(sources, offset, v.query.Period)
 	report.Warnings = append(append([]rows.Warning{}, v.snapshot.Warnings()...), report.Warnings...)
 	return report, nil
@@ -214,6 +215,23 @@ func moduleStart(sources []rows.Source) (start time.Time) {
 		}
 	}
 	return start
+}
+
+const tlsWarning = "requests inside TLS are not shown, because the setting requests.tls is off; an operator can run " +
+	"'helm upgrade trivet deploy/helm/trivet -n trivet --reuse-values --set requests.tls=true', " +
+	"or without Helm 'trivet module deploy requests --param tls=true'"
+
+// warnOfTLS names the setting that would make encrypted traffic readable. It goes by the
+// nodes' present state, because the rows may be older than a change of the setting.
+func (r *Report) warnOfTLS(sources []rows.Source) {
+	isOff := slices.ContainsFunc(sources, func(s rows.Source) bool { return s.Running && s.IgnoresTLS })
+	seesTLS := slices.ContainsFunc(r.Workloads, func(w Workload) bool {
+		reasons := slices.Concat(w.Served.Reasons, w.Calls.Reasons)
+		return slices.ContainsFunc(reasons, func(c Count) bool { return c.Status == "encrypted" })
+	})
+	if isOff && seesTLS {
+		r.warn(rows.WarningDegraded, tlsWarning)
+	}
 }
 
 // warnOfSources reports the times and the nodes for which the module has no rows.

@@ -103,18 +103,17 @@ networkPolicy:
 
 requests:
   # Records the HTTP, gRPC, SQL, Redis and DNS requests of all pods, for "trivet top" and the
-  # console. Developers read those of their own namespaces. If pods may be hostile, also set
-  # modules.denyUprobes.
+  # console. Developers read those of their own namespaces.
   enabled: false
+  # Also reads the requests inside TLS, with uprobes in OpenSSL and Go programs. This trusts the
+  # pods of each node, because one that abuses the probes can stall it.
+  tls: false
 
 modules:
   # Lets operators run eBPF modules on the nodes, which amounts to root there.
   enabled: true
   # Permits modules that can change the system, such as by dropping packets or sending signals.
   allowPrivileged: false
-  # Puts no probes into programs, which a hostile pod could use to stall its node; see SECURITY.md.
-  # The recording of requests then cannot read TLS, and other modules with uprobes are refused.
-  denyUprobes: false
   # The memory of all modules of a node together, with their maps. It is part of
   # node.resources.limits.memory. 0 means half of that, or 2048 without a limit.
   maxMemoryMiB: 0

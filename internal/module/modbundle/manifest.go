@@ -6,6 +6,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -82,6 +83,16 @@ type Manifest struct {
 
 // RequestsDecoder is the [Manifest.Decoder] of the built-in module requests.
 const RequestsDecoder = "requests"
+
+// TLSParam is the boolean parameter of the module requests that turns its uprobes on.
+const TLSParam = "tls"
+
+// IgnoresTLS reports whether m records requests without reading those inside TLS. Its
+// uprobes must then not be attached.
+func (m *Manifest) IgnoresTLS() bool {
+	on, _ := strconv.ParseBool(string(m.Params[TLSParam])) // a missing parameter is off
+	return m.Decoder == RequestsDecoder && !on
+}
 
 // Budget limits a module's cost per ten-second window.
 type Budget struct {

@@ -5,7 +5,6 @@ import (
 	"math"
 	"os"
 	"runtime"
-	"slices"
 
 	"github.com/cilium/ebpf"
 	"google.golang.org/grpc/codes"
@@ -17,7 +16,6 @@ import (
 // Limits holds a node's ceilings, which no manifest can raise. Zero selects a default.
 type Limits struct {
 	AllowPrivileged bool   `json:"allowPrivileged,omitempty" doc:"Permit modules that can change the system."`
-	DenyUprobes     bool   `json:"denyUprobes,omitempty" doc:"Put no probes into programs, which a hostile pod could use to stall the node. The module requests then cannot read TLS, and other modules with uprobes are refused."`
 	MaxMapMiB       uint32 `json:"maxMapMiB,omitempty" doc:"Kernel memory of each module's maps and buffers. Defaults to 192 plus 2 for each CPU."`
 	MaxCPUPercent   uint32 `json:"maxCPUPercent,omitempty" doc:"Largest CPU budget of a module, in percent of one CPU. Defaults to two CPUs or a tenth of the machine, whichever is more."`
 	MaxModules      uint32 `json:"maxModules,omitempty" doc:"Number of modules that run at once. Defaults to 32."`
@@ -31,12 +29,7 @@ func (l Limits) Modules() int { return cmp.Or(int(l.MaxModules), 32) }
 
 // Admit returns an error if a module may not start beside the given number of others.
 func (l Limits) Admit(m *modbundle.Manifest, others int) error {
-	// A decoder reports the traffic that it cannot read without its uprobes.
-	needsUprobes := m.Decoder == "" && slices.ContainsFunc(m.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
 	switch limit := l.Modules(); {
-	case needsUprobes && l.DenyUprobes:
-		return errs.Errorf(codes.PermissionDenied, "module has uprobes, but modules.denyUprobes is set on this node").
-			WithHint("if you trust all pods of the node, unset it in the node's configuration or the chart's values")
 	case m.Privileged && !l.AllowPrivileged:
 		return errs.Errorf(codes.PermissionDenied, "module is privileged, but modules.allowPrivileged is off on this node").
 			WithHint("enable it in the node's configuration or the chart's values")

@@ -148,6 +148,9 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 	}
 	tables := p.manifest.Split()
 	for i, decl := range p.manifest.Programs {
+		if decl.IsUprobe() && p.manifest.IgnoresTLS() {
+			continue
+		}
 		prog := spec.Programs[decl.Name].Copy()
 		if prog == nil {
 			return badBundle(fmt.Errorf("program %s is declared in module.yaml but not found in the object", decl.Name))

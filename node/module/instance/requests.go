@@ -3,12 +3,9 @@
 package instance
 
 import (
-	cryptorand "crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
-	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,9 +15,9 @@ import (
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-// One event is timed for about every timingInterval bytes, of which each has eventOverhead
-// besides its data. Crafted data can take a thousand times as long to decode as other data.
-const timingInterval, eventOverhead = 32 << 10, 256
+// The clock is read once for clockInterval bytes of events, of which each has eventOverhead
+// besides its data.
+const clockInterval, eventOverhead = 32 << 10, 256
 
 // requestColumns lists the values that appendRow writes.
 var requestColumns = []struct {
@@ -67,8 +64,8 @@ type requestConverter struct {
 	// advised holds the advice that was given since the last tick, by connection.
 	advised map[uint64]uint8
 	usage   usage // at the last adjustment of the sample
-	// untimed is the number of bytes until the next event that is timed.
-	untimed int
+	// untilClock is the number of bytes until the clock is read.
+	untilClock int
 	// overdue is set when the sample must be adjusted before the next event.
 	overdue bool
 }
@@ -102,22 +99,8 @@ func (i *Instance) startRequestConverter(o *output) (_ *requestConverter, err er
 			return nil, err
 		}
 	}
-	if err := i.chooseSampleSecret(); err != nil {
-		return nil, err
-	}
 	c.usage, err = i.readUsage()
 	return c, err
-}
-
-// chooseSampleSecret sets sample_secret in modules/requests.
-func (i *Instance) chooseSampleSecret() error {
-	m, err := i.probe.Map(".data.secret")
-	if err != nil {
-		return err
-	}
-	secret := make([]byte, 8)
-	_, _ = cryptorand.Read(secret) // never fails
-	return m.Put(uint32(0), secret)
 }
 
 func (c *requestConverter) put(raw []byte) bool {
@@ -131,7 +114,7 @@ func (c *requestConverter) put(raw []byte) bool {
 	}
 	c.latest = max(c.latest, e.time())
 	if e.hasProcess() {
-		c.sampler.charge(e.cgroup(), e.connection()>>ownerShift, e.shift(), len(e.data()))
+		c.sampler.charge(e.cgroup(), e.shift(), len(e.data()))
 	}
 	e.decode(&c.event)
 	switch e.kind() {
@@ -145,34 +128,16 @@ func (c *requestConverter) put(raw []byte) bool {
 	default:
 		c.cause = causeEvent
 	}
-	var advice requests.Advice
-	c.untimed -= eventOverhead + e.captured()
-	if c.untimed > 0 {
-		advice = c.tracker.Add(&c.event)
-	} else {
-		advice = c.addTimed(e)
+	// Events that yield no rows never fill a batch, whose end would adjust the sample.
+	c.untilClock -= eventOverhead + e.captured()
+	if c.untilClock <= 0 {
+		c.untilClock, c.overdue = clockInterval, time.Since(c.usage.time) >= sampleInterval
 	}
+	advice := c.tracker.Add(&c.event)
 	if advice == requests.CaptureNothing && !e.has(flagIgnored) {
 		c.ignore(e)
 	}
 	return true
-}
-
-// addTimed adds c.event, which is e. While the worker is behind, it charges the time for that and
-// for the like events that were not timed.
-func (c *requestConverter) addTimed(e socketEvent) requests.Advice {
-	c.untimed = timingInterval/2 + rand.IntN(timingInterval)
-	c.overdue = time.Since(c.usage.time) >= sampleInterval
-	if !c.sampler.isBehind() || !e.hasProcess() {
-		return c.tracker.Add(&c.event)
-	}
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	start := readClock(unix.CLOCK_THREAD_CPUTIME_ID)
-	advice := c.tracker.Add(&c.event)
-	spent := readClock(unix.CLOCK_THREAD_CPUTIME_ID) - start
-	c.sampler.chargeTime(e.cgroup(), e.shift(), spent*timingInterval/time.Duration(eventOverhead+e.captured()))
-	return advice
 }
 
 // ignore makes the programs report only the amount of the connection's traffic.
@@ -312,11 +277,9 @@ func (c *requestConverter) tick() error {
 }
 
 // readMonotonic reads the clock of the events.
-func readMonotonic() time.Duration { return readClock(unix.CLOCK_MONOTONIC) }
-
-func readClock(id int32) time.Duration {
+func readMonotonic() time.Duration {
 	var t unix.Timespec
-	_ = unix.ClockGettime(id, &t) // cannot fail
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // cannot fail
 	return time.Duration(t.Nano())
 }
 

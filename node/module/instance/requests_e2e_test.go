@@ -5,10 +5,8 @@ package instance
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"os"
-	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -20,8 +18,8 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// Two loads of the module must sample the same transactions of one socket differently.
-func TestSampleIsSecret(t *testing.T) {
+// The lookups of one socket are sampled one by one, so that the weights give the right total.
+func TestLookupsAreSampled(t *testing.T) {
 	check := func(errs ...error) {
 		t.Helper()
 		if err := errors.Join(errs...); err != nil {
@@ -43,39 +41,32 @@ func TestSampleIsSecret(t *testing.T) {
 		}
 	}
 	const lookups = 256
-	var samples [2]map[string]bool
-	for n := range samples {
-		b, err := modules.Bundle("requests")
-		check(err)
-		b.Manifest.Programs = slices.DeleteFunc(b.Manifest.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
-		b.Manifest.Budget.CPU = unlimitedCPU
-		b.Manifest.Params = map[string]modbundle.Literal{
-			"pid": modbundle.Literal(fmt.Sprint(os.Getpid())), "dns_port": modbundle.Literal(fmt.Sprint(address.Port)),
-		}
-		var cgroup atomic.Uint64
-		samples[n] = make(map[string]bool)
-		i := start(t, b, func(b rowset.Block) {
-			for values := range b.Rows() {
-				cgroup.Store(values[b.Columns.Index("cgroup")].Number)
-				if values[b.Columns.Index("weight")].Number == 2 {
-					samples[n][fmt.Sprint(values[b.Columns.Index("route")].Any(rowset.Text))] = true
-				}
-			}
-		})
-		lookUp(lookups)
-		wait.Until(t, "a row names the cgroup", func() bool { return cgroup.Load() != 0 })
-		shifts, err := i.probe.Map("shifts")
-		check(err)
-		check(shifts.Put(cgroup.Load(), uint8(1)))
-		for id := range uint16(lookups) {
-			lookUp(id)
-		}
-		check(i.Stop())
-		if got := len(samples[n]); got < lookups/4 || got > lookups*3/4 {
-			t.Errorf("the sample has %d of %d lookups, want about half", got, lookups)
-		}
+	b, err := modules.Bundle("requests")
+	check(err)
+	b.Manifest.Budget.CPU = unlimitedCPU
+	b.Manifest.Params = map[string]modbundle.Literal{
+		"pid": modbundle.Literal(fmt.Sprint(os.Getpid())), "dns_port": modbundle.Literal(fmt.Sprint(address.Port)),
 	}
-	if maps.Equal(samples[0], samples[1]) {
-		t.Error("both loads have chosen the same lookups")
+	var cgroup atomic.Uint64
+	sample := make(map[string]bool)
+	i := start(t, b, func(b rowset.Block) {
+		for values := range b.Rows() {
+			cgroup.Store(values[b.Columns.Index("cgroup")].Number)
+			if values[b.Columns.Index("weight")].Number == 2 {
+				sample[fmt.Sprint(values[b.Columns.Index("route")].Any(rowset.Text))] = true
+			}
+		}
+	})
+	lookUp(lookups)
+	wait.Until(t, "a row names the cgroup", func() bool { return cgroup.Load() != 0 })
+	shifts, err := i.probe.Map("shifts")
+	check(err)
+	check(shifts.Put(cgroup.Load(), uint8(1)))
+	for id := range uint16(lookups) {
+		lookUp(id)
+	}
+	check(i.Stop())
+	if got := len(sample); got < lookups/4 || got > lookups*3/4 {
+		t.Errorf("the sample has %d of %d lookups, want about half", got, lookups)
 	}
 }

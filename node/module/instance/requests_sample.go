@@ -2,10 +2,7 @@
 
 package instance
 
-import (
-	"cmp"
-	"time"
-)
+import "time"
 
 const (
 	// sampleInterval is the time between decisions of a connectionSampler.
@@ -18,9 +15,7 @@ const (
 	calmPeriod = 2 * time.Second
 	// An event costs as much as bytesPerEvent bytes of its data.
 	bytesPerEvent = 2048
-	// So does timePerEvent of decoding.
-	timePerEvent = time.Microsecond
-	// A pod that costs fewer events a second than minSampledRate is not the cause of an overload.
+	// A cgroup that costs fewer events a second than minSampledRate is not the cause of an overload.
 	minSampledRate = 3000
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
@@ -36,7 +31,7 @@ type load struct {
 }
 
 // A connectionSampler decides which share of each cgroup's connections is reported. Under
-// overload, it halves the samples of the pods that cost most, so a quiet pod keeps all its rows.
+// overload, it halves the samples of the cgroups that cost most, so a quiet one keeps all its rows.
 type connectionSampler struct {
 	costs map[uint64]*cost // by cgroup
 	// latestCost is the element for latestCgroup, or nil. Events tend to come in runs.
@@ -52,19 +47,11 @@ type connectionSampler struct {
 type cost struct {
 	// events are counted as if the cgroup were not sampled.
 	events float64
-	// pod is the same for the containers of a pod. It is 0 if it is unknown.
-	pod uint64
 }
 
 // charge records an event with the given bytes of data that was emitted at the given shift.
-func (s *connectionSampler) charge(cgroup, pod uint64, shift uint8, bytes int) {
+func (s *connectionSampler) charge(cgroup uint64, shift uint8, bytes int) {
 	s.add(cgroup, (1+float64(bytes)/bytesPerEvent)*float64(int(1)<<shift))
-	s.latestCost.pod = pod
-}
-
-// chargeTime records the CPU time for decoding events that were emitted at the given shift.
-func (s *connectionSampler) chargeTime(cgroup uint64, shift uint8, d time.Duration) {
-	s.add(cgroup, float64(d<<shift)/float64(timePerEvent))
 }
 
 // isBehind reports whether the backlog may soon call for a smaller sample.
@@ -128,44 +115,30 @@ func (s *connectionSampler) adjust(l load) (changed []uint64) {
 	return changed
 }
 
-// shrink halves the costliest sample of the costliest pod until the total cost has fallen to the
-// given share, or that pod's samples cannot shrink. No cheaper pod is sampled in its place.
+// shrink halves the sample of the costliest cgroup until the total cost has fallen to the given
+// share, or that sample cannot shrink. No cheaper cgroup is sampled in its place.
 func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (changed []uint64) {
 	var total float64
-	pods := make(map[uint64]float64)
 	for cgroup, c := range s.costs {
 		// The ring may still have held events from before the last decision.
 		c.events /= float64(int(1) << s.shifts[cgroup])
-		c.pod = cmp.Or(c.pod, ^cgroup)
-		pods[c.pod] += c.events
 		total += c.events
 	}
 	for goal := share * total; total > goal && len(changed) < maxHalvings; {
 		var cgroup uint64
 		var largest *cost
-		var highest float64
-		for _, events := range pods {
-			highest = max(highest, events)
-		}
-		if highest <= minSampledRate*elapsed.Seconds() {
-			break
-		}
 		for other, c := range s.costs {
-			shift := s.shifts[other]
-			hasRoom := shift > 0 || len(s.shifts) < maxSampled
-			if pods[c.pod] < highest || shift == maxShift || !hasRoom {
-				continue
-			}
 			if largest == nil || c.events > largest.events {
 				cgroup, largest = other, c
 			}
 		}
-		if largest == nil {
+		shift := s.shifts[cgroup]
+		hasRoom := shift > 0 || len(s.shifts) < maxSampled
+		if largest.events <= minSampledRate*elapsed.Seconds() || shift == maxShift || !hasRoom {
 			break
 		}
 		s.shifts[cgroup]++
 		largest.events /= 2
-		pods[largest.pod] -= largest.events
 		total -= largest.events
 		changed = append(changed, cgroup)
 	}

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/net/http2"
-
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/ebpf"
 	"trivet/node/module/requests"
@@ -27,7 +25,7 @@ func TestConnectionSampler(t *testing.T) {
 			total := 0
 			for cgroup, rate := range rates {
 				for range rate >> s.shift(cgroup) {
-					s.charge(cgroup, 0, s.shift(cgroup), 0)
+					s.charge(cgroup, s.shift(cgroup), 0)
 					total++
 				}
 			}
@@ -51,33 +49,15 @@ func TestConnectionSampler(t *testing.T) {
 
 	for _, backlog := range []float64{0.6, 0.3, 0.5, 0.4} {
 		for range 10_000 {
-			s.charge(busy, 0, 0, 0)
+			s.charge(busy, 0, 0)
 		}
-		s.charge(quiet, 0, 0, 0)
+		s.charge(quiet, 0, 0)
 		s.adjust(load{elapsed: time.Second, backlog: backlog})
 	}
 	want("after a backlog has grown once", map[uint64]uint8{busy: 1})
-	s.charge(quiet, 0, 0, 0)
+	s.charge(quiet, 0, 0)
 	s.adjust(load{elapsed: time.Second, backlog: 1})
 	want("when a quiet cgroup is the largest", map[uint64]uint8{busy: 1})
-}
-
-func TestSamplerChargesPods(t *testing.T) {
-	t.Parallel()
-	const containers, innocent = 20, 100
-	var s connectionSampler
-	for cgroup := range uint64(containers) {
-		for range minSampledRate - 1 {
-			s.charge(1+cgroup, 1, 0, 0)
-		}
-	}
-	for range 2 * minSampledRate {
-		s.charge(innocent, 2, 0, 0)
-	}
-	s.adjust(load{elapsed: time.Second, backlog: 1})
-	if s.shift(innocent) != 0 || len(s.shifts) < containers/2 {
-		t.Errorf("the shifts are %v, want them for the pod with many containers", s.shifts)
-	}
 }
 
 // newTestConverter returns a converter, and a function that passes it an event of a cgroup's only connection.
@@ -125,31 +105,12 @@ func TestRequestsAreUnansweredOnlyWhileAllProgramsRun(t *testing.T) {
 	}
 }
 
-// Each of these fields moves all entries of a large header table, and none yields a row.
-func TestSamplerChargesDecoding(t *testing.T) {
+func TestSampleIsAdjustedWithoutRows(t *testing.T) {
 	t.Parallel()
-	const crafted, ordinary = 1, 2
 	c, put := newTestConverter()
-	c.sampler.backlog = 0.5
-	headers := func(block string) string {
-		return string([]byte{0, byte(len(block) >> 8), byte(len(block)), 1, 4, 0, 0, 0, 2}) + block
-	}
-	put(crafted, eventSent, http2.ClientPreface+headers("\x3f\xe1\xff\x03"))
-	overdue := false
-	for range 40 {
-		put(crafted, eventSent, headers(strings.Repeat("\x41\x00", 8000)))
-		overdue = overdue || c.overdue
-	}
-	if !overdue {
+	put(1, eventSent, strings.Repeat("\x00", clockInterval))
+	if !c.overdue {
 		t.Error("the sample would not be adjusted before the ring is empty")
-	}
-	for range 2000 {
-		put(ordinary, eventSent, "*1\r\n$4\r\nPING\r\n")
-		put(ordinary, eventReceived, "+PONG\r\n")
-	}
-	c.sampler.adjust(load{elapsed: time.Second, backlog: 1})
-	if want := map[uint64]uint8{crafted: 1}; !maps.Equal(c.sampler.shifts, want) {
-		t.Errorf("the shifts are %v, want %v", c.sampler.shifts, want)
 	}
 }
 
@@ -178,10 +139,10 @@ func TestSamplerSparesCheaperPods(t *testing.T) {
 	const costly, innocent = 1, 2
 	var s connectionSampler
 	for range 10 * minSampledRate {
-		s.charge(costly, costly, maxShift, 0)
+		s.charge(costly, maxShift, 0)
 	}
 	for range 2 * minSampledRate {
-		s.charge(innocent, innocent, 0, 0)
+		s.charge(innocent, 0, 0)
 	}
 	s.shifts[costly] = maxShift
 	if changed := s.adjust(load{elapsed: time.Second, backlog: 1}); len(changed) > 0 {

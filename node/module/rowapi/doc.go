@@ -13,11 +13,12 @@
 // conditions or rankings see it: to the rows of its workloads, the columns that the module
 // declares observable, and the names of the peers that it observes too. Row IDs are
 // encrypted, and counts of lost rows and the text of warnings are withheld, because they
-// tell of other namespaces. Observers have slots of their own, and each tenant has a share
-// of a CPU and of memory, which includes the responses that it has not read.
+// tell of other namespaces.
 //
 // # Cost
 //
 // A slow watcher never blocks a module: it misses rows and receives their count. The
 // node runs no SQL for users, and the memory of a scan does not grow with the table.
+// Scans beyond a fixed number wait for their turn. Watches and profiles last too long
+// for that, so those beyond their limits are refused.
 package rowapi

@@ -78,15 +78,13 @@ func selectObservable(columns rowset.Columns) rowset.Columns {
 // A call is what the service knows about one RPC.
 type call struct {
 	*Service
-	// observer and meter are nil if the caller may read everything.
+	// observer is nil if the caller may read everything.
 	observer *observer
-	meter    *meter
 	// release must be called when the RPC has ended.
 	release func()
 }
 
-// beginCall returns the call of ctx with its meter running, and a context that also ends when
-// an observer loses its access.
+// beginCall returns the call of ctx, and a context that also ends when an observer loses its access.
 func (s *Service) beginCall(ctx context.Context) (context.Context, *call, error) {
 	if s.cfg.Refusal != nil {
 		return nil, nil, s.cfg.Refusal
@@ -101,17 +99,7 @@ func (s *Service) beginCall(ctx context.Context) (context.Context, *call, error)
 		end(nil)
 		return nil, nil, err
 	}
-	c := &call{Service: s, observer: &observer{current: current}, meter: s.cpu.open(peer.ID.Tenant())}
-	c.release = func() {
-		c.meter.close()
-		releaseView()
-	}
-	if err := c.meter.start(ctx); err != nil {
-		c.release()
-		return nil, nil, err
-	}
-	c.meter.charge(callCost)
-	return ctx, c, nil
+	return ctx, &call{Service: s, observer: &observer{current: current}, release: releaseView}, nil
 }
 
 // restrict returns the part of a valid block that o may see. It has no columns if the module
@@ -170,7 +158,7 @@ func (c *call) restrictState(module string, state *rowv1.ModuleState) *rowv1.Mod
 	if !c.cfg.Runs.isObservable(module) {
 		return new(rowv1.ModuleState)
 	}
-	out := &rowv1.ModuleState{Running: state.GetRunning()}
+	out := &rowv1.ModuleState{Running: state.GetRunning(), IgnoresTls: state.GetIgnoresTls()}
 	if state.GetError() != "" {
 		out.Error = textFailed
 	}

@@ -19,14 +19,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowproto"
 	"trivet/node/module/instance"
-	"trivet/node/module/rowapi"
 	"trivet/node/module/sink/sqlite"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/errtest"
 	"trivet/test/kit/rowtest"
-	"trivet/test/kit/wait"
 )
 
 const observedSchema = "n:uint secret:text namespace:text workload:text peer_namespace:text peer_workload:text peer_service:text"
@@ -248,36 +246,5 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 	m.Report(instance.Counters{Dropped: 5, Failed: 1})
 	if resp := next(); resp.GetEventsDropped()+resp.GetEventsFailed() > 0 || !strings.Contains(resp.GetState().String(), "being lost") {
 		t.Errorf("after a loss, got %v; want a warning without counts", resp)
-	}
-}
-
-func TestOneTenantCannotTakeAllSlots(t *testing.T) {
-	f, _ := newObserved(t)
-	watch := func(api rowsvc.RowsClient) error {
-		_, err := first(api.Watch(t.Context(), &rowv1.WatchRequest{Module: "m"}))
-		return err
-	}
-	const limited = "RESOURCE_EXHAUSTED: too many concurrent"
-	for tenant := range rowapi.MaxScans / rowapi.MaxTenantSlots {
-		api := f.dialAs(t, pki.RoleClient, fmt.Sprint("user-", tenant))
-		for range rowapi.MaxTenantSlots {
-			if err := watch(api); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if err := watch(api); !errtest.Is(err, limited) {
-			t.Errorf("watch beyond the tenant's share: %v", err)
-		}
-	}
-	if err := watch(f.dial(t, pki.RoleDebug)); err != nil {
-		t.Errorf("watch with the debug role while observers have all their slots: %v", err)
-	}
-
-	// Calls that have ended give their room back.
-	for range 2 * rowapi.MaxTenantCalls {
-		wait.For(t, time.Minute, "a call is admitted", func() error {
-			_, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
-			return err
-		})
 	}
 }

@@ -9,19 +9,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/auth/pki"
 	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	"trivet/internal/rows/stackprof"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/profile/v1/profilesvc"
 )
-
-// Observers may record maxProfiles at a time, and so may the other roles.
-const maxTenantProfiles, maxProfiles = 4, 12
-
-// maxNamespaceProfiles limits the profiles that all observers together record of one namespace.
-const maxNamespaceProfiles = 5
 
 // A RecordFunc records a profile. Its errors with the code Unavailable may tell of any process.
 type RecordFunc func(context.Context, *profilev1.RecordRequest) (*profilev1.RecordResponse, error)
@@ -40,38 +33,19 @@ func (s profileService) Record(ctx context.Context, req *profilev1.RecordRequest
 
 func (s profileService) record(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
 	user := findPeer(ctx).ID
-	release, err := findConn(ctx).charge(profileBytes)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
 	ctx, c, err := s.beginCall(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer c.release()
-	c.meter.stop() // the call mostly waits
 	if err := c.checkProfile(req); err != nil {
 		return nil, err
 	}
-	if c.observer != nil {
-		if !s.profiled.TryAcquire(req.GetNamespace()) {
-			return nil, errs.Errorf(codes.ResourceExhausted, "%d profiles of namespace %s are being recorded on this node", maxNamespaceProfiles, req.GetNamespace()).
-				WithHint("try again when one has ended")
-		}
-		defer s.profiled.Release(req.GetNamespace())
-		c.meter.charge(profileCost)
+	releaseSlot, err := takeSlot(s.profiles, "profiles")
+	if err != nil {
+		return nil, err
 	}
-	// This comes last, so that a call that waits for its tenant's turn holds no slot.
-	quota := s.profiles.others
-	if user.Role == pki.RoleClient {
-		quota = s.profiles.observers
-	}
-	if !quota.TryAcquire(user.Tenant()) {
-		return nil, errs.Errorf(codes.ResourceExhausted, "too many profiles are being recorded on this node (%d for each user, %d in all)",
-			maxTenantProfiles, maxProfiles).WithHint("try again when one has ended")
-	}
-	defer quota.Release(user.Tenant())
+	defer releaseSlot()
 	s.cfg.Logger.Info("recording profile", "user", user.String(), "request", fmt.Sprintf("%.*s", maxLogged, req))
 	resp, err := s.cfg.Record(ctx, req)
 	switch {

@@ -11,6 +11,7 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
+	"trivet/node/module/rowapi"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	profilev1 "trivet/proto/trivet/profile/v1"
 	"trivet/proto/trivet/profile/v1/profilesvc"
@@ -51,55 +52,41 @@ func TestObserverProfilesOnlyItsView(t *testing.T) {
 	}
 }
 
-func TestOneTenantCannotTakeAllProfiles(t *testing.T) {
+func TestOneUserCanRecordManyProfiles(t *testing.T) {
 	f, _ := newObserved(t)
-	began := make(chan struct{})
-	f.Record = func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
-		if req.GetPod() == "long" {
-			began <- struct{}{}
-			<-ctx.Done()
+	began, end := make(chan struct{}, rowapi.MaxProfiles+1), make(chan struct{})
+	f.Record = func(ctx context.Context, _ *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
+		began <- struct{}{}
+		select {
+		case <-end:
+		case <-ctx.Done():
 		}
 		return new(profilev1.RecordResponse), nil
 	}
-	record := func(api profilesvc.ProfilerClient, pod string) error {
-		_, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web", Pod: pod})
+	api := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, "user"))
+	record := func() error {
+		_, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web"})
 		return err
 	}
-	greedy := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, "greedy"))
-	for range 4 {
-		go func() { _ = record(greedy, "long") }() // ends with the test
-		<-began
-	}
-	if err := record(greedy, ""); errs.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a fifth profile: %v", err)
-	}
-	if err := record(profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, "other")), ""); err != nil {
-		t.Errorf("a profile of another user: %v", err)
-	}
-}
-
-func TestOneNamespaceCannotTakeAllProfiles(t *testing.T) {
-	f, _ := newObserved(t)
-	results := make(chan error, 12)
-	f.Record = func(ctx context.Context, req *profilev1.RecordRequest) (*profilev1.RecordResponse, error) {
-		if req.GetNamespace() == "shop" {
-			results <- nil
-			<-ctx.Done()
-		}
-		return new(profilev1.RecordResponse), nil
-	}
-	for _, user := range []string{"a", "b", "c"} {
-		api := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, user))
-		for range 4 {
-			go func() { // ends with the test
-				_, err := api.Record(t.Context(), &profilev1.RecordRequest{Namespace: "shop", Workload: "web"})
-				results <- err
-			}()
-			<-results
+	results := make(chan error, rowapi.MaxProfiles)
+	for range rowapi.MaxProfiles {
+		go func() { results <- record() }()
+		select {
+		case <-began:
+		case err := <-results:
+			t.Fatalf("a profile within the limit: %v", err)
 		}
 	}
-	other := profilesvc.NewProfilerClient(f.connect(t, pki.RoleClient, "other"))
-	if _, err := other.Record(t.Context(), &profilev1.RecordRequest{Namespace: "data", Workload: "cache"}); err != nil {
-		t.Errorf("a profile of another namespace: %v", err)
+	if err := record(); errs.Code(err) != codes.ResourceExhausted {
+		t.Errorf("a profile beyond the limit: %v", err)
+	}
+	close(end)
+	for range rowapi.MaxProfiles {
+		if err := <-results; err != nil {
+			t.Error(err)
+		}
+	}
+	if err := record(); err != nil {
+		t.Errorf("a profile after the others have ended: %v", err)
 	}
 }

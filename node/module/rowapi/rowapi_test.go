@@ -15,13 +15,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/internal/auth/pki"
@@ -29,11 +27,8 @@ import (
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/deploy"
 	"trivet/node/module/instance"
-	"trivet/node/module/rowapi"
-	"trivet/node/module/sink/sqlite"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
-	"trivet/test/kit/errtest"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/rowtest"
 	"trivet/test/kit/wait"
@@ -227,36 +222,5 @@ func TestMetricsSumAllRuns(t *testing.T) {
 	}
 	if got := families[1].GetMetric()[0].GetGauge().GetValue(); got != 5 {
 		t.Errorf("goroutines = %v, want the 5 of the current run", got)
-	}
-}
-
-// A stalledStream is the stream of a client that does not read.
-type stalledStream struct {
-	grpc.ServerStream
-	ctx context.Context
-}
-
-func (s stalledStream) Context() context.Context { return s.ctx }
-
-func (s stalledStream) Send(*rowv1.ScanResponse) error {
-	<-s.ctx.Done()
-	return s.ctx.Err()
-}
-
-func TestStalledClientsReleaseScanSlots(t *testing.T) {
-	f := newFixture(t)
-	f.Start("m", "")
-	f.Store.RecordGap("m", sqlite.Gap{From: time.Now(), To: time.Now()}) // makes every scan send
-	service := rowapi.New(rowapi.Config{Store: f.Store, Logger: slog.New(slog.DiscardHandler)})
-	service.SetScanTimeout(time.Millisecond)
-	for range 2 {
-		ctx, cancel := context.WithCancel(peer.NewContext(t.Context(), new(peer.Peer)))
-		for _, want := range append(slices.Repeat([]string{"DEADLINE_EXCEEDED: timed out"}, rowapi.MaxScans), "RESOURCE_EXHAUSTED: too many concurrent") {
-			if err := service.Scan(&rowv1.ScanRequest{Module: "m"}, stalledStream{ctx: ctx}); !errtest.Is(err, want) {
-				t.Errorf("Scan() = %v, want %s", err, want)
-			}
-		}
-		cancel() // as gRPC does when a handler returns
-		service.WaitForScans()
 	}
 }

@@ -26,8 +26,8 @@ type Runs struct {
 type run struct {
 	current deploy.Running // nil if the start failed
 	err     error
-	// observable is that of the manifest.
-	observable bool
+	// observable and ignoresTLS come from the manifest.
+	observable, ignoresTLS bool
 	// previous is the sum of the counters of earlier runs.
 	previous instance.Counters
 }
@@ -44,7 +44,7 @@ func (r *Runs) Track(start deploy.StartFunc) deploy.StartFunc {
 		if r.modules == nil {
 			r.modules = make(map[string]*run)
 		}
-		last := &run{current: current, err: err, observable: b.Manifest.Observable}
+		last := &run{current: current, err: err, observable: b.Manifest.Observable, ignoresTLS: b.Manifest.IgnoresTLS()}
 		if old := r.modules[b.Manifest.Name]; old != nil {
 			last.previous = old.counters()
 		}
@@ -127,4 +127,11 @@ func (r *Runs) isObservable(table string) bool {
 	defer r.mu.Unlock()
 	last := r.modules[rowset.ModuleOf(table)]
 	return last != nil && last.observable
+}
+
+func (r *Runs) ignoresTLS(module string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.modules[module]
+	return last != nil && last.ignoresTLS
 }

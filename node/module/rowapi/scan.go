@@ -42,22 +42,19 @@ var (
 
 // Scan streams a module's stored rows.
 func (s *Service) Scan(req *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
-	size := scanBytes + rankBytes*int(min(req.GetTop().GetRows(), maxTopRows))
-	ctx, c, err := s.admit(out.Context(), s.scans, size, "scan", req)
+	ctx, c, err := s.beginCall(out.Context())
 	if err != nil {
 		return errs.Status(err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, s.scanTimeout,
-		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", s.scanTimeout))
+	s.logRead(ctx, "scan", req)
+	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout,
+		errs.Errorf(codes.DeadlineExceeded, "scan timed out after %s", scanTimeout))
 	defer cancel()
 	// Only returning from the handler interrupts a blocked send. Without this
 	// goroutine, a client that stops reading would hold its slot forever.
 	done := make(chan error, 1)
 	s.activeScans.Go(func() {
-		send := func(resp *rowv1.ScanResponse) error {
-			return c.meter.pause(ctx, func() error { return out.Send(resp) })
-		}
-		err := (&scan{call: c, req: req, send: send, sentAt: time.Now()}).run(ctx)
+		err := (&scan{call: c, req: req, send: out.Send, sentAt: time.Now()}).run(ctx)
 		c.release()
 		done <- err
 	})
@@ -85,7 +82,29 @@ type scan struct {
 	sentAt  time.Time
 }
 
+// awaitSlot takes an element of s.scans. Meanwhile it shows the client that the node is alive.
+func (s *scan) awaitSlot(ctx context.Context) error {
+	progress := time.NewTicker(progressInterval)
+	defer progress.Stop()
+	for {
+		select {
+		case s.scans <- struct{}{}:
+			return nil
+		case <-progress.C:
+			if err := s.send(new(rowv1.ScanResponse)); err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
 func (s *scan) run(ctx context.Context) error {
+	if err := s.awaitSlot(ctx); err != nil {
+		return err
+	}
+	defer func() { <-s.scans }()
 	if s.observer != nil {
 		// Even the gaps of a module that is not observable are hidden.
 		if _, err := s.mergeSchemas(s.req.GetModule()); err != nil {
@@ -156,9 +175,6 @@ func (s *scan) readRows(ctx context.Context, filter *rowfilter.Filter, visit fun
 	return s.cfg.Store.Scan(ctx, s.req.GetModule(), s.bounds, func(first uint64, b rowset.Block) error {
 		numbered = s.numberRows(numbered.Data[:0], first, b)
 		err := s.visitMatches(numbered, filter, visit)
-		if err == nil {
-			err = s.meter.pause(ctx, func() error { return nil }) // lets the tenant's other calls work
-		}
 		if err == nil && time.Since(s.sentAt) >= progressInterval {
 			s.sentAt = time.Now()
 			err = s.send(new(rowv1.ScanResponse))

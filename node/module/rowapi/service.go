@@ -9,10 +9,8 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
-	"math"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,12 +19,10 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/reflection"
-	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/limit"
 	"trivet/internal/rows/rowfilter"
 	"trivet/internal/rows/rowproto"
 	"trivet/node/module/sink"
@@ -40,13 +36,11 @@ import (
 )
 
 const (
-	// maxSlots limits the concurrent watches, and the scans.
-	maxSlots = 32
-	// Observers are not counted there. Each tenant gets maxTenantSlots of each kind, and
-	// maxTenantCalls including those whose request has not arrived. Memory limits their total.
-	maxTenantSlots, maxTenantCalls = 8, 32
-	// maxCalls is for one connection. It is higher, so that a caller gets an error and does not wait.
-	maxCalls = 4 * maxSlots
+	// maxScans, maxWatches and maxProfiles limit the calls that run on the node at once, and so their
+	// memory. A scan takes about 2 MiB, a watch whose client has stalled 8 MiB, and a profile at most 12 MiB.
+	maxScans, maxWatches, maxProfiles = 64, 128, 16
+	// maxCalls is for one connection. It exceeds the others, because gRPC would wait without a message.
+	maxCalls = 2 * maxWatches
 	// Limits on one request.
 	maxRequestBytes, maxConditions, maxValues = 256 << 10, 64, 32_000
 	// maxTypedValues limits a response that is not packed, in which a value takes about 100 bytes.
@@ -77,42 +71,30 @@ type Config struct {
 // Service implements the Rows service.
 type Service struct {
 	rowsvc.UnimplementedRowsServer
-	cfg            Config
-	watches, scans slots
-	profiles       slots
-	profiled       *limit.Quota[string] // by namespace
-	observerCalls  *limit.Quota[string] // by tenant
-	cpu            cpuShares
-	memory         memory
-	secret         string // of the ciphers for row IDs
-	scanTimeout    time.Duration
-	openReflection bool // to observers, in tests
-	activeScans    sync.WaitGroup
+	cfg Config
+	// These semaphores have an element for each running call.
+	scans, watches, profiles chan struct{}
+
+	secret      string // of the ciphers for row IDs
+	activeScans sync.WaitGroup
 }
 
 // New returns a Service. Call Serve to accept connections.
 func New(cfg Config) *Service {
 	return &Service{
-		cfg: cfg, watches: newSlots(), scans: newSlots(), scanTimeout: scanTimeout,
-		observerCalls: limit.NewQuota[string](maxTenantCalls, math.MaxInt), secret: rand.Text(),
-		profiled: limit.NewQuota[string](maxNamespaceProfiles, math.MaxInt),
-		profiles: slots{limit.NewQuota[string](maxTenantProfiles, maxProfiles), limit.NewQuota[string](maxTenantProfiles, maxProfiles)},
+		cfg: cfg, secret: rand.Text(),
+		scans:    make(chan struct{}, maxScans),
+		watches:  make(chan struct{}, maxWatches),
+		profiles: make(chan struct{}, maxProfiles),
 	}
-}
-
-// slots limits one kind of call, by tenant. Observers cannot take the room of operators.
-type slots struct{ observers, others *limit.Quota[string] }
-
-func newSlots() slots {
-	return slots{limit.NewQuota[string](maxTenantSlots, math.MaxInt), limit.NewQuota[string](maxSlots, maxSlots)}
 }
 
 // Serve accepts carriers on ln until ctx is done. It then closes ln and cancels
 // active calls.
 func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source) error {
-	ln = listener{streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger), &s.memory, &s.cpu}
-	server := grpc.NewServer(append(slices.Concat(streamrpc.Limits(maxCalls, maxRequestBytes), chargeResponses()),
-		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true), grpc.InTapHandle(s.limitCalls))...)
+	ln = streamrpc.NewListener(ln, certs, Readers, s.cfg.Logger)
+	server := grpc.NewServer(append(streamrpc.Limits(maxCalls, maxRequestBytes),
+		grpc.Creds(streamrpc.Credentials()), grpc.WaitForHandlers(true))...)
 	rowsvc.RegisterRowsServer(server, s)
 	profilesvc.RegisterProfilerServer(server, profileService{Service: s})
 	reflection.Register(server)
@@ -126,66 +108,21 @@ func (s *Service) Serve(ctx context.Context, ln net.Listener, certs *pki.Source)
 	return nil
 }
 
-// limitCalls refuses an observer's call before gRPC buffers its request.
-func (s *Service) limitCalls(ctx context.Context, info *tap.Info) (context.Context, error) {
-	user := findPeer(ctx).ID
-	if user.Role != pki.RoleClient {
-		return ctx, nil
+// takeSlot takes an element of a semaphore without waiting. calls names what it counts, in the plural.
+func takeSlot(slots chan struct{}, calls string) (release func(), _ error) {
+	select {
+	case slots <- struct{}{}:
+		return func() { <-slots }, nil
+	default:
+		return nil, errs.Errorf(codes.ResourceExhausted, "this node already runs its limit of %d %s", cap(slots), calls).
+			WithHint("try again when one has ended")
 	}
-	// Reflection is a stream without an end, whose work no meter sees.
-	if strings.HasPrefix(strings.TrimPrefix(info.FullMethodName, "/"), "grpc.reflection.") && !s.openReflection {
-		return nil, errs.Status(errs.Errorf(codes.PermissionDenied, "reflection on a node needs the role operator or debug").
-			WithHint("give your client the proto files instead"))
-	}
-	if !s.observerCalls.TryAcquire(user.Tenant()) {
-		return nil, errs.Status(errTooMany(maxTenantCalls))
-	}
-	release, err := findConn(ctx).charge(callBytes)
-	if err != nil {
-		s.observerCalls.Release(user.Tenant())
-		return nil, errs.Status(err)
-	}
-	context.AfterFunc(ctx, func() {
-		release()
-		s.observerCalls.Release(user.Tenant())
-	})
-	return ctx, nil
 }
 
-func errTooMany(limit int) error {
-	return errs.Errorf(codes.ResourceExhausted, "too many concurrent row requests on this node (limit %d)", limit).WithHint("try again later")
-}
-
-// admit is beginCall for a call that needs one of slots, and size bytes besides those of its
-// conditions. It logs the caller.
-func (s *Service) admit(ctx context.Context, slots slots, size int, kind string, req selection) (context.Context, *call, error) {
-	user := findPeer(ctx).ID
-	quota, limit := slots.others, maxSlots
-	if user.Role == pki.RoleClient {
-		quota, limit = slots.observers, maxTenantSlots
-	}
-	if !quota.TryAcquire(user.Tenant()) {
-		return nil, nil, errTooMany(limit)
-	}
-	release, err := findConn(ctx).charge(size + valueBytes*countValues(req))
-	if err != nil {
-		quota.Release(user.Tenant())
-		return nil, nil, err
-	}
-	ctx, c, err := s.beginCall(ctx)
-	if err != nil {
-		release()
-		quota.Release(user.Tenant())
-		return nil, nil, err
-	}
-	s.cfg.Logger.Info("serving rows", "user", user.String(), "call", kind, "request", fmt.Sprintf("%.*s", maxLogged, req))
-	endCall := c.release
-	c.release = func() {
-		endCall()
-		release()
-		quota.Release(user.Tenant())
-	}
-	return ctx, c, nil
+// logRead logs who reads rows, and which.
+func (s *Service) logRead(ctx context.Context, kind string, req selection) {
+	user := findPeer(ctx).ID.String()
+	s.cfg.Logger.Info("serving rows", "user", user, "call", kind, "request", fmt.Sprintf("%.*s", maxLogged, req))
 }
 
 // findPeer returns the caller and its verified certificate.

@@ -31,7 +31,7 @@ func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.
 func (s *Service) readStatus(name string) *rowv1.StatusResponse {
 	module := rowset.ModuleOf(name)
 	counters, running, failure := s.cfg.Runs.Status(module)
-	state := &rowv1.ModuleState{Running: running, Error: errorText(failure)}
+	state := &rowv1.ModuleState{Running: running, Error: errorText(failure), IgnoresTls: s.cfg.Runs.ignoresTLS(module)}
 	status := &rowv1.StatusResponse{
 		State:           state,
 		EventsProduced:  counters.Produced,
@@ -70,7 +70,9 @@ func errorText(err error) string {
 
 // omitCounters returns the part of a state that does not change with every row.
 func omitCounters(state *rowv1.ModuleState) *rowv1.ModuleState {
-	out := &rowv1.ModuleState{Running: state.GetRunning(), Error: state.GetError(), Warnings: state.GetWarnings()}
+	out := &rowv1.ModuleState{
+		Running: state.GetRunning(), Error: state.GetError(), Warnings: state.GetWarnings(), IgnoresTls: state.GetIgnoresTls(),
+	}
 	for _, sink := range state.GetSinks() {
 		if sink.GetError() != "" {
 			out.Sinks = append(out.Sinks, &rowv1.SinkState{Name: sink.GetName(), Error: sink.GetError()})

@@ -24,16 +24,21 @@ const (
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
-	ctx, c, err := s.admit(out.Context(), s.watches, watchBytes, "watch", req)
+	ctx, c, err := s.beginCall(out.Context())
 	if err != nil {
 		return errs.Status(err)
 	}
 	defer c.release()
+	releaseSlot, err := takeSlot(s.watches, "watches")
+	if err != nil {
+		return errs.Status(err)
+	}
+	defer releaseSlot()
+	s.logRead(ctx, "watch", req)
 	filter, err := c.newFilter(req)
 	if err != nil {
 		return errs.Status(err)
 	}
-	c.meter.stop()
 	w := &watch{call: c, req: req, filter: filter, send: out.Send}
 	return errs.Status(w.run(ctx))
 }
@@ -60,7 +65,7 @@ func (w *watch) run(ctx context.Context) error {
 		select {
 		case <-rows.Ready():
 			blocks, missed := rows.Drain()
-			err = w.sendBlocks(ctx, blocks, missed)
+			err = w.sendBlocks(blocks, missed)
 		case <-tick.C:
 			err = w.sendStatus()
 		case <-ctx.Done():
@@ -97,7 +102,7 @@ func (w *watch) sendStatus() error {
 	return w.send(resp)
 }
 
-func (w *watch) sendBlocks(ctx context.Context, blocks []rowset.Block, missed uint64) error {
+func (w *watch) sendBlocks(blocks []rowset.Block, missed uint64) error {
 	if missed > 0 && w.observer != nil {
 		w.lostAt = time.Now()
 	} else if missed > 0 {
@@ -106,7 +111,7 @@ func (w *watch) sendBlocks(ctx context.Context, blocks []rowset.Block, missed ui
 		}
 	}
 	for _, b := range blocks {
-		if err := w.sendRows(ctx, b); err != nil {
+		if err := w.sendRows(b); err != nil {
 			return err
 		}
 	}
@@ -114,11 +119,7 @@ func (w *watch) sendBlocks(ctx context.Context, blocks []rowset.Block, missed ui
 }
 
 // sendRows sends the part of b that the call selects.
-func (w *watch) sendRows(ctx context.Context, b rowset.Block) error {
-	if err := w.meter.start(ctx); err != nil {
-		return err
-	}
-	defer w.meter.stop()
+func (w *watch) sendRows(b rowset.Block) error {
 	visible := w.observer.restrict(b)
 	if visible.Columns == nil {
 		return nil
@@ -129,7 +130,7 @@ func (w *watch) sendRows(ctx context.Context, b rowset.Block) error {
 		return err
 	}
 	for block := range encodeBlock(selected, w.req.GetPacked()) {
-		if err := w.meter.pause(ctx, func() error { return w.send(&rowv1.WatchResponse{Block: block}) }); err != nil {
+		if err := w.send(&rowv1.WatchResponse{Block: block}); err != nil {
 			return err
 		}
 	}

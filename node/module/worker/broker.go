@@ -32,8 +32,6 @@ type broker struct {
 	network  *netns.Handle // as in Config
 	// checking makes the broker resolve uprobes without attaching them.
 	checking bool
-	// denyUprobes makes it discard them.
-	denyUprobes bool
 	// warn receives the warnings about targets that remain at the end.
 	warn func(string)
 	// reserve implements [ebpf.Host.ReserveMaps].
@@ -89,10 +87,6 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		b.counter.Store(&counter)
 		return nil, err
 	case opUprobe:
-		if b.denyUprobes {
-			closeFD(fd)
-			break
-		}
 		p := uprobe.NewProbe(b.manifest, b.manifest.Programs[req.Program])
 		if b.checking {
 			closeFD(fd)

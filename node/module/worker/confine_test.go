@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/module/modbundle"
-	"trivet/internal/module/modpolicy"
 	"trivet/test/kit/errtest"
 )
 
@@ -19,27 +18,6 @@ func TestWorkerOutOfMemoryCountsAsCrash(t *testing.T) {
 	w.stderr.sawOOM = true
 	if err := w.exitErrorLocked(nil); !errtest.Is(err, "ABORTED: memory limit") {
 		t.Errorf("the error is %v, want one that restarts the module", err)
-	}
-}
-
-func TestDeniedUprobes(t *testing.T) {
-	limits := modpolicy.Limits{DenyUprobes: true}
-	manifest := &modbundle.Manifest{Programs: []modbundle.Program{{Attach: modbundle.Uprobe, Binary: "libssl", Target: "SSL_new"}}}
-	if err := limits.Admit(manifest, 0); !strings.Contains(fmt.Sprint(err), "denyUprobes") {
-		t.Errorf("a module that needs its uprobes: %v", err)
-	}
-	manifest.Decoder = modbundle.RequestsDecoder
-	if err := limits.Admit(manifest, 0); err != nil {
-		t.Errorf("a module with a decoder: %v", err)
-	}
-	// The descriptor is no program, so an attempt to use it would fail.
-	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := &broker{manifest: manifest, denyUprobes: true}
-	if _, err := b.handle(t.Context(), []byte(`{"Op":"uprobe"}`), fd); err != nil || len(b.pending) > 0 {
-		t.Errorf("%d uprobes await attachment, and the error is %v", len(b.pending), err)
 	}
 }
 

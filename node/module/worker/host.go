@@ -162,7 +162,7 @@ func encodeRequest(kind messageKind, b *modbundle.Bundle, limits modpolicy.Limit
 
 func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sinks []func(rowset.Block)) *Worker {
 	w := &Worker{sinks: sinks, logger: h.cfg.Logger.With("module", m.Name), ready: make(chan struct{}), done: make(chan struct{})}
-	w.broker = broker{manifest: m, opener: &h.opener, network: h.cfg.Network, checking: kind == msgCheck, denyUprobes: h.cfg.Limits.DenyUprobes, warn: w.addWarning}
+	w.broker = broker{manifest: m, opener: &h.opener, network: h.cfg.Network, checking: kind == msgCheck, warn: w.addWarning}
 	for _, table := range m.Split() {
 		w.broker.schemas = append(w.broker.schemas, table.Schema())
 	}

@@ -5,15 +5,19 @@ package daemon
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"syscall"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/rows/requeststats"
 	"trivet/cluster"
 	"trivet/cluster/consensus/replica"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
+	"trivet/internal/module/modbundle"
+	"trivet/internal/module/modinfer"
 	"trivet/internal/render"
 	"trivet/modules"
 )
@@ -51,7 +55,7 @@ servers and exits.`,
 			if err != nil {
 				return err
 			}
-			cfg.Modules, err = packBuiltins(f.Modules)
+			cfg.Modules, err = packBuiltins(f.Modules, f.Requests)
 			if err != nil {
 				return fmt.Errorf("%s: modules.deploy: %w", path, err)
 			}
@@ -84,13 +88,20 @@ func addStartHint(err error, path string) error {
 }
 
 // packBuiltins returns the bundles of the modules that the configuration deploys, by name.
-func packBuiltins(cfg cluster.ModulesConfig) (map[string][]byte, error) {
+func packBuiltins(cfg cluster.ModulesConfig, requests cluster.RequestsConfig) (map[string][]byte, error) {
+	if requests.TLS && !slices.Contains(cfg.Deploy, requeststats.Module) {
+		return nil, errors.New("requests.tls is set, but the module requests is not listed")
+	}
 	if len(cfg.Deploy) > 0 && !cfg.AllowUnsigned {
 		return nil, errors.New("built-in modules are not signed; set modules.allowUnsigned, or sign and deploy them yourself")
 	}
 	bundles := make(map[string][]byte)
 	for _, name := range cfg.Deploy {
 		b, err := modules.Bundle(name)
+		if err == nil && name == requeststats.Module && requests.TLS {
+			params := map[string]modbundle.Literal{modbundle.TLSParam: "true"}
+			b, err = modinfer.Resolve(b, modinfer.Options{Overrides: modinfer.Overrides{Params: params}})
+		}
 		if err != nil {
 			return nil, err
 		}

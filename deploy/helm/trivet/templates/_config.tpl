@@ -48,6 +48,12 @@ modules:
   {{- end }}
   deploy: [requests]
   {{- end }}
+{{- if .Values.requests.tls }}
+{{- if not .Values.requests.enabled }}
+{{- fail "requests.tls requires requests.enabled. If you deploy the module requests yourself, build or deploy it with --param tls=true" }}
+{{- end }}
+requests: {tls: true}
+{{- end }}
 log: {{ toJson .Values.log }}
 {{- if .Values.tricorder.enabled }}
 tricorder:
@@ -106,7 +112,6 @@ modules:
   {{- end }}
   {{- end }}
   allowPrivileged: {{ .Values.modules.allowPrivileged }}
-  denyUprobes: {{ .Values.modules.denyUprobes }}
   network: /proc/1/ns/net
   maxMemoryMiB: {{ int .Values.modules.maxMemoryMiB }}
   maxMapMiB: {{ int .Values.modules.maxMapMiB }}

@@ -502,7 +502,9 @@ type ModuleState struct {
 	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The state of the node's store and of the other sinks. Watch and Describe list
 	// only the name and error of failing sinks.
-	Sinks         []*SinkState `protobuf:"bytes,4,rep,name=sinks,proto3" json:"sinks,omitempty"`
+	Sinks []*SinkState `protobuf:"bytes,4,rep,name=sinks,proto3" json:"sinks,omitempty"`
+	// Whether the module records requests, but is set not to read those inside TLS.
+	IgnoresTls    bool `protobuf:"varint,5,opt,name=ignores_tls,json=ignoresTls,proto3" json:"ignores_tls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -563,6 +565,13 @@ func (x *ModuleState) GetSinks() []*SinkState {
 		return x.Sinks
 	}
 	return nil
+}
+
+func (x *ModuleState) GetIgnoresTls() bool {
+	if x != nil {
+		return x.IgnoresTls
+	}
+	return false
 }
 
 // SinkState describes one sink's progress with a module.
@@ -1648,12 +1657,14 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\tCondition\x12\x16\n" +
 	"\x06column\x18\x01 \x01(\tR\x06column\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12\x16\n" +
-	"\x06values\x18\x03 \x03(\tR\x06values\"\x89\x01\n" +
+	"\x06values\x18\x03 \x03(\tR\x06values\"\xaa\x01\n" +
 	"\vModuleState\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12.\n" +
-	"\x05sinks\x18\x04 \x03(\v2\x18.trivet.row.v1.SinkStateR\x05sinks\"\xb0\x01\n" +
+	"\x05sinks\x18\x04 \x03(\v2\x18.trivet.row.v1.SinkStateR\x05sinks\x12\x1f\n" +
+	"\vignores_tls\x18\x05 \x01(\bR\n" +
+	"ignoresTls\"\xb0\x01\n" +
 	"\tSinkState\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\awritten\x18\x02 \x01(\x04R\awritten\x12\x18\n" +
