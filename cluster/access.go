@@ -49,7 +49,7 @@ func (s *Server) hasGrant(id pki.ID, user kube.User) bool {
 func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 	signer := login.New(login.Config{
 		Client: s.cfg.Kubernetes.Client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.authority.IssueLogin,
-		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"), HasGrant: s.hasGrant,
+		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
 		Audit: func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error {
 			// A login is no RPC, so the engine cannot tell who asks.
 			switch err := s.access.RequireAny(ctx, grants.Subject{Identity: identity, User: user}, ""); {

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime/debug"
 
 	"trivet/cluster/api/nodeapi"
 	"trivet/cluster/catalog"
@@ -31,8 +30,7 @@ func (s *Server) wireCatalog(svc *services) error {
 	if err != nil {
 		s.log.Warn("cannot discover the cluster domain", "err", err)
 	}
-	// The callers' budget is half of the heap; see package limits.
-	svc.feeds, err = feed.NewClient(s.cfg.Kubernetes.Client, debug.SetMemoryLimit(-1)/3)
+	svc.feeds, err = feed.NewClient(s.cfg.Kubernetes.Client)
 	if err != nil {
 		return err
 	}

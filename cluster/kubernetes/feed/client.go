@@ -19,12 +19,10 @@ const maxPageBytes = 4 << 20
 type Client struct {
 	typed   *kube.Client
 	dynamic *dynamic.DynamicClient
-	budget  *budget
 }
 
-// NewClient returns a Client whose feeds together keep about memory bytes of objects, and
-// a stub for each of the others. A feed that lists again briefly holds its objects twice.
-func NewClient(client *kube.Client, memory int64) (*Client, error) {
+// NewClient returns a Client. A feed that lists again briefly holds its objects twice.
+func NewClient(client *kube.Client) (*Client, error) {
 	typed, err := client.LimitResponses(maxPageBytes)
 	if err != nil {
 		return nil, err
@@ -33,7 +31,7 @@ func NewClient(client *kube.Client, memory int64) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
 	}
-	return &Client{typed: typed, dynamic: untyped, budget: newBudget(memory)}, nil
+	return &Client{typed: typed, dynamic: untyped}, nil
 }
 
 // ListWatch returns the API of a resource in a namespace, or in all if that is empty. A list
@@ -48,6 +46,3 @@ func (c *Client) ListWatch(r kube.Resource, namespace string) *cache.ListWatch {
 		WatchFuncWithContext: client.Watch,
 	}
 }
-
-// Overflowing returns the sorted namespaces of which some objects are stubs or left out.
-func (c *Client) Overflowing() []string { return c.budget.listOverflowing() }

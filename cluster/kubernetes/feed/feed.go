@@ -13,7 +13,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/tools/cache"
@@ -29,21 +28,11 @@ const (
 	maxPageObjects = 500
 	// pageTimeout is the API server's default request timeout.
 	pageTimeout = time.Minute
-	// watchTimeout ends each watch. It is the least time between the lists that replace stubs,
-	// which a tenant can provoke.
-	watchTimeout = 5 * time.Minute
-	// indexBytes is the memory of a key in an index, with a set of one object.
-	indexBytes = 256
-	// maxStubBytes bounds what no namespace pays for.
-	maxStubBytes = 4 << 10
 
 	// MaxNameBytes is the length of the longest name that a Feed keeps. Most kinds allow 253 bytes,
 	// but roles and bindings have no limit.
 	MaxNameBytes = 1 << 10
 )
-
-// errRestorable makes the reflector list again.
-var errRestorable = errors.New("a new list would replace stubs")
 
 // A Feed follows one resource. Its functions are never called concurrently.
 type Feed[T any] struct {
@@ -51,12 +40,8 @@ type Feed[T any] struct {
 	// Namespace and Name, if set, select one object.
 	Namespace, Name string
 
-	// Trim converts an object, or returns nil to ignore it. It also returns the number of keys
-	// under which the owner will index the result.
-	Trim func(runtime.Object) (trimmed *T, keys int)
-	// Stub reduces an object for which there is no room to at most 4 KiB. If Stub is nil or
-	// its result is larger, the object is left out.
-	Stub func(*T) *T
+	// Trim converts an object, or returns nil to ignore it.
+	Trim func(runtime.Object) *T
 
 	// Update stores an object, or deletes it if o is nil.
 	Update func(name types.NamespacedName, o *T)
@@ -69,7 +54,7 @@ type Feed[T any] struct {
 // Run follows the API server until ctx is done. It retries all failures.
 func (f Feed[T]) Run(ctx context.Context, c *Client) {
 	ctx = klog.NewContext(ctx, klog.Logger{}) // Report sees every failure
-	s := &store[T]{feed: f, api: c.ListWatch(f.Resource, f.Namespace), account: c.budget.open(), pageObjects: maxPageObjects}
+	s := &store[T]{feed: f, api: c.ListWatch(f.Resource, f.Namespace), pageObjects: maxPageObjects}
 	if f.Name != "" {
 		s.selector = "metadata.name=" + f.Name
 	}
@@ -85,11 +70,8 @@ type store[T any] struct {
 	feed     Feed[T]
 	api      *cache.ListWatch
 	selector string
-	account  *account
 	// pageObjects shrinks when a page is too large, and then grows slowly.
 	pageObjects int64
-	// hasWatched reports whether a watch has followed the last list.
-	hasWatched bool
 }
 
 // IsWatchListSemanticsUnSupported selects paged lists, which every API server supports.
@@ -98,14 +80,10 @@ func (*store[T]) IsWatchListSemanticsUnSupported() bool { return true }
 // A listed carries a trimmed object through the reflector, which calls none of its methods.
 type listed[T any] struct {
 	runtime.Object
-	name    types.NamespacedName
 	trimmed *T
 }
 
 func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
-	if opts.Continue == "" {
-		s.account.startList()
-	}
 	page, err := s.fetchPage(ctx, opts.Continue)
 	if err != nil {
 		s.report("list", err)
@@ -119,8 +97,8 @@ func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runti
 	}
 	out := &internalversion.List{ListMeta: metav1.ListMeta{ResourceVersion: m.GetResourceVersion(), Continue: m.GetContinue()}}
 	return out, meta.EachListItem(page, func(item runtime.Object) error {
-		if name, trimmed := nameOf(item), s.admit(item); s.account.has(name) {
-			out.Items = append(out.Items, &listed[T]{name: name, trimmed: trimmed})
+		if trimmed := s.trim(item); trimmed != nil {
+			out.Items = append(out.Items, &listed[T]{trimmed: trimmed})
 		}
 		return nil
 	})
@@ -143,11 +121,7 @@ func (s *store[T]) fetchPage(ctx context.Context, next string) (runtime.Object, 
 }
 
 func (s *store[T]) openWatch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
-	if s.hasWatched && s.account.canRestore() {
-		return nil, errRestorable
-	}
-	s.hasWatched = true
-	opts.FieldSelector, opts.TimeoutSeconds = s.selector, new(int64(watchTimeout/time.Second))
+	opts.FieldSelector = s.selector
 	w, err := s.api.WatchWithContext(ctx, opts)
 	s.report("watch", err)
 	return w, err
@@ -159,27 +133,14 @@ func (s *store[T]) report(verb string, err error) {
 	}
 }
 
-// admit trims an object and charges it. It returns a stub, or nil, if there is no room.
-func (s *store[T]) admit(item runtime.Object) *T {
+// trim converts an object. It returns nil for one that is not kept.
+func (s *store[T]) trim(item runtime.Object) *T {
 	// Roles and bindings can have any name. A repaired one would no longer identify its object.
 	if name := nameOf(item).Name; len(name) > MaxNameBytes || !utf8.ValidString(name) {
 		return nil
 	}
 	repairText(reflect.ValueOf(item))
-	o, keys := s.feed.Trim(item)
-	switch {
-	case o == nil:
-		s.account.release(nameOf(item))
-		return nil
-	case s.account.charge(nameOf(item), sizeOf(o)+int64(keys)*indexBytes):
-		return o
-	case s.feed.Stub == nil, !s.account.has(nameOf(item)):
-		return nil
-	}
-	if stub := s.feed.Stub(o); sizeOf(stub) <= maxStubBytes {
-		return stub
-	}
-	return nil
+	return s.feed.Trim(item)
 }
 
 // Add implements [cache.ReflectorStore].
@@ -187,32 +148,23 @@ func (s *store[T]) Add(item any) error { return s.Update(item) }
 
 // Update implements [cache.ReflectorStore].
 func (s *store[T]) Update(item any) error {
-	s.feed.Update(nameOf(item), s.admit(item.(runtime.Object)))
+	s.feed.Update(nameOf(item), s.trim(item.(runtime.Object)))
 	return nil
 }
 
 // Delete implements [cache.ReflectorStore].
 func (s *store[T]) Delete(item any) error {
-	s.account.release(nameOf(item))
 	s.feed.Update(nameOf(item), nil)
 	return nil
 }
 
 // Replace implements [cache.ReflectorStore].
 func (s *store[T]) Replace(items []any, _ string) error {
-	var objects []*T
-	names := sets.New[types.NamespacedName]()
-	for _, item := range items {
-		l := item.(*listed[T])
-		names.Insert(l.name)
-		if l.trimmed != nil {
-			objects = append(objects, l.trimmed)
-		}
+	objects := make([]*T, len(items))
+	for i, item := range items {
+		objects[i] = item.(*listed[T]).trimmed
 	}
-	s.account.keepOnly(names)
-	s.hasWatched = false
 	s.feed.Replace(objects)
-	s.account.finishList()
 	return nil
 }
 

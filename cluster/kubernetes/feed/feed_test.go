@@ -84,13 +84,12 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 type kept struct {
 	name types.NamespacedName
-	text string // empty in a stub
 }
 
-// TestFloodCostsOnlyItsNamespace lists more large objects than fit in a page or in memory.
-func TestFloodCostsOnlyItsNamespace(t *testing.T) {
+// TestLargeObjectsAreAllKept lists more large objects than fit in a page.
+func TestLargeObjectsAreAllKept(t *testing.T) {
 	api := &fakeAPI{deleted: make(chan []corev1.ConfigMap)}
-	api.add("flood", 12, 500<<10)
+	api.add("large", 12, 500<<10)
 	api.add("shop", 100, 1<<10)
 	server := httptest.NewServer(api)
 	t.Cleanup(server.Close)
@@ -98,7 +97,7 @@ func TestFloodCostsOnlyItsNamespace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := NewClient(typed, 4<<20)
+	client, err := NewClient(typed)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,8 +109,7 @@ func TestFloodCostsOnlyItsNamespace(t *testing.T) {
 	objects := make(map[types.NamespacedName]*kept)
 	f := Feed[kept]{
 		Resource: kube.ConfigMaps,
-		Trim:     func(o runtime.Object) (*kept, int) { return &kept{nameOf(o), o.(*corev1.ConfigMap).Data["text"]}, 0 },
-		Stub:     func(o *kept) *kept { return &kept{name: o.name} },
+		Trim:     func(o runtime.Object) *kept { return &kept{nameOf(o)} },
 		Update: func(name types.NamespacedName, _ *kept) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -132,52 +130,24 @@ func TestFloodCostsOnlyItsNamespace(t *testing.T) {
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	wg.Go(func() { f.Run(t.Context(), client) })
-	await := func(want map[string]int, overflowing ...string) {
+	await := func(want map[string]int) {
 		t.Helper()
 		wait.For(t, time.Minute, "the objects are as expected", func() error {
 			mu.Lock()
 			defer mu.Unlock()
 			got := make(map[string]int)
-			for name, o := range objects {
-				if o.text == "" {
-					name.Namespace += " stub"
-				}
+			for name := range objects {
 				got[name.Namespace]++
 			}
-			if !maps.Equal(got, want) || !slices.Equal(client.Overflowing(), overflowing) {
-				return fmt.Errorf("got %v with %v overflowing, want %v with %v", got, client.Overflowing(), want, overflowing)
+			if !maps.Equal(got, want) {
+				return fmt.Errorf("got %v, want %v", got, want)
 			}
 			return nil
 		})
 	}
-	await(map[string]int{"flood": 4, "flood stub": 8, "shop": 100}, "flood")
+	await(map[string]int{"large": 12, "shop": 100})
 	api.deleteFirst(9)
-	await(map[string]int{"flood": 3, "shop": 100})
-}
-
-func TestNamespaceKeepsWhatItHas(t *testing.T) {
-	a := newBudget(1000).open()
-	for i, step := range []struct {
-		namespace, name string
-		size            int64
-		want            bool
-	}{
-		{"shop", "a", 400, true},
-		{"flood", "a", 301, false},
-		{"flood", "a", 300, true},
-		{"shop", "a", 400, true}, // although only 300 are free
-		{"shop", "b", 1, false},
-		{"small", "a", 100, true},
-		{"", "node", 500, true},
-	} {
-		if got := a.charge(types.NamespacedName{Namespace: step.namespace, Name: step.name}, step.size); got != step.want {
-			t.Errorf("step %d: charge() = %t, want %t", i, got, step.want)
-		}
-	}
-	a.keepOnly(nil)
-	if b := a.budget; b.free != 1000 || len(b.used)+len(b.missing) != 0 {
-		t.Errorf("without objects: free %d, used %v, missing %v", b.free, b.used, b.missing)
-	}
+	await(map[string]int{"large": 3, "shop": 100})
 }
 
 func TestInvalidTextIsRepaired(t *testing.T) {
@@ -186,16 +156,16 @@ func TestInvalidTextIsRepaired(t *testing.T) {
 		ObjectMeta: metav1.ObjectMeta{Annotations: map[string]string{"note": bad}},
 		Spec:       corev1.PodSpec{Containers: []corev1.Container{{Env: []corev1.EnvVar{{Value: bad}}}}, PriorityClassName: bad, RuntimeClassName: new(bad)},
 	}
-	trim := func(o runtime.Object) (*string, int) {
+	trim := func(o runtime.Object) *string {
 		p := o.(*corev1.Pod)
 		got := []string{p.Annotations["note"], p.Spec.Containers[0].Env[0].Value, p.Spec.PriorityClassName, *p.Spec.RuntimeClassName}
 		if !slices.Equal(got, slices.Repeat([]string{repaired}, len(got))) {
 			t.Errorf("got %q", got)
 		}
-		return nil, 0
+		return nil
 	}
-	s := &store[string]{feed: Feed[string]{Trim: trim}, account: newBudget(4 << 20).open()}
-	s.admit(pod)
+	s := &store[string]{feed: Feed[string]{Trim: trim}}
+	s.trim(pod)
 }
 
 func TestShortTextKeepsNoLargeBuffer(t *testing.T) {
@@ -214,57 +184,11 @@ func TestShortTextKeepsNoLargeBuffer(t *testing.T) {
 		t.Errorf("%d repaired texts of %d bytes hold %d bytes", len(texts), len(texts[0]), held)
 	}
 	goruntime.KeepAlive(texts)
-	if n := sizeOf([]string{"a", strings.Repeat("b", size)}[:1]); n < size {
-		t.Errorf("a slice that hides %d bytes is charged %d", size, n)
-	}
 }
 
-func TestNoObjectEscapesTheBudget(t *testing.T) {
-	s := &store[kept]{account: newBudget(1).open(), feed: Feed[kept]{
-		Trim: func(o runtime.Object) (*kept, int) { return &kept{name: nameOf(o)}, 0 },
-		Stub: func(o *kept) *kept { return o },
-	}}
-	admit := func(namespace, name string) bool {
-		return s.admit(&corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}}) != nil
-	}
-	if admit("flood", "a\xff") {
+func TestInvalidNameIsNotRepaired(t *testing.T) {
+	s := &store[kept]{feed: Feed[kept]{Trim: func(o runtime.Object) *kept { return &kept{name: nameOf(o)} }}}
+	if s.trim(&corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "a\xff"}}) != nil {
 		t.Error("an object was kept under another name than its own")
 	}
-	stubs := 0
-	for i := range 2 * maxRefused {
-		if admit("flood", strconv.Itoa(i)) {
-			stubs++
-		}
-	}
-	if !admit("shop", "a") || stubs != maxRefused || s.account.canRestore() {
-		t.Errorf("%d stubs and %d charges, want %d and one of another namespace", stubs, len(s.account.charges), maxRefused)
-	}
-	s.account.release(types.NamespacedName{Namespace: "flood", Name: "0"})
-	if !s.account.canRestore() {
-		t.Error("no list will find the objects that were left out")
-	}
-}
-
-func TestIndexesShrink(t *testing.T) {
-	heap := func() int {
-		var stats goruntime.MemStats
-		goruntime.GC()
-		goruntime.ReadMemStats(&stats)
-		return int(stats.HeapAlloc)
-	}
-	const peak = 1000
-	sets, before := make([]map[int]bool, 2000), heap()
-	for i := range sets {
-		sets[i] = map[int]bool{}
-		for n := range peak {
-			sets[i][n] = true
-		}
-		for n := range peak - 1 {
-			sets[i] = Remove(sets[i], n)
-		}
-	}
-	if each := (heap() - before) / len(sets); each > 4*peak || !sets[0][peak-1] {
-		t.Errorf("a set takes %d bytes for %v", each, sets[0])
-	}
-	goruntime.KeepAlive(sets)
 }

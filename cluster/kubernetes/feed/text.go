@@ -41,6 +41,6 @@ func repair(s string) string {
 	if utf8.ValidString(s) {
 		return s
 	}
-	// The result can be far shorter than its buffer, and only its length is charged.
+	// The result can be far shorter than its buffer, which it would keep in memory.
 	return strings.Clone(strings.ToValidUTF8(s, string(utf8.RuneError)))
 }

@@ -53,7 +53,7 @@ func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, cr
 			o.declared = append(o.declared, d.declare(&c))
 		}
 	}
-	if d.budget.exceeded() {
+	if d.isFull() {
 		o.declared, o.tooLarge = nil, fmt.Sprintf("its variables and mounted files take more than %d MiB", maxDeclaredBytes>>20)
 		return
 	}
@@ -67,11 +67,11 @@ func (o *object) setContainers(meta *metav1.ObjectMeta, spec *corev1.PodSpec, cr
 
 // A declarer describes the containers of a pod or template. It names ConfigMaps and Secrets
 // without reading them, which the servers may not do. Its results share the files of a volume
-// and the value of a field, and are incomplete once the budget is exceeded.
+// and the value of a field, and are incomplete once they exceed maxDeclaredBytes.
 type declarer struct {
 	meta      *metav1.ObjectMeta
 	spec      *corev1.PodSpec
-	budget    budget
+	size      int // bytes of the results, with each counted as often as it is used
 	volumes   map[string]*corev1.Volume
 	resources map[string]corev1.ResourceRequirements // by container
 	filled    sets.Set[string]                       // the volumes that an init container mounts
@@ -79,7 +79,7 @@ type declarer struct {
 	escaped   map[string]string                      // by value
 }
 
-// A content is the files of a volume, and the bytes that each mount of it is charged.
+// A content is the files of a volume, and their size in bytes.
 type content struct {
 	files []*carrierv1.DeclaredVariable
 	size  int
@@ -87,7 +87,7 @@ type content struct {
 
 func newDeclarer(meta *metav1.ObjectMeta, spec *corev1.PodSpec) *declarer {
 	d := &declarer{
-		meta: meta, spec: spec, budget: maxDeclaredBytes, volumes: indexVolumes(spec), filled: sets.New[string](),
+		meta: meta, spec: spec, volumes: indexVolumes(spec), filled: sets.New[string](),
 		resources: map[string]corev1.ResourceRequirements{}, contents: map[string]content{}, escaped: map[string]string{},
 	}
 	for _, c := range spec.Containers {
@@ -102,11 +102,14 @@ func newDeclarer(meta *metav1.ObjectMeta, spec *corev1.PodSpec) *declarer {
 	return d
 }
 
-// add appends v to list if the budget covers it.
+func (d *declarer) isFull() bool { return d.size > maxDeclaredBytes }
+
+// add appends v to list, unless the results are too large.
 func (d *declarer) add(list []*carrierv1.DeclaredVariable, v *carrierv1.DeclaredVariable) []*carrierv1.DeclaredVariable {
-	if d.budget.exceeded() || !d.budget.spend(entryBytes+proto.Size(v)) {
+	if d.isFull() {
 		return nil
 	}
+	d.size += proto.Size(v)
 	return append(list, v)
 }
 
@@ -147,18 +150,18 @@ func (d *declarer) declare(c *corev1.Container) *carrierv1.DeclaredContainer {
 	return out
 }
 
-// mount returns the files of a volume mount, and charges them.
+// mount returns the files of a volume mount.
 func (d *declarer) mount(m corev1.VolumeMount) []*carrierv1.DeclaredVariable {
 	if m.SubPathExpr != "" {
 		return d.add(nil, &carrierv1.DeclaredVariable{Source: &carrierv1.DeclaredVariable_Field{Field: "subPathExpr"}})
 	}
 	if c, ok := d.contents[m.Name]; ok {
-		d.budget.spend(c.size)
+		d.size += c.size
 		return c.files
 	}
-	before := d.budget
+	before := d.size
 	files := slices.Clip(d.listFiles(m.Name))
-	d.contents[m.Name] = content{files, int(before - d.budget)}
+	d.contents[m.Name] = content{files, d.size - before}
 	return files
 }
 
@@ -226,7 +229,7 @@ func (d *declarer) listProjections(volume string) (_ []corev1.VolumeProjection, 
 
 // setField sets v to a field of the downward API, if the metadata or the spec has it.
 func (d *declarer) setField(v *carrierv1.DeclaredVariable, field string) {
-	if d.budget.exceeded() {
+	if d.isFull() {
 		return
 	}
 	var value string

@@ -42,11 +42,11 @@ type fixture struct {
 	written int
 }
 
-func newUnsynced(t testing.TB, apiServer string, memory int64) *fixture {
+func newUnsynced(t testing.TB, apiServer string) *fixture {
 	fx := &fixture{Machine: fsm.New(fsm.Options{}), t: t}
 	client, err := kube.NewClient(&rest.Config{Host: apiServer})
 	fx.must(err)
-	feeds, err := feed.NewClient(client, memory)
+	feeds, err := feed.NewClient(client)
 	fx.must(err)
 	fx.inv = New(Config{
 		Feeds: feeds, Core: fx, Logger: slog.New(slog.DiscardHandler),
@@ -57,7 +57,7 @@ func newUnsynced(t testing.TB, apiServer string, memory int64) *fixture {
 }
 
 func newFixture(t testing.TB) *fixture {
-	fx := newUnsynced(t, "127.0.0.1:1", 1<<30)
+	fx := newUnsynced(t, "127.0.0.1:1")
 	for _, s := range sources {
 		fx.inv.replace(s.kind, nil)
 		fx.inv.setProblem(s.kind, nil)

@@ -3,14 +3,12 @@
 package inventory
 
 import (
-	"math"
 	"net/netip"
 	"slices"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/cluster/catalog"
-	"trivet/cluster/kubernetes/feed"
 	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -25,7 +23,7 @@ func (x index[K]) link(key K, o *object, add bool) {
 	case add:
 		x[key].Insert(o)
 	default:
-		x[key] = feed.Remove(x[key], o)
+		delete(x[key], o)
 		if len(x[key]) == 0 {
 			delete(x, key)
 		}
@@ -209,35 +207,27 @@ func defined(objects sets.Set[*object]) []id {
 	return found.UnsortedList()
 }
 
-// selected returns the pods and controllers that a Service selects, as far as b lasts.
-func (g *graph) selected(service *object, b *budget) (out []*object) {
+// selected returns the pods and controllers that a Service selects.
+func (g *graph) selected(service *object) (out []*object) {
 	var fewest sets.Set[*object]
-	b.spend(comparisonBytes * len(service.selector))
 	for i, label := range service.selector {
 		if set := g.byLabel[scoped{service.namespace, label}]; i == 0 || len(set) < len(fewest) {
 			fewest = set
 		}
 	}
 	for o := range fewest {
-		if b.exceeded() {
-			break
-		}
-		if service.selects(o, b) {
+		if service.selects(o) {
 			out = append(out, o)
 		}
 	}
 	return out
 }
 
-// servicesOf returns the sorted names of the Services that select a pod or controller, as far as
-// b lasts.
-func (g *graph) servicesOf(o *object, b *budget) (names []string) {
+// servicesOf returns the sorted names of the Services that select a pod or controller.
+func (g *graph) servicesOf(o *object) (names []string) {
 	for _, label := range o.labels {
 		for service := range g.bySelector[scoped{o.namespace, label}] {
-			if b.exceeded() {
-				return nil
-			}
-			if service.selects(o, b) {
+			if service.selects(o) {
 				names = append(names, service.name)
 			}
 		}
@@ -246,10 +236,9 @@ func (g *graph) servicesOf(o *object, b *budget) (names []string) {
 	return names
 }
 
-// addDependents adds the workloads whose description includes o, which may be nil. Some are
-// missing if b is exceeded.
-func (g *graph) addDependents(found sets.Set[id], o *object, b *budget) {
-	if o == nil || !b.spend(entryBytes*(1+len(g.byTemplate[o.id]))) {
+// addDependents adds the workloads whose description includes o, which may be nil.
+func (g *graph) addDependents(found sets.Set[id], o *object) {
+	if o == nil {
 		return
 	}
 	if w, ok := g.workloadOf(o); ok {
@@ -258,36 +247,23 @@ func (g *graph) addDependents(found sets.Set[id], o *object, b *budget) {
 	for rollout := range g.byTemplate[o.id] {
 		found.Insert(rollout.id)
 	}
-	for _, member := range g.selected(o, b) {
-		g.addDependents(found, member, b)
+	for _, member := range g.selected(o) {
+		g.addDependents(found, member)
 	}
 	for service := range o.routes {
-		if !b.spend(entryBytes) {
-			return
-		}
-		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}], b)
+		g.addDependents(found, g.objects[id{catalog.Service, o.namespace, service}])
 	}
 }
 
 // backendsOf returns the workloads whose pods a Service selects or, if there are none,
 // those whose templates it selects.
 func (g *graph) backendsOf(service *object) []id {
-	// The answer decides about access and must be complete. One Service reads each object once.
-	unlimited := budget(math.MaxInt)
-	return g.backendsWithin(service, &unlimited)
-}
-
-// backendsWithin is like backendsOf, but returns nothing if b is exceeded.
-func (g *graph) backendsWithin(service *object, b *budget) []id {
 	live, all := sets.New[id](), sets.New[id]()
-	for _, o := range g.selected(service, b) {
-		g.addDependents(all, o, b)
+	for _, o := range g.selected(service) {
+		g.addDependents(all, o)
 		if w, ok := g.workloadOf(o); ok && o.pod != nil && o.pod.GetPhase() != commandv1.PodPhase_POD_PHASE_TERMINATING {
 			live.Insert(w)
 		}
-	}
-	if b.exceeded() {
-		return nil
 	}
 	if len(live) > 0 {
 		return live.UnsortedList()

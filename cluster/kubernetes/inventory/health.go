@@ -120,9 +120,5 @@ func (v *Inventory) Check() health.Check {
 			c.Message += "; " + errs.From(err).Message
 		}
 	}
-	if namespaces := v.cfg.Feeds.Overflowing(); len(namespaces) > 0 && c.Level == health.OK {
-		err := errs.From(errOverflow(namespaces[0]))
-		c.Level, c.Message, c.Hint = health.Warning, err.Message, err.Hint
-	}
 	return c
 }

@@ -12,13 +12,6 @@ import (
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 
-// maxHostBytes bounds the search for the ports of a namespace's hosts.
-const maxHostBytes = 2 << 20
-
-// fewPorts is the number of ports that a Service may have at no charge. [catalog.HostList] limits
-// the number of Services.
-const fewPorts = 16
-
 func (o *object) hasHostname() bool { return o != nil && o.subdomain != "" }
 
 // HostNamespaces implements [catalog.Catalog].
@@ -41,41 +34,23 @@ func (v *Inventory) AddAPIServer(list *catalog.HostList) {
 func (v *Inventory) AddHosts(list *catalog.HostList, namespace string) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	services, work := sortByName(v.graph.services[namespace].UnsortedList()), budget(maxHostBytes)
-	canAfford := func(service *object) bool {
-		if len(service.ports) <= fewPorts || work.spend(comparisonBytes*len(service.ports)) {
-			return true
-		}
-		list.MarkIncomplete(namespace)
-		return false
-	}
+	services := sortByName(v.graph.services[namespace].UnsortedList())
 	for _, service := range services {
-		if !canAfford(service) {
-			continue
-		}
 		ports := service.listPorts()
 		// The name of a headless Service leads to all ports of its pods.
 		if len(service.ips) == 0 && len(service.selector) > 0 {
 			service.addTargetPorts(ports)
-			for _, member := range v.graph.selected(service, &work) {
-				if work.spend(entryBytes) {
-					work.spend(comparisonBytes * ports.AddContainers(member.containers))
-				}
+			for _, member := range v.graph.selected(service) {
+				ports.AddContainers(member.containers)
 			}
 		}
 		if !list.Add(service.toHost(), ports) {
 			return
 		}
 	}
-	if work.exceeded() || v.isOverflowing(namespace) {
-		list.MarkIncomplete(namespace)
-	}
 	for _, service := range services {
 		// Pods that are not ready are listed too, so that a name does not come and go with a probe.
 		for _, pod := range sortByName(v.graph.bySubdomain[scoped{namespace, service.name}].UnsortedList()) {
-			if !canAfford(service) {
-				return
-			}
 			ports := service.listPorts()
 			service.addTargetPorts(ports)
 			ports.AddContainers(pod.containers)

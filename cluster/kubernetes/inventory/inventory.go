@@ -17,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/utils/lru"
 
-	"trivet/cluster/auth/limits"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/kubernetes/feed"
@@ -49,7 +48,7 @@ type Inventory struct {
 	catalog.Hub
 	cfg     Config
 	history catalog.History
-	peers   *lru.Cache // cachedPeer by the UID of a Service, and *peerWork by asker
+	peers   *lru.Cache // cachedPeer by the UID of a Service
 
 	mu      sync.RWMutex
 	graph   *graph                 // guarded by mu
@@ -57,15 +56,13 @@ type Inventory struct {
 	loaded  sets.Set[string]       // guarded by mu; the kinds that have been listed
 	// problems has the reason why each kind is out of date, or nil. Guarded by mu.
 	problems map[string]error
-	// walks has what is left of maxWalkBytes in each namespace's current period. Guarded by mu.
-	walks map[string]*budget
 }
 
 // New returns an Inventory that is empty until [Inventory.Run] fills it.
 func New(cfg Config) *Inventory {
 	v := &Inventory{
 		cfg: cfg, peers: lru.New(maxCachedPeers), graph: newGraph(), loaded: sets.New[string](),
-		problems: make(map[string]error), walks: make(map[string]*budget),
+		problems: make(map[string]error),
 	}
 	for _, s := range sources {
 		v.problems[s.kind] = errLoading
@@ -78,7 +75,7 @@ func New(cfg Config) *Inventory {
 func (v *Inventory) update(key id, o *object) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	old, affected, work := v.graph.objects[key], sets.New[id](), v.walkBudgetLocked(key.namespace)
+	old, affected := v.graph.objects[key], sets.New[id]()
 	v.recordLocked(old, o)
 	if v.graph.set(key, o) {
 		v.resetNetworkLocked()
@@ -87,35 +84,12 @@ func (v *Inventory) update(key id, o *object) {
 		v.Invalidate(catalog.Topic{Hosts: true})
 	}
 	for _, version := range []*object{old, o} {
-		v.graph.addDependents(affected, version, work)
+		v.graph.addDependents(affected, version)
 		if version != nil && version.pod.GetNode() != "" {
 			v.Invalidate(catalog.Topic{Node: version.pod.GetNode()})
 		}
 	}
-	for w := range affected {
-		work.spend(publishBytes + entryBytes*len(v.graph.byName[scoped{w.namespace, w.name}]))
-	}
-	if !work.exceeded() {
-		v.publishLocked(affected.UnsortedList()...)
-	}
-}
-
-// walkBudgetLocked returns what the updates of a namespace may still spend in this period. If
-// they exceed it, the whole namespace is announced once, when the period ends.
-func (v *Inventory) walkBudgetLocked(namespace string) *budget {
-	if v.walks[namespace] == nil {
-		work := budget(maxWalkBytes)
-		v.walks[namespace] = &work
-		time.AfterFunc(walkPeriod, func() {
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			delete(v.walks, namespace)
-			if work.exceeded() {
-				v.Publish(catalog.Key{Namespace: namespace})
-			}
-		})
-	}
-	return v.walks[namespace]
+	v.publishLocked(affected.UnsortedList()...)
 }
 
 // replace sets all objects of a kind.
@@ -169,29 +143,34 @@ func (v *Inventory) nameLocked(w id) string {
 
 // Get implements [catalog.Catalog]. A workload that is too large is failed and has no parts.
 func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
-	row, _ := v.Read(catalog.Key{Namespace: namespace, Name: name}, maxAssemblyBytes)
+	row, _ := v.read(catalog.Key{Namespace: namespace, Name: name}) // Find and Hold report the error
 	return row, row != nil
 }
 
 // Read implements [catalog.Catalog].
-func (v *Inventory) Read(key catalog.Key, limit int) (row *commandv1.WorkloadRow, cost int) {
-	row, cost, _ = v.read(key, limit) // Find and Hold report the error
-	return row, cost
+func (v *Inventory) Read(key catalog.Key, _ int) (row *commandv1.WorkloadRow, cost int) {
+	row, _ = v.Get(key.Namespace, key.Name)
+	return row, 0
 }
 
-// read is Read with the error of [graph.assemble].
-func (v *Inventory) read(key catalog.Key, limit int) (row *commandv1.WorkloadRow, cost int, err error) {
+// read is Get with the error of [graph.assemble]. The row is nil if the workload does not exist.
+func (v *Inventory) read(key catalog.Key) (*commandv1.WorkloadRow, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	w, ok := v.workloadLocked(key)
 	if !ok {
-		return nil, 0, nil
+		return nil, nil
 	}
-	own := v.graph.sizeOfPods(w)
-	granted := budget(min(own+limit, maxAssemblyBytes))
-	left := granted
-	row, err = v.graph.assemble(w, key.Name, &left)
-	return row, max(int(granted-left)-own, 0), err
+	return v.graph.assemble(w, key.Name)
+}
+
+// checkStorable returns an error if w, which may be nil, is too large for the replicated state.
+func checkStorable(w *commandv1.WorkloadRow) error {
+	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
+		return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "the %d pods of workload %s take %d bytes, more than %d",
+			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
+	}
+	return nil
 }
 
 // workloadLocked is the inverse of nameLocked. It looks at one object, because any number of
@@ -263,9 +242,6 @@ func (v *Inventory) Find(namespace, text string) (catalog.Target, error) {
 	if slices.ContainsFunc(sources, func(s source) bool { return !s.optional && !v.loaded.Has(s.kind) }) {
 		return catalog.Target{}, cmp.Or[error](v.errLocked(), errLoading)
 	}
-	if v.isOverflowing(namespace) {
-		return catalog.Target{}, errOverflow(namespace) // a Service or an Ingress may be missing
-	}
 	target, err := v.findLocked(namespace, ref)
 	if problem := v.problems[catalog.Rollout]; problem != nil && errs.Code(err) == codes.NotFound {
 		return catalog.Target{}, errs.From(err).WithHint("Argo Rollouts were not searched: %v", problem)
@@ -289,12 +265,9 @@ func (v *Inventory) findLocked(namespace string, ref catalog.Ref) (catalog.Targe
 	if err != nil {
 		return catalog.Target{}, err
 	}
-	rows, work := make([]*commandv1.WorkloadRow, len(workloads)), budget(maxAssemblyBytes)
+	rows := make([]*commandv1.WorkloadRow, len(workloads))
 	for i, w := range workloads {
-		rows[i], err = v.graph.assemble(w, v.nameLocked(w), &work)
-		if work.exceeded() && len(workloads) > 1 {
-			err = errAssemblyTooLarge(id{ref.Kind, namespace, ref.Name})
-		}
+		rows[i], err = v.graph.assemble(w, v.nameLocked(w))
 		if err != nil {
 			return catalog.Target{}, err
 		}
@@ -316,13 +289,7 @@ func (v *Inventory) Resolve(ctx context.Context, namespace, ref string) (catalog
 	defer changes.Close()
 	timeout := time.After(appearTimeout)
 	for {
-		var target catalog.Target
-		err := limits.Work(ctx, func() (err error) {
-			if target, err = v.Find(namespace, ref); err != nil {
-				return err
-			}
-			return limits.Keep(ctx, catalog.SizeOf(target.Workloads()...))
-		})
+		target, err := v.Find(namespace, ref)
 		if errs.Code(err) != codes.NotFound {
 			return target, err
 		}
@@ -341,16 +308,9 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
 		return nil
 	}
-	err := limits.Work(ctx, func() error {
-		_, _, err := v.read(keyOf(w), maxAssemblyBytes)
+	_, err := v.read(keyOf(w))
+	if err := cmp.Or(err, checkStorable(w)); err != nil {
 		return err
-	})
-	if err != nil {
-		return err
-	}
-	if size := proto.Size(w); size > fsm.MaxWorkloadBytes {
-		return errs.New(codes.ResourceExhausted, fsm.ReasonTooLarge, "the %d pods of workload %s take %d bytes, more than %d",
-			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
 	}
 	op := &commandv1.HoldWorkload{SessionId: session, Workload: diff(nil, w).GetWorkload()}
 	_, err = v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})

@@ -377,21 +377,21 @@ func TestRefusedStartIsRetriedLater(t *testing.T) {
 	var proposals []int
 	now := time.Now()
 	for _, after := range []time.Duration{0, sweepInterval, startRetry} {
-		fx.mirror.refreshRouted(now.Add(after))
+		fx.mirror.refreshRouted()
 		proposals = append(proposals, len(fx.mirror.planRouted(now.Add(after))))
 	}
 	fx.expect("proposals", proposals, "[1 0 1]")
 }
 
-func TestAnnotationsCannotFillState(t *testing.T) {
+func TestEveryAnnotatedWorkloadIsStored(t *testing.T) {
 	fx := newFixture(t)
-	const pods, parts = 8, 5
+	const pods = 8
 	for i := range pods {
 		fx.put("Pod", fmt.Sprint("web-", i), `annotations: {trivet.dev/routed-ports: "80"}, `,
-			fmt.Sprintf("spec: {nodeName: n1, containers: [{name: app, livenessProbe: {exec: {command: [%s]}}}]}", strings.Repeat("x", maxRoutedBytes/parts)))
+			fmt.Sprintf("spec: {nodeName: n1, containers: [{name: app, livenessProbe: {exec: {command: [%s]}}}]}", strings.Repeat("x", 200<<10)))
 	}
 	fx.mirror.sweep(t.Context(), time.Now())
-	fx.expect("stored workloads", fx.Root().Len(fsm.TableWorkloads), fmt.Sprint(parts-1))
+	fx.expect("stored workloads", fx.Root().Len(fsm.TableWorkloads), fmt.Sprint(pods))
 }
 
 func TestDeclaredVolumes(t *testing.T) {
@@ -479,7 +479,7 @@ func TestRun(t *testing.T) {
 		}
 	}))
 	t.Cleanup(api.Close)
-	fx := newUnsynced(t, api.URL, 1<<30)
+	fx := newUnsynced(t, api.URL)
 	_, err := fx.inv.Find("shop", "x")
 	fx.expect("reason before the first list", errs.Reason(err), kube.ReasonUnavailable)
 	var wg sync.WaitGroup
@@ -504,39 +504,6 @@ func TestRun(t *testing.T) {
 		return nil
 	})
 	fx.find("job/x")
-}
-
-// TestNamespaceWithoutMemory lists a pod whose labels would take more memory than there is.
-func TestNamespaceWithoutMemory(t *testing.T) {
-	labels := strings.Join(repeat(5000, func(i int) string { return fmt.Sprintf(`"l%d": ""`, i) }), ",")
-	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s := sources[slices.IndexFunc(sources, func(s source) bool { return strings.HasSuffix(r.URL.Path, "/"+s.resource.Resource) })]
-		w.Header().Set("Content-Type", "application/json")
-		var items string
-		if s.kind == catalog.Pod {
-			items = `{"metadata": {"namespace": "flood", "name": "big", "labels": {` + labels + `}}, "status": {"podIPs": [{"ip": "10.0.0.1"}]}},
-				{"metadata": {"namespace": "shop", "name": "web"}}`
-		}
-		if r.FormValue("watch") == "" {
-			_, _ = fmt.Fprintf(w, `{"apiVersion": %q, "kind": "%sList", "items": [%s]}`, s.resource.GroupVersion(), s.kind, items)
-			return
-		}
-		w.(http.Flusher).Flush()
-		<-r.Context().Done()
-	}))
-	t.Cleanup(api.Close)
-	fx := newUnsynced(t, api.URL, 1<<20)
-	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait)
-	wg.Go(func() { fx.inv.Run(t.Context()) })
-
-	wait.Until(t, "health names the namespace", func() bool { return strings.Contains(fx.inv.Check().Message, `namespace "flood"`) })
-	fx.find("web")
-	_, err := fx.inv.Find("flood", "big")
-	fx.expect("reason", errs.Reason(err), fsm.ReasonTooLarge)
-	row, _ := fx.inv.Get("flood", "big")
-	fx.expect("state", row.GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
-	fx.expect("owner of its address", fx.inv.OwnersOf(netip.MustParseAddrPort("10.0.0.1:80"))[0].Namespace, "flood")
 }
 
 // BenchmarkPodChange applies a pod event and rebuilds its workload, with 30,000 pods in one namespace.

@@ -8,13 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -25,7 +22,6 @@ import (
 	"trivet/fsm"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 func (fx *fixture) store(kind string, obj kruntime.Object) {
@@ -156,54 +152,6 @@ func TestObjectsCostInProportionToTheirSize(t *testing.T) {
 	}
 }
 
-func TestObjectsDoNotMultiply(t *testing.T) {
-	const n = 1000
-	fx := newFixture(t)
-	name := func(i int) string { return fmt.Sprint("a-service-of-web-", i) }
-	for i := range n {
-		fx.store(catalog.Service, &corev1.Service{
-			ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: name(i)}, Spec: corev1.ServiceSpec{Selector: map[string]string{"app": "web"}},
-		})
-	}
-	for i := range n {
-		fx.store(catalog.Pod, newForeignPod(fmt.Sprint("web-", i), "X"))
-	}
-	fx.expectTooLarge("web", "pods, Services and Ingresses")
-
-	// Finding the workloads behind this Ingress would visit each pod for each Service.
-	changes := fx.inv.Watch(catalog.Topic{Namespace: "shop"})
-	defer changes.Close()
-	ingress := &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "in"}}
-	ingress.Spec.Rules = repeat(n, func(i int) (r networkingv1.IngressRule) {
-		r.HTTP = &networkingv1.HTTPIngressRuleValue{Paths: []networkingv1.HTTPIngressPath{
-			{Backend: networkingv1.IngressBackend{Service: &networkingv1.IngressServiceBackend{Name: name(i)}}},
-		}}
-		return r
-	})
-	ingress.Status.LoadBalancer.Ingress = repeat(n, func(i int) networkingv1.IngressLoadBalancerIngress {
-		return networkingv1.IngressLoadBalancerIngress{Hostname: name(i)}
-	})
-	if cost := allocatedBy(func() { trim(kindIngress, ingress) }); cost > 64*ingress.Size() {
-		t.Errorf("an Ingress of %d bytes allocated %d", ingress.Size(), cost)
-	}
-	fx.store(kindIngress, ingress)
-	awaitWholeNamespace(t, changes)
-}
-
-// awaitWholeNamespace waits until all of the namespace "shop", and nothing else, is announced.
-func awaitWholeNamespace(t *testing.T, changes *catalog.Subscription) {
-	t.Helper()
-	for range changes.Changed() {
-		keys, all := changes.Take()
-		if all {
-			t.Fatal("an update invalidated every namespace")
-		}
-		if slices.Contains(keys, catalog.Key{Namespace: "shop"}) {
-			return
-		}
-	}
-}
-
 func newDeployment(namespace, name string, labels map[string]string) *appsv1.Deployment {
 	return &appsv1.Deployment{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name},
@@ -215,25 +163,6 @@ func newService(namespace, name string, selector map[string]string, ports int) *
 	return &corev1.Service{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.ServiceSpec{
 		Selector: selector, Ports: repeat(ports, func(i int) corev1.ServicePort { return corev1.ServicePort{Port: int32(i + 1), Protocol: "TCP"} }),
 	}}
-}
-
-func TestHostsDoNotMultiplyPortsWithPods(t *testing.T) {
-	const ports, pods = 20_000, 100
-	fx, service := newFixture(t), newService("shop", "db", nil, ports)
-	for i := range service.Spec.Ports {
-		service.Spec.Ports[i].Protocol = corev1.ProtocolSCTP // these count toward no other limit
-	}
-	fx.store(catalog.Service, service)
-	for i := range pods {
-		pod := newPod(fmt.Sprint("db-", i))
-		pod.Spec.Hostname, pod.Spec.Subdomain = pod.Name, "db"
-		fx.store(catalog.Pod, pod)
-	}
-	var list catalog.HostList
-	fx.inv.AddHosts(&list, "shop")
-	if n := len(list.Hosts); n < 2 || n*ports*comparisonBytes > maxHostBytes || len(list.Incomplete) != 1 {
-		t.Errorf("listed %d hosts, and %q as incomplete", n, list.Incomplete)
-	}
 }
 
 func TestPartsOfAWorkloadAreBounded(t *testing.T) {
@@ -271,42 +200,37 @@ func newForeignPod(name, kind string) *corev1.Pod {
 	return pod
 }
 
-func TestListingHasABudgetForEachNamespace(t *testing.T) {
+func TestEveryWorkloadOfALargeNamespaceIsComplete(t *testing.T) {
 	const workloads = 200
 	fx, labels := newFixture(t), newPod("").Labels
 	fx.store(catalog.Service, newService("shop", "wide", labels, maxPorts))
 	for i := range workloads {
 		fx.store(catalog.Deployment, newDeployment("shop", fmt.Sprint("web-", i), labels))
 	}
-	fx.store(catalog.Service, newService("tools", "web", labels, 1))
-	fx.store(catalog.Deployment, newDeployment("tools", "web", labels))
-	listing, rows := catalog.NewListing(t.Context(), fx.inv, func(string) bool { return true }), map[catalog.Key]*commandv1.WorkloadRow{}
-	get := func(keys ...catalog.Key) (ports, failed int) {
-		for _, key := range keys {
-			rows[key], _ = listing.Get(key)
+	ports := 0
+	for _, key := range fx.inv.List("shop") {
+		row, _ := fx.inv.Get(key.Namespace, key.Name)
+		for _, s := range row.GetKubernetes().GetServices() {
+			ports += len(s.GetPorts())
 		}
-		for _, row := range rows {
-			for _, s := range row.GetKubernetes().GetServices() {
-				ports += len(s.GetPorts())
-			}
-			if row.GetKubernetes().GetState() == commandv1.WorkloadState_WORKLOAD_STATE_FAILURE {
-				failed++
-			}
-		}
-		return ports, failed
 	}
-	keys := listing.Stale(nil, true)
-	ports, failed := get(keys...)
-	if len(rows) != workloads+1 || ports > workloads*maxPorts/3 || failed == 0 {
-		t.Errorf("listed %d workloads with %d ports, of which %d failed", len(rows), ports, failed)
-	}
-	fx.expect("Services in another namespace", len(rows[catalog.Key{Namespace: "tools", Name: "web"}].GetKubernetes().GetServices()), "1")
-	again, _ := get(keys...)
-	fx.expect("ports after reading each workload again", again, fmt.Sprint(ports))
+	fx.expect("ports", ports, fmt.Sprint(workloads*maxPorts))
+}
 
-	fx.store(catalog.Service, newService("shop", "wide", labels, 1))
-	ports, failed = get(listing.Stale(keys[:1], false)...)
-	fx.expect("ports and failures once all fit", fmt.Sprint(ports, failed), fmt.Sprint(workloads+1, 0))
+func TestOversizedWorkloadIsNotProposed(t *testing.T) {
+	const size = 200 << 10
+	fx := newFixture(t)
+	fx.store(catalog.Pod, newForeignPod("first", "X"))
+	fx.hold("web")
+	for i := range fsm.MaxWorkloadBytes/size + 1 {
+		pod := newPaddedPod(fmt.Sprint("web-", i), 'x', size)
+		pod.OwnerReferences = newForeignPod("", "X").OwnerReferences
+		fx.store(catalog.Pod, pod)
+	}
+	before := fx.written
+	fx.mirror.sweep(t.Context(), time.Now())
+	fx.expect("bytes written", fx.written-before, "0")
+	fx.expect("reason of Hold", errs.Reason(fx.inv.Hold(t.Context(), "other", fx.find("web"))), fsm.ReasonTooLarge)
 }
 
 func TestNamesakesAreListedInLinearTime(t *testing.T) {
@@ -328,157 +252,14 @@ func TestNamesakesAreListedInLinearTime(t *testing.T) {
 	}
 }
 
-func TestRepeatedUpdatesCostOnlyTheirNamespace(t *testing.T) {
-	const services, workloads, edits = 100, 420, 50
-	synctest.Test(t, func(t *testing.T) {
-		fx, labels := newFixture(t), make(map[string]string)
-		for i := range 100 {
-			labels[fmt.Sprint("label-", i)] = "x"
-		}
-		ingress := &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "in"}}
-		for i := range services {
-			fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), labels, 1))
-			backend := networkingv1.IngressBackend{Service: &networkingv1.IngressServiceBackend{Name: fmt.Sprint("s", i)}}
-			ingress.Spec.Rules = append(ingress.Spec.Rules, networkingv1.IngressRule{IngressRuleValue: networkingv1.IngressRuleValue{
-				HTTP: &networkingv1.HTTPIngressRuleValue{Paths: []networkingv1.HTTPIngressPath{{Backend: backend}}},
-			}})
-		}
-		for i := range workloads {
-			fx.store(catalog.Deployment, newDeployment("shop", fmt.Sprint("web-", i), labels))
-		}
-		time.Sleep(time.Second)
-		changes, o := fx.inv.Watch(catalog.Topic{}), trim(kindIngress, ingress)
-		defer changes.Close()
-		// A walk allocates for each Service that it visits.
-		cost := allocatedBy(func() {
-			for range edits {
-				edited := *o
-				fx.inv.update(o.id, &edited)
-			}
-		})
-		if cost > edits*(4<<10) {
-			t.Errorf("%d edits allocated %d bytes", edits, cost)
-		}
-		fx.store(catalog.Deployment, newDeployment("tools", "web", nil))
-		keys, _ := changes.Take()
-		fx.expect("another namespace is announced at once", slices.Contains(keys, catalog.Key{Namespace: "tools", Name: "web"}), "true")
-		awaitWholeNamespace(t, changes)
-	})
-}
-
 func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {
 	fx := newFixture(t)
 	fx.store(catalog.Pod, newPod("web"))
-	fx.mirror.refreshRouted(time.Now())
+	fx.mirror.refreshRouted()
 	first := fx.mirror.routed["shop"]["web"]
 	fx.put("Pod", "other", "namespace: data", "")
-	fx.mirror.refreshRouted(time.Now())
+	fx.mirror.refreshRouted()
 	fx.expect("kept", first != nil && fx.mirror.routed["shop"]["web"] == first, "true")
-}
-
-// Busy namespaces announce their changes on a timer, so the test needs a bubble's clock.
-func TestAssemblyOfRoutedWorkloadsIsPaced(t *testing.T) { synctest.Test(t, testPacedAssembly) }
-
-func testPacedAssembly(t *testing.T) {
-	const sweeps = 24
-	fx, assemblies := newFixture(t), 0
-	sweepAfter := func(d time.Duration) {
-		time.Sleep(d)
-		synctest.Wait()
-		fx.mirror.refreshRouted(time.Now())
-	}
-	// Each of these workloads is compared with each Service, and none matches.
-	for i := range 1100 {
-		fx.store(catalog.Pod, newPod(fmt.Sprint("web-", i)))
-		fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), map[string]string{"a": "none", "app": "web"}, 1))
-	}
-	var last *routedRow
-	for range sweeps {
-		fx.store(catalog.Pod, newPod("web-0"))
-		sweepAfter(sweepInterval)
-		row := fx.mirror.routed["shop"]["web-0"]
-		if row == nil {
-			t.Fatal("the rows were dropped")
-		}
-		if row != last {
-			assemblies++
-		}
-		last = row
-	}
-	if assemblies > sweeps/3 {
-		t.Errorf("%d sweeps assembled the namespace %d times", sweeps, assemblies)
-	}
-	fx.store(catalog.Pod, newPod("added"))
-	fx.put("Pod", "web", `namespace: data, annotations: {trivet.dev/routed-ports: "80"}, `, running("10.0.0.1", ""))
-	sweepAfter(0)
-	fx.expect("rows of another namespace", len(fx.mirror.routed["data"]), "1")
-	sweepAfter(2 * assemblyPeriod)
-	fx.expect("caught up", fx.mirror.routed["shop"]["added"] != nil, "true")
-}
-
-func TestChangingAnnotatedPodsStayWithinLimits(t *testing.T) {
-	const pods, size, sweeps = 8, maxRoutedBytes / 5, 12
-	for name, change := range map[string]func(fx *fixture, round, i int){
-		"grow": func(fx *fixture, round, i int) {
-			fx.store(catalog.Pod, newPaddedPod(fmt.Sprint("web-", i), rune('A'+round), min(round, 1)*size))
-		},
-		"rotate": func(fx *fixture, round, i int) {
-			fx.inv.update(id{catalog.Pod, "shop", fmt.Sprintf("web-%d-%d", 99-round/2, i)}, nil)
-			fx.store(catalog.Pod, newPaddedPod(fmt.Sprintf("web-%d-%d", 98-round/2, i), 'x', size))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			fx, start, peak := newFixture(t), time.Now(), 0
-			for round := range sweeps {
-				for i := range pods {
-					change(fx, round, i)
-				}
-				now := start.Add(time.Duration(round) * sweepInterval)
-				fx.mirror.syncRows(t.Context(), now, fx.mirror.listStored(nil, true))
-				fx.mirror.sweep(t.Context(), now)
-				stored := 0
-				for row := range fx.Root().Workloads {
-					stored += proto.Size(row)
-				}
-				peak = max(peak, stored)
-			}
-			if peak > maxRoutedBytes || peak < maxRoutedBytes/2 {
-				t.Errorf("stored up to %d bytes, want most of %d", peak, maxRoutedBytes)
-			}
-			perSecond := int(fx.Root().WriteBytesPerTenant())
-			if limit := perSecond + sweeps*perSecond/16 + size; fx.written > limit {
-				t.Errorf("wrote %d bytes, want at most %d", fx.written, limit)
-			}
-		})
-	}
-}
-
-func TestUpdatesOfANamespaceArePaced(t *testing.T) {
-	const size = 200 << 10
-	fx, now := newFixture(t), time.Now()
-	storedPod := func(namespace string) *commandv1.Pod {
-		row, _ := fx.Root().Workload(namespace, "web")
-		return row.GetPods()[0]
-	}
-	other := newPod("web")
-	other.Namespace = "data"
-	fx.store(catalog.Pod, other)
-	fx.store(catalog.Pod, newPod("web"))
-	row, _ := fx.inv.Get("data", "web")
-	fx.must(fx.inv.Hold(t.Context(), fx.hold("web"), row))
-	for i := range 20 {
-		fx.store(catalog.Pod, newPaddedPod("web", rune('a'+i), size))
-		other.Status.PodIP = fmt.Sprint("10.0.0.", i)
-		fx.store(catalog.Pod, other)
-		fx.mirror.syncRows(t.Context(), now, fx.mirror.listStored(nil, true))
-	}
-	if limit := int(fx.Root().WriteBytesPerTenant()) + size; fx.written > limit {
-		t.Errorf("wrote %d bytes at once, want at most %d", fx.written, limit)
-	}
-	fx.expect("address in another namespace", storedPod("data").GetIp(), other.Status.PodIP)
-	fx.mirror.leading = true
-	fx.mirror.sweep(t.Context(), now.Add(sweepInterval))
-	fx.expect("caught up", proto.Equal(storedPod("shop"), fx.find("web").GetPods()[0]), "true")
 }
 
 func TestHugeQuantityIsNotParsed(t *testing.T) {

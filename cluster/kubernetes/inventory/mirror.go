@@ -55,22 +55,15 @@ type Mirror struct {
 	// tells which of them are stale.
 	routed        map[string]map[string]*routedRow
 	routedChanges *catalog.Subscription
-	// overdue has the namespaces whose routed rows are stale and wait for assemblyPacer.
-	overdue       sets.Set[string]
-	assemblyPacer *pacer
 
-	// usedPacer paces the updates of workloads that sessions use, and routedPacer all that
-	// annotations cause.
-	usedPacer, routedPacer *pacer
-	leading                bool
+	leading bool
 }
 
 // NewMirror returns a Mirror. connected reports whether a node has a control stream.
 func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) bool) *Mirror {
 	return &Mirror{
 		inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key](),
-		routedChanges: v.Watch(catalog.Topic{}), usedPacer: newPacer(time.Second), routedPacer: newPacer(routedPeriod),
-		assemblyPacer: newPacer(assemblyPeriod),
+		routedChanges: v.Watch(catalog.Topic{}),
 	}
 }
 
@@ -155,32 +148,24 @@ func (m *Mirror) isUsed(row *commandv1.WorkloadRow, now time.Time) bool {
 }
 
 // syncRows updates the rows that are used. The next sweep checks those that may not have
-// succeeded, or whose namespace is over its rate.
+// succeeded.
 func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.WorkloadRow) {
 	if !m.isLeader() {
 		m.leading = false
 		return
 	}
 	var cmds []*commandv1.Command
-	perSecond := m.core.Root().WriteBytesPerTenant()
 	for _, row := range rows {
 		if !m.isUsed(row, now) {
 			continue // planRouted or planDrops takes care of it
 		}
-		if m.inventory.checkCurrent(row.GetKind()) != nil || !m.usedPacer.allows(row.GetNamespace(), now) {
+		if m.inventory.checkCurrent(row.GetKind()) != nil {
 			m.dirty.Insert(keyOf(row))
 			continue
 		}
-		want, cost, err := m.inventory.read(keyOf(row), maxAssemblyBytes)
-		// Costly work counts even if it finds nothing to write, and moderate work counts in part.
-		if cost > maxDiffBytes {
-			m.usedPacer.spend(row.GetNamespace(), now, cost, perSecond)
-		} else if cost > maxDiffBytes/16 {
-			m.usedPacer.spend(row.GetNamespace(), now, cost/16, perSecond)
-		}
-		if err != nil {
+		want, err := m.inventory.read(keyOf(row))
+		if err := cmp.Or(err, checkStorable(want)); err != nil {
 			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
-			m.usedPacer.spend(row.GetNamespace(), now, maxDiffBytes, perSecond)
 			continue
 		}
 		if want == nil {
@@ -191,9 +176,6 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 		}
 		if op := diff(row, want); op != nil {
 			m.dirty.Insert(keyOf(row))
-			// Every server encodes the whole row again, which is much cheaper than storing it.
-			written := max(proto.Size(op), fsm.WorkloadMemory(op.GetWorkload()))
-			m.usedPacer.spend(row.GetNamespace(), now, written+fsm.WorkloadMemory(want)/16, perSecond)
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_SyncWorkload{SyncWorkload: op}})
 		}
 	}
@@ -227,19 +209,14 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	pending, elected := m.dirty.UnsortedList(), !m.leading
 	m.dirty.Clear()
 	m.leading = m.isLeader()
-	m.usedPacer.prune(now)
-	m.routedPacer.prune(now)
-	m.assemblyPacer.prune(now)
 	if !m.leading {
 		m.idleSince, m.routed = nil, nil
 		m.routedChanges.Take()
-		// After an election, a namespace that had to wait would seem to have no routed ports.
-		clear(m.assemblyPacer.paidAt)
 		return
 	}
 	m.syncRows(ctx, now, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
-		m.refreshRouted(now)
+		m.refreshRouted()
 		m.propose(ctx, slices.Concat(m.planDrops(now), m.planRouted(now), m.planNodeRemovals(), m.planTerminations()))
 	}
 }

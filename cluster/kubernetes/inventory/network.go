@@ -80,7 +80,7 @@ func (v *Inventory) OwnersOf(addr netip.AddrPort) []catalog.Placement {
 	for o := range v.graph.byIP[addr.Addr().Unmap()] {
 		switch {
 		case o.pod != nil:
-		case addr.Port() != 0 && (!v.loaded.Has(kindEndpointSlice) || v.isOverflowing(o.namespace)):
+		case addr.Port() != 0 && !v.loaded.Has(kindEndpointSlice):
 			// Where the Service leads is not known.
 		case addr.Port() == 0, !v.graph.hasCustomEndpoints(o) && o.declares(addr.Port()):
 			key := catalog.Key{Namespace: o.namespace}
@@ -102,16 +102,11 @@ func (v *Inventory) EndpointsOf(addr netip.AddrPort) (ips []netip.Addr) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	for o := range v.graph.byIP[addr.Addr().Unmap()] {
-		if v.graph.hasCustomEndpoints(o) && o.declares(addr.Port()) && !v.isOverflowing(o.namespace) {
+		if v.graph.hasCustomEndpoints(o) && o.declares(addr.Port()) {
 			ips = append(ips, v.graph.endpointsOf(o)...)
 		}
 	}
 	return ips
-}
-
-// isOverflowing reports whether some objects of a namespace are stubs or missing.
-func (v *Inventory) isOverflowing(namespace string) bool {
-	return slices.Contains(v.cfg.Feeds.Overflowing(), namespace)
 }
 
 // IsPrivileged implements [catalog.Authority].

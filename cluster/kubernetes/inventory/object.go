@@ -49,8 +49,6 @@ type object struct {
 	pod        *commandv1.Pod
 	desired    int32
 	state      commandv1.WorkloadState
-	// size is the encoded size of pod and labels, in bytes. It is 0 for a controller.
-	size int
 	// tooLarge describes the limit that the containers exceed. They are then left out.
 	tooLarge string
 	// privileged marks a pod that has control of its node.
@@ -241,10 +239,9 @@ func (o *object) setRoutes(in *networkingv1.Ingress) {
 	}
 }
 
-// selects reports whether the Service o selects a pod or template, and charges b.
-func (o *object) selects(member *object, b *budget) bool {
+// selects reports whether the Service o selects a pod or template.
+func (o *object) selects(member *object) bool {
 	return len(o.selector) > 0 && !slices.ContainsFunc(o.selector, func(label string) bool {
-		b.spend(comparisonBytes)
 		_, found := slices.BinarySearch(member.labels, label)
 		return !found
 	})

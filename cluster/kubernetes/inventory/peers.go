@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"trivet/cluster/catalog"
@@ -18,9 +17,6 @@ const (
 	// its pods, and every node may ask.
 	serviceTTL     = 2 * time.Second
 	maxCachedPeers = 16384
-	// maxServiceBytes bounds the search for that workload, and allows for about 10,000 pods.
-	// maxAskerBytes bounds the searches that one namespace causes in each serviceTTL.
-	maxServiceBytes, maxAskerBytes = 512 << 10, 2 << 20
 	// An answer covers this many ports and EndpointSlices of one address.
 	maxHeadlessPorts, maxHeadlessSlices = 16, 8
 )
@@ -28,26 +24,6 @@ const (
 type cachedPeer struct {
 	workload string
 	at       time.Time
-}
-
-// An asker is the namespace of the rows for which addresses are named.
-type asker string
-
-// peerWork counts the bytes that were processed for an asker.
-type peerWork struct {
-	since time.Time
-	bytes atomic.Int64
-}
-
-// workFor returns the counter of the current period.
-func (v *Inventory) workFor(namespace asker) *peerWork {
-	entry, _ := v.peers.Get(namespace)
-	work, ok := entry.(*peerWork)
-	if !ok || time.Since(work.since) > serviceTTL {
-		work = &peerWork{since: time.Now()}
-		v.peers.Add(namespace, work)
-	}
-	return work
 }
 
 // NamespacesOn implements [catalog.Catalog].
@@ -73,7 +49,7 @@ func (v *Inventory) PeersAt(addr netip.Addr, _, namespace string) []catalog.Tenu
 		return nil
 	}
 	for o := range owners {
-		return v.history.Tenures(addr, v.describeLocked(o, addr, asker(namespace)))
+		return v.history.Tenures(addr, v.describeLocked(o, addr))
 	}
 	// Anyone can list any address in an EndpointSlice, so that names it only within the namespace.
 	if services := v.graph.findHeadless(namespace, addr); len(services) > 0 {
@@ -83,42 +59,27 @@ func (v *Inventory) PeersAt(addr netip.Addr, _, namespace string) []catalog.Tenu
 }
 
 // describeLocked names the pod or Service o at one of its addresses.
-func (v *Inventory) describeLocked(o *object, addr netip.Addr, namespace asker) catalog.Peer {
+func (v *Inventory) describeLocked(o *object, addr netip.Addr) catalog.Peer {
 	if o.pod != nil {
 		return catalog.Peer{Namespace: o.namespace, Workload: v.placeLocked(o).Name, Headless: v.graph.findHeadless(o.namespace, addr)}
 	}
 	entry, _ := v.peers.Get(o.uid)
 	cached, _ := entry.(cachedPeer)
 	if time.Since(cached.at) > serviceTTL {
-		work, left := v.workFor(namespace), budget(maxServiceBytes)
-		if work.bytes.Load() >= maxAskerBytes {
-			// This is not cached, so that other namespaces still get the name.
-			return catalog.Peer{Namespace: o.namespace, Service: o.name}
-		}
-		cached = cachedPeer{v.findOnlyBackendLocked(o, &left), time.Now()}
-		work.bytes.Add(int64(maxServiceBytes - left))
+		cached = cachedPeer{v.findOnlyBackendLocked(o), time.Now()}
 		v.peers.Add(o.uid, cached)
 	}
 	return catalog.Peer{Namespace: o.namespace, Workload: cached.workload, Service: o.name}
 }
 
 // findOnlyBackendLocked returns the workload behind a Service if there is exactly one, in the
-// same namespace, and b suffices to find it.
-func (v *Inventory) findOnlyBackendLocked(service *object, b *budget) string {
-	endpointSlices := v.graph.byService[scoped{service.namespace, service.name}]
-	if !b.spend(entryBytes * len(endpointSlices)) {
-		return ""
-	}
+// same namespace.
+func (v *Inventory) findOnlyBackendLocked(service *object) string {
 	if v.graph.hasCustomEndpoints(service) {
-		for slice := range endpointSlices {
-			if !b.spend(entryBytes * len(slice.endpoints)) {
-				return ""
-			}
-		}
 		if key, _ := v.commonOwnerLocked(v.graph.endpointsOf(service)); key.Namespace == service.namespace {
 			return key.Name
 		}
-	} else if backends := v.graph.backendsWithin(service, b); len(backends) == 1 {
+	} else if backends := v.graph.backendsOf(service); len(backends) == 1 {
 		return backends[0].name
 	}
 	return ""

@@ -72,42 +72,22 @@ func TestPeers(t *testing.T) {
 	}
 }
 
-func TestNamingServicesHasABudget(t *testing.T) {
+func TestEveryServiceIsNamed(t *testing.T) {
 	const services, pods = 200, 2000
 	synctest.Test(t, func(t *testing.T) {
 		fx := newFixture(t)
 		address := func(i int) string { return fmt.Sprint("10.96.0.", i+1) }
-		addPods := func(from, to int) {
-			for i := from; i < to; i++ {
-				fx.store(catalog.Pod, newForeignPod(fmt.Sprint("web-", i), "X"))
-			}
+		for i := range pods {
+			fx.store(catalog.Pod, newForeignPod(fmt.Sprint("web-", i), "X"))
 		}
-		addPods(0, pods)
 		for i := range services {
 			service := newService("shop", "s"+address(i), newPod("").Labels, 1)
 			service.UID, service.Spec.ClusterIPs = types.UID(service.Name), []string{address(i)}
 			fx.store(catalog.Service, service)
 		}
-		isNamed := func(namespace string, i int) bool {
-			return strings.HasPrefix(fx.describePeers(namespace, address(i)), "shop/web/")
-		}
-		searched := 0
 		for i := range services {
-			if isNamed("shop", i) {
-				searched++
-			}
+			fx.expect("peer", fx.describePeers("shop", address(i)), "shop/web/s"+address(i))
 		}
-		if limit := maxAskerBytes/(pods*entryBytes) + 1; searched == 0 || searched > limit {
-			t.Errorf("read the pods of %d Services, want 1 to %d", searched, limit)
-		}
-		fx.expect("beyond the budget", fx.describePeers("shop", address(services-1)), "shop//s"+address(services-1))
-		fx.expect("named for another namespace", isNamed("bank", services-1), "true")
-		time.Sleep(2 * serviceTTL)
-		fx.expect("named in the next period", isNamed("shop", services-2), "true")
-
-		addPods(pods, maxServiceBytes/entryBytes)
-		time.Sleep(2 * serviceTTL)
-		fx.expect("named with too many pods", isNamed("shop", 0), "false")
 	})
 }
 

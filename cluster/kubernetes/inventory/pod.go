@@ -76,10 +76,6 @@ func (o *object) setPod(p *corev1.Pod) {
 		o.pod.Sidecar = o.pod.GetSidecar() || c.GetName() == catalog.SidecarContainer
 		c.Id = running[c.GetName()]
 	}
-	o.size = proto.Size(o.pod) + len(strings.Join(o.labels, ","))
-	if o.tooLarge == "" {
-		o.size += entryBytes * countSpecEntries(&p.Spec) // for those who decode the spec
-	}
 }
 
 func wasCreated(s corev1.ContainerStatus) bool {

@@ -21,9 +21,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// assemble returns the row of an existing workload, under the given name, and charges the work
-// to b. If the workload is too large, it returns an error, and a failed row without any parts.
-func (g *graph) assemble(w id, name string, b *budget) (*commandv1.WorkloadRow, error) {
+// assemble returns the row of an existing workload, under the given name. If the workload is too
+// large, it returns an error, and a failed row without any parts.
+func (g *graph) assemble(w id, name string) (*commandv1.WorkloadRow, error) {
 	pods := g.podsOf(w)
 	slices.SortFunc(pods, func(a, b *object) int {
 		return cmp.Or(cmp.Compare(a.pod.GetNode(), b.pod.GetNode()), cmp.Compare(a.name, b.name))
@@ -41,7 +41,7 @@ func (g *graph) assemble(w id, name string, b *budget) (*commandv1.WorkloadRow, 
 	if o.templateFrom != nil {
 		o = cmp.Or(g.objects[*o.templateFrom], o)
 	}
-	if err := g.addParts(row, w, o, pods, b); err != nil {
+	if err := g.addParts(row, w, o, pods); err != nil {
 		row.Pods = nil
 		row.Kubernetes = &commandv1.KubernetesWorkload{Uid: k.GetUid(), State: stateOf(false, true), DesiredReplicas: k.GetDesiredReplicas()}
 		return row, err
@@ -49,19 +49,8 @@ func (g *graph) assemble(w id, name string, b *budget) (*commandv1.WorkloadRow, 
 	return row, nil
 }
 
-// sizeOfPods returns what assemble charges for the pods of w themselves.
-func (g *graph) sizeOfPods(w id) (size int) {
-	for _, pod := range g.podsOf(w) {
-		size += pod.size
-	}
-	if o := g.objects[w]; o != nil {
-		size += o.size // a pod without a controller is also its own template
-	}
-	return size
-}
-
 // addParts adds the containers, pods and Services of w to row.
-func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pods []*object, b *budget) error {
+func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pods []*object) error {
 	k, services := row.GetKubernetes(), sets.New[string]()
 	merged := merger{k: k, containers: map[string]*commandv1.Container{}, ports: sets.New[portKey]()}
 	byLabels := make(map[string][]string) // most pods have the labels of their siblings
@@ -72,17 +61,11 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 		labels := strings.Join(o.labels, ",")
 		names, known := byLabels[labels]
 		if !known {
-			names = g.servicesOf(o, b)
+			names = g.servicesOf(o)
 			byLabels[labels] = names
 			services.Insert(names...)
 		}
-		for _, name := range names {
-			b.spend(len(name) + 2) // with its tag and length
-		}
-		if !b.spend(max(len(labels)+len(o.defaultContainer), o.size)) {
-			return errAssemblyTooLarge(w)
-		}
-		merged.add(o.containers, b)
+		merged.add(o.containers)
 		k.DefaultContainer = cmp.Or(k.GetDefaultContainer(), o.defaultContainer) // service meshes annotate only pods
 		// A pod without a controller is also its own template.
 		if i > 0 && o.pod.GetNode() != "" {
@@ -99,10 +82,7 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 		return errTooLarge(w, cause)
 	}
 	for _, service := range selecting {
-		k.Services = append(k.Services, g.assembleService(service, b))
-	}
-	if b.exceeded() {
-		return errAssemblyTooLarge(w)
+		k.Services = append(k.Services, g.assembleService(service))
 	}
 	return nil
 }
@@ -131,9 +111,7 @@ type portKey struct {
 }
 
 // add adds the containers and ports that m lacks. The first number for a port name wins.
-func (m *merger) add(containers []*commandv1.Container, b *budget) {
-	// Pods pay for their size. A template does not, and many Rollouts can refer to the same one.
-	isTemplate := len(m.containers) == 0
+func (m *merger) add(containers []*commandv1.Container) {
 	renamed := listRenamedPorts(containers)
 	for _, c := range containers {
 		if c.GetName() == catalog.SidecarContainer {
@@ -143,7 +121,6 @@ func (m *merger) add(containers []*commandv1.Container, b *budget) {
 		if merged == nil {
 			merged = &commandv1.Container{Name: c.GetName()}
 			m.containers[c.GetName()], m.k.Containers = merged, append(m.k.Containers, merged)
-			b.spend(entryBytes)
 		}
 		for _, p := range c.GetPorts() {
 			if name, ok := renamed[p.GetName()]; ok {
@@ -153,13 +130,9 @@ func (m *merger) add(containers []*commandv1.Container, b *budget) {
 			if key.name == "" {
 				key.number = p.GetPort()
 			}
-			isNew := !m.ports.Has(key)
-			if isNew {
+			if !m.ports.Has(key) {
 				m.ports.Insert(key)
 				merged.Ports = append(merged.Ports, p)
-			}
-			if isNew || isTemplate {
-				b.spend(entryBytes)
 			}
 		}
 	}
@@ -179,14 +152,11 @@ func listRenamedPorts(containers []*commandv1.Container) map[string]string {
 	return renamed
 }
 
-// assembleService describes a Service. The result is incomplete if b is exceeded.
-func (g *graph) assembleService(o *object, b *budget) *commandv1.Service {
+// assembleService describes a Service.
+func (g *graph) assembleService(o *object) *commandv1.Service {
 	s := &commandv1.Service{Name: o.name, Uid: o.uid, Ports: o.ports}
 	for _, ip := range o.ips {
 		s.Ips = append(s.Ips, ip.AsSlice())
-	}
-	if b.exceeded() || !b.spend(entryBytes*(1+len(o.ports))+proto.Size(s)) {
-		return s
 	}
 	// An Ingress has either the name or the number of the port.
 	ports := make(map[networkingv1.ServiceBackendPort]*commandv1.ServicePort)
@@ -198,9 +168,6 @@ func (g *graph) assembleService(o *object, b *budget) *commandv1.Service {
 	}
 	for ingress := range g.byBackend[scoped{o.namespace, o.name}] {
 		for _, route := range ingress.routes[o.name] {
-			if !b.spend(routeBytes + proto.Size(route)) {
-				return s
-			}
 			if p := ports[networkingv1.ServiceBackendPort{Name: route.GetPortName(), Number: route.GetPort()}]; p != nil {
 				route = shallowCopy(route)
 				route.Port, route.PortName = p.GetPort(), p.GetName()

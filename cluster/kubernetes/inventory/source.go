@@ -56,20 +56,9 @@ func (v *Inventory) Run(ctx context.Context) {
 func (v *Inventory) newFeed(s source) feed.Feed[object] {
 	return feed.Feed[object]{
 		Resource: s.resource,
-		Trim: func(from runtime.Object) (*object, int) {
-			o := trim(s.kind, from)
-			if o == nil {
-				return nil, 0
-			}
-			keys := otherKeys + len(o.labels) + len(o.routes)
-			if len(o.headlessPorts) > 0 {
-				keys += len(o.endpoints)
-			}
-			return o, keys
-		},
-		Stub:    (*object).stub,
-		Update:  func(name types.NamespacedName, o *object) { v.update(id{s.kind, name.Namespace, name.Name}, o) },
-		Replace: func(objects []*object) { v.replace(s.kind, objects) },
+		Trim:     func(from runtime.Object) *object { return trim(s.kind, from) },
+		Update:   func(name types.NamespacedName, o *object) { v.update(id{s.kind, name.Namespace, name.Name}, o) },
+		Replace:  func(objects []*object) { v.replace(s.kind, objects) },
 		Report: func(verb string, err error) {
 			if s.optional && apierrors.IsNotFound(err) {
 				v.replace(s.kind, nil)

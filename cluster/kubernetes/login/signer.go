@@ -22,7 +22,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/limit"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -30,7 +29,7 @@ const (
 	workers = 8
 	// followerDelay is how long the other servers leave a request to the leader.
 	followerDelay = 500 * time.Millisecond
-	// retention is how long a user has to read the answer. A tenant has a fixed number of
+	// retention is how long a user has to read the answer. A user has a fixed number of
 	// names for its requests, so this also limits the rate at which it writes to etcd.
 	retention   = 10 * time.Second
 	taskTimeout = 10 * time.Second
@@ -46,8 +45,6 @@ type Config struct {
 	Cluster string
 	// Check reports whether a user has an RBAC rule.
 	Check func(context.Context, kube.User, kube.Rule) (bool, error)
-	// HasGrant reports, without waiting, whether a user may use any namespace.
-	HasGrant func(pki.ID, kube.User) bool
 	// Issue signs a PEM CSR and returns the PEM chain.
 	Issue func(t pki.Template, csr []byte) ([]byte, error)
 	// Audit appends a record to the audit log, unless user has no grant.
@@ -72,25 +69,6 @@ type task struct {
 	name   string
 	uid    string
 	delete bool
-	// owner is the tenant, or empty for all users without a grant.
-	owner string
-}
-
-// A taskQueue serves the owners of tasks in turn.
-type taskQueue struct {
-	limit.RoundRobin[string, task]
-}
-
-func (q *taskQueue) Push(t task) { q.RoundRobin.Push(t.owner, t) }
-func (q *taskQueue) Touch(task)  {}
-
-// ownerOf returns the task.owner of a request.
-func (s *Signer) ownerOf(req *request) string {
-	id := pki.ID{Cluster: s.cfg.Cluster, Role: pki.RoleClient, Name: pki.KubernetesName(req.Spec.Username)}
-	if s.cfg.HasGrant(id, userOf(req)) {
-		return id.Tenant()
-	}
-	return ""
 }
 
 // New returns a Signer.
@@ -103,15 +81,13 @@ func (s *Signer) Stats() map[string]uint64 {
 
 // Run serves requests until ctx is done.
 func (s *Signer) Run(ctx context.Context) {
-	queue := workqueue.NewTypedDelayingQueueWithConfig(workqueue.TypedDelayingQueueConfig[task]{
-		Queue: workqueue.NewTypedWithConfig(workqueue.TypedQueueConfig[task]{Queue: new(taskQueue)}),
-	})
+	queue := workqueue.NewTypedDelayingQueueWithConfig(workqueue.TypedDelayingQueueConfig[task]{})
 	enqueue := func(obj any) {
 		req, delay := obj.(*request), followerDelay
 		if s.cfg.IsLeader() {
 			delay = 0
 		}
-		queue.AddAfter(task{name: req.Name, uid: string(req.UID), owner: s.ownerOf(req)}, delay)
+		queue.AddAfter(task{name: req.Name, uid: string(req.UID)}, delay)
 		queue.AddAfter(task{name: req.Name, uid: string(req.UID), delete: true}, delay+retention)
 	}
 	store, informer := cache.NewInformerWithOptions(cache.InformerOptions{

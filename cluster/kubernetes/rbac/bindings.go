@@ -65,12 +65,12 @@ func (b *bindings) stores() []*store {
 func (b *bindings) newFeed(s *store) feed.Feed[entry] {
 	return feed.Feed[entry]{
 		Resource: rbacv1.SchemeGroupVersion.WithResource(s.resource),
-		Trim: func(obj runtime.Object) (*entry, int) {
+		Trim: func(obj runtime.Object) *entry {
 			e := toEntry(obj)
 			if len(e.role.Name) > feed.MaxNameBytes {
-				return nil, 0 // no such role is kept
+				return nil // no such role is kept
 			}
-			return e, 1 + 2*len(e.subjects)
+			return e
 		},
 		Update: func(name types.NamespacedName, e *entry) {
 			s.set(name, e)

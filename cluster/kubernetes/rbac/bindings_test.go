@@ -52,17 +52,18 @@ func add(s *store, obj runtime.Object) {
 	s.set(e.NamespacedName, e)
 }
 
-// TestOneNamespaceCannotBurdenAllUsers binds every user to huge roles, many times.
-func TestOneNamespaceCannotBurdenAllUsers(t *testing.T) {
+// TestAllBindingsAreReadAndRulesAreTrimmed binds every user to huge roles, many times.
+func TestAllBindingsAreReadAndRulesAreTrimmed(t *testing.T) {
 	b := newBindings()
 	everyone := []rbacv1.Subject{{Kind: rbacv1.GroupKind, Name: "system:authenticated"}}
-	for i := range 10 * maxBindings {
+	const many = 1000
+	for i := range many {
 		add(b.local, &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "flood", Name: fmt.Sprint(i)}, Subjects: everyone})
 	}
 	add(b.local, &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "team"}, Subjects: everyone})
 	bound := b.local.appendBound(nil, "Group/system:authenticated")
-	if len(bound) != maxBindings+1 || !slices.ContainsFunc(bound, func(e *entry) bool { return e.Namespace == "shop" }) {
-		t.Errorf("read %d bindings, want %d and that of shop", len(bound), maxBindings)
+	if len(bound) != many+1 || !slices.ContainsFunc(bound, func(e *entry) bool { return e.Namespace == "shop" }) {
+		t.Errorf("read %d bindings, want %d and that of shop", len(bound), many)
 	}
 	for _, e := range b.local.list() {
 		b.local.set(e.NamespacedName, nil)

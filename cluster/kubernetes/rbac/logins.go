@@ -31,7 +31,7 @@ const (
 	bindRate, bindBurst = 2, 10
 	bindRetry           = 5 * time.Second
 	// Writing bytesPerPass of subjects counts as a further pass. That keeps the writes to etcd at
-	// about 130 KiB/s, however often a tenant changes its bindings.
+	// about 130 KiB/s, however often the bindings change.
 	bytesPerPass = 32 << 10
 )
 

@@ -7,21 +7,19 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	"k8s.io/utils/lru"
 
-	"trivet/cluster/auth/limits"
-	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
@@ -45,19 +43,18 @@ const (
 	maxReviewBytes = 256 << 10
 	// maxDecisions bounds the cache at about 10 MiB. It evicts the least recently used.
 	maxDecisions = 50_000
-	// maxUserReviews limits the reviews that the requests of one tenant may queue. It
-	// can name endless namespaces.
-	maxUserReviews = 8 * maxReviews
-	// Rate (per second) and burst of the reviews for one tenant's requests, whichever way
-	// they reach the server. The burst lists the namespaces of a user with many bindings.
-	tenantRate, tenantBurst = 100, 1000
-	// The same for the rechecks of one tenant's access on all nodes, and on one of them. A rule
-	// that is in use needs one review in allowTTL.
-	heldRate, heldBurst, nodeHeldRate, nodeHeldBurst = 200, 2000, 50, 1000
-	// minPrune is the number of rates from which the unused ones are forgotten.
-	minPrune = 4096
-	// reviewCost is the price of a review in calls; see package limits.
-	reviewCost = 2
+	// maxQueued bounds the reviews that wait or run in a lane. Of those, one user's requests may
+	// have maxUserReviews, which suffices for dozens of CI jobs that start together, and one
+	// node's rechecks maxNodeReviews in each namespace.
+	maxQueued, maxUserReviews, maxNodeReviews = 16_384, 512, 64
+	// Rate (per second) and burst of the reviews for one user's requests. The burst lists the
+	// namespaces of a user with many bindings.
+	userRate, userBurst = 100, 1000
+	// The same for the rechecks of one user's access on all nodes. A rule that is in use needs
+	// one review in allowTTL.
+	heldRate, heldBurst = 200, 2000
+	// maxRates bounds the rates that are remembered. Evicting one only refills it.
+	maxRates = 16_384
 )
 
 // A Reviewer makes and caches SubjectAccessReviews. It is safe for concurrent use.
@@ -71,56 +68,49 @@ type Reviewer struct {
 	// Rechecks have their own lanes, so that a flood of requests cannot delay revocation.
 	requests, rechecks, nodeRechecks lane
 
-	mu      sync.Mutex
-	rates   map[string]*rate.Limiter // guarded by mu
-	pruneAt int                      // guarded by mu; a size of rates
+	mu    sync.Mutex // serializes insertion into rates
+	rates *lru.Cache // *rate.Limiter by user name or heldKey
 
 	hits, allowed, denied, failed atomic.Uint64
 }
 
 // A lane limits concurrent reviews and merges identical ones.
 type lane struct {
-	slots   *limit.Turns[string] // by tenant
+	slots   *semaphore.Weighted
+	queued  *limit.Quota[string]
 	flights singleflight.Group
-	users   *limit.Quota[string] // by tenant
-	// usersIn keeps one slow namespace from using up a tenant's quota.
-	usersIn *limit.Quota[[2]string] // by tenant and namespace
 
 	mu         sync.Mutex
 	namespaces map[string]*namespaceSlots // guarded by mu; those with reviews
 }
 
 type namespaceSlots struct {
-	*limit.Turns[string]     // by tenant
-	reviews              int // waiting or running; guarded by lane.mu
+	*semaphore.Weighted
+	reviews int // waiting or running; guarded by lane.mu
 }
 
-func newLane(perUser int) lane {
+func newLane(perCaller, total int) lane {
 	return lane{
-		slots: limit.NewTurns[string](maxReviews), namespaces: make(map[string]*namespaceSlots),
-		users: limit.NewQuota[string](perUser, math.MaxInt), usersIn: limit.NewQuota[[2]string](perUser/4, math.MaxInt),
+		slots: semaphore.NewWeighted(maxReviews), queued: limit.NewQuota[string](perCaller, total),
+		namespaces: make(map[string]*namespaceSlots),
 	}
 }
 
-// inTurn calls review once owner has a slot of the namespace and one of the lane. Only the
+// withSlot calls review once it has a slot of the namespace and one of the lane. Only the
 // cluster's administrators control the empty namespace, which has no limit of its own.
-func (l *lane) inTurn(ctx context.Context, owner string, rule kube.Rule, review func() error) error {
+func (l *lane) withSlot(ctx context.Context, rule kube.Rule, review func() error) error {
 	if rule.Namespace != "" {
-		if !l.usersIn.TryAcquire([2]string{owner, rule.Namespace}) {
-			return tooManyChecks(owner)
-		}
-		defer l.usersIn.Release([2]string{owner, rule.Namespace})
 		slots := l.countReviews(rule.Namespace, 1)
 		defer l.countReviews(rule.Namespace, -1)
-		if err := slots.Acquire(ctx, owner); err != nil {
+		if err := slots.Acquire(ctx, 1); err != nil {
 			return kube.Explain(err, rule)
 		}
-		defer slots.Release()
+		defer slots.Release(1)
 	}
-	if err := l.slots.Acquire(ctx, owner); err != nil {
+	if err := l.slots.Acquire(ctx, 1); err != nil {
 		return kube.Explain(err, rule)
 	}
-	defer l.slots.Release()
+	defer l.slots.Release(1)
 	return review()
 }
 
@@ -130,7 +120,7 @@ func (l *lane) countReviews(namespace string, delta int) *namespaceSlots {
 	defer l.mu.Unlock()
 	slots := l.namespaces[namespace]
 	if slots == nil {
-		slots = &namespaceSlots{Turns: limit.NewTurns[string](maxNamespaceReviews)}
+		slots = &namespaceSlots{Weighted: semaphore.NewWeighted(maxNamespaceReviews)}
 		l.namespaces[namespace] = slots
 	}
 	slots.reviews += delta
@@ -156,8 +146,9 @@ func New(client *kube.Client) (*Reviewer, error) {
 	}
 	return &Reviewer{
 		client: client, reviews: reviews, now: time.Now,
-		decisions: lru.New(maxDecisions), bindings: newBindings(), rates: make(map[string]*rate.Limiter),
-		requests: newLane(maxUserReviews), rechecks: newLane(math.MaxInt), nodeRechecks: newLane(maxUserReviews),
+		decisions: lru.New(maxDecisions), bindings: newBindings(), rates: lru.New(maxRates),
+		requests: newLane(maxUserReviews, maxQueued), nodeRechecks: newLane(maxNodeReviews, maxQueued),
+		rechecks: newLane(math.MaxInt, math.MaxInt), // bounded by the server's streams and intercepts
 	}, nil
 }
 
@@ -168,7 +159,7 @@ func (r *Reviewer) Check(ctx context.Context, user kube.User, rule kube.Rule) (b
 }
 
 // Recheck is like Check, for access that is already in use. node names the node that asks,
-// and is empty for the server's own checks. If the user's tenant has more access in use on nodes
+// and is empty for the server's own checks. If the user has more access in use on nodes
 // than its rate of reviews covers, the error has the code PermissionDenied.
 func (r *Reviewer) Recheck(ctx context.Context, node string, user kube.User, rule kube.Rule) (bool, error) {
 	if node != "" {
@@ -220,7 +211,7 @@ func (r *Reviewer) decide(ctx context.Context, l *lane, node string, user kube.U
 
 // reviewUnbound rechecks a rule that no watched binding grants, after its review has failed. A
 // namespace's administrator can make all of its reviews fail. So a second failure is a denial, if the
-// API server answers a question that no tenant can slow both before and after it.
+// API server answers a question that no namespace can slow both before and after it.
 func (r *Reviewer) reviewUnbound(ctx context.Context, user kube.User, rule kube.Rule) (decision, error) {
 	everywhere := rule
 	everywhere.Namespace = ""
@@ -240,7 +231,7 @@ func (r *Reviewer) isFresh(l *lane, d decision, user kube.User, rule kube.Rule) 
 	if d.allowed {
 		return age < allowTTL
 	}
-	// Rechecks see a slow denial only in the cache, from which a tenant must not be able to remove it.
+	// Rechecks see a slow denial only in the cache, from which an unrelated change must not remove it.
 	if d.slow && l != &r.requests && age < recheckDenyTTL && !r.bindings.mayGrant(user, rule) {
 		return true
 	}
@@ -258,22 +249,24 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 	if err != nil {
 		return decision{}, fmt.Errorf("decode user: %w", err)
 	}
-	owner := pki.ID{Role: pki.RoleClient, Name: pki.KubernetesName(info.Username)}.Tenant()
+	caller := info.Username
 	if node != "" {
-		if !r.admitHeld(owner, node, rule) {
+		if !r.admitHeld(info.Username, rule) {
 			return decision{}, errTooMuchHeld
 		}
-		owner = pki.ID{Role: pki.RoleNode, Name: node}.Tenant()
+		// A slow namespace must not delay the node's other rechecks.
+		caller = fmt.Sprintf("node %s in namespace %q", node, rule.Namespace)
 	}
-	if !l.users.TryAcquire(owner) {
-		return decision{}, tooManyChecks(owner)
+	if !l.queued.TryAcquire(caller) {
+		return decision{}, tooManyChecks(caller)
 	}
-	defer l.users.Release(owner)
-	// Rechecks must not be late.
-	if l == &r.requests && r.rateOf(owner, tenantRate, tenantBurst).Wait(ctx) != nil {
-		return decision{}, tooManyChecks(owner)
+	defer l.queued.Release(caller)
+	// Only requests wait, because rechecks must not be late.
+	if l == &r.requests {
+		if err := r.rateOf(caller, userRate, userBurst).Wait(ctx); err != nil {
+			return decision{}, tooManyChecks(caller)
+		}
 	}
-	limits.Spend(ctx, reviewCost)
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 		User: info.Username, UID: info.UID, Groups: info.Groups, Extra: map[string]authorizationv1.ExtraValue{},
 		ResourceAttributes: &authorizationv1.ResourceAttributes{
@@ -284,7 +277,7 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 		review.Spec.Extra[key] = authorizationv1.ExtraValue(values)
 	}
 	d := decision{generation: r.bindings.generation.Load()}
-	err = l.inTurn(ctx, owner, rule, func() error { return r.reviews.Create(ctx, kube.SubjectAccessReviews, "", review) })
+	err = l.withSlot(ctx, rule, func() error { return r.reviews.Create(ctx, kube.SubjectAccessReviews, "", review) })
 	d.allowed, d.at = review.Status.Allowed, r.now()
 	if _, tooLong := errors.AsType[*http.MaxBytesError](err); tooLong {
 		return d, nil // a denial, which only the namespace's own bindings can cause
@@ -296,32 +289,33 @@ func (r *Reviewer) review(ctx context.Context, l *lane, node string, user kube.U
 var errTooMuchHeld = errs.New(codes.PermissionDenied, "POD_ACCESS_REVOKED", "too many logins and workloads are in use at once").
 	WithHint("close some connections, and use one login for all")
 
-// admitHeld reports whether a node may have another review for tenant. Observing a namespace is
-// counted apart, because others can bind a user to any number of such rules, and so is observing
-// all, which each view asks. The smaller rate comes first, so that one node cannot use up the larger.
-func (r *Reviewer) admitHeld(tenant, node string, rule kube.Rule) bool {
-	observes := rule.Verb == "observe"
-	key := fmt.Sprintf("%q %t %t", tenant, observes, observes && rule.Namespace == "")
-	return r.rateOf(key+" "+node, nodeHeldRate, nodeHeldBurst).Allow() && r.rateOf(key, heldRate, heldBurst).Allow()
+// A heldKey selects a rate of rechecks. Observing a namespace is counted apart, because others can
+// bind a user to any number of such rules, and so is observing all, which each view asks.
+type heldKey struct {
+	user                  string
+	observes, observesAll bool
 }
 
-func (r *Reviewer) rateOf(key string, limit rate.Limit, burst int) *rate.Limiter {
+// admitHeld reports whether the nodes may have another review for user.
+func (r *Reviewer) admitHeld(user string, rule kube.Rule) bool {
+	observes := rule.Verb == "observe"
+	return r.rateOf(heldKey{user, observes, observes && rule.Namespace == ""}, heldRate, heldBurst).Allow()
+}
+
+func (r *Reviewer) rateOf(key lru.Key, perSecond rate.Limit, burst int) *rate.Limiter {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if limiter, ok := r.rates[key]; ok {
-		return limiter
+	if limiter, ok := r.rates.Get(key); ok {
+		return limiter.(*rate.Limiter)
 	}
-	// Only a rate without debt may be forgotten, or a caller could evict its own.
-	if len(r.rates) >= max(r.pruneAt, minPrune) {
-		maps.DeleteFunc(r.rates, func(_ string, l *rate.Limiter) bool { return l.Tokens() >= float64(l.Burst()) })
-		r.pruneAt = 2 * len(r.rates)
-	}
-	r.rates[key] = rate.NewLimiter(limit, burst)
-	return r.rates[key]
+	limiter := rate.NewLimiter(perSecond, burst)
+	r.rates.Add(key, limiter)
+	return limiter
 }
 
-func tooManyChecks(tenant string) error {
-	return errs.New(codes.ResourceExhausted, kube.ReasonUnavailable, "%s has too many checks in progress", tenant).WithHint("make fewer requests at once")
+func tooManyChecks(caller string) error {
+	return errs.New(codes.ResourceExhausted, kube.ReasonUnavailable, "%s has too many checks in progress", caller).
+		WithHint("make fewer requests at once")
 }
 
 // unavailable wraps the failure of one of the server's own requests, which must not be

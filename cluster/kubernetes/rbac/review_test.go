@@ -18,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	authenticationv1 "k8s.io/api/authentication/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
@@ -27,7 +28,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	"trivet/internal/limit"
 	"trivet/internal/retry"
 )
 
@@ -90,9 +90,9 @@ func TestReviewCache(t *testing.T) {
 func TestOneUserCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api"})
-		r.requests.slots = limit.NewTurns[string](0) // every review queues until it times out
+		r.requests.slots = semaphore.NewWeighted(0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
-			user := kube.NewUser(authenticationv1.UserInfo{Username: fmt.Sprintf("system:serviceaccount:%s:sa-%d", name, n)})
+			user := kube.NewUser(authenticationv1.UserInfo{Username: name})
 			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
 			return strings.Contains(err.Error(), "too many checks")
 		}
@@ -163,13 +163,14 @@ func TestAccessBeyondTheRateOfReviewsIsDenied(t *testing.T) {
 		if got, want := denied.Load(), int64(logins-heldBurst); got != want {
 			t.Errorf("%d accesses were denied, want %d", got, want)
 		}
+		wg.Wait()
 		if err := errors.Join(recheck("other", "shop:alice", "connect", 0), recheck("other", "mallory:a", "observe", 0)); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestReviewsOfATenantAreBounded(t *testing.T) {
+func TestReviewsOfAUserAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
 		check := func(account string, n int) error {
@@ -180,22 +181,42 @@ func TestReviewsOfATenantAreBounded(t *testing.T) {
 		const seconds = 20
 		end := time.Now().Add(seconds * time.Second)
 		var wg sync.WaitGroup
-		for account := range 50 {
+		for caller := range 50 {
 			wg.Go(func() {
 				for n := 0; time.Now().Before(end); n++ {
-					_ = check(fmt.Sprint("mallory:", account), n)
+					_ = check("shop:mallory", caller<<20+n)
+					time.Sleep(time.Millisecond) // on the fake clock
 				}
 			})
 		}
 		for n := 0; time.Now().Before(end); n++ {
 			if err := check("shop:alice", n); err != nil {
-				t.Errorf("another tenant: %v", err)
+				t.Errorf("another user: %v", err)
 			}
 		}
 		wg.Wait()
-		// The other tenant makes ten a second.
-		if got, limit := r.Stats()["denied"], uint64(tenantBurst+(seconds+1)*(tenantRate+10)); got > limit {
+		// The other user makes ten a second.
+		if got, limit := r.Stats()["denied"], uint64(userBurst+(seconds+1)*(userRate+10)); got > limit {
 			t.Errorf("the API server got %d reviews, want at most %d", got, limit)
+		}
+	})
+}
+
+func TestJobsOfOneUserAreAllReviewed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for job := range 40 {
+			// Each job has its own token, so they share no decision.
+			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:shop:ci", UID: fmt.Sprint(job)})
+			for _, verb := range []string{"steal", "copy", "connect", "env", "files", "observe"} {
+				wg.Go(func() {
+					if _, err := r.Check(t.Context(), user, kube.WorkloadRule(verb, "shop", "web")); err != nil {
+						t.Error(err)
+					}
+				})
+			}
 		}
 	})
 }
@@ -238,7 +259,7 @@ func TestSlowNamespaceDelaysNoOtherReview(t *testing.T) {
 		user := kube.NewUser(authenticationv1.UserInfo{Username: "alice"})
 		var wg sync.WaitGroup
 		defer wg.Wait()
-		for n := range 2 * maxUserReviews {
+		for n := range 8 * maxNodeReviews {
 			wg.Go(func() { _, _ = r.Recheck(t.Context(), "node", user, kube.WorkloadRule("steal", "slow", fmt.Sprint(n))) })
 		}
 		synctest.Wait()
@@ -251,10 +272,11 @@ func TestSlowNamespaceDelaysNoOtherReview(t *testing.T) {
 
 func TestSlowNamespaceCannotPreventRevocation(t *testing.T) {
 	for name, tc := range map[string]struct {
-		user           string
-		outage, denied bool
+		user                  string
+		outage, flood, denied bool
 	}{
 		"binding removed": {user: "mallory", denied: true},
+		"queues are full": {user: "mallory", flood: true, denied: true},
 		"still bound":     {user: "alice"},
 		"outage":          {user: "mallory", outage: true},
 	} {
@@ -270,11 +292,18 @@ func TestSlowNamespaceCannotPreventRevocation(t *testing.T) {
 				ObjectMeta: meta, RoleRef: rbacv1.RoleRef{Kind: "Role", Name: "dev"}, Subjects: []rbacv1.Subject{{Kind: rbacv1.UserKind, Name: "alice"}},
 			})
 			if tc.outage {
-				r.rechecks.slots = limit.NewTurns[string](0)
+				r.rechecks.slots = semaphore.NewWeighted(0)
 			}
 			user, denied := kube.NewUser(authenticationv1.UserInfo{Username: tc.user}), false
 			rule := kube.WorkloadRule("steal", "slow", "web")
+			var wg sync.WaitGroup
+			defer wg.Wait()
 			for round := 0; !denied && round < 3; round++ {
+				for n := 0; tc.flood && n < 8*maxNodeReviews; n++ {
+					login := kube.NewUser(authenticationv1.UserInfo{Username: "alice", UID: fmt.Sprint(n)})
+					wg.Go(func() { _, _ = r.Recheck(t.Context(), "node", login, rule) })
+				}
+				synctest.Wait()
 				ctx, cancel := context.WithTimeout(t.Context(), 700*time.Millisecond)
 				allowed, err := r.Recheck(ctx, "node", user, rule)
 				denied = !allowed && err == nil

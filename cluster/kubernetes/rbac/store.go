@@ -10,13 +10,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
-
-	"trivet/cluster/kubernetes/feed"
 )
-
-// maxBindings bounds the bindings of one subject that are read in each namespace. Whoever
-// administers a namespace can bind all users, and their calls must not pay for that.
-const maxBindings = 128
 
 // A store has the entries of one resource. It is safe for concurrent use.
 type store struct {
@@ -25,12 +19,12 @@ type store struct {
 
 	mu      sync.RWMutex
 	entries map[types.NamespacedName]*entry // guarded by mu
-	// bySubject has the bindings by subject key and then by namespace. Guarded by mu.
-	bySubject map[string]map[string]sets.Set[*entry]
+	// bySubject has the bindings by subject key. Guarded by mu.
+	bySubject map[string]sets.Set[*entry]
 }
 
 func newStore(resource string) *store {
-	return &store{resource: resource, entries: map[types.NamespacedName]*entry{}, bySubject: map[string]map[string]sets.Set[*entry]{}}
+	return &store{resource: resource, entries: map[types.NamespacedName]*entry{}, bySubject: map[string]sets.Set[*entry]{}}
 }
 
 // set stores e, or deletes the entry if e is nil.
@@ -58,12 +52,9 @@ func (s *store) addLocked(e *entry) {
 	s.entries[e.NamespacedName] = e
 	for _, key := range e.subjects {
 		if s.bySubject[key] == nil {
-			s.bySubject[key] = map[string]sets.Set[*entry]{}
+			s.bySubject[key] = sets.New[*entry]()
 		}
-		if s.bySubject[key][e.Namespace] == nil {
-			s.bySubject[key][e.Namespace] = sets.New[*entry]()
-		}
-		s.bySubject[key][e.Namespace].Insert(e)
+		s.bySubject[key].Insert(e)
 	}
 }
 
@@ -74,15 +65,8 @@ func (s *store) removeLocked(name types.NamespacedName) {
 	}
 	delete(s.entries, name)
 	for _, key := range e.subjects {
-		byNamespace := s.bySubject[key]
-		if byNamespace == nil {
-			continue // a subject can be listed twice
-		}
-		byNamespace[e.Namespace] = feed.Remove(byNamespace[e.Namespace], e)
-		if len(byNamespace[e.Namespace]) == 0 {
-			delete(byNamespace, e.Namespace)
-		}
-		if len(byNamespace) == 0 {
+		delete(s.bySubject[key], e)
+		if len(s.bySubject[key]) == 0 {
 			delete(s.bySubject, key)
 		}
 	}
@@ -101,19 +85,9 @@ func (s *store) list() []*entry {
 	return slices.Collect(maps.Values(s.entries))
 }
 
-// appendBound appends the bindings of a subject: all cluster-wide ones, and up to maxBindings
-// of each namespace.
+// appendBound appends the bindings of a subject.
 func (s *store) appendBound(bound []*entry, subject string) []*entry {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for namespace, bindings := range s.bySubject[subject] {
-		start := len(bound)
-		for e := range bindings {
-			if namespace != "" && len(bound)-start == maxBindings {
-				break
-			}
-			bound = append(bound, e)
-		}
-	}
-	return bound
+	return slices.AppendSeq(bound, maps.Keys(s.bySubject[subject]))
 }

@@ -6,9 +6,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"net/netip"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	authenticationv1 "k8s.io/api/authentication/v1"
 	"k8s.io/utils/lru"
@@ -28,7 +28,7 @@ const unknownTokenRate, unknownTokenBurst = 50, 200
 type Tokens struct {
 	client  *kube.Client
 	unknown *limit.Rate
-	slots   *limit.Turns[netip.Addr]
+	slots   *semaphore.Weighted
 	valid   *lru.Cache // SHA-256 of a token to reviewedToken
 }
 
@@ -41,7 +41,7 @@ type reviewedToken struct {
 func NewTokens(client *kube.Client) *Tokens {
 	return &Tokens{
 		client: client, unknown: limit.NewRate(unknownTokenRate, unknownTokenBurst),
-		slots: limit.NewTurns[netip.Addr](maxReviews), valid: lru.New(maxTokens),
+		slots: semaphore.NewWeighted(maxReviews), valid: lru.New(maxTokens),
 	}
 }
 
@@ -58,10 +58,10 @@ func (t *Tokens) Review(ctx context.Context, token string) (user authenticationv
 	}
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	if err := t.slots.Acquire(ctx, limit.SourceOf(ctx)); err != nil {
+	if err := t.slots.Acquire(ctx, 1); err != nil {
 		return user, unavailable(err)
 	}
-	defer t.slots.Release()
+	defer t.slots.Release(1)
 	review := &authenticationv1.TokenReview{Spec: authenticationv1.TokenReviewSpec{Token: token}}
 	if err := t.client.Create(ctx, kube.TokenReviews, "", review); err != nil {
 		return user, unavailable(err)

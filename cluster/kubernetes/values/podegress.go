@@ -71,9 +71,7 @@ func (p *PodEgress) newFeed(namespace string) feed.Feed[string] {
 	}
 	return feed.Feed[string]{
 		Resource: kube.ConfigMaps, Namespace: namespace, Name: configMap,
-		Trim: func(o runtime.Object) (*string, int) { return ptr.To(o.(*corev1.ConfigMap).Data[podEgressKey]), 0 },
-		// An administrator's object needs no bound.
-		Stub:    func(value *string) *string { return value },
+		Trim:    func(o runtime.Object) *string { return ptr.To(o.(*corev1.ConfigMap).Data[podEgressKey]) },
 		Update:  func(_ types.NamespacedName, value *string) { set(value) },
 		Replace: func(all []*string) { set(cmp.Or(all...)) },
 		Report: func(_ string, err error) {
