@@ -87,7 +87,9 @@ func listFindings(r *console.Request) ([]*operatorv1.Finding, error) {
 	return resp.GetFindings(), err
 }
 
-func isProblem(f *operatorv1.Finding) bool { return f.GetLevel() != "ok" && f.GetLevel() != "skipped" }
+func isProblem(f *operatorv1.Finding) bool {
+	return f.GetLevel() != "ok" && f.GetLevel() != "skipped" && f.GetLevel() != "note"
+}
 
 func describeLevel(level string) badge {
 	return badge{level, map[string]string{"ok": "ok", "warning": "warn", "unknown": "bad", "critical": "bad"}[level]}

@@ -55,7 +55,7 @@ func (r *run) pauseClient(ctx context.Context) error {
 func (r *run) suspendClient(ctx context.Context) error {
 	u := pick(r, slices.DeleteFunc(slices.Clone(r.users), func(u *user) bool { return u.port == 0 })...)
 	r.allow(damagesAnything&^omitsReport, u.carries)
-	return sequence(ctx, apply(r.sleep, u), r.diagnoses("owner", u.name), r.awaitModel, apply(r.wake, u))
+	return sequence(ctx, apply(r.sleep, u), r.diagnosesAs(u, "owner", u.name), r.awaitModel, apply(r.wake, u))
 }
 
 // denyClient denies a client that has direct connections. The client cannot reach the

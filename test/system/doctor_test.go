@@ -96,9 +96,10 @@ func (f doctorFixture) checkFullDisk(t *testing.T, state string) {
 
 func (f doctorFixture) checkAbsentClient(t *testing.T, i *harness.Intercept) {
 	requireNoError(t, i.Kill())
-	f.await(t, 1, formatFinding("main", "owner", "critical"))
+	f.await(t, 0, formatFinding("main", "owner", "note"))
+	f.MustRun(t, "status")
 	for user, want := range map[string]bool{harness.ClientContext: true, harness.OtherClientContext: false} {
-		if r := f.Trivet(t, user, "doctor", "--all"); strings.Contains(r.Out, i.ID) != want || !strings.Contains(r.Out, "viewer role") {
+		if r := f.Trivet(t, user, "doctor", "--all"); strings.Contains(r.Out, i.ID) != want || (want && r.Code != 1) || !strings.Contains(r.Out, "viewer role") {
 			t.Errorf("doctor as %s, want the intercept: %t:\n%s%s", user, want, r.Out, r.Err)
 		}
 	}

@@ -19,6 +19,7 @@ const (
 	critical = health.Critical
 	unknown  = "unknown" // the check should be possible, but is not
 	warning  = health.Warning
+	note     = "note"    // normal, and somebody else's concern
 	skipped  = "skipped" // the check does not apply, or the caller may not see it
 	healthy  = health.OK
 )
@@ -50,6 +51,8 @@ type facts struct {
 	rootPEM   []byte
 	// settled is a revision that every server has had time to apply.
 	settled uint64
+	// caller is the SPIFFE URI of who asks. It is empty in the periodic diagnosis.
+	caller string
 
 	// On Kubernetes: trivet's namespace and the results of Kubernetes.ListNodes.
 	namespace       string
@@ -119,7 +122,7 @@ func (l findings) summarize() (out findings) {
 			out.about(c.Kind, "*").add(c.Check, c.Level, "", "%d more findings of this check are not shown", total[c]-maxPerClass)
 		}
 	}
-	order := []string{critical, unknown, warning, skipped, healthy}
+	order := []string{critical, unknown, warning, note, skipped, healthy}
 	slices.SortStableFunc(out, func(a, b *operatorv1.Finding) int {
 		return slices.Index(order, a.GetLevel()) - slices.Index(order, b.GetLevel())
 	})

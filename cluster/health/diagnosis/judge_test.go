@@ -225,9 +225,20 @@ func TestClientSeesOnlyItsOwn(t *testing.T) {
 	f.warnOnServer("bundles")
 	f.down, f.intercept.OwnerState, f.instance.State = true, commandv1.OwnerState_OWNER_STATE_AWAY, deployer.ModuleInstanceState_FAILED
 	f.modules.Report.Problems = []*nodev1.HealthProblem{{Check: "sink", Critical: true}}
-	f.wantProblems(t, nil, "n connected critical, n sink critical, i owner critical, m instances critical, s0 bundles warning")
+	f.wantProblems(t, nil, "n connected critical, n sink critical, m instances critical, s0 bundles warning, i owner note")
+	f.caller = "ann"
 	f.wantProblems(t, &Client{"ann", func(string) bool { return true }}, "n connected critical, i owner critical")
+	f.caller = "bob"
 	f.wantProblems(t, &Client{"bob", func(string) bool { return false }}, "")
+}
+
+func TestSleepingLaptopIsCriticalOnlyForItsOwner(t *testing.T) {
+	f := newFixture(t)
+	f.intercept.OwnerState = commandv1.OwnerState_OWNER_STATE_AWAY
+	for caller, want := range map[string]string{"": "i owner note", "olga": "i owner note", "ann": "i owner critical"} {
+		f.caller = caller
+		f.wantProblems(t, nil, want)
+	}
 }
 
 func TestManyFindingsAreSummarized(t *testing.T) {

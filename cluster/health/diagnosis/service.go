@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"trivet/cluster/auth/limits"
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/health"
 	"trivet/fsm"
@@ -118,26 +118,15 @@ func (s *Service) Counts() map[Class]int {
 	return s.counts
 }
 
-// reportBytes estimates the memory of one node's decoded reports.
-const reportBytes = 4 << 10
-
 // Diagnose returns the findings that client may see, or all if it is nil, most severe
 // first. It fails only after Raft has shut down, or if ctx is done.
 func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.Finding, error) {
-	// The peers' reports are decoded before the call gets its turn.
-	if err := limits.Keep(ctx, s.cfg.Root().Len(fsm.TableNodes)*reportBytes); err != nil {
-		return nil, err
-	}
 	f, err := s.gather(ctx, new(peerv1.HealthRequest))
 	if err != nil {
 		return nil, err
 	}
-	var findings []*operatorv1.Finding
-	err = limits.Work(ctx, func() error {
-		findings = f.judge(client).summarize()
-		return nil
-	})
-	return findings, err
+	f.caller = roles.Caller(ctx).String()
+	return f.judge(client).summarize(), nil
 }
 
 // DescribeLocal returns this server's checks and the node reports that it holds.

@@ -31,8 +31,12 @@ func (f *facts) checkIntercepts(out *findings, client *Client) {
 		if !away || !visible || row.GetParent() != "" || row.GetRevoked() {
 			continue
 		}
-		spec := row.GetSpec()
-		out.about("intercept", spec.GetName()).add("owner", critical,
+		// Laptops sleep, and the application serves the traffic meanwhile.
+		level, spec := note, row.GetSpec()
+		if row.GetIdentity() == f.caller {
+			level = critical
+		}
+		out.about("intercept", spec.GetName()).add("owner", level,
 			"wake or reconnect the client, or remove the intercept with `trivet intercept delete`",
 			"%s has been away for %s, so %s/%s serves the traffic of %s",
 			row.GetIdentity(), f.since(row.GetAwaySince()), spec.GetNamespace(), spec.GetWorkload(), row.GetId())
@@ -168,6 +172,6 @@ func (f *facts) checkAudit(out *findings) {
 			level = critical
 		}
 		out.aboutCluster().add("audit", level, "save the log with `trivet audit export > FILE`, then export it more often or stop the source",
-			"%d %s records were evicted before their export, the latest from %s", dropped, fsm.AuditClassName(head.GetClass()), head.GetDroppedSource())
+			"%d %s records were evicted before their export", dropped, fsm.AuditClassName(head.GetClass()))
 	}
 }

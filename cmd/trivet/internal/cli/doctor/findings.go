@@ -29,7 +29,9 @@ type Finding struct {
 }
 
 // IsProblem reports whether f is a warning or worse.
-func (f Finding) IsProblem() bool { return f.Level != "ok" && f.Level != "skipped" }
+func (f Finding) IsProblem() bool {
+	return f.Level != "ok" && f.Level != "skipped" && f.Level != "note"
+}
 
 // String returns a one-line summary.
 func (f Finding) String() string {
@@ -47,7 +49,7 @@ func Judge(findings []Finding) error {
 }
 
 func sortFindings(findings []Finding) {
-	order := []string{"critical", "unknown", "warning", "skipped", "ok"}
+	order := []string{"critical", "unknown", "warning", "note", "skipped", "ok"}
 	slices.SortStableFunc(findings, func(x, y Finding) int { return slices.Index(order, x.Level) - slices.Index(order, y.Level) })
 }
 
