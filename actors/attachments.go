@@ -22,6 +22,9 @@ type attachmentEvents struct {
 	Attached func(sessionID string)
 	// Ended is called when the peer closes its last stream in the cluster.
 	Ended func(sessionID string)
+	// Detached is called when the session is left without streams. seen reports whether a live
+	// server has just seen the last one end.
+	Detached func(sessionID string, seen bool)
 	// Owner is called when the session gains its first dial stream or loses its last.
 	Owner func(sessionID string)
 	// Exists reports whether the session is in the replicated state.
@@ -145,7 +148,7 @@ func (t *attachments) apply(r *serverReport, a Attachment, fresh bool) {
 		p = &presence{}
 		t.sessions[id] = p
 	}
-	had := p.dial > 0
+	had, wasAttached := p.dial > 0, p.dial+p.watch > 0
 	p.dial += after.dial - before.dial
 	p.watch += after.watch - before.watch
 	has := p.dial > 0
@@ -165,7 +168,21 @@ func (t *attachments) apply(r *serverReport, a Attachment, fresh bool) {
 		// Once per closure, or a repeated report would move the deadline.
 		t.events.Ended(id)
 	}
+	// A short stream can open and close between two reports.
+	justClosed := fresh && !before.ended
+	if p.dial+p.watch == 0 && (wasAttached || justClosed) {
+		t.events.Detached(id, fresh)
+	}
 	t.sweep(id, p)
+}
+
+// repeatAttached calls Attached if the session has a stream.
+func (t *attachments) repeatAttached(id string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.sessions[id]; p != nil && p.dial+p.watch > 0 {
+		t.events.Attached(id)
+	}
 }
 
 // forget releases the entries of a deleted session.

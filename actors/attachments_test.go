@@ -25,6 +25,7 @@ func newAttachmentLog(rows ...string) (*attachments, *attachmentLog) {
 	return newAttachments(newClock(time.Hour, elapsedSince(time.Now())), attachmentEvents{
 		Attached: record("attached"),
 		Ended:    record("ended"),
+		Detached: func(string, bool) {},
 		Owner:    record("owner"),
 		Exists:   func(id string) bool { return l.rows[id] },
 	}), l

@@ -1,6 +1,8 @@
 package actors
 
 import (
+	"math"
+
 	faults "trivet/internal/fault"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -24,7 +26,12 @@ type liveness struct {
 	// Inherited marks a session that predates this leader. It never expires within
 	// the leader's first period.
 	Inherited bool
+	// PresentUntil is the last instant at which a client counts as present. It is forever
+	// while the client has a stream.
+	PresentUntil instant
 }
+
+const forever instant = math.MaxInt64
 
 // A sessionEvent is evidence for or against the liveness of a peer.
 type sessionEvent int
@@ -38,6 +45,10 @@ const (
 	sessionAttached
 	// sessionEnded means that the peer closed its last stream.
 	sessionEnded
+	// sessionDetached means that a live server saw the last stream end, for any reason.
+	sessionDetached
+	// sessionLost means that the last stream was lost with its server.
+	sessionLost
 )
 
 // observe records an event that happened at the given time.
@@ -53,7 +64,35 @@ func (m *liveness) observe(ev sessionEvent, at instant) {
 		m.Ended = false
 	case sessionEnded:
 		m.Ended, m.EndedAt = true, at
+	case sessionDetached, sessionLost:
 	}
+}
+
+// observePresence is observe for PresentUntil.
+func (m *liveness) observePresence(ev sessionEvent, at instant, lim *Limits) {
+	switch ev {
+	case sessionTouched:
+		m.PresentUntil = max(m.PresentUntil, at.add(lim.AgentPeriod))
+	case sessionAttached:
+		m.PresentUntil = forever
+	case sessionDetached:
+		m.PresentUntil = at.add(lim.OwnerGrace)
+	case sessionLost:
+		m.PresentUntil = at.add(lim.ClientFailoverGrace)
+	case sessionChanged, sessionEnded:
+	}
+}
+
+// presenceValid returns the last instant at which the row of a client is right about its
+// absence, unless an event intervenes.
+func (s session) presenceValid(now instant) instant {
+	switch absent := now > s.PresentUntil; {
+	case absent != s.row.GetAbsent():
+		return now - 1
+	case absent:
+		return forever
+	}
+	return s.PresentUntil
 }
 
 func isClient(row *commandv1.SessionRow) bool {

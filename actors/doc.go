@@ -31,7 +31,8 @@
 // the requests of one tick together.
 //
 // A client session, of which there can be 100,000, has only the entry. The janitor
-// finds those that are overdue.
+// finds those that are overdue. It also marks in the state the clients that have neither a
+// stream nor a recent heartbeat, so that the state machine can replace them at a limit.
 //
 // The projector starts the actors in the background. Neither writes nor heartbeats
 // wait for it, and a session's first period counts from the leader's start.

@@ -123,7 +123,7 @@ func (w *fakeReplicator) checkRules(c *commandv1.Command) {
 			w.t.Errorf("rollout %s decided without a revision", a.Id)
 		}
 	case *commandv1.Command_ExpireSessions, *commandv1.Command_AssignInstances, *commandv1.Command_ReportInstance, *commandv1.Command_ResetInstances,
-		*commandv1.Command_SetNodePresence, *commandv1.Command_RemoveNode:
+		*commandv1.Command_SetNodePresence, *commandv1.Command_RemoveNode, *commandv1.Command_SetSessionPresence:
 	default:
 		w.t.Errorf("unexpected command %T", c.Op)
 	}

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,28 +86,6 @@ func TestOwnerNeedsADialStream(t *testing.T) {
 		s.wantIntercept(icept, dispActive, ownerAway, "a dial stream only to another workload")
 		s.attach("a", DialStreamID(client, ""), 1, 0)
 		s.wantIntercept(icept, dispActive, ownerRearming, "a dial stream at a server")
-	})
-}
-
-func TestFlappingOwnerIsCoalesced(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		s.start()
-		agent, client := s.addAgent("p", modern), s.addClient("c")
-		s.keepAlive(agent)
-		const rows = freeOwnerRows + 1
-		for i := range rows {
-			s.addIntercept(client, "web"+strconv.Itoa(i), 0)
-		}
-		s.advance(time.Second)
-		before := s.leader.Stats().Hints
-		for range 50 {
-			s.attach("a", client, 1, 0)
-			s.attach("a", client, 0, 0)
-		}
-		s.advance(time.Second)
-		if got := s.leader.Stats().Hints - before; got != 2*rows {
-			t.Errorf("100 changes of presence caused %d hints, want %d for the first and the last", got, 2*rows)
-		}
 	})
 }
 
@@ -247,7 +224,10 @@ func TestInterceptRetriesUnknownOutcome(t *testing.T) {
 				_, client, icept := s.startWithIntercept()
 				fails := tc.fails
 				s.withLock(func() {
-					s.onPropose = func(*commandv1.Command) fault {
+					s.onPropose = func(c *commandv1.Command) fault {
+						if !isSet(c) {
+							return none
+						}
 						if fails == 0 {
 							return none
 						}

@@ -10,7 +10,7 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// maxExpiries is the number of sessions in one ExpireSessions command.
+// maxExpiries is the number of sessions in one command.
 const maxExpiries = 256
 
 // janitorMsg is a message that the janitor sends itself.
@@ -19,13 +19,16 @@ type janitorMsg int
 const (
 	ticked       janitorMsg = iota // comes every Limits.Tick
 	expiriesDone                   // the worker that proposes expiries has returned
+	presenceDone                   // the worker that records presence has returned
 )
 
 // The janitor drives the clock, ends quarantines, and proposes in batches the
-// expiries of overdue clients and those that the agents' actors have requested.
+// expiries of overdue clients and those that the agents' actors have requested. It
+// also records which clients are absent.
 type janitor struct {
-	l        *Leader
-	expiring bool // a worker is proposing expiries
+	l         *Leader
+	expiring  bool // a worker is proposing expiries
+	recording bool // a worker is recording presence
 }
 
 // Start starts the tick. Requests lost in a restart are repeated by their senders.
@@ -41,6 +44,8 @@ func (j *janitor) Handle(ctx *actor.Ctx[janitorMsg], m janitorMsg) error {
 		j.tick(ctx)
 	case expiriesDone:
 		j.expiring = false
+	case presenceDone:
+		j.recording = false
 	}
 	return nil
 }
@@ -64,6 +69,12 @@ func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 		}
 		l.kickProjector()
 	}
+	j.startExpiries(ctx, now)
+	j.startRecording(ctx, now)
+}
+
+func (j *janitor) startExpiries(ctx *actor.Ctx[janitorMsg], now instant) {
+	l := j.l
 	// Requests accumulate meanwhile, so a slow log gets larger batches, not more.
 	if j.expiring {
 		return
@@ -77,6 +88,48 @@ func (j *janitor) tick(ctx *actor.Ctx[janitorMsg]) {
 		l.expireSessions(ctx, due)
 		return expiriesDone
 	})
+}
+
+func (j *janitor) startRecording(ctx *actor.Ctx[janitorMsg], now instant) {
+	if j.recording {
+		return
+	}
+	ids := j.l.sessions.misrecordedClients(now)
+	if len(ids) == 0 {
+		return
+	}
+	j.recording = true
+	ctx.Go("presence", func(ctx context.Context) janitorMsg {
+		j.l.recordPresence(ctx, ids)
+		return presenceDone
+	})
+}
+
+// recordPresence corrects SessionRow.absent of the given clients, one batch at a time. It gives
+// up at the first failure: the others stay wrong and come up again.
+func (l *Leader) recordPresence(ctx context.Context, ids []string) {
+	for batch := range slices.Chunk(ids, maxExpiries) {
+		op := new(commandv1.SetSessionPresence)
+		for _, id := range batch {
+			// The table misses a stream that was reported before the session was loaded.
+			l.attachments.repeatAttached(id)
+			s, ok := l.sessions.load(id)
+			switch absent := l.clock.now() > s.PresentUntil; {
+			case !ok, absent == s.row.GetAbsent():
+			case absent:
+				op.Absent = append(op.Absent, id)
+			default:
+				op.Present = append(op.Present, id)
+			}
+		}
+		if len(op.Absent)+len(op.Present) == 0 {
+			continue
+		}
+		cmd := &commandv1.Command{Op: &commandv1.Command_SetSessionPresence{SetSessionPresence: op}}
+		if l.propose(ctx, []*commandv1.Command{cmd}) != outcomeApplied {
+			return
+		}
+	}
 }
 
 // expireSessions expires the sessions in due that are still overdue, one batch at a

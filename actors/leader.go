@@ -110,6 +110,13 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 				l.dirty.add(rowKey{fsm.TableSessions, id})
 			}
 		},
+		Detached: func(id string, seen bool) {
+			if seen {
+				l.sessions.observe(id, sessionDetached)
+			} else {
+				l.sessions.observe(id, sessionLost)
+			}
+		},
 		Owner: l.owners.add,
 		Exists: func(id string) bool {
 			if node, ok := parseNodeStream(id); ok {

@@ -10,7 +10,8 @@ import (
 // otherwise every field must be set.
 type Limits struct {
 	// AgentPeriod is how long an agent session lives after its last Remain. Current
-	// Telepresence agents send one per minute.
+	// Telepresence agents and clients send one per minute, so it is also how long a client
+	// without streams counts as present.
 	AgentPeriod time.Duration
 	// LegacyAgentPeriod replaces AgentPeriod for agents that use the legacy protocol,
 	// which sends Remain every 5 s.
@@ -21,11 +22,16 @@ type Limits struct {
 	ClientPeriod time.Duration
 
 	// OwnerGrace is how long the owner of an intercept may be without a dial
-	// stream before the intercept is set AWAY.
+	// stream before the intercept is set AWAY. A client that closes its last stream of
+	// any kind is absent after the same time.
 	OwnerGrace time.Duration
 	// FailoverGrace is how long a new leader waits for the servers' reports before it
 	// marks any owner away.
 	FailoverGrace time.Duration
+	// ClientFailoverGrace is how long a client has to open a stream again after a change of
+	// leader or the loss of its server, before it is absent. Like NodeFailoverGrace, it must
+	// cover the detection of a hung server.
+	ClientFailoverGrace time.Duration
 
 	// Tick is the interval between batches of expiries. A session expires less than
 	// two ticks late and never early.
@@ -62,23 +68,24 @@ type Limits struct {
 // DefaultLimits returns the production timeouts.
 func DefaultLimits() Limits {
 	return Limits{
-		AgentPeriod:       70 * time.Second,
-		LegacyAgentPeriod: 15 * time.Second,
-		EndedAgentPeriod:  15 * time.Second,
-		ClientPeriod:      24 * time.Hour,
-		OwnerGrace:        5 * time.Second,
-		FailoverGrace:     10 * time.Second,
-		Tick:              time.Second,
-		PauseGap:          5 * time.Second,
-		QuarantineRetry:   60 * time.Second,
-		RetryMin:          100 * time.Millisecond,
-		RetryMax:          5 * time.Second,
-		AssignmentTimeout: 2 * time.Minute,
-		PreflightTimeout:  time.Minute,
-		ModuleRetry:       15 * time.Second,
-		NodeGrace:         5 * time.Second,
-		NodeFailoverGrace: 30 * time.Second,
-		ProposeTimeout:    10 * time.Second,
+		AgentPeriod:         70 * time.Second,
+		LegacyAgentPeriod:   15 * time.Second,
+		EndedAgentPeriod:    15 * time.Second,
+		ClientPeriod:        24 * time.Hour,
+		OwnerGrace:          5 * time.Second,
+		FailoverGrace:       10 * time.Second,
+		ClientFailoverGrace: 30 * time.Second,
+		Tick:                time.Second,
+		PauseGap:            5 * time.Second,
+		QuarantineRetry:     60 * time.Second,
+		RetryMin:            100 * time.Millisecond,
+		RetryMax:            5 * time.Second,
+		AssignmentTimeout:   2 * time.Minute,
+		PreflightTimeout:    time.Minute,
+		ModuleRetry:         15 * time.Second,
+		NodeGrace:           5 * time.Second,
+		NodeFailoverGrace:   30 * time.Second,
+		ProposeTimeout:      10 * time.Second,
 	}
 }
 
@@ -95,6 +102,7 @@ func (l Limits) validate() error {
 		{"client period", l.ClientPeriod},
 		{"owner grace", l.OwnerGrace},
 		{"failover grace", l.FailoverGrace},
+		{"client failover grace", l.ClientFailoverGrace},
 		{"tick", l.Tick},
 		{"pause gap", l.PauseGap},
 		{"quarantine retry", l.QuarantineRetry},

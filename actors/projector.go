@@ -21,10 +21,6 @@ const (
 	actorCost       = 32
 	// hintRetryDelay is the delay before resending a hint to a full mailbox.
 	hintRetryDelay = 50 * time.Millisecond
-	// Clients can connect and disconnect without a write, so no limit paces them. A round of
-	// more than freeOwnerRows rows is therefore followed by a rest of ownerRowTime for each.
-	freeOwnerRows = projectorBudget / actorCost
-	ownerRowTime  = 50 * time.Microsecond
 )
 
 // projectorMsg is a message to the projector.
@@ -39,15 +35,12 @@ type (
 	resumeWork struct{}
 	// retryHints offers deferred hints again.
 	retryHints struct{}
-	// rested allows the next round of Leader.owners.
-	rested struct{}
 )
 
 func (stateChanged) isProjectorMsg() {}
 func (kicked) isProjectorMsg()       {}
 func (resumeWork) isProjectorMsg()   {}
 func (retryHints) isProjectorMsg()   {}
-func (rested) isProjectorMsg()       {}
 
 // rowEntry is a running actor and the create revision of its row.
 type rowEntry struct {
@@ -80,8 +73,7 @@ type projector struct {
 	// because the cursor is read only when it is empty.
 	changed []rowKey
 	// owned queues the rows of one round of Leader.owners.
-	owned   []rowKey
-	resting bool // a rested is pending
+	owned []rowKey
 	// initial queues the rows that existed at startup, in priority order.
 	initial  []rowKey
 	loading  bool // readiness has not been signaled
@@ -159,8 +151,6 @@ func (p *projector) Handle(ctx *actor.Ctx[projectorMsg], m projectorMsg) error {
 	case retryHints:
 		p.retrying = false
 		p.enqueueDeferred()
-	case rested:
-		p.resting = false
 	}
 	p.processQueues(ctx)
 	return nil
@@ -229,8 +219,8 @@ func (p *projector) processQueues(ctx *actor.Ctx[projectorMsg]) {
 	budget := projectorBudget
 	p.changed, budget = p.syncRows(root, p.changed, budget)
 	p.owned, budget = p.syncRows(root, p.owned, budget)
-	if len(p.owned) == 0 && !p.resting {
-		p.enqueueOwned(ctx, root)
+	if len(p.owned) == 0 {
+		p.enqueueOwned(root)
 		p.owned, budget = p.syncRows(root, p.owned, budget)
 	}
 	p.initial, _ = p.syncRows(root, p.initial, budget)
@@ -276,7 +266,7 @@ func (p *projector) syncRows(root *fsm.Root, keys []rowKey, budget int) ([]rowKe
 }
 
 // enqueueOwned starts a round with the rows affected by Leader.owners.
-func (p *projector) enqueueOwned(ctx *actor.Ctx[projectorMsg], root *fsm.Root) {
+func (p *projector) enqueueOwned(root *fsm.Root) {
 	for _, session := range slices.Sorted(maps.Keys(p.l.owners.drain())) {
 		if node, ok := parseNodeStream(session); ok {
 			p.owned = append(p.owned, rowKey{fsm.TableNodes, node})
@@ -284,10 +274,6 @@ func (p *projector) enqueueOwned(ctx *actor.Ctx[projectorMsg], root *fsm.Root) {
 		for row := range root.InterceptsOf(session) {
 			p.owned = append(p.owned, rowKey{fsm.TableIntercepts, row.Id})
 		}
-	}
-	if len(p.owned) > freeOwnerRows {
-		p.resting = true
-		ctx.After(time.Duration(len(p.owned))*ownerRowTime, rested{})
 	}
 }
 

@@ -484,7 +484,10 @@ func TestClientExpiryIsBatchedAndRetried(t *testing.T) {
 		for i := range n {
 			s.addClient(sessionName(i))
 		}
-		s.onPropose = func(*commandv1.Command) fault {
+		s.onPropose = func(c *commandv1.Command) fault {
+			if !isExpire(c) {
+				return none
+			}
 			s.onPropose = nil
 			return lost
 		}

@@ -2,7 +2,6 @@ package actors
 
 import (
 	"hash/maphash"
-	"math"
 	"slices"
 	"sync"
 
@@ -30,6 +29,15 @@ type sessionShard struct {
 	// clientsValid is no later than the deadline of any client in rows. Those
 	// deadlines never move closer, so a heartbeat need not update it.
 	clientsValid instant // guarded by mu
+	// presenceValid is no later than session.presenceValid of any client in rows.
+	presenceValid instant // guarded by mu
+}
+
+// schedulePresence must follow each change of s. The shard's lock must be held.
+func (sh *sessionShard) schedulePresence(s *session, now instant) {
+	if isClient(s.row) {
+		sh.presenceValid = min(sh.presenceValid, s.presenceValid(now))
+	}
 }
 
 func newSessions(c *clock, lim *Limits, root func() *fsm.Root) *sessions {
@@ -56,23 +64,33 @@ func (t *sessions) load(id string) (session, bool) {
 		delete(sh.rows, id)
 		return session{}, false
 	}
-	s := sh.rows[id]
+	s, now := sh.rows[id], t.clock.now()
 	switch {
 	case s == nil || s.row.CreateRevision != row.CreateRevision:
 		// Agent IDs derive from pod UIDs, so a new session may have an old ID.
 		s = &session{row: row}
 		s.Inherited = row.CreateRevision <= t.startRevision
-		if !s.Inherited {
-			s.LastSeen = t.clock.now()
+		switch {
+		case !s.Inherited:
+			s.LastSeen = now
+			s.observePresence(sessionTouched, now, t.lim)
+		case row.GetAbsent():
+			s.PresentUntil = -1 // a failover is no news of the client
+		default:
+			s.observePresence(sessionLost, 0, t.lim)
 		}
 		sh.rows[row.Id] = s
 		if isClient(row) {
 			sh.clientsValid = min(sh.clientsValid, s.deadline(t.lim))
 		}
 	case s.row.ModifyRevision != row.ModifyRevision:
+		// The leader's own mark is no sign of the peer.
+		if s.row.GetAbsent() == row.GetAbsent() {
+			s.observe(sessionChanged, now)
+		}
 		s.row = row
-		s.observe(sessionChanged, t.clock.now())
 	}
+	sh.schedulePresence(s, now)
 	return *s, true
 }
 
@@ -86,6 +104,8 @@ func (t *sessions) observe(id string, ev sessionEvent) bool {
 	s := sh.rows[id]
 	if s != nil {
 		s.observe(ev, now)
+		s.observePresence(ev, now, t.lim)
+		sh.schedulePresence(s, now)
 	}
 	return s != nil
 }
@@ -101,6 +121,8 @@ func (t *sessions) touch(id string, activity, wall int64) bool {
 	if s == nil {
 		return false
 	}
+	s.observePresence(sessionTouched, at, t.lim)
+	sh.schedulePresence(s, at)
 	// A client may report how long its user has been idle. Ignore times outside the
 	// session's lifetime, which come from a wrong clock.
 	if activity != 0 && isClient(s.row) && activity < wall && activity >= s.row.CreatedAt {
@@ -123,7 +145,7 @@ func (t *sessions) overdueClients(now instant) (due []expiry) {
 		if now <= sh.clientsValid {
 			return
 		}
-		sh.clientsValid = math.MaxInt64
+		sh.clientsValid = forever
 		for _, s := range sh.rows {
 			if !isClient(s.row) {
 				continue
@@ -136,6 +158,25 @@ func (t *sessions) overdueClients(now instant) (due []expiry) {
 		}
 	})
 	return due
+}
+
+// misrecordedClients returns the sorted IDs of the clients whose rows may be wrong about their
+// absence. It scans only the shards that may hold one.
+func (t *sessions) misrecordedClients(now instant) (ids []string) {
+	t.eachShard(func(sh *sessionShard) {
+		if now <= sh.presenceValid {
+			return
+		}
+		sh.presenceValid = forever
+		for id, s := range sh.rows {
+			sh.schedulePresence(s, now)
+			if isClient(s.row) && now > s.presenceValid(now) {
+				ids = append(ids, id)
+			}
+		}
+	})
+	slices.Sort(ids)
+	return ids
 }
 
 // missingIDs returns the sorted IDs of the entries that have no row in root.

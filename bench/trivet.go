@@ -133,7 +133,6 @@ func (t *trivetStore) raiseLimits(ctx context.Context) error {
 	defer closeAll()
 	_, err = ops[0].SetLimits(ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{
 		SessionsPerIdentity: noLimit, InterceptsPerIdentity: noLimit, InterceptsPerNamespace: noLimit, WorkloadsPerNode: noLimit, AgentsPerNode: noLimit,
-		StateBytesPerTenant: 1 << 40, WriteBytesPerTenant: 1 << 40,
 	}}, grpc.WaitForReady(true))
 	if err != nil {
 		return fmt.Errorf("raise limits: %w", err)

@@ -197,12 +197,12 @@ func TestAuditFloodRaisesAlarm(t *testing.T) {
 		}
 		return ""
 	}
-	if got, want := alarm(), "5 action records were evicted before their export, the latest from operator eve"; got != want {
+	if got, want := alarm(), "5 action records were evicted before their export"; got != want {
 		t.Errorf("finding = %q, want %q", got, want)
 	}
 	a := listAudit(ctx, t, op, &operatorv1.ListAuditRequest{Class: "action"})
-	if a.records[0].GetIdentity() != "spiffe://test/operator/op" || a.records[1].GetEvictedBefore() != 5 {
-		t.Errorf("log starts with %v, want the first operator's record and a gap of 5", a.records[:2])
+	if a.records[0].GetEvictedBefore() != 5 {
+		t.Errorf("log starts with %v, want a gap of 5", a.records[0])
 	}
 	_, err := op.MarkAuditExported(ctx, &operatorv1.MarkAuditExportedRequest{Heads: a.heads})
 	must(t, err)

@@ -8,12 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
-	"google.golang.org/grpc/codes"
-	authenticationv1 "k8s.io/api/authentication/v1"
 
 	"trivet/cluster"
 	"trivet/cluster/auth/grants"
@@ -22,7 +18,6 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -96,37 +91,6 @@ func TestRefusedCommandIsNotStored(t *testing.T) {
 		}
 		must(t, errOf(m.RemoveIntercept(f.ctx, &manager.RemoveInterceptRequest2{Session: sess, Name: strings.Repeat("x", 20_000)})))
 	})
-}
-
-func TestWriteBudgetIsSharedByTenant(t *testing.T) {
-	f := newFixture(t, 1)
-	// One command a second.
-	must(t, errOf(operators(f.Cluster)[0].SetLimits(f.ctx, &operatorv1.SetLimitsRequest{Limits: &operatorv1.Limits{WriteBytesPerTenant: 1}})))
-	account := func(namespace string, i int) managersvc.ManagerClient {
-		name := fmt.Sprintf("system:serviceaccount:%s:sa-%d", namespace, i)
-		id := pki.ID{Cluster: "test", Role: pki.RoleClient, Name: pki.KubernetesName(name)}
-		user := kube.NewUser(authenticationv1.UserInfo{Username: name})
-		creds, err := f.CA.Issue(pki.Template{ID: id, TTL: time.Hour, Attributes: string(user)}, time.Now())
-		must(t, err)
-		return managersvc.NewManagerClient(f.ConnWith(f.Servers[0], pki.NewSource(creds)))
-	}
-	ctx, cancel := context.WithCancel(f.ctx)
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-	const accounts = 30
-	results := make(chan error, accounts)
-	for i := range accounts {
-		m := account("evil", i)
-		wg.Go(func() { results <- errOf(m.ArriveAsClient(ctx, clientInfo("evil"))) })
-	}
-	for range accounts {
-		if err := <-results; errs.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "namespace evil") {
-			f.arriveClient(account("shop", 0), "shop")
-			return
-		}
-	}
-	t.Error("each ServiceAccount has a budget of its own")
 }
 
 func TestClusterWithFullDisks(t *testing.T) {

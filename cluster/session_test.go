@@ -3,6 +3,7 @@
 package cluster_test
 
 import (
+	"context"
 	"maps"
 	"strings"
 	"testing"
@@ -25,6 +26,7 @@ import (
 	"trivet/proto/trivet/session/v1/sessionsvc"
 	"trivet/test/kit/clustertest"
 	"trivet/test/kit/errtest"
+	"trivet/test/kit/wait"
 )
 
 // A typedSession is a session of alice on trivet's own API.
@@ -252,6 +254,42 @@ func TestOwnerAnnouncesAbsence(t *testing.T) {
 }
 
 // A client that was disconnected learns of a deletion from the first state.
+func TestKilledJobsMakeRoomAcrossAFailover(t *testing.T) {
+	f := newFixture(t, 3)
+	api := sessionsvc.NewSessionsClient(f.Conn(f.Followers()[0], pki.RoleClient, "alice"))
+	startJob := func(ctx context.Context) (id string, _ error) {
+		session, err := api.OpenSession(ctx, new(sessionv1.OpenSessionRequest))
+		if err != nil {
+			return "", err
+		}
+		stream, err := api.WatchSession(ctx)
+		must(t, err)
+		// A client that cannot take traffic is still present.
+		must(t, stream.Send(&sessionv1.WatchSessionRequest{SessionId: session.GetId(), Away: true}))
+		_, err = stream.Recv()
+		return session.GetId(), err
+	}
+	live, err := startJob(f.ctx)
+	must(t, err)
+	doomed, kill := context.WithCancel(f.ctx)
+	defer kill()
+	others := int(fsm.DefaultLimits().GetSessionsPerIdentity()) - 1
+	for range others {
+		must(t, errOf(startJob(doomed)))
+	}
+	wantCode(t, "one more job", errOf(startJob(f.ctx)), codes.ResourceExhausted, "all are in use")
+
+	kill()
+	startNext := func() error { return errOf(startJob(f.ctx)) }
+	wait.For(t, 2*time.Minute, "a job replaces a killed one", startNext)
+	f.Stop(f.Leader())
+	for range others - 1 {
+		wait.For(t, 2*time.Minute, "a job replaces a killed one after a failover", startNext)
+	}
+	wantCode(t, "one more job", startNext(), codes.ResourceExhausted, "all are in use")
+	must(t, errOf(api.DeleteIntercept(f.ctx, &sessionv1.DeleteInterceptRequest{SessionId: live, Name: "none"})))
+}
+
 func TestFirstStateNamesMissingIntercepts(t *testing.T) {
 	f := newFixture(t, 3)
 	s := f.openSession(f.Servers[1])

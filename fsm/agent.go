@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -49,10 +48,6 @@ func (t *tx) arriveAgent(op *commandv1.ArriveAgent) *commandv1.Result {
 	row := old
 	// An arrival that changes nothing must not wake the watchers.
 	if !live || !proto.Equal(old.GetAgent(), info) || !bytes.Equal(old.GetSealedEnvironments(), sealed) {
-		grows := proto.Size(info)+len(sealed) > proto.Size(old.GetAgent())+len(old.GetSealedEnvironments())
-		if res := t.checkTenantBytes(tenant.Namespace(info.GetNamespace()), forPods); res != nil && grows {
-			return res
-		}
 		row = t.putAgent(id, old, op, sealed)
 	}
 	var lostAgents map[string]bool
@@ -80,7 +75,7 @@ func (t *tx) checkAgentLimits(id string, info *commandv1.AgentInfo, sealed []byt
 	); res != nil || live {
 		return res
 	}
-	return t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_AGENT, t.work.limits.GetAgentsPerNode(), "agentsPerNode")
+	return t.checkAgentCount()
 }
 
 // checkEnvironmentSize rejects an agent that is too large only because of its

@@ -115,10 +115,10 @@ func (t *tx) audit(op *applier, res *commandv1.Result) {
 	row.Hash = auditchain.Hash(row)
 	put(t, &t.work.audit, row)
 	next := &commandv1.AuditHead{
-		Class: class, Number: row.GetNumber(), Hash: row.GetHash(), Oldest: max(head.GetOldest(), 1), Retained: head.GetRetained(),
-		Exported: head.GetExported(), Dropped: head.GetDropped(), DroppedAtExport: head.GetDroppedAtExport(), DroppedSource: head.GetDroppedSource(),
+		Class: class, Number: row.GetNumber(), Hash: row.GetHash(), Oldest: max(head.GetOldest(), 1),
+		Exported: head.GetExported(), Dropped: head.GetDropped(), DroppedAtExport: head.GetDroppedAtExport(),
 	}
-	t.makeAuditRoom(next, row)
+	t.evictAudit(next)
 	// The slice is shared with published roots.
 	heads := slices.Clone(t.work.meta.GetAudit())
 	if at < 0 {
@@ -139,7 +139,7 @@ func auditHead(heads []*commandv1.AuditHead, class commandv1.AuditClass) (*comma
 }
 
 // Audit yields the records of a class whose numbers are greater than after, oldest
-// first. Evicted records leave gaps in the numbers.
+// first.
 func (r *Root) Audit(class commandv1.AuditClass, after uint64) func(yield func(*commandv1.AuditRow) bool) {
 	return func(yield func(*commandv1.AuditRow) bool) {
 		r.audit.ascend(auditKey(class, after+1), func(row *commandv1.AuditRow) bool {
@@ -182,32 +182,17 @@ func (r *Root) auditProblems(yield func(string) bool) {
 		total += len(rows)
 		n := head.GetNumber()
 		startsAtOldest := len(rows) > 0 && rows[0].GetNumber() == head.GetOldest()
-		if uint64(len(rows)) != head.GetRetained() || (n > 0 && !startsAtOldest) {
-			if !yield(fmt.Sprintf("audit class %v has %d records, but its head covers %d from %d to %d", class, len(rows), head.GetRetained(), head.GetOldest(), n)) {
+		if uint64(len(rows)) != countRetained(head) || (n > 0 && !startsAtOldest) {
+			if !yield(fmt.Sprintf("audit class %v has %d records, but its head covers %d from %d to %d", class, len(rows), countRetained(head), head.GetOldest(), n)) {
 				return
 			}
 			continue
 		}
-		if err := verifyRuns(rows, head); err != nil && !yield(fmt.Sprintf("audit class %v: %v", class, err)) {
+		if err := auditchain.Verify(rows, head); err != nil && !yield(fmt.Sprintf("audit class %v: %v", class, err)) {
 			return
 		}
 	}
 	if total != r.audit.rows.Len() {
 		yield("an audit record has an unknown class")
 	}
-}
-
-// verifyRuns verifies each run of consecutive records.
-func verifyRuns(rows []*commandv1.AuditRow, head *commandv1.AuditHead) error {
-	start := 0
-	for i := 1; i < len(rows); i++ {
-		if rows[i].GetNumber() == rows[i-1].GetNumber()+1 {
-			continue
-		}
-		if err := auditchain.Verify(rows[start:i], nil); err != nil {
-			return err
-		}
-		start = i
-	}
-	return auditchain.Verify(rows[start:], head)
 }

@@ -47,7 +47,12 @@ func (t *tx) countRecentDenials(class commandv1.AuditClass) (n int) {
 			return false
 		}
 		scanned++
-		if row.GetCode() != commandv1.Code_CODE_OK && row.GetIdentity() == t.cmd.GetIdentity() {
+		sameCaller := row.GetIdentity() == t.cmd.GetIdentity()
+		if use := t.cmd.GetConsumeToken(); use != nil {
+			// The holder of a spent token has no grant, and chooses its identity.
+			sameCaller = row.GetAction() == actionUseToken && row.GetSubject() == use.GetId()
+		}
+		if row.GetCode() != commandv1.Code_CODE_OK && sameCaller {
 			n++
 		}
 		return n < maxDenials
@@ -165,7 +170,11 @@ func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
 		}
 
 	case *commandv1.Command_ArriveClient:
-		return auditText{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
+		text := auditText{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
+		if msg := res.GetMessage(); msg != "" {
+			text.detail += ": " + msg
+		}
+		return text
 	case *commandv1.Command_ArriveAgent:
 		info := op.ArriveAgent.GetInfo()
 		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), info.GetPodName()}

@@ -221,7 +221,7 @@ func (t *tx) releaseResults(w *writer, lowest uint64) {
 // refreshWriter updates an existing writer without storing a result.
 func (t *tx) refreshWriter(s *slot) {
 	if _, ok := t.work.writers.get(s.writer.key()); ok {
-		t.putWriter(s.writer)
+		put(t, &t.work.writers, s.writer)
 	}
 }
 
@@ -236,15 +236,14 @@ func (t *tx) storeResult(s *slot, res *commandv1.Result) {
 	if !ok {
 		// The writer is new, or the command deleted it.
 		w.results, w.bytes = 0, 0
-		t.makeRoomFor(w)
 	}
 	result := &storedResult{writer: key, number: s.number, hash: s.hash, result: t.resultToStore(w, res)}
 	kept, _ := t.work.results.set(t.enc, &t.work.sum, resultKey(key, s.number), result)
 	w.results++
 	w.bytes += kept.size
 	t.work.dedupeBytes += kept.size
-	t.putWriter(w)
-	t.enforceByteLimits(w)
+	put(t, &t.work.writers, w)
+	t.evictWriters(w)
 }
 
 func (t *tx) dropResult(writer string, number uint64) (size int) {
@@ -263,5 +262,5 @@ func (t *tx) deleteWriter(key string) {
 	for _, number := range numbers {
 		t.dropResult(key, number)
 	}
-	t.dropWriter(key)
+	drop(t, &t.work.writers, key)
 }

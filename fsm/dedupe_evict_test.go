@@ -4,38 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
-
-func TestIdentityEvictsOnlyItsOwnResults(t *testing.T) {
-	t.Parallel()
-	r := newFixture(t, Options{})
-	send := func(identity, writer string, n uint64) *commandv1.Result {
-		r.advance(time.Millisecond)
-		c := withRequest(cmdPutConfig("k", "v"), writer, n, 1)
-		c.Identity = identity
-		return r.applyEntry(r.stamp(c))[0]
-	}
-	first := send("spiffe://c/client/alice", "client/a", 1)
-	for i := range 4 * defaultBounds.tenantWriters {
-		send("spiffe://c/client/mallory", fmt.Sprintf("client/%d", i), 1)
-	}
-	again := send("spiffe://c/client/alice", "client/a", 1)
-	if !again.GetRepeated() || again.GetRevision() != first.GetRevision() {
-		t.Errorf("alice's result was evicted: %v", again)
-	}
-	if n := r.m.Root().Len(TableDedupe); n > defaultBounds.tenantWriters+1 {
-		t.Errorf("%d writers exceed the per-identity limit", n)
-	}
-	if err := r.m.Root().Verify(); err != nil {
-		t.Error(err)
-	}
-}
 
 func TestServerResultsOmitLargeRows(t *testing.T) {
 	t.Parallel()
@@ -146,12 +120,12 @@ func TestServerBudgetFitsLargestResults(t *testing.T) {
 	})
 }
 
-func TestEvictionSparesLightUsers(t *testing.T) {
+func TestEvictionSparesServersAndTheNewestResult(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := New(Options{})
 		bounds := dedupeBounds{
-			writerBytes: 6 << 10, serverBytes: 6 << 10, tenantWriters: 4, tenantBytes: 12 << 10, writers: 14, bytes: 40 << 10,
+			writerBytes: 6 << 10, serverBytes: 6 << 10, writers: 14, bytes: 40 << 10,
 		}
 		m.work.bounds = bounds
 		now := epoch
@@ -168,64 +142,25 @@ func TestEvictionSparesLightUsers(t *testing.T) {
 			}
 			return res[0]
 		}
-		quiet := send("spiffe://c/client/alice", "client/a", 1, 10)
 		server := send("spiffe://c/client/alice", "server/s1/b1", 1, 10)
 		numbers := map[string]uint64{}
 		for range rapid.IntRange(1, 60).Draw(t, "commands") {
 			identity := fmt.Sprintf("spiffe://c/client/m%d", rapid.IntRange(0, 5).Draw(t, "identity"))
 			writer := fmt.Sprintf("client/%d", rapid.IntRange(0, 7).Draw(t, "writer"))
 			numbers[identity+writer]++
-			send(identity, writer, numbers[identity+writer], rapid.IntRange(0, 3000).Draw(t, "size"))
-			checkShares(t, m.work, bounds)
+			size := rapid.IntRange(0, 3000).Draw(t, "size")
+			first := send(identity, writer, numbers[identity+writer], size)
+			again := send(identity, writer, numbers[identity+writer], size)
+			if first.GetCode() == commandv1.Code_CODE_OK && !again.GetRepeated() {
+				t.Fatalf("a retry was applied again: %v", compact(again))
+			}
+			if r := m.Root(); r.writers.rows.Len() > bounds.writers || r.dedupeBytes > bounds.bytes {
+				t.Fatalf("table exceeds its bounds: %d writers, %d bytes", r.writers.rows.Len(), r.dedupeBytes)
+			}
 		}
 		checkRoot(t, m.Root())
-		if res := send("spiffe://c/client/alice", "client/a", 1, 10); !res.GetRepeated() || res.GetRevision() != quiet.GetRevision() {
-			t.Fatalf("alice's result was evicted: %v", compact(res))
-		}
 		if res := send("spiffe://c/client/alice", "server/s1/b1", 1, 10); !res.GetRepeated() || res.GetRevision() != server.GetRevision() {
 			t.Fatalf("the server's result was evicted: %v", compact(res))
 		}
 	})
-}
-
-// checkShares verifies that the shares match the writers and are within bounds.
-func checkShares(t *rapid.T, r *Root, b dedupeBounds) {
-	t.Helper()
-	want := map[string]share{}
-	for w := range r.writers.all {
-		if !w.isServer() {
-			s := want[w.tenant()]
-			want[w.tenant()] = share{s.writers + 1, s.bytes + w.bytes}
-		}
-	}
-	if len(want) != len(r.shares) {
-		t.Fatalf("got %d shares, want %d", len(r.shares), len(want))
-	}
-	for identity, s := range want {
-		if r.shares[identity] != s {
-			t.Fatalf("%s uses %+v, but its share is %+v", identity, s, r.shares[identity])
-		}
-		if s.writers > b.tenantWriters || s.bytes > b.tenantBytes {
-			t.Fatalf("%s exceeds its bounds: %+v", identity, s)
-		}
-	}
-	if r.writers.rows.Len() > b.writers || r.dedupeBytes > b.bytes {
-		t.Fatalf("table exceeds its bounds: %d writers, %d bytes", r.writers.rows.Len(), r.dedupeBytes)
-	}
-}
-
-// Eviction must not depend on whether a replica has restored a snapshot.
-func TestRestorePreservesShares(t *testing.T) {
-	t.Parallel()
-	r := newFixture(t, Options{})
-	for i := range uint64(50) {
-		r.advance(time.Millisecond)
-		c := withRequest(cmdPutConfig("k", "v"), fmt.Sprintf("client/%d", i%5), i+1, 1)
-		c.Identity = fmt.Sprintf("spiffe://c/client/u%d", i%3)
-		r.applyEntry(r.stamp(c))
-	}
-	again := restoreFixture(t, snapshotOf(t, r.m))
-	if len(r.m.work.shares) != 3 || fmt.Sprint(again.m.work.shares) != fmt.Sprint(r.m.work.shares) {
-		t.Errorf("shares = %v before the restore, %v after", r.m.work.shares, again.m.work.shares)
-	}
 }

@@ -106,7 +106,6 @@ func TestWritersAreBounded(t *testing.T) {
 func TestDedupeTableSizeIsBounded(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, Options{})
-	r.limitTenants(1 << 30)
 	for i := range 300 {
 		c := cmdWithLargeResult(fmt.Sprint(i))
 		r.advance(time.Millisecond)

@@ -80,7 +80,7 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"init": in.initCluster, "server": in.putServer, "put": in.putConfig, "delete": in.deleteConfig,
 		"identity": in.putIdentity, "token": in.createToken, "enroll": in.consumeToken, "revoke": in.revokeToken,
 		"arrive-client": in.arriveClient, "arrive-agent": in.arriveAgent, "depart": in.depart,
-		"expire": in.expire, "set-generation": in.setGeneration, "create": in.create, "remove": in.remove,
+		"expire": in.expire, "absent": in.absent, "set-generation": in.setGeneration, "create": in.create, "remove": in.remove,
 		"review": in.review, "set": in.set, "put-node": in.putNode, "remove-node": in.removeNode,
 		"report": in.report, "ensure-agent": in.ensureAgent, "uninstall": in.uninstall, "key": in.putKey, "delete-key": in.deleteKey, "policy": in.putPolicy,
 		"delete-policy": in.deletePolicy, "limits": in.setLimits, "record": in.recordAudit, "remove-server": in.removeServer,

@@ -58,7 +58,7 @@ func genCommand(t *rapid.T, now int64) *commandv1.Command {
 var generators = []func(*rapid.T, *commandv1.Command){
 	genArriveClient, genArriveAgent, genCreate, genReview, genSet, genReport, genDepart,
 	genArriveAgent, genCreate, genReview, genSet,
-	genRemove, genExpire, genGeneration, genEnsure, genUninstall, genNodeOps, genConfig, genTokens, genOthers,
+	genRemove, genExpire, genPresence, genGeneration, genEnsure, genUninstall, genNodeOps, genConfig, genTokens, genOthers,
 	genModules, genModules, genInstances, genInstances, genRollouts,
 }
 
@@ -100,6 +100,13 @@ func genExpire(t *rapid.T, c *commandv1.Command) {
 		})
 	}
 	c.Op = &commandv1.Command_ExpireSessions{ExpireSessions: op}
+}
+
+func genPresence(t *rapid.T, c *commandv1.Command) {
+	ids := rapid.SliceOfN(genSession, 0, 3)
+	c.Identity, c.Op = "", &commandv1.Command_SetSessionPresence{SetSessionPresence: &commandv1.SetSessionPresence{
+		Absent: ids.Draw(t, "absent"), Present: ids.Draw(t, "present"),
+	}}
 }
 
 func genGeneration(t *rapid.T, c *commandv1.Command) {

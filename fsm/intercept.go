@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/tenant"
 	"trivet/internal/http/httpfilter"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -22,8 +21,6 @@ const (
 	maxFilters = 64
 	// maxFilterBytes bounds one filter.
 	maxFilterBytes = 1024
-	// bytesPerIntercept multiplies interceptsPerNamespace to bound the specMemory of a namespace.
-	bytesPerIntercept = 4 << 10
 
 	waitingMessage = "Waiting for Agent approval"
 )
@@ -99,7 +96,8 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	if res != nil {
 		return res
 	}
-	if res := firstRejection(t.checkInterceptLimits(session, resolved), t.checkNamespaceBytes(session, resolved, ports)); res != nil {
+	replaced, res := t.findInterceptRoom(session, resolved)
+	if res != nil {
 		return res
 	}
 	policy, res := t.work.CheckPolicy(session.GetIdentity(), resolved)
@@ -138,6 +136,11 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 	t.putChildren(x, row, ports)
 	created := withIntercept(row)
 	created.Message = displaced
+	// Deleting these first could drop the workload as idle.
+	for _, old := range replaced {
+		t.deleteIntercept(old)
+		addNotice(created, "removed intercept %q of client %q, who is away, to stay within a limit", old.GetSpec().GetName(), OwnerName(old))
+	}
 	return created
 }
 
@@ -216,53 +219,6 @@ func (t *tx) hasAgents(namespace, workload string) bool {
 		return true
 	}
 	return false
-}
-
-// checkInterceptLimits enforces the limits of the identity, its tenant and the namespace.
-func (t *tx) checkInterceptLimits(session *commandv1.SessionRow, spec *commandv1.InterceptSpec) *commandv1.Result {
-	l := t.work.limits
-	if session.GetIdentity() == "" {
-		return nil
-	}
-	own := func(yield func(*commandv1.InterceptRow) bool) {
-		for s := range t.work.SessionsOf(session.GetIdentity()) {
-			for row := range t.work.InterceptsOf(s.GetId()) {
-				if row.GetParent() == "" && !yield(row) {
-					return
-				}
-			}
-		}
-	}
-	rows := t.work.intercepts.rows.Len()
-	return firstRejection(
-		checkCount(rows, own, l.GetInterceptsPerIdentity(), "interceptsPerIdentity",
-			"%s has reached its limit of %d intercepts", session.GetIdentity(), l.GetInterceptsPerIdentity()),
-		checkCount(rows, withoutChildren(t.work.intercepts.byIndex(interceptsByWorkload, keyPart(spec.GetNamespace()))), l.GetInterceptsPerNamespace(),
-			"interceptsPerNamespace",
-			"namespace %q has reached its limit of %d intercepts", spec.GetNamespace(), l.GetInterceptsPerNamespace()),
-		t.checkTenantBytes(tenant.Of(session.GetIdentity()), forUsers),
-	)
-}
-
-// checkNamespaceBytes bounds what the intercepts of a namespace take on each node that has its
-// pods, and on all of them. Unlike the counts, it includes the additional ports.
-func (t *tx) checkNamespaceBytes(session *commandv1.SessionRow, spec *commandv1.InterceptSpec, ports []*commandv1.InterceptSpec) *commandv1.Result {
-	if session.GetIdentity() == "" {
-		return nil
-	}
-	added := specMemory(spec)
-	for _, port := range ports {
-		added += specMemory(port)
-	}
-	namespace := spec.GetNamespace()
-	used, _ := t.work.measureSpecs(namespace)
-	// A lower count must not keep one intercept from having many ports.
-	limit := uint64(max(t.work.limits.GetInterceptsPerNamespace(), defaultInterceptsPerNamespace)) * bytesPerIntercept
-	if uint64(used+added) <= limit {
-		w, _ := t.work.Workload(namespace, spec.GetWorkload())
-		return t.checkCopies(namespace, added*countNodes(w), forUsers)
-	}
-	return overLimit("interceptsPerNamespace", "the ports, filters and metadata of the intercepts in namespace %q would exceed its limit of %d bytes", namespace, limit)
 }
 
 // displaceConflicts deactivates all conflicting intercepts or rejects the command.

@@ -94,9 +94,6 @@ func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	if same, _ := t.work.WorkloadOfKind(w.GetNamespace(), ObjectName(w), w.GetKind()); same != old {
 		return withHint(staleGeneration("another workload named %q was just created or deleted", ObjectName(w)), "retry the request")
 	}
-	if res := t.checkTenantBytes(workloadTenant(w), forUsers); res != nil && old == nil {
-		return res
-	}
 	row := edit(cmp.Or(old, w))
 	row.Holders = t.work.liveHolders(old)
 	if op.GetSessionId() == "" {
@@ -104,13 +101,7 @@ func (t *tx) holdWorkload(op *commandv1.HoldWorkload) *commandv1.Result {
 	} else if !slices.Contains(row.Holders, op.GetSessionId()) {
 		row.Holders = append(row.Holders, op.GetSessionId())
 	}
-	if res := t.checkTenantBytes(workloadTenant(w), forPods); res != nil && len(row.Holders) > len(old.GetHolders()) {
-		return res
-	}
 	row.Pods = slices.SortedStableFunc(slices.Values(row.GetPods()), comparePods)
-	if res := t.checkMorePods(old, row); res != nil {
-		return res
-	}
 	t.storeWorkload(row)
 	return done()
 }
@@ -136,10 +127,7 @@ func (t *tx) syncWorkload(op *commandv1.SyncWorkload) *commandv1.Result {
 	row.Pods = slices.DeleteFunc(slices.Clone(old.GetPods()), func(p *commandv1.Pod) bool { return replaced[p.GetUid()] })
 	row.Pods = append(row.Pods, w.GetPods()...)
 	slices.SortStableFunc(row.Pods, comparePods)
-	if res := firstRejection(checkWorkloadSize(row), t.checkMorePods(old, row)); res != nil {
-		return res
-	}
-	if res := t.checkTenantBytes(workloadTenant(row), forPods); res != nil && WorkloadMemory(row) > WorkloadMemory(old) {
+	if res := checkWorkloadSize(row); res != nil {
 		return res
 	}
 	t.storeWorkload(row)

@@ -1,22 +1,22 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"math"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-const defaultInterceptsPerNamespace = 1000
-
 // DefaultLimits returns the values used for limits that are not set.
 func DefaultLimits() *commandv1.Limits {
 	return &commandv1.Limits{
 		SessionsPerIdentity:    64,
 		InterceptsPerIdentity:  128,
-		InterceptsPerNamespace: defaultInterceptsPerNamespace,
+		InterceptsPerNamespace: 1000,
 		ConfigKeys:             1_000_000,
 		ConfigBytes:            256 << 20,
 		Tokens:                 10_000,
@@ -24,18 +24,12 @@ func DefaultLimits() *commandv1.Limits {
 		WorkloadsPerNode:       2000,
 		Nodes:                  10_000,
 		AgentsPerNode:          2000,
-		StateBytesPerTenant:    16 << 20,
-		WriteBytesPerTenant:    1 << 20,
 	}
 }
 
 // EffectiveLimits returns a copy of the cluster's limits with the defaults filled
 // in.
 func (r *Root) EffectiveLimits() *commandv1.Limits { return proto.CloneOf(r.limits) }
-
-// WriteBytesPerTenant returns the effective limit of that name, which the proposing server
-// enforces.
-func (r *Root) WriteBytesPerTenant() uint64 { return r.limits.GetWriteBytesPerTenant() }
 
 func limitsOf(meta *commandv1.MetaRow) *commandv1.Limits {
 	l := DefaultLimits()
@@ -59,57 +53,153 @@ func (t *tx) setLimits(op *commandv1.SetLimits) *commandv1.Result {
 	return done()
 }
 
-// checkSessionLimit enforces the caller's limit on sessions of one kind. The leader
-// is exempt.
-func (t *tx) checkSessionLimit(kind commandv1.SessionKind, limit uint32, name string) *commandv1.Result {
-	caller := t.cmd.GetIdentity()
-	if caller == "" {
-		return nil
-	}
-	have := func(yield func(*commandv1.SessionRow) bool) {
-		for row := range t.work.SessionsOf(caller) {
+// sessionsOfKind yields an identity's sessions of one kind.
+func (r *Root) sessionsOfKind(identity string, kind commandv1.SessionKind) iter.Seq[*commandv1.SessionRow] {
+	return func(yield func(*commandv1.SessionRow) bool) {
+		for row := range r.SessionsOf(identity) {
 			if row.GetKind() == kind && !yield(row) {
 				return
 			}
 		}
 	}
-	return checkCount(t.work.sessions.rows.Len(), have, limit, name, "%s has reached its limit of %d sessions", caller, limit)
+}
+
+// checkAgentCount enforces the caller's limit on agents. The leader is exempt. An agent that has
+// gone needs no replacing, because it expires within about a minute.
+func (t *tx) checkAgentCount() *commandv1.Result {
+	caller, limit := t.cmd.GetIdentity(), t.work.limits.GetAgentsPerNode()
+	agents := t.work.sessionsOfKind(caller, commandv1.SessionKind_SESSION_KIND_AGENT)
+	if caller == "" || collectIfFull(t.work.sessions.rows.Len(), agents, limit) == nil {
+		return nil
+	}
+	return overLimit("agentsPerNode", "%s has reached its limit of %d sessions", caller, limit)
 }
 
 // compatSessionFactor multiplies sessionsPerIdentity to bound all clients of the
 // compat port together, because they choose their own names.
 const compatSessionFactor = 64
 
-func (t *tx) checkCompatSessions(op *commandv1.ArriveClient) *commandv1.Result {
-	if !op.GetCompat() {
-		return nil
+func (r *Root) compatClients(yield func(*commandv1.SessionRow) bool) {
+	for row := range r.Sessions {
+		if row.GetCompat() && row.GetClient() != nil && !yield(row) {
+			return
+		}
 	}
-	have := func(yield func(*commandv1.SessionRow) bool) {
-		for row := range t.work.Sessions {
-			if row.GetCompat() && row.GetClient() != nil && !yield(row) {
-				return
+}
+
+// findSessionRoom returns the absent sessions that a new one must replace to stay within the
+// limits, or a rejection if there are none. The leader has no limit of its own.
+func (t *tx) findSessionRoom(op *commandv1.ArriveClient) (replaced []*commandv1.SessionRow, _ *commandv1.Result) {
+	caller, rows, limit := t.cmd.GetIdentity(), t.work.sessions.rows.Len(), t.work.limits.GetSessionsPerIdentity()
+	itself := func(row *commandv1.SessionRow) *commandv1.SessionRow { return row }
+
+	own := collectIfFull(rows, t.work.sessionsOfKind(caller, commandv1.SessionKind_SESSION_KIND_CLIENT), limit)
+	if own != nil && caller != "" {
+		row := findLongestAbsent(own, itself)
+		if row == nil {
+			return nil, allInUse("sessionsPerIdentity", "%s has reached its limit of %d sessions", caller, limit)
+		}
+		replaced = append(replaced, row)
+	}
+	if !op.GetCompat() || slices.ContainsFunc(replaced, (*commandv1.SessionRow).GetCompat) {
+		return replaced, nil
+	}
+	limit = min(limit, math.MaxUint32/compatSessionFactor) * compatSessionFactor
+	if all := collectIfFull(rows, t.work.compatClients, limit); all != nil {
+		row := findLongestAbsent(all, itself)
+		if row == nil {
+			return nil, allInUse("sessionsPerIdentity", "the compat port has reached its limit of %d sessions", limit)
+		}
+		replaced = append(replaced, row)
+	}
+	return replaced, nil
+}
+
+// interceptsOfIdentity yields an identity's intercepts and their children.
+func (r *Root) interceptsOfIdentity(identity string) iter.Seq[*commandv1.InterceptRow] {
+	return func(yield func(*commandv1.InterceptRow) bool) {
+		for session := range r.SessionsOf(identity) {
+			for row := range r.InterceptsOf(session.GetId()) {
+				if !yield(row) {
+					return
+				}
 			}
 		}
 	}
-	limit := min(t.work.limits.GetSessionsPerIdentity(), math.MaxUint32/compatSessionFactor) * compatSessionFactor
-	return checkCount(t.work.sessions.rows.Len(), have, limit, "sessionsPerIdentity",
-		"the compat port has reached its limit of %d sessions", limit)
 }
 
-// checkCount rejects the command if have already yields limit rows. It skips
-// counting if rows, the size of the whole table, is below the limit.
-func checkCount[R any](rows int, have iter.Seq[R], limit uint32, name, format string, args ...any) *commandv1.Result {
-	if uint64(rows) < uint64(limit) {
-		return nil
+// findInterceptRoom is like findSessionRoom for a new intercept of session. It returns the
+// intercepts of absent sessions. Children do not count.
+func (t *tx) findInterceptRoom(
+	session *commandv1.SessionRow, spec *commandv1.InterceptSpec,
+) (replaced []*commandv1.InterceptRow, _ *commandv1.Result) {
+	identity, namespace, rows := session.GetIdentity(), spec.GetNamespace(), t.work.intercepts.rows.Len()
+	if identity == "" {
+		return nil, nil
 	}
-	n := uint32(0)
-	for range have {
-		n++
-		if n >= limit {
-			return overLimit(name, format, args...)
+	ownerOf := func(row *commandv1.InterceptRow) *commandv1.SessionRow {
+		// The caller is evidently back, and one without a certificate may displace only its like.
+		if row.GetSessionId() == session.GetId() || (session.GetCompat() && !row.GetCompat()) {
+			return nil
+		}
+		owner, _ := t.work.sessions.get(row.GetSessionId())
+		return owner
+	}
+
+	limit := t.work.limits.GetInterceptsPerIdentity()
+	if own := collectIfFull(rows, withoutChildren(t.work.interceptsOfIdentity(identity)), limit); own != nil {
+		row := findLongestAbsent(own, ownerOf)
+		if row == nil {
+			return nil, allInUse("interceptsPerIdentity", "%s has reached its limit of %d intercepts", identity, limit)
+		}
+		replaced = append(replaced, row)
+		if row.GetSpec().GetNamespace() == namespace {
+			return replaced, nil // that makes room in the namespace too
 		}
 	}
-	return nil
+	limit = t.work.limits.GetInterceptsPerNamespace()
+	inNamespace := withoutChildren(t.work.intercepts.byIndex(interceptsByWorkload, keyPart(namespace)))
+	if all := collectIfFull(rows, inNamespace, limit); all != nil {
+		row := findLongestAbsent(all, ownerOf)
+		if row == nil {
+			return nil, allInUse("interceptsPerNamespace", "namespace %q has reached its limit of %d intercepts", namespace, limit)
+		}
+		replaced = append(replaced, row)
+	}
+	return replaced, nil
+}
+
+// collectIfFull returns the rows of have if they number at least limit, and otherwise nil. It skips
+// counting if the whole table, which has tableRows, is below the limit.
+func collectIfFull[R any](tableRows int, have iter.Seq[R], limit uint32) []R {
+	if uint64(tableRows) < uint64(limit) {
+		return nil
+	}
+	rows := slices.Collect(have)
+	if uint64(len(rows)) < uint64(limit) {
+		return nil
+	}
+	return rows
+}
+
+// findLongestAbsent returns the row whose session has been absent for longest, or nil if no
+// session is absent. sessionOf returns nil for a row that must stay.
+func findLongestAbsent[R any](rows []*R, sessionOf func(*R) *commandv1.SessionRow) *R {
+	absent := slices.DeleteFunc(rows, func(row *R) bool { return !sessionOf(row).GetAbsent() })
+	if len(absent) == 0 {
+		return nil
+	}
+	// Being marked as absent is a session's latest modification.
+	return slices.MinFunc(absent, func(a, b *R) int {
+		x, y := sessionOf(a), sessionOf(b)
+		return cmp.Or(cmp.Compare(x.GetModifyRevision(), y.GetModifyRevision()), cmp.Compare(x.GetCreateRevision(), y.GetCreateRevision()))
+	})
+}
+
+// allInUse is overLimit for a limit that only connected clients fill.
+func allInUse(name, format string, args ...any) *commandv1.Result {
+	return withHint(errorf(commandv1.Code_CODE_RESOURCE_EXHAUSTED, format+", and all are in use", args...),
+		"stop a command that has one and retry in a few seconds, or ask an operator to raise it: trivet operator limits set %s=N", name)
 }
 
 // overLimit returns a rejection with a hint on how to raise the named limit.

@@ -59,11 +59,12 @@ var appliers = map[reflect.Type]*applier{
 	reflect.TypeFor[*commandv1.Command_PutKey]():       on(1, security, (*commandv1.Command).GetPutKey, (*tx).putKey),
 	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(1, security, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
 
-	reflect.TypeFor[*commandv1.Command_ArriveClient]():   on(1, lifecycle, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
-	reflect.TypeFor[*commandv1.Command_ArriveAgent]():    on(1, lifecycle, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),
-	reflect.TypeFor[*commandv1.Command_Depart]():         on(1, lifecycle, (*commandv1.Command).GetDepart, (*tx).depart),
-	reflect.TypeFor[*commandv1.Command_ExpireSessions](): on(1, lifecycle, (*commandv1.Command).GetExpireSessions, (*tx).expireSessions),
-	reflect.TypeFor[*commandv1.Command_SetGeneration]():  on(1, unrecorded, (*commandv1.Command).GetSetGeneration, (*tx).setGeneration),
+	reflect.TypeFor[*commandv1.Command_ArriveClient]():       on(1, lifecycle, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
+	reflect.TypeFor[*commandv1.Command_ArriveAgent]():        on(1, lifecycle, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),
+	reflect.TypeFor[*commandv1.Command_Depart]():             on(1, lifecycle, (*commandv1.Command).GetDepart, (*tx).depart),
+	reflect.TypeFor[*commandv1.Command_ExpireSessions]():     on(1, lifecycle, (*commandv1.Command).GetExpireSessions, (*tx).expireSessions),
+	reflect.TypeFor[*commandv1.Command_SetSessionPresence](): on(1, unrecorded, (*commandv1.Command).GetSetSessionPresence, (*tx).setSessionPresence),
+	reflect.TypeFor[*commandv1.Command_SetGeneration]():      on(1, unrecorded, (*commandv1.Command).GetSetGeneration, (*tx).setGeneration),
 
 	reflect.TypeFor[*commandv1.Command_CreateIntercept](): on(1, action, (*commandv1.Command).GetCreateIntercept, (*tx).createIntercept),
 	reflect.TypeFor[*commandv1.Command_RemoveIntercept](): on(1, action, (*commandv1.Command).GetRemoveIntercept, (*tx).removeIntercept),

@@ -6,8 +6,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// A PortIndex answers questions about the ports of one workload. A tenant chooses the ports,
-// the Services and the intercepts, so code that asks more than once shares an index. It is
+// A PortIndex answers questions about the ports of one workload. There can be many ports,
+// Services and intercepts, so code that asks more than once shares an index. It is
 // built on first use, and is not safe for concurrent use.
 type PortIndex struct {
 	workload *commandv1.WorkloadRow // may be nil

@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -17,23 +16,6 @@ type Preview struct {
 	// Writes reports that the command would change a row or add an audit record. It does
 	// not consider the meta row, which only operators and servers change.
 	Writes bool
-	// Tenant is the tenant of the first row that the command would store, or else that of
-	// the caller.
-	Tenant string
-	// Stored is the cost of the rows that the command would store, in bytes: all that they grow
-	// by, and a part of what is only written again.
-	Stored int
-}
-
-// rewriteDivisor is how much cheaper a byte is that a row already has. It is only hashed again.
-const rewriteDivisor = 16
-
-// storedBytes returns the cost of replacing old, which may be nil, with s.
-func storedBytes(s, old *stored) int {
-	if old == nil {
-		return s.weight + rowOverhead
-	}
-	return max(s.weight-old.weight, 0) + (min(s.weight, old.weight)+rowOverhead)/rewriteDivisor
 }
 
 // previewID stands in for the ID that the leader stamps.
@@ -52,7 +34,7 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	cmd = proto.CloneOf(cmd)
 	cmd.Time, cmd.StampedId = now, cmp.Or(cmd.GetStampedId(), previewID)
 	work := *r
-	work.tables, work.meta, work.bounds, work.shares = r.tables.fork(), edit(r.meta), defaultBounds, map[string]share{}
+	work.tables, work.meta, work.bounds = r.tables.fork(), edit(r.meta), defaultBounds
 	work.revision++
 	work.meta.Time = max(work.meta.GetTime(), now)
 	t := &tx{work: &work, enc: previewEncoders.Get().(*encoder), cmd: cmd}
@@ -63,10 +45,5 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	if !res.GetRepeated() {
 		res.Revision = r.revision
 	}
-	p := Preview{Result: res, Writes: len(t.events) > 0 || record.action != "", Stored: t.stored}
-	for _, e := range t.events {
-		p.Tenant = cmp.Or(p.Tenant, tenantOfEvent(e))
-	}
-	p.Tenant = cmp.Or(p.Tenant, tenant.Of(cmd.GetIdentity()))
-	return p, nil
+	return Preview{Result: res, Writes: len(t.events) > 0 || record.action != ""}, nil
 }

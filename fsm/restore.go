@@ -256,7 +256,6 @@ func (l *loader) loadWriter(rec *commandv1.SnapshotRecord) error {
 		w.bytes += s.size
 		l.root.dedupeBytes += s.size
 	}
-	l.root.updateShares(known, w)
 	l.root.writers.set(l.enc, &l.root.sum, w.key(), w)
 	return nil
 }

@@ -38,10 +38,6 @@ func (t *tx) reviewIntercept(op *commandv1.ReviewIntercept) *commandv1.Result {
 	if !sameWorkload || !Selects(row.GetSpec(), agent.GetPodName()) {
 		return withIntercept(row)
 	}
-	// A review brings the pod's environment, which is most of an intercept's size.
-	if res := t.checkTenantBytes(interceptTenant(row), forPods); res != nil {
-		return res
-	}
 	if !t.work.decides(review, row, agent) {
 		if pods, changed := withPodReport(row, agent, review); changed {
 			row = edit(row)

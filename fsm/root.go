@@ -28,17 +28,14 @@ type Root struct {
 	dedupeBytes, configBytes int
 	// limits includes the defaults.
 	limits *commandv1.Limits
-	// bounds and shares are set only in the working root.
+	// bounds is set only in the working root.
 	bounds dedupeBounds
-	shares map[string]share
-	// auditShares, also only in the working root, is built when a class first evicts.
-	auditShares [len(auditClasses) + 1]*auditShares
 
 	tables
 }
 
 func newRoot() *Root {
-	return &Root{meta: &commandv1.MetaRow{}, limits: DefaultLimits(), bounds: defaultBounds, shares: map[string]share{}, tables: newTables()}
+	return &Root{meta: &commandv1.MetaRow{}, limits: DefaultLimits(), bounds: defaultBounds, tables: newTables()}
 }
 
 // publish returns an immutable copy of a working root.

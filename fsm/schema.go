@@ -156,7 +156,7 @@ var sessionKind = rowKind(
 			emit(keyPart(a.GetNamespace()) + keyPart(a.GetName()))
 		}
 	},
-).chargedTo(sessionTenant)
+)
 
 var interceptKind = rowKind(
 	TableIntercepts,
@@ -176,7 +176,7 @@ var interceptKind = rowKind(
 			emit(keyPart(row.GetParent()))
 		}
 	},
-).chargedTo(interceptTenant).withOverhead(interceptOverhead).alsoCharged(chargeSpec)
+)
 
 var nodeKind = rowKind(
 	TableNodes,
@@ -209,7 +209,7 @@ var workloadKind = rowKind(
 			}
 		}
 	},
-).chargedTo(workloadTenant).withOverhead(workloadOverhead)
+)
 
 var identityKind = rowKind(
 	TableIdentities,

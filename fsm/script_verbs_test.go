@@ -50,6 +50,7 @@ func newInterpreter(t *testing.T) *interpreter {
 		"arrive-agent":   command(in.arriveAgent),
 		"depart":         command(in.depart),
 		"expire":         command(in.expire),
+		"absent":         command(in.absent),
 		"set-generation": command(in.setGeneration),
 		"create":         command(in.create),
 		"remove":         command(in.remove),
@@ -495,6 +496,8 @@ func (in *interpreter) expire(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_ExpireSessions{ExpireSessions: op}}
 }
 
+func (in *interpreter) absent(a arguments) *commandv1.Command { return cmdPresence(a.positional, nil) }
+
 func (in *interpreter) setGeneration(a arguments) *commandv1.Command {
 	return &commandv1.Command{Op: &commandv1.Command_SetGeneration{SetGeneration: &commandv1.SetGeneration{
 		SessionId:  a.pos(0),
@@ -606,7 +609,7 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 	ops := (&commandv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	names := []string{
 		"init", "server", "put", "delete", "identity", "token", "enroll", "revoke",
-		"arrive-client", "arrive-agent", "depart", "expire", "set-generation", "create", "remove",
+		"arrive-client", "arrive-agent", "depart", "expire", "absent", "set-generation", "create", "remove",
 		"review", "set", "put-node", "remove-node", "report", "ensure-agent", "uninstall",
 		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits", "record",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",

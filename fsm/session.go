@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -32,12 +31,14 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		t.checkSize("client information", info, maxClientBytes),
 		checkLengths("name", info.GetName(), "install ID", info.GetInstallId(), "product", info.GetProduct(), "version", info.GetVersion(),
 			"namespace", info.GetNamespace()),
-		t.checkSessionLimit(commandv1.SessionKind_SESSION_KIND_CLIENT, t.work.limits.GetSessionsPerIdentity(), "sessionsPerIdentity"),
-		t.checkCompatSessions(op),
-		t.checkTenantBytes(tenant.Of(t.cmd.GetIdentity()), forUsers),
 	); res != nil {
 		return res
 	}
+	replaced, res := t.findSessionRoom(op)
+	if res != nil {
+		return res
+	}
+	t.removeSessions(replaced...)
 	row := &commandv1.SessionRow{
 		Id:        id,
 		Kind:      commandv1.SessionKind_SESSION_KIND_CLIENT,
@@ -48,7 +49,11 @@ func (t *tx) arriveClient(op *commandv1.ArriveClient) *commandv1.Result {
 		CreatedAt: t.now(),
 	}
 	put(t, &t.work.sessions, row)
-	return withSession(row)
+	res = withSession(row)
+	for _, old := range replaced {
+		addNotice(res, "replaced session %q, whose client is away", old.GetId())
+	}
+	return res
 }
 
 func stampMissing() *commandv1.Result {
@@ -78,6 +83,24 @@ func (t *tx) expireSessions(op *commandv1.ExpireSessions) *commandv1.Result {
 		}
 	}
 	t.removeSessions(expired...)
+	return done()
+}
+
+func (t *tx) setSessionPresence(op *commandv1.SetSessionPresence) *commandv1.Result {
+	if res := t.leaderOnly("record the presence of clients"); res != nil {
+		return res
+	}
+	mark := func(ids []string, absent bool) {
+		for _, id := range ids {
+			if row, _ := t.work.sessions.get(id); row.GetClient() != nil && row.GetAbsent() != absent {
+				row = edit(row)
+				row.Absent = absent
+				put(t, &t.work.sessions, row)
+			}
+		}
+	}
+	mark(op.GetAbsent(), true)
+	mark(op.GetPresent(), false)
 	return done()
 }
 

@@ -70,12 +70,6 @@ type kind[R any] struct {
 	revisions func(R) (create, modify uint64)
 	// index has one function per secondary index, which emits a row's key prefixes.
 	index []func(row R, emit func(prefix string))
-	// tenant, if set, returns the tenant that a row's size counts against, or "".
-	tenant func(R) string
-	// extra, if set, reports further bytes that a row counts for, by key of usage.
-	extra func(row R, add func(name string, bytes int))
-	// overhead, if set, estimates the memory of a row's lists and maps beyond their encoding.
-	overhead func(R) int
 	// silent suppresses events.
 	silent bool
 }
@@ -87,9 +81,6 @@ type stored struct {
 	row  any // an R in a table[R]
 	sum  sum
 	size int // bytes of the canonical form
-	// weight is size with the kind's overhead. Limits count it, because a few encoded bytes can
-	// take ten times as much memory.
-	weight int
 }
 
 // A table holds rows in key order, with their secondary indexes. Only the working
@@ -98,8 +89,6 @@ type table[R any] struct {
 	kind    *kind[R]
 	rows    *btree.Map[string, *stored]
 	indexes [maxIndexes]*btree.Map[string, string]
-	// usage holds the bytes of each tenant that has rows. It changes with rows.
-	usage *btree.Map[string, int]
 
 	// dirty and dirtyIndex track changes since the last publish.
 	dirty      bool
@@ -107,7 +96,7 @@ type table[R any] struct {
 }
 
 func newTable[R any](k *kind[R]) table[R] {
-	t := table[R]{kind: k, rows: btree.NewMap[string, *stored](0), usage: btree.NewMap[string, int](0)}
+	t := table[R]{kind: k, rows: btree.NewMap[string, *stored](0)}
 	for i := range k.index {
 		t.indexes[i] = btree.NewMap[string, string](0)
 	}
@@ -127,10 +116,7 @@ func (t *table[R]) get(key string) (R, bool) {
 // element and the replaced one, if any.
 func (t *table[R]) set(e *encoder, total *sum, key string, row R) (s, old *stored) {
 	el := e.element(t.kind.tag, key, func() { t.kind.encode(e, row) })
-	s = &stored{row: row, sum: el.sum, size: el.size, weight: el.size}
-	if t.kind.overhead != nil {
-		s.weight += t.kind.overhead(row)
-	}
+	s = &stored{row: row, sum: el.sum, size: el.size}
 	old, _ = t.rows.Set(key, s)
 	t.dirty = true
 	total.add(s.sum)
@@ -138,8 +124,6 @@ func (t *table[R]) set(e *encoder, total *sum, key string, row R) (s, old *store
 		total.sub(old.sum)
 	}
 	t.reindex(key, old, s)
-	t.charge(s, 1)
-	t.charge(old, -1)
 	return s, old
 }
 
@@ -152,7 +136,6 @@ func (t *table[R]) remove(total *sum, key string) *stored {
 	t.dirty = true
 	total.sub(old.sum)
 	t.reindex(key, old, nil)
-	t.charge(old, -1)
 	return old
 }
 
@@ -181,9 +164,9 @@ func (t *table[R]) reindex(key string, old, s *stored) {
 // publish returns an immutable view of the table. It shares unchanged trees with
 // prev, so that Diff can skip them by comparing pointers.
 func (t *table[R]) publish(prev *table[R]) table[R] {
-	pub := table[R]{kind: t.kind, rows: prev.rows, indexes: prev.indexes, usage: prev.usage}
+	pub := table[R]{kind: t.kind, rows: prev.rows, indexes: prev.indexes}
 	if t.dirty {
-		pub.rows, pub.usage = t.rows.Copy(), t.usage.Copy()
+		pub.rows = t.rows.Copy()
 		t.dirty = false
 	}
 	for i := range t.kind.index {
@@ -197,7 +180,7 @@ func (t *table[R]) publish(prev *table[R]) table[R] {
 
 // fork turns the copy of a published table into a working one that shares its nodes.
 func (t *table[R]) fork() {
-	t.rows, t.usage = forkTree(*t.rows), forkTree(*t.usage)
+	t.rows = forkTree(*t.rows)
 	for i := range t.kind.index {
 		t.indexes[i] = forkTree(*t.indexes[i])
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"crypto/subtle"
 	"path"
@@ -27,7 +28,14 @@ func (t *tx) createToken(op *commandv1.CreateToken) *commandv1.Result {
 	}
 	t.dropExpiredTokens()
 	if limit := t.work.limits.GetTokens(); uint32(t.work.tokens.rows.Len()) >= limit {
-		return overLimit("tokens", "limit of %d tokens reached", limit)
+		// An expired token is kept only for late retries.
+		first := slices.MinFunc(slices.Collect(t.work.Tokens), func(a, b *commandv1.TokenRow) int {
+			return cmp.Compare(a.GetExpiresAt(), b.GetExpiresAt())
+		})
+		if first.GetExpiresAt() >= t.now() {
+			return overLimit("tokens", "limit of %d tokens reached", limit)
+		}
+		drop(t, &t.work.tokens, first.GetId())
 	}
 	row := &commandv1.TokenRow{
 		Id:         op.GetId(),

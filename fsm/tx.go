@@ -30,8 +30,6 @@ type tx struct {
 	// start is the index of this command's first event.
 	start  int
 	record auditMode
-	// stored is [Preview.Stored].
-	stored int
 }
 
 func (t *tx) revision() uint64 { return t.work.revision }
@@ -95,13 +93,12 @@ func put[R any](t *tx, tb *table[R], row R) {
 	tb.kind.stamp(row, create, t.revision())
 	s, old := tb.set(t.enc, &t.work.sum, key, row)
 	if !tb.kind.silent {
-		t.stored += storedBytes(s, old)
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Put,
 			Old: rowMessage(old), New: rowMessage(s),
 		})
 		if old != nil {
-			t.replaced += old.weight
+			t.replaced += old.size
 		}
 	}
 }
@@ -117,7 +114,7 @@ func drop[R any](t *tx, tb *table[R], key string) int {
 		t.events = append(t.events, Event{
 			Revision: t.revision(), Table: tb.kind.id, Key: key, Op: Delete, Old: rowMessage(old),
 		})
-		t.replaced += old.weight
+		t.replaced += old.size
 	}
 	return old.size
 }
@@ -155,6 +152,14 @@ func invalid(format string, args ...any) *commandv1.Result {
 func withHint(res *commandv1.Result, format string, args ...any) *commandv1.Result {
 	res.Hint = fmt.Sprintf(format, args...)
 	return res
+}
+
+// addNotice appends to the message of a successful result, which its audit record repeats.
+func addNotice(res *commandv1.Result, format string, args ...any) {
+	if res.GetMessage() != "" {
+		res.Message += "; "
+	}
+	res.Message += fmt.Sprintf(format, args...)
 }
 
 // Constructors of successful results.

@@ -7,8 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"trivet/cluster/auth/limits"
-	"trivet/fsm"
 	"trivet/internal/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -39,7 +40,7 @@ func Lookup(ctx context.Context, c Catalog, namespace, name string) (row *comman
 func SizeOf(rows ...*commandv1.WorkloadRow) (size int) {
 	for _, row := range rows {
 		if row.GetKubernetes() != nil {
-			size += partBytes + fsm.WorkloadMemory(row)
+			size += partBytes + proto.Size(row)
 		}
 	}
 	return size

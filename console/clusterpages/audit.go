@@ -22,10 +22,6 @@ import (
 
 var auditClasses = []string{"security", "action", "lifecycle"}
 
-// maxMirrored is a little more than the 10,000 records that a class retains. A longer
-// chain is read again, because a refresh does not reveal evictions from its middle.
-const maxMirrored = 10_500
-
 // An auditLog mirrors the records that the cluster retains, so that a refresh transfers
 // only new ones.
 type auditLog struct {
@@ -112,7 +108,7 @@ func (l *auditLog) update(class string, read auditReader) ([]*auditRecord, error
 // extendChain reads the last known record again, to notice when a snapshot restore has
 // replaced the log.
 func extendChain(chain []*auditRecord, read auditReader) ([]*auditRecord, error) {
-	if len(chain) > 0 && len(chain) <= maxMirrored {
+	if len(chain) > 0 {
 		last := chain[len(chain)-1]
 		tail, head, err := read(last.GetNumber() - 1)
 		if err != nil {

@@ -64,7 +64,11 @@ func (h *history) earliestExpiry(r *replicator, row *commandv1.SessionRow) (time
 	}
 	t := h.timesFor(row.GetId())
 	lastAlive, reason := t.lastAlive, "a keepalive was answered"
-	if changed := h.revisions[row.GetModifyRevision()-1].at; changed > lastAlive {
+	changedIn := row.GetModifyRevision()
+	if client {
+		changedIn = row.GetCreateRevision() // later changes are the leader's marks of absence
+	}
+	if changed := h.revisions[changedIn-1].at; changed > lastAlive {
 		lastAlive, reason = changed, "the row was changed"
 	}
 	earliest := lastAlive + period

@@ -47,8 +47,6 @@ func ToLimits(l *commandv1.Limits) *operatorv1.Limits {
 		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
 		Nodes:                  l.GetNodes(),
 		AgentsPerNode:          l.GetAgentsPerNode(),
-		StateBytesPerTenant:    l.GetStateBytesPerTenant(),
-		WriteBytesPerTenant:    l.GetWriteBytesPerTenant(),
 	}
 }
 
@@ -69,8 +67,6 @@ func fromLimits(l *operatorv1.Limits) *commandv1.Limits {
 		WorkloadsPerNode:       l.GetWorkloadsPerNode(),
 		Nodes:                  l.GetNodes(),
 		AgentsPerNode:          l.GetAgentsPerNode(),
-		StateBytesPerTenant:    l.GetStateBytesPerTenant(),
-		WriteBytesPerTenant:    l.GetWriteBytesPerTenant(),
 	}
 }
 

@@ -76,6 +76,8 @@ func (s *Service) WatchSession(stream watchStream) error {
 
 // receive applies req and the client's further requests, until the stream fails or ctx is done.
 func (s *Service) receive(ctx context.Context, stream watchStream, session string, req *sessionv1.WatchSessionRequest) (err error) {
+	// A client that cannot take traffic still needs its session.
+	defer s.cfg.Registry.OpenWatch(session)(false)
 	leave := func(bool) {}
 	defer func() { leave(false) }()
 	for present := false; err == nil; req, err = stream.Recv() {

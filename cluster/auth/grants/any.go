@@ -8,12 +8,17 @@ import (
 
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
-	"trivet/internal/auth/tenant"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // allowedTTL is how long a request that RBAC allowed counts as proof of a grant.
 const allowedTTL = 10 * time.Second
+
+// Rate (per second) and burst at which callers without a grant are logged. They choose how often they call.
+const refusalLogRate, refusalLogBurst = 0.1, 10
+
+// noWait is a context for decisions that must not wait for the API server.
+var noWait = withoutWaiting(context.Background())
 
 // RequireAny returns an error if sub is a client without any grant. Such a caller must cause
 // no write, so the refusal goes to the server's log instead of the audit log. The error names
@@ -30,17 +35,17 @@ func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace stri
 	}
 	// The API server may have authorizers other than RBAC, which can only be asked.
 	err := a.Check(ctx, sub, Request{Namespace: namespace, Verb: List})
-	if name := tenant.Of(sub.Identity); IsDenied(err) && a.isDue(auditKey{identity: name}) {
-		a.cfg.Logger.Info("caller has no grant; its tenant's requests are not audited", "identity", sub.Identity, "tenant", name)
+	if IsDenied(err) && a.refusalLogs.Allow() {
+		a.cfg.Logger.Info("caller has no grant; its requests are not audited", "identity", sub.Identity)
 	}
 	return err
 }
 
 // HasGrant reports whether a client seems to have a grant in any namespace. It never waits, so
-// it suits the choice of a budget, but must not decide access.
+// it suits admission, but must not decide access.
 func (a *Authorizer) HasGrant(sub Subject) bool {
 	const loginLifetime = time.Hour
-	return checkDenyList(a.cfg.Core.Root(), sub) == nil && a.hasKnownGrant(withoutWaiting(context.Background()), sub, loginLifetime)
+	return checkDenyList(a.cfg.Core.Root(), sub) == nil && a.hasKnownGrant(noWait, sub, loginLifetime)
 }
 
 // hasKnownGrant reports whether a policy or a binding gives sub a verb, or a request was allowed

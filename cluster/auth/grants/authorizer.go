@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"k8s.io/utils/lru"
-
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
+	"k8s.io/utils/lru"
 
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
@@ -64,6 +64,8 @@ type Authorizer struct {
 	audited *lru.Cache // time of the last record by auditKey
 	allowed *lru.Cache // time at which RBAC last allowed a request, by kube.User
 
+	refusalLogs *rate.Limiter
+
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
 	endRound context.CancelFunc
@@ -74,6 +76,7 @@ type Authorizer struct {
 // New returns an Authorizer. The caller must call Run.
 func New(cfg Config) *Authorizer {
 	a := &Authorizer{cfg: cfg, audited: lru.New(maxAudited), allowed: lru.New(maxAudited), endRound: func() {}}
+	a.refusalLogs = rate.NewLimiter(refusalLogRate, refusalLogBurst)
 	a.startRound()
 	return a
 }

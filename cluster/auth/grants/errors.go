@@ -85,7 +85,7 @@ func deniedByDefault(sub Subject, req Request) *errs.Error {
 }
 
 func deniedByPolicy(p *commandv1.PolicyRow, req Request) error {
-	// The policy's patterns may name other tenants, so the hint does not repeat them.
+	// The policy's patterns may name other teams, so the hint does not repeat them.
 	return errs.New(codes.PermissionDenied, fsm.ReasonPolicyDenied, "policy %q does not allow %s", p.GetName(), req.describe()).
 		WithHint("an operator can grant it with: trivet policy allow %s %s", errs.ShellQuote(p.GetName()), strings.Join(verbNames(req.Verb.sufficient()), ","))
 }

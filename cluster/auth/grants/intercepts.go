@@ -147,15 +147,12 @@ func (a *Authorizer) Adopt(ctx context.Context, sub Subject, session string) err
 	if sub.User == "" {
 		return nil
 	}
-	byParent := make(map[string][]*commandv1.InterceptRow)
-	for row := range a.cfg.Core.Root().InterceptsOf(session) {
-		byParent[row.GetParent()] = append(byParent[row.GetParent()], row)
-	}
-	for _, row := range byParent[""] {
-		if row.GetRevoked() || Owner(row).User == sub.User {
+	root := a.cfg.Core.Root()
+	for row := range root.InterceptsOf(session) {
+		if row.GetParent() != "" || row.GetRevoked() || Owner(row).User == sub.User {
 			continue
 		}
-		if err := a.adoptIntercept(ctx, sub, row, byParent[row.GetId()]); err != nil {
+		if err := a.adoptIntercept(ctx, sub, row, root.Family(row)); err != nil {
 			return err
 		}
 	}

@@ -45,19 +45,21 @@ func (a *Authorizer) Run(ctx context.Context) {
 		case <-time.After(time.Until(due)):
 			due = time.Now().Add(recheckInterval)
 			a.startRound()
-		case <-cursor.Wait():
+		case <-cursor.WaitFor(startsRound):
 			b := cursor.Next()
 			switch {
 			case b.Resync || slices.ContainsFunc(b.Events, affectsAccess):
 				due = time.Now().Add(settleDelay)
 				a.startRound()
 			case slices.ContainsFunc(b.Events, revokesIntercept) && time.Until(due) > settleDelay:
-				// A tenant can cause any number of these, so they share a round.
+				// Users can cause any number of these, so they share a round.
 				due = time.Now().Add(settleDelay)
 			}
 		}
 	}
 }
+
+func startsRound(_ *fsm.Root, e fsm.Event) bool { return affectsAccess(e) || revokesIntercept(e) }
 
 func affectsAccess(e fsm.Event) bool {
 	clusterInfo := e.Table == fsm.TableConfig && settings.IsNetwork(e.Key)

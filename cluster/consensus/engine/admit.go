@@ -75,7 +75,7 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if hold := cmd.GetHoldWorkload(); hold != nil && hold.GetSessionId() == "" {
 		return nil, nil // the leader paces what annotations cause, and must not wait for one tenant
 	}
-	return nil, e.budgets.spend(ctx, preview.Tenant, max(size, preview.Stored), e.Root().WriteBytesPerTenant())
+	return nil, nil
 }
 
 // preview tries cmd on the local state. That may be stale, so the leader's state confirms a

@@ -110,6 +110,7 @@ type Command struct {
 	//	*Command_ArriveAgent
 	//	*Command_Depart
 	//	*Command_ExpireSessions
+	//	*Command_SetSessionPresence
 	//	*Command_SetGeneration
 	//	*Command_CreateIntercept
 	//	*Command_RemoveIntercept
@@ -357,6 +358,15 @@ func (x *Command) GetExpireSessions() *ExpireSessions {
 	if x != nil {
 		if x, ok := x.Op.(*Command_ExpireSessions); ok {
 			return x.ExpireSessions
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetSessionPresence() *SetSessionPresence {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetSessionPresence); ok {
+			return x.SetSessionPresence
 		}
 	}
 	return nil
@@ -737,6 +747,10 @@ type Command_ExpireSessions struct {
 	ExpireSessions *ExpireSessions `protobuf:"bytes,35,opt,name=expire_sessions,json=expireSessions,proto3,oneof"`
 }
 
+type Command_SetSessionPresence struct {
+	SetSessionPresence *SetSessionPresence `protobuf:"bytes,128,opt,name=set_session_presence,json=setSessionPresence,proto3,oneof"`
+}
+
 type Command_SetGeneration struct {
 	SetGeneration *SetGeneration `protobuf:"bytes,36,opt,name=set_generation,json=setGeneration,proto3,oneof"`
 }
@@ -904,6 +918,8 @@ func (*Command_ArriveAgent) isCommand_Op() {}
 func (*Command_Depart) isCommand_Op() {}
 
 func (*Command_ExpireSessions) isCommand_Op() {}
+
+func (*Command_SetSessionPresence) isCommand_Op() {}
 
 func (*Command_SetGeneration) isCommand_Op() {}
 
@@ -1876,6 +1892,60 @@ func (x *ExpireSessions) GetItems() []*ExpireSessions_Item {
 	return nil
 }
 
+// SetSessionPresence sets and clears SessionRow.absent. It ignores the IDs of
+// sessions that have ended.
+type SetSessionPresence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Absent        []string               `protobuf:"bytes,1,rep,name=absent,proto3" json:"absent,omitempty"`
+	Present       []string               `protobuf:"bytes,2,rep,name=present,proto3" json:"present,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetSessionPresence) Reset() {
+	*x = SetSessionPresence{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetSessionPresence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetSessionPresence) ProtoMessage() {}
+
+func (x *SetSessionPresence) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetSessionPresence.ProtoReflect.Descriptor instead.
+func (*SetSessionPresence) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *SetSessionPresence) GetAbsent() []string {
+	if x != nil {
+		return x.Absent
+	}
+	return nil
+}
+
+func (x *SetSessionPresence) GetPresent() []string {
+	if x != nil {
+		return x.Present
+	}
+	return nil
+}
+
 // SetGeneration records which Telepresence protocol variant a peer uses.
 type SetGeneration struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1887,7 +1957,7 @@ type SetGeneration struct {
 
 func (x *SetGeneration) Reset() {
 	*x = SetGeneration{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +1969,7 @@ func (x *SetGeneration) String() string {
 func (*SetGeneration) ProtoMessage() {}
 
 func (x *SetGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[17]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +1982,7 @@ func (x *SetGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGeneration.ProtoReflect.Descriptor instead.
 func (*SetGeneration) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetGeneration) GetSessionId() string {
@@ -1948,7 +2018,7 @@ type CreateIntercept struct {
 
 func (x *CreateIntercept) Reset() {
 	*x = CreateIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2030,7 @@ func (x *CreateIntercept) String() string {
 func (*CreateIntercept) ProtoMessage() {}
 
 func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[18]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2043,7 @@ func (x *CreateIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateIntercept.ProtoReflect.Descriptor instead.
 func (*CreateIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{18}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CreateIntercept) GetSessionId() string {
@@ -2031,7 +2101,7 @@ type RemoveIntercept struct {
 
 func (x *RemoveIntercept) Reset() {
 	*x = RemoveIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2113,7 @@ func (x *RemoveIntercept) String() string {
 func (*RemoveIntercept) ProtoMessage() {}
 
 func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[19]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2126,7 @@ func (x *RemoveIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveIntercept.ProtoReflect.Descriptor instead.
 func (*RemoveIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{19}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveIntercept) GetSessionId() string {
@@ -2092,7 +2162,7 @@ type ReviewIntercept struct {
 
 func (x *ReviewIntercept) Reset() {
 	*x = ReviewIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2174,7 @@ func (x *ReviewIntercept) String() string {
 func (*ReviewIntercept) ProtoMessage() {}
 
 func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[20]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2187,7 @@ func (x *ReviewIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewIntercept.ProtoReflect.Descriptor instead.
 func (*ReviewIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{20}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReviewIntercept) GetReview() *Review {
@@ -2160,7 +2230,7 @@ type SetIntercept struct {
 
 func (x *SetIntercept) Reset() {
 	*x = SetIntercept{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2242,7 @@ func (x *SetIntercept) String() string {
 func (*SetIntercept) ProtoMessage() {}
 
 func (x *SetIntercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[21]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2255,7 @@ func (x *SetIntercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetIntercept.ProtoReflect.Descriptor instead.
 func (*SetIntercept) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{21}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetIntercept) GetId() string {
@@ -2268,7 +2338,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2350,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2363,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PutNode) GetNode() *NodeRow {
@@ -2314,7 +2384,7 @@ type ReportWorkloads struct {
 
 func (x *ReportWorkloads) Reset() {
 	*x = ReportWorkloads{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2396,7 @@ func (x *ReportWorkloads) String() string {
 func (*ReportWorkloads) ProtoMessage() {}
 
 func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2409,7 @@ func (x *ReportWorkloads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWorkloads.ProtoReflect.Descriptor instead.
 func (*ReportWorkloads) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReportWorkloads) GetNode() string {
@@ -2369,7 +2439,7 @@ type HoldWorkload struct {
 
 func (x *HoldWorkload) Reset() {
 	*x = HoldWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2451,7 @@ func (x *HoldWorkload) String() string {
 func (*HoldWorkload) ProtoMessage() {}
 
 func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2464,7 @@ func (x *HoldWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldWorkload.ProtoReflect.Descriptor instead.
 func (*HoldWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *HoldWorkload) GetSessionId() string {
@@ -2424,7 +2494,7 @@ type SyncWorkload struct {
 
 func (x *SyncWorkload) Reset() {
 	*x = SyncWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2506,7 @@ func (x *SyncWorkload) String() string {
 func (*SyncWorkload) ProtoMessage() {}
 
 func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[25]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2519,7 @@ func (x *SyncWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncWorkload.ProtoReflect.Descriptor instead.
 func (*SyncWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SyncWorkload) GetWorkload() *WorkloadRow {
@@ -2477,7 +2547,7 @@ type DropWorkload struct {
 
 func (x *DropWorkload) Reset() {
 	*x = DropWorkload{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2559,7 @@ func (x *DropWorkload) String() string {
 func (*DropWorkload) ProtoMessage() {}
 
 func (x *DropWorkload) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2572,7 @@ func (x *DropWorkload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropWorkload.ProtoReflect.Descriptor instead.
 func (*DropWorkload) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DropWorkload) GetNamespace() string {
@@ -2532,7 +2602,7 @@ type WorkloadReport struct {
 
 func (x *WorkloadReport) Reset() {
 	*x = WorkloadReport{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2614,7 @@ func (x *WorkloadReport) String() string {
 func (*WorkloadReport) ProtoMessage() {}
 
 func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2627,7 @@ func (x *WorkloadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkloadReport.ProtoReflect.Descriptor instead.
 func (*WorkloadReport) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WorkloadReport) GetNamespace() string {
@@ -2600,7 +2670,7 @@ type EnsureAgent struct {
 
 func (x *EnsureAgent) Reset() {
 	*x = EnsureAgent{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2682,7 @@ func (x *EnsureAgent) String() string {
 func (*EnsureAgent) ProtoMessage() {}
 
 func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2695,7 @@ func (x *EnsureAgent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureAgent.ProtoReflect.Descriptor instead.
 func (*EnsureAgent) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EnsureAgent) GetSessionId() string {
@@ -2664,7 +2734,7 @@ type UninstallAgents struct {
 
 func (x *UninstallAgents) Reset() {
 	*x = UninstallAgents{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2746,7 @@ func (x *UninstallAgents) String() string {
 func (*UninstallAgents) ProtoMessage() {}
 
 func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2759,7 @@ func (x *UninstallAgents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UninstallAgents.ProtoReflect.Descriptor instead.
 func (*UninstallAgents) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *UninstallAgents) GetSessionId() string {
@@ -2726,7 +2796,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2808,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2821,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DrainNode) GetName() string {
@@ -2787,7 +2857,7 @@ type CompleteDrain struct {
 
 func (x *CompleteDrain) Reset() {
 	*x = CompleteDrain{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2799,7 +2869,7 @@ func (x *CompleteDrain) String() string {
 func (*CompleteDrain) ProtoMessage() {}
 
 func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[31]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2812,7 +2882,7 @@ func (x *CompleteDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteDrain.ProtoReflect.Descriptor instead.
 func (*CompleteDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CompleteDrain) GetName() string {
@@ -2846,7 +2916,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +2928,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[32]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +2941,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RemoveNode) GetName() string {
@@ -2892,7 +2962,7 @@ type RemoveServer struct {
 
 func (x *RemoveServer) Reset() {
 	*x = RemoveServer{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +2974,7 @@ func (x *RemoveServer) String() string {
 func (*RemoveServer) ProtoMessage() {}
 
 func (x *RemoveServer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[33]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +2987,7 @@ func (x *RemoveServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServer.ProtoReflect.Descriptor instead.
 func (*RemoveServer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveServer) GetId() string {
@@ -2942,7 +3012,7 @@ type PutKey struct {
 
 func (x *PutKey) Reset() {
 	*x = PutKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3024,7 @@ func (x *PutKey) String() string {
 func (*PutKey) ProtoMessage() {}
 
 func (x *PutKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[34]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3037,7 @@ func (x *PutKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutKey.ProtoReflect.Descriptor instead.
 func (*PutKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PutKey) GetKey() *KeyRow {
@@ -3004,7 +3074,7 @@ type Retirement struct {
 
 func (x *Retirement) Reset() {
 	*x = Retirement{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3086,7 @@ func (x *Retirement) String() string {
 func (*Retirement) ProtoMessage() {}
 
 func (x *Retirement) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[35]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3099,7 @@ func (x *Retirement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retirement.ProtoReflect.Descriptor instead.
 func (*Retirement) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Retirement) GetKept() []string {
@@ -3057,7 +3127,7 @@ type DeleteKey struct {
 
 func (x *DeleteKey) Reset() {
 	*x = DeleteKey{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3069,7 +3139,7 @@ func (x *DeleteKey) String() string {
 func (*DeleteKey) ProtoMessage() {}
 
 func (x *DeleteKey) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[36]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3082,7 +3152,7 @@ func (x *DeleteKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKey.ProtoReflect.Descriptor instead.
 func (*DeleteKey) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DeleteKey) GetId() string {
@@ -3110,7 +3180,7 @@ type PutPolicy struct {
 
 func (x *PutPolicy) Reset() {
 	*x = PutPolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3192,7 @@ func (x *PutPolicy) String() string {
 func (*PutPolicy) ProtoMessage() {}
 
 func (x *PutPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[37]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3205,7 @@ func (x *PutPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicy.ProtoReflect.Descriptor instead.
 func (*PutPolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PutPolicy) GetPolicy() *PolicyRow {
@@ -3163,7 +3233,7 @@ type DeletePolicy struct {
 
 func (x *DeletePolicy) Reset() {
 	*x = DeletePolicy{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3245,7 @@ func (x *DeletePolicy) String() string {
 func (*DeletePolicy) ProtoMessage() {}
 
 func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[38]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3258,7 @@ func (x *DeletePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicy.ProtoReflect.Descriptor instead.
 func (*DeletePolicy) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeletePolicy) GetName() string {
@@ -3217,7 +3287,7 @@ type SetLimits struct {
 
 func (x *SetLimits) Reset() {
 	*x = SetLimits{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3299,7 @@ func (x *SetLimits) String() string {
 func (*SetLimits) ProtoMessage() {}
 
 func (x *SetLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[39]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3312,7 @@ func (x *SetLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimits.ProtoReflect.Descriptor instead.
 func (*SetLimits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetLimits) GetLimits() *Limits {
@@ -3270,7 +3340,7 @@ type MarkAuditExported struct {
 
 func (x *MarkAuditExported) Reset() {
 	*x = MarkAuditExported{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3352,7 @@ func (x *MarkAuditExported) String() string {
 func (*MarkAuditExported) ProtoMessage() {}
 
 func (x *MarkAuditExported) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[40]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3365,7 @@ func (x *MarkAuditExported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkAuditExported.ProtoReflect.Descriptor instead.
 func (*MarkAuditExported) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MarkAuditExported) GetHeads() []*AuditHead {
@@ -3325,7 +3395,7 @@ type RecordAudit struct {
 
 func (x *RecordAudit) Reset() {
 	*x = RecordAudit{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3337,7 +3407,7 @@ func (x *RecordAudit) String() string {
 func (*RecordAudit) ProtoMessage() {}
 
 func (x *RecordAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3350,7 +3420,7 @@ func (x *RecordAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordAudit.ProtoReflect.Descriptor instead.
 func (*RecordAudit) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RecordAudit) GetClass() AuditClass {
@@ -3398,7 +3468,7 @@ type UpgradeProbe struct {
 
 func (x *UpgradeProbe) Reset() {
 	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3480,7 @@ func (x *UpgradeProbe) String() string {
 func (*UpgradeProbe) ProtoMessage() {}
 
 func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3493,7 @@ func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
 func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
 }
 
 // Result is the outcome of one command. A rejection is a result too, and is the
@@ -3460,7 +3530,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3542,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3555,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3731,7 +3801,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +3813,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3849,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xb1\x1d\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x8d\x1e\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3806,7 +3876,8 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\rarrive_client\x18  \x01(\v2\x1f.trivet.command.v1.ArriveClientH\x00R\farriveClient\x12C\n" +
 	"\farrive_agent\x18! \x01(\v2\x1e.trivet.command.v1.ArriveAgentH\x00R\varriveAgent\x123\n" +
 	"\x06depart\x18\" \x01(\v2\x19.trivet.command.v1.DepartH\x00R\x06depart\x12L\n" +
-	"\x0fexpire_sessions\x18# \x01(\v2!.trivet.command.v1.ExpireSessionsH\x00R\x0eexpireSessions\x12I\n" +
+	"\x0fexpire_sessions\x18# \x01(\v2!.trivet.command.v1.ExpireSessionsH\x00R\x0eexpireSessions\x12Z\n" +
+	"\x14set_session_presence\x18\x80\x01 \x01(\v2%.trivet.command.v1.SetSessionPresenceH\x00R\x12setSessionPresence\x12I\n" +
 	"\x0eset_generation\x18$ \x01(\v2 .trivet.command.v1.SetGenerationH\x00R\rsetGeneration\x12O\n" +
 	"\x10create_intercept\x180 \x01(\v2\".trivet.command.v1.CreateInterceptH\x00R\x0fcreateIntercept\x12O\n" +
 	"\x10remove_intercept\x181 \x01(\v2\".trivet.command.v1.RemoveInterceptH\x00R\x0fremoveIntercept\x12O\n" +
@@ -3919,7 +3990,10 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x04Item\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x120\n" +
-	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"m\n" +
+	"\x14seen_modify_revision\x18\x02 \x01(\x04R\x12seenModifyRevision\"F\n" +
+	"\x12SetSessionPresence\x12\x16\n" +
+	"\x06absent\x18\x01 \x03(\tR\x06absent\x12\x18\n" +
+	"\apresent\x18\x02 \x03(\tR\apresent\"m\n" +
 	"\rSetGeneration\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12=\n" +
@@ -4067,7 +4141,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -4086,70 +4160,71 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*ArriveAgent)(nil),         // 14: trivet.command.v1.ArriveAgent
 	(*Depart)(nil),              // 15: trivet.command.v1.Depart
 	(*ExpireSessions)(nil),      // 16: trivet.command.v1.ExpireSessions
-	(*SetGeneration)(nil),       // 17: trivet.command.v1.SetGeneration
-	(*CreateIntercept)(nil),     // 18: trivet.command.v1.CreateIntercept
-	(*RemoveIntercept)(nil),     // 19: trivet.command.v1.RemoveIntercept
-	(*ReviewIntercept)(nil),     // 20: trivet.command.v1.ReviewIntercept
-	(*SetIntercept)(nil),        // 21: trivet.command.v1.SetIntercept
-	(*PutNode)(nil),             // 22: trivet.command.v1.PutNode
-	(*ReportWorkloads)(nil),     // 23: trivet.command.v1.ReportWorkloads
-	(*HoldWorkload)(nil),        // 24: trivet.command.v1.HoldWorkload
-	(*SyncWorkload)(nil),        // 25: trivet.command.v1.SyncWorkload
-	(*DropWorkload)(nil),        // 26: trivet.command.v1.DropWorkload
-	(*WorkloadReport)(nil),      // 27: trivet.command.v1.WorkloadReport
-	(*EnsureAgent)(nil),         // 28: trivet.command.v1.EnsureAgent
-	(*UninstallAgents)(nil),     // 29: trivet.command.v1.UninstallAgents
-	(*DrainNode)(nil),           // 30: trivet.command.v1.DrainNode
-	(*CompleteDrain)(nil),       // 31: trivet.command.v1.CompleteDrain
-	(*RemoveNode)(nil),          // 32: trivet.command.v1.RemoveNode
-	(*RemoveServer)(nil),        // 33: trivet.command.v1.RemoveServer
-	(*PutKey)(nil),              // 34: trivet.command.v1.PutKey
-	(*Retirement)(nil),          // 35: trivet.command.v1.Retirement
-	(*DeleteKey)(nil),           // 36: trivet.command.v1.DeleteKey
-	(*PutPolicy)(nil),           // 37: trivet.command.v1.PutPolicy
-	(*DeletePolicy)(nil),        // 38: trivet.command.v1.DeletePolicy
-	(*SetLimits)(nil),           // 39: trivet.command.v1.SetLimits
-	(*MarkAuditExported)(nil),   // 40: trivet.command.v1.MarkAuditExported
-	(*RecordAudit)(nil),         // 41: trivet.command.v1.RecordAudit
-	(*UpgradeProbe)(nil),        // 42: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),              // 43: trivet.command.v1.Result
-	(*ExpireSessions_Item)(nil), // 44: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
-	(*ServerRow)(nil),           // 56: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 57: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 58: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 59: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 60: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 61: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 62: trivet.command.v1.Review
-	(Disposition)(0),            // 63: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 64: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 65: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 66: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 67: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 68: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 69: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 70: trivet.command.v1.Limits
-	(*AuditHead)(nil),           // 71: trivet.command.v1.AuditHead
-	(AuditClass)(0),             // 72: trivet.command.v1.AuditClass
-	(Code)(0),                   // 73: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 74: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 75: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 76: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 77: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 78: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 79: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 80: trivet.command.v1.RolloutRow
+	(*SetSessionPresence)(nil),  // 17: trivet.command.v1.SetSessionPresence
+	(*SetGeneration)(nil),       // 18: trivet.command.v1.SetGeneration
+	(*CreateIntercept)(nil),     // 19: trivet.command.v1.CreateIntercept
+	(*RemoveIntercept)(nil),     // 20: trivet.command.v1.RemoveIntercept
+	(*ReviewIntercept)(nil),     // 21: trivet.command.v1.ReviewIntercept
+	(*SetIntercept)(nil),        // 22: trivet.command.v1.SetIntercept
+	(*PutNode)(nil),             // 23: trivet.command.v1.PutNode
+	(*ReportWorkloads)(nil),     // 24: trivet.command.v1.ReportWorkloads
+	(*HoldWorkload)(nil),        // 25: trivet.command.v1.HoldWorkload
+	(*SyncWorkload)(nil),        // 26: trivet.command.v1.SyncWorkload
+	(*DropWorkload)(nil),        // 27: trivet.command.v1.DropWorkload
+	(*WorkloadReport)(nil),      // 28: trivet.command.v1.WorkloadReport
+	(*EnsureAgent)(nil),         // 29: trivet.command.v1.EnsureAgent
+	(*UninstallAgents)(nil),     // 30: trivet.command.v1.UninstallAgents
+	(*DrainNode)(nil),           // 31: trivet.command.v1.DrainNode
+	(*CompleteDrain)(nil),       // 32: trivet.command.v1.CompleteDrain
+	(*RemoveNode)(nil),          // 33: trivet.command.v1.RemoveNode
+	(*RemoveServer)(nil),        // 34: trivet.command.v1.RemoveServer
+	(*PutKey)(nil),              // 35: trivet.command.v1.PutKey
+	(*Retirement)(nil),          // 36: trivet.command.v1.Retirement
+	(*DeleteKey)(nil),           // 37: trivet.command.v1.DeleteKey
+	(*PutPolicy)(nil),           // 38: trivet.command.v1.PutPolicy
+	(*DeletePolicy)(nil),        // 39: trivet.command.v1.DeletePolicy
+	(*SetLimits)(nil),           // 40: trivet.command.v1.SetLimits
+	(*MarkAuditExported)(nil),   // 41: trivet.command.v1.MarkAuditExported
+	(*RecordAudit)(nil),         // 42: trivet.command.v1.RecordAudit
+	(*UpgradeProbe)(nil),        // 43: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),              // 44: trivet.command.v1.Result
+	(*ExpireSessions_Item)(nil), // 45: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),           // 46: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 47: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 48: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 49: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 50: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 51: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 52: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 53: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 54: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 55: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 56: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),           // 57: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 58: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 59: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 60: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 61: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 62: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 63: trivet.command.v1.Review
+	(Disposition)(0),            // 64: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 65: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 66: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 67: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 68: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 69: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 70: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 71: trivet.command.v1.Limits
+	(*AuditHead)(nil),           // 72: trivet.command.v1.AuditHead
+	(AuditClass)(0),             // 73: trivet.command.v1.AuditClass
+	(Code)(0),                   // 74: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 75: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 76: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 77: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 78: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 79: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 80: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 81: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4168,82 +4243,83 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	14, // 13: trivet.command.v1.Command.arrive_agent:type_name -> trivet.command.v1.ArriveAgent
 	15, // 14: trivet.command.v1.Command.depart:type_name -> trivet.command.v1.Depart
 	16, // 15: trivet.command.v1.Command.expire_sessions:type_name -> trivet.command.v1.ExpireSessions
-	17, // 16: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
-	18, // 17: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
-	19, // 18: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
-	20, // 19: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
-	21, // 20: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
-	22, // 21: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
-	23, // 22: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
-	28, // 23: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
-	32, // 24: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
-	29, // 25: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
-	24, // 26: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
-	25, // 27: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
-	26, // 28: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
-	30, // 29: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
-	31, // 30: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
-	33, // 31: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
-	34, // 32: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
-	36, // 33: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
-	37, // 34: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
-	38, // 35: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
-	39, // 36: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	41, // 37: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
-	40, // 38: trivet.command.v1.Command.mark_audit_exported:type_name -> trivet.command.v1.MarkAuditExported
-	45, // 39: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	46, // 40: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	47, // 41: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	48, // 42: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	49, // 43: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	50, // 44: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	51, // 45: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	52, // 46: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	53, // 47: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	54, // 48: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	55, // 49: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	42, // 50: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	56, // 51: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	57, // 52: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	58, // 53: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	59, // 54: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	44, // 55: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	60, // 56: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	61, // 57: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	62, // 58: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	63, // 59: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	64, // 60: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	65, // 61: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	27, // 62: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	66, // 63: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	66, // 64: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	67, // 65: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	68, // 66: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	35, // 67: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	68, // 68: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	69, // 69: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	70, // 70: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	70, // 71: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	71, // 72: trivet.command.v1.MarkAuditExported.heads:type_name -> trivet.command.v1.AuditHead
-	72, // 73: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	73, // 74: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	74, // 75: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	75, // 76: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	65, // 77: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	66, // 78: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	76, // 79: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	77, // 80: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	56, // 81: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	68, // 82: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	69, // 83: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	78, // 84: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	79, // 85: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	80, // 86: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	87, // [87:87] is the sub-list for method output_type
-	87, // [87:87] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	17, // 16: trivet.command.v1.Command.set_session_presence:type_name -> trivet.command.v1.SetSessionPresence
+	18, // 17: trivet.command.v1.Command.set_generation:type_name -> trivet.command.v1.SetGeneration
+	19, // 18: trivet.command.v1.Command.create_intercept:type_name -> trivet.command.v1.CreateIntercept
+	20, // 19: trivet.command.v1.Command.remove_intercept:type_name -> trivet.command.v1.RemoveIntercept
+	21, // 20: trivet.command.v1.Command.review_intercept:type_name -> trivet.command.v1.ReviewIntercept
+	22, // 21: trivet.command.v1.Command.set_intercept:type_name -> trivet.command.v1.SetIntercept
+	23, // 22: trivet.command.v1.Command.put_node:type_name -> trivet.command.v1.PutNode
+	24, // 23: trivet.command.v1.Command.report_workloads:type_name -> trivet.command.v1.ReportWorkloads
+	29, // 24: trivet.command.v1.Command.ensure_agent:type_name -> trivet.command.v1.EnsureAgent
+	33, // 25: trivet.command.v1.Command.remove_node:type_name -> trivet.command.v1.RemoveNode
+	30, // 26: trivet.command.v1.Command.uninstall_agents:type_name -> trivet.command.v1.UninstallAgents
+	25, // 27: trivet.command.v1.Command.hold_workload:type_name -> trivet.command.v1.HoldWorkload
+	26, // 28: trivet.command.v1.Command.sync_workload:type_name -> trivet.command.v1.SyncWorkload
+	27, // 29: trivet.command.v1.Command.drop_workload:type_name -> trivet.command.v1.DropWorkload
+	31, // 30: trivet.command.v1.Command.drain_node:type_name -> trivet.command.v1.DrainNode
+	32, // 31: trivet.command.v1.Command.complete_drain:type_name -> trivet.command.v1.CompleteDrain
+	34, // 32: trivet.command.v1.Command.remove_server:type_name -> trivet.command.v1.RemoveServer
+	35, // 33: trivet.command.v1.Command.put_key:type_name -> trivet.command.v1.PutKey
+	37, // 34: trivet.command.v1.Command.delete_key:type_name -> trivet.command.v1.DeleteKey
+	38, // 35: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
+	39, // 36: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
+	40, // 37: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
+	42, // 38: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
+	41, // 39: trivet.command.v1.Command.mark_audit_exported:type_name -> trivet.command.v1.MarkAuditExported
+	46, // 40: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	47, // 41: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	48, // 42: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	49, // 43: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	50, // 44: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	51, // 45: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	52, // 46: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	53, // 47: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	54, // 48: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	55, // 49: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	56, // 50: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	43, // 51: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	57, // 52: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	58, // 53: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	59, // 54: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	60, // 55: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	45, // 56: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	61, // 57: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	62, // 58: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	63, // 59: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	64, // 60: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	65, // 61: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	66, // 62: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 63: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	67, // 64: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	67, // 65: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	68, // 66: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	69, // 67: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	36, // 68: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	69, // 69: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	70, // 70: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	71, // 71: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	71, // 72: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	72, // 73: trivet.command.v1.MarkAuditExported.heads:type_name -> trivet.command.v1.AuditHead
+	73, // 74: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
+	74, // 75: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	75, // 76: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	76, // 77: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	66, // 78: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	67, // 79: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	77, // 80: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	78, // 81: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	57, // 82: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	69, // 83: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	70, // 84: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	79, // 85: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	80, // 86: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	81, // 87: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4269,6 +4345,7 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_ArriveAgent)(nil),
 		(*Command_Depart)(nil),
 		(*Command_ExpireSessions)(nil),
+		(*Command_SetSessionPresence)(nil),
 		(*Command_SetGeneration)(nil),
 		(*Command_CreateIntercept)(nil),
 		(*Command_RemoveIntercept)(nil),
@@ -4308,11 +4385,11 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[6].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[7].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[8].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[34].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[36].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[35].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[43].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[39].OneofWrappers = []any{}
+	file_trivet_command_v1_command_proto_msgTypes[44].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4332,7 +4409,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

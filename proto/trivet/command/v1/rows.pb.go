@@ -437,7 +437,10 @@ type SessionRow struct {
 	// The encrypted environments of an agent's containers.
 	SealedEnvironments []byte `protobuf:"bytes,11,opt,name=sealed_environments,json=sealedEnvironments,proto3" json:"sealed_environments,omitempty"`
 	// The Kubernetes user of a compat client, as a kube.User.
-	User          string `protobuf:"bytes,12,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,12,opt,name=user,proto3" json:"user,omitempty"`
+	// Whether the leader has lost contact with the client. At a limit, such a
+	// session and its intercepts make room for new ones.
+	Absent        bool `protobuf:"varint,13,opt,name=absent,proto3" json:"absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -554,6 +557,13 @@ func (x *SessionRow) GetUser() string {
 		return x.User
 	}
 	return ""
+}
+
+func (x *SessionRow) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
 }
 
 // InterceptRow is an intercept of one port.
@@ -2722,18 +2732,14 @@ type AuditHead struct {
 	Hash []byte `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
 	// The number of the oldest retained record.
 	Oldest uint64 `protobuf:"varint,4,opt,name=oldest,proto3" json:"oldest,omitempty"`
-	// The count of retained records.
-	Retained uint64 `protobuf:"varint,5,opt,name=retained,proto3" json:"retained,omitempty"`
 	// The number of the newest exported record.
-	Exported uint64 `protobuf:"varint,6,opt,name=exported,proto3" json:"exported,omitempty"`
+	Exported uint64 `protobuf:"varint,5,opt,name=exported,proto3" json:"exported,omitempty"`
 	// The count of records that were evicted before their export.
-	Dropped uint64 `protobuf:"varint,7,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	Dropped uint64 `protobuf:"varint,6,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// The value of dropped that the latest export saw.
-	DroppedAtExport uint64 `protobuf:"varint,8,opt,name=dropped_at_export,json=droppedAtExport,proto3" json:"dropped_at_export,omitempty"`
-	// The identity, or group of identities, of the latest dropped record.
-	DroppedSource string `protobuf:"bytes,9,opt,name=dropped_source,json=droppedSource,proto3" json:"dropped_source,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DroppedAtExport uint64 `protobuf:"varint,7,opt,name=dropped_at_export,json=droppedAtExport,proto3" json:"dropped_at_export,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AuditHead) Reset() {
@@ -2794,13 +2800,6 @@ func (x *AuditHead) GetOldest() uint64 {
 	return 0
 }
 
-func (x *AuditHead) GetRetained() uint64 {
-	if x != nil {
-		return x.Retained
-	}
-	return 0
-}
-
 func (x *AuditHead) GetExported() uint64 {
 	if x != nil {
 		return x.Exported
@@ -2822,13 +2821,6 @@ func (x *AuditHead) GetDroppedAtExport() uint64 {
 	return 0
 }
 
-func (x *AuditHead) GetDroppedSource() string {
-	if x != nil {
-		return x.DroppedSource
-	}
-	return ""
-}
-
 // Limits bounds the size of the state. A zero field selects the default.
 type Limits struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
@@ -2843,12 +2835,8 @@ type Limits struct {
 	WorkloadsPerNode uint32 `protobuf:"varint,8,opt,name=workloads_per_node,json=workloadsPerNode,proto3" json:"workloads_per_node,omitempty"`
 	Nodes            uint32 `protobuf:"varint,9,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	AgentsPerNode    uint32 `protobuf:"varint,10,opt,name=agents_per_node,json=agentsPerNode,proto3" json:"agents_per_node,omitempty"`
-	// The size of a tenant's sessions, intercepts and Kubernetes workloads.
-	StateBytesPerTenant uint64 `protobuf:"varint,11,opt,name=state_bytes_per_tenant,json=stateBytesPerTenant,proto3" json:"state_bytes_per_tenant,omitempty"`
-	// The bytes per second that one server proposes for a tenant.
-	WriteBytesPerTenant uint64 `protobuf:"varint,12,opt,name=write_bytes_per_tenant,json=writeBytesPerTenant,proto3" json:"write_bytes_per_tenant,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Limits) Reset() {
@@ -2947,20 +2935,6 @@ func (x *Limits) GetNodes() uint32 {
 func (x *Limits) GetAgentsPerNode() uint32 {
 	if x != nil {
 		return x.AgentsPerNode
-	}
-	return 0
-}
-
-func (x *Limits) GetStateBytesPerTenant() uint64 {
-	if x != nil {
-		return x.StateBytesPerTenant
-	}
-	return 0
-}
-
-func (x *Limits) GetWriteBytesPerTenant() uint64 {
-	if x != nil {
-		return x.WriteBytesPerTenant
 	}
 	return 0
 }
@@ -3842,7 +3816,7 @@ var File_trivet_command_v1_rows_proto protoreflect.FileDescriptor
 
 const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\n" +
-	"\x1ctrivet/command/v1/rows.proto\x12\x11trivet.command.v1\x1a trivet/command/v1/sessions.proto\"\xe4\x03\n" +
+	"\x1ctrivet/command/v1/rows.proto\x12\x11trivet.command.v1\x1a trivet/command/v1/sessions.proto\"\xfc\x03\n" +
 	"\n" +
 	"SessionRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
@@ -3860,7 +3834,8 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x0fmodify_revision\x18\n" +
 	" \x01(\x04R\x0emodifyRevision\x12/\n" +
 	"\x13sealed_environments\x18\v \x01(\fR\x12sealedEnvironments\x12\x12\n" +
-	"\x04user\x18\f \x01(\tR\x04user\"\x83\r\n" +
+	"\x04user\x18\f \x01(\tR\x04user\x12\x16\n" +
+	"\x06absent\x18\r \x01(\bR\x06absent\"\x83\r\n" +
 	"\fInterceptRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -4100,17 +4075,15 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x05audit\x18\x06 \x03(\v2\x1c.trivet.command.v1.AuditHeadR\x05audit\x12\x1f\n" +
 	"\vsteady_time\x18\a \x01(\x03R\n" +
 	"steadyTime\x12!\n" +
-	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\xa9\x02\n" +
+	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\xe6\x01\n" +
 	"\tAuditHead\x123\n" +
 	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x03 \x01(\fR\x04hash\x12\x16\n" +
 	"\x06oldest\x18\x04 \x01(\x04R\x06oldest\x12\x1a\n" +
-	"\bretained\x18\x05 \x01(\x04R\bretained\x12\x1a\n" +
-	"\bexported\x18\x06 \x01(\x04R\bexported\x12\x18\n" +
-	"\adropped\x18\a \x01(\x04R\adropped\x12*\n" +
-	"\x11dropped_at_export\x18\b \x01(\x04R\x0fdroppedAtExport\x12%\n" +
-	"\x0edropped_source\x18\t \x01(\tR\rdroppedSource\"\xfc\x03\n" +
+	"\bexported\x18\x05 \x01(\x04R\bexported\x12\x18\n" +
+	"\adropped\x18\x06 \x01(\x04R\adropped\x12*\n" +
+	"\x11dropped_at_export\x18\a \x01(\x04R\x0fdroppedAtExport\"\x92\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -4123,9 +4096,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x12workloads_per_node\x18\b \x01(\rR\x10workloadsPerNode\x12\x14\n" +
 	"\x05nodes\x18\t \x01(\rR\x05nodes\x12&\n" +
 	"\x0fagents_per_node\x18\n" +
-	" \x01(\rR\ragentsPerNode\x123\n" +
-	"\x16state_bytes_per_tenant\x18\v \x01(\x04R\x13stateBytesPerTenant\x123\n" +
-	"\x16write_bytes_per_tenant\x18\f \x01(\x04R\x13writeBytesPerTenant\"\xd0\x02\n" +
+	" \x01(\rR\ragentsPerNode\"\xd0\x02\n" +
 	"\x06KeyRow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +

@@ -541,12 +541,8 @@ type Limits struct {
 	Nodes uint32 `protobuf:"varint,9,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	// Agent sessions per node.
 	AgentsPerNode uint32 `protobuf:"varint,10,opt,name=agents_per_node,json=agentsPerNode,proto3" json:"agents_per_node,omitempty"`
-	// Total size of a tenant's sessions, intercepts and Kubernetes workloads.
-	StateBytesPerTenant uint64 `protobuf:"varint,11,opt,name=state_bytes_per_tenant,json=stateBytesPerTenant,proto3" json:"state_bytes_per_tenant,omitempty"`
-	// Bytes per second that a tenant may write through one server.
-	WriteBytesPerTenant uint64 `protobuf:"varint,12,opt,name=write_bytes_per_tenant,json=writeBytesPerTenant,proto3" json:"write_bytes_per_tenant,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Limits) Reset() {
@@ -645,20 +641,6 @@ func (x *Limits) GetNodes() uint32 {
 func (x *Limits) GetAgentsPerNode() uint32 {
 	if x != nil {
 		return x.AgentsPerNode
-	}
-	return 0
-}
-
-func (x *Limits) GetStateBytesPerTenant() uint64 {
-	if x != nil {
-		return x.StateBytesPerTenant
-	}
-	return 0
-}
-
-func (x *Limits) GetWriteBytesPerTenant() uint64 {
-	if x != nil {
-		return x.WriteBytesPerTenant
 	}
 	return 0
 }
@@ -904,7 +886,7 @@ const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\x13DeletePolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"2\n" +
 	"\x14DeletePolicyResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"\xfc\x03\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"\x92\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -917,9 +899,7 @@ const file_trivet_operator_v1_policy_proto_rawDesc = "" +
 	"\x12workloads_per_node\x18\b \x01(\rR\x10workloadsPerNode\x12\x14\n" +
 	"\x05nodes\x18\t \x01(\rR\x05nodes\x12&\n" +
 	"\x0fagents_per_node\x18\n" +
-	" \x01(\rR\ragentsPerNode\x123\n" +
-	"\x16state_bytes_per_tenant\x18\v \x01(\x04R\x13stateBytesPerTenant\x123\n" +
-	"\x16write_bytes_per_tenant\x18\f \x01(\x04R\x13writeBytesPerTenant\"\x12\n" +
+	" \x01(\rR\ragentsPerNode\"\x12\n" +
 	"\x10GetLimitsRequest\"c\n" +
 	"\x11GetLimitsResponse\x122\n" +
 	"\x06limits\x18\x01 \x01(\v2\x1a.trivet.operator.v1.LimitsR\x06limits\x12\x1a\n" +

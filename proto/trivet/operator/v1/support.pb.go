@@ -123,8 +123,8 @@ type Finding struct {
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// Stable name of the check, such as "disk". docs/guides/operate/runbook.md lists them.
 	Check string `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"`
-	// One of "ok", "skipped", "warning", "unknown" and "critical". The last two mean
-	// that the cluster is not known to be healthy.
+	// One of "ok", "skipped", "note", "warning", "unknown" and "critical". The last
+	// two mean that the cluster is not known to be healthy.
 	Level string `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
 	// Description of the result. It may contain untrusted text from a node.
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`

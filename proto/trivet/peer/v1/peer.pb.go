@@ -2139,7 +2139,7 @@ func (x *RestoreResponse) GetRestoreEpoch() uint64 {
 // HealthRequest is the request of Health.
 type HealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whether the nodes' reports include their traffic samples, whose size tenants control.
+	// Whether the nodes' reports include their traffic samples, which can be large.
 	Traffic       bool `protobuf:"varint,1,opt,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
