@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/replica"
 	"trivet/cluster/health"
 	"trivet/fsm"
@@ -124,6 +125,7 @@ func (s *Service) Diagnose(ctx context.Context, client *Client) ([]*operatorv1.F
 	if err != nil {
 		return nil, err
 	}
+	f.caller = roles.Caller(ctx).String()
 	return f.judge(client).summarize(), nil
 }
 
