@@ -30,11 +30,8 @@ type Catalog interface {
 	List(namespace string) []Key
 	// Select is like List for the namespaces that includes selects.
 	Select(includes func(namespace string) bool) []Key
-	// Get returns the workload with the given key. Handlers use [Lookup] or a [Listing].
+	// Get returns the workload with the given key.
 	Get(namespace, name string) (*commandv1.WorkloadRow, bool)
-	// Read is like Get, and also returns the bytes that it has processed besides the workload's
-	// own pods. If they exceed limit, the row is failed and has no parts. It is nil if there is none.
-	Read(key Key, limit int) (row *commandv1.WorkloadRow, cost int)
 	// PodsOn returns the pods of a node.
 	PodsOn(node string) []Placement
 	// NamespacesOn returns the namespaces that have a pod on a node, or had one within a day

@@ -122,12 +122,6 @@ func (r *Reported) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
 	return r.state.Root().Workload(namespace, name)
 }
 
-// Read implements [Catalog]. A reported workload has nothing but its pods.
-func (r *Reported) Read(key Key, _ int) (row *commandv1.WorkloadRow, cost int) {
-	row, _ = r.Get(key.Namespace, key.Name)
-	return row, 0
-}
-
 // PodsOn implements [Catalog].
 func (r *Reported) PodsOn(node string) (out []Placement) {
 	for row := range r.state.Root().WorkloadsOn(node) {

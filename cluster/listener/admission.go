@@ -25,7 +25,6 @@ import (
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fault"
 	"trivet/internal/kube"
 	"trivet/internal/limit"
 	"trivet/proto/telepresence/managersvc"
@@ -141,7 +140,7 @@ func (a *admission) admitConn(state tls.ConnectionState, conn portmux.Conn) (por
 		// The other roles are grants themselves.
 		return !who.revoked && (id.Role != pki.RoleClient || a.cfg.HasGrant(id, user))
 	}
-	if hasGrant() || fault.Planted(fault.UnmeteredConnections) {
+	if hasGrant() {
 		return portmux.Admission{Release: release}, nil
 	}
 	a.ungranted.Store(conn.RemoteAddr(), &ungrantedConn{Conn: conn, hasGrant: hasGrant})

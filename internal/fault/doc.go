@@ -69,12 +69,6 @@ const (
 	// LeaderOnlyLeases makes nodes wait for the leader to end a lease or to find that a
 	// client is away.
 	LeaderOnlyLeases Bug = "leader-only-leases"
-	// UnadmittedWrites proposes every command, and compacts the log only by count.
-	UnadmittedWrites Bug = "unadmitted-writes"
-	// UnmeteredConnections lets gRPC buffer whatever a caller sends.
-	UnmeteredConnections Bug = "unmetered-connections"
-	// FailClosed waits forever for a request head, and never bypasses an overloaded pod.
-	FailClosed Bug = "fail-closed"
 	// TimeRatchet never lets the cluster's time go back.
 	TimeRatchet Bug = "time-ratchet"
 )

@@ -37,3 +37,7 @@ func TestHellosAreCountedAcrossRecordsAndReads(t *testing.T) {
 		}
 	}
 }
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }

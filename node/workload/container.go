@@ -75,19 +75,6 @@ func (c Container) Volumes() (volumes []*nodev1.VolumeMount) {
 	return volumes
 }
 
-// Size estimates the bytes that c keeps in memory after it has left the node.
-func (c Container) Size() int {
-	const containerBytes, portBytes, mountBytes = 256, 112, 16
-	size := containerBytes + proto.Size(c.Spec)
-	for _, p := range c.Ports {
-		size += portBytes + len(p.Name)
-	}
-	for _, m := range c.Mounts {
-		size += mountBytes + len(m)
-	}
-	return size
-}
-
 func (c Container) equal(o Container) bool {
 	return c.Name == o.Name && slices.Equal(c.Ports, o.Ports) && slices.Equal(c.Mounts, o.Mounts) && maps.Equal(c.env, o.env) &&
 		proto.Equal(c.Spec, o.Spec) && (c.process == o.process || c.PID() == o.PID())

@@ -57,15 +57,6 @@ func (p *Pod) Equal(o *Pod) bool {
 		slices.EqualFunc(p.Containers, o.Containers, Container.equal)
 }
 
-// Size estimates the bytes that p keeps in memory after it has left the node or changed.
-// Whatever can outlast that must pay for them.
-func (p *Pod) Size() (size int) {
-	for _, c := range p.Containers {
-		size += c.Size()
-	}
-	return size
-}
-
 // Port is a port that a container serves.
 type Port struct {
 	Name     string
@@ -176,9 +167,3 @@ func (p *Pod) report() *nodev1.Pod {
 	}
 	return r
 }
-
-// Tenant returns the name under which the pod shares limits with the rest of its namespace.
-func (p *Pod) Tenant() string { return NamespaceTenant(p.Namespace) }
-
-// NamespaceTenant returns the tenant of the pods in a namespace.
-func NamespaceTenant(namespace string) string { return "namespace " + namespace }

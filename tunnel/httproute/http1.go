@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"trivet/internal/fault"
 	"trivet/internal/http/http1"
 	"trivet/tunnel"
 )
@@ -159,7 +158,7 @@ func (c *http1Conn) forwardRequests(ctx context.Context, early *earlyConn) error
 
 // limitHead starts the deadline of a head that has begun but is incomplete.
 func (c *http1Conn) limitHead() {
-	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 || fault.Planted(fault.FailClosed) {
+	if c.headTimed || len(bytes.TrimLeft(c.in.Buffered(), "\r\n")) == 0 {
 		return
 	}
 	c.headTimed = true

@@ -45,25 +45,22 @@ func fillFields(containers []*carrierv1.DeclaredContainer, pod *commandv1.Pod) (
 }
 
 // listLenders returns a ready pod of up to maxLenders workloads of a namespace.
-func (s *Service) listLenders(ctx context.Context, namespace string) (lenders []catalog.Placement, err error) {
+func (s *Service) listLenders(namespace string) (lenders []catalog.Placement) {
 	root := s.cfg.Core.Root()
 	usable := func(p *commandv1.Pod) bool {
 		_, served := root.Node(p.GetNode())
 		return served && p.GetPhase() == commandv1.PodPhase_POD_PHASE_UNSPECIFIED && !p.GetHostNetwork() && !root.IsDrained(p.GetNode())
 	}
-	listing := catalog.NewListing(ctx, s.cfg.Catalog, func(string) bool { return true })
-	err = listing.Update(func() {
-		for _, key := range s.cfg.Catalog.List(namespace) {
-			w, _ := listing.Get(key)
-			if i := slices.IndexFunc(w.GetPods(), usable); i >= 0 {
-				lenders = append(lenders, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
-			}
-			if len(lenders) == maxLenders {
-				return
-			}
+	for _, key := range s.cfg.Catalog.List(namespace) {
+		w, _ := s.cfg.Catalog.Get(key.Namespace, key.Name)
+		if i := slices.IndexFunc(w.GetPods(), usable); i >= 0 {
+			lenders = append(lenders, catalog.Placement{Key: catalog.Key{Namespace: namespace, Name: fsm.ObjectName(w)}, Pod: w.GetPods()[i]})
 		}
-	})
-	return lenders, err
+		if len(lenders) == maxLenders {
+			break
+		}
+	}
+	return lenders
 }
 
 // borrowPod gives a workload without a running pod the network of another pod in its namespace,
@@ -73,11 +70,7 @@ func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destinati
 	if len(d.pods) > 0 || d.target.Pod != "" || row == nil {
 		return d
 	}
-	lenders, err := s.listLenders(ctx, row.GetNamespace())
-	if err != nil {
-		return destination{workload: d.workload, err: err}
-	}
-	for _, lender := range lenders {
+	for _, lender := range s.listLenders(row.GetNamespace()) {
 		name, pod := lender.Name, lender.Pod
 		// An undecided check passes, because AdmitPodStream checks each use.
 		if grants.IsDenied(s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: lender.Namespace, Workload: name, Verb: grants.Connect})) {

@@ -192,13 +192,12 @@ func (s *Service) ListWorkloads(ctx context.Context, req *operatorv1.ListWorkloa
 	}
 	out := &operatorv1.ListWorkloadsResponse{Revision: root.Revision()}
 	keys := func(yield func(catalog.Key) bool) { slices.Values(s.cfg.Catalog.Select(visible))(yield) }
-	listing := catalog.NewListing(ctx, s.cfg.Catalog, visible)
 	out.Workloads, out.NextPageToken, err = paginate(keys, req.GetPage(), catalog.Key.String,
 		func(key catalog.Key) (*operatorv1.Workload, bool) {
 			if req.GetName() != "" && key.Name != req.GetName() && !strings.HasPrefix(key.Name, req.GetName()+":") {
 				return nil, false
 			}
-			w, ok := listing.Get(key)
+			w, ok := s.cfg.Catalog.Get(key.Namespace, key.Name)
 			if !ok || (req.GetName() != "" && req.GetName() != fsm.ObjectName(w)) {
 				return nil, false
 			}

@@ -24,27 +24,22 @@ func (s *Service) watchCatalog(stream grpc.ServerStreamingServer[operatorv1.Watc
 	defer changes.Close()
 	w := watcher{stream: stream, tables: map[fsm.Table]bool{fsm.TableWorkloads: true}}
 	sent := make(map[catalog.Key]*operatorv1.Workload)
-	listing := catalog.NewListing(ctx, s.cfg.Catalog, func(string) bool { return true })
+	listing := catalog.NewListing(s.cfg.Catalog, func(string) bool { return true })
 	for first := true; ; first = false {
 		batch := fsm.Batch{Root: s.cfg.Core.Root(), Full: first}
-		err := listing.Update(func() {
-			changed, all := changes.Take()
-			for _, key := range listing.Stale(changed, all || first) {
-				e := fsm.Event{Revision: batch.Root.Revision(), Table: fsm.TableWorkloads, Key: key.String(), Op: fsm.Delete}
-				row, ok := listing.Get(key)
-				switch described := describeWorkload(row); {
-				case ok && !proto.Equal(sent[key], described):
-					sent[key], e.Op, e.New = described, fsm.Put, row
-				case !ok && sent[key] != nil:
-					delete(sent, key)
-				default:
-					continue // nothing that the client sees has changed
-				}
-				batch.Events = append(batch.Events, e)
+		changed, all := changes.Take()
+		for _, key := range listing.Stale(changed, all || first) {
+			e := fsm.Event{Revision: batch.Root.Revision(), Table: fsm.TableWorkloads, Key: key.String(), Op: fsm.Delete}
+			row, ok := listing.Get(key)
+			switch described := describeWorkload(row); {
+			case ok && !proto.Equal(sent[key], described):
+				sent[key], e.Op, e.New = described, fsm.Put, row
+			case !ok && sent[key] != nil:
+				delete(sent, key)
+			default:
+				continue // nothing that the client sees has changed
 			}
-		})
-		if err != nil {
-			return err
+			batch.Events = append(batch.Events, e)
 		}
 		if err := w.send(batch); err != nil {
 			return err

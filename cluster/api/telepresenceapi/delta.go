@@ -4,7 +4,6 @@ package telepresenceapi
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -75,8 +74,7 @@ func (s sentItems[V]) replace(next map[string]V) delta[V] {
 // update refreshes keys from root and returns the difference.
 func (s sentItems[V]) update(root *fsm.Root, keys map[string]struct{}, item func(*fsm.Root, string) (V, bool)) delta[V] {
 	d := delta[V]{upserts: make(map[string]V)}
-	// The order decides which workloads fit in a listing.
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
+	for key := range keys {
 		old, known := s[key]
 		switch v, ok := item(root, key); {
 		case ok && (!known || !proto.Equal(old, v)):
@@ -94,15 +92,6 @@ func (it watchSource[V]) collect(root *fsm.Root) map[string]V {
 	out := make(map[string]V)
 	it.all(root, func(key string, v V) { out[key] = v })
 	return out
-}
-
-// read runs f, which reads items. A listing may first pause.
-func (it watchSource[V]) read(f func()) error {
-	if it.listing != nil {
-		return it.listing.Update(f)
-	}
-	f()
-	return nil
 }
 
 // watch is a stream that follows the state.
@@ -214,11 +203,7 @@ func streamItems[V proto.Message](s *Service, stream grpc.ServerStream, session 
 func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], send func(delta[V], sentItems[V], encoded.State) error) error {
 	w.changes = it.changes
 	known := make(sentItems[V])
-	var first delta[V]
-	if err := it.read(func() { first = known.replace(it.collect(root)) }); err != nil {
-		return err
-	}
-	if err := send(first, known, stateOf(root)); err != nil {
+	if err := send(known.replace(it.collect(root)), known, stateOf(root)); err != nil {
 		return err
 	}
 	for {
@@ -234,7 +219,7 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 		keys := make(map[string]struct{})
 		switch changed, all := it.changes.Take(); {
 		case b.Resync || all:
-			err = it.read(func() { d = known.replace(it.collect(b.Root)) })
+			d = known.replace(it.collect(b.Root))
 		default:
 			for _, e := range b.Events {
 				it.touched(b.Root, e, func(key string) {
@@ -245,11 +230,8 @@ func followItems[V proto.Message](w *watch, root *fsm.Root, it watchSource[V], s
 				})
 			}
 			if len(keys) > 0 || len(changed) > 0 {
-				err = it.read(func() { d = known.update(b.Root, it.addStale(keys, changed), it.item) })
+				d = known.update(b.Root, it.addStale(keys, changed), it.item)
 			}
-		}
-		if err != nil {
-			return err
 		}
 		if d.empty() && !w.rang {
 			continue

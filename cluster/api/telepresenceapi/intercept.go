@@ -15,7 +15,6 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/cluster/sessions"
 	"trivet/fsm"
@@ -204,7 +203,7 @@ func (s *Service) UninstallAgents(ctx context.Context, req *manager.UninstallAge
 	// A Kubernetes workload that is not in use has no row and no agents.
 	names := slices.Compact(slices.Sorted(slices.Values(req.GetAgents())))
 	names = slices.DeleteFunc(names, func(name string) bool {
-		w, _ := s.cfg.Catalog.Read(catalog.Key{Namespace: sess.GetClient().GetNamespace(), Name: name}, 0)
+		w, _ := s.cfg.Catalog.Get(sess.GetClient().GetNamespace(), name)
 		_, stored := workloadOf(s.cfg.Core.Root(), w.GetNamespace(), name)
 		return w != nil && !stored
 	})

@@ -97,7 +97,7 @@ func sendEvents(stream grpc.ServerStreamingServer[manager.WorkloadEventsDelta], 
 func workloadKey(ns, name string) string { return ns + "\x00" + name }
 
 func (s *Service) workloadItems(ctx context.Context, in namespaces) watchSource[*manager.WorkloadInfo] {
-	listing := catalog.NewListing(ctx, s.cfg.Catalog, in.has)
+	listing := catalog.NewListing(s.cfg.Catalog, in.has)
 	return watchSource[*manager.WorkloadInfo]{
 		listing: listing,
 		touched: func(_ *fsm.Root, e fsm.Event, key func(string)) {

@@ -14,7 +14,6 @@ import (
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/fault"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -26,9 +25,6 @@ func errDiskFull() error {
 // admit decides whether cmd may enter the log. If it returns a result,
 // cmd would change nothing and must not be proposed. See ADR 41.
 func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.Result, error) {
-	if fault.Planted(fault.UnadmittedWrites) {
-		return nil, nil
-	}
 	if err := replica.CheckSize(proto.Size(cmd)); err != nil {
 		return nil, transportError(err)
 	}

@@ -17,7 +17,6 @@ import (
 
 	"trivet/cluster/consensus/logstore"
 	"trivet/fsm"
-	"trivet/internal/fault"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -196,9 +195,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 	r.wg.Add(1)
 	go r.monitor()
 	r.wg.Go(r.applyNotices)
-	if !fault.Planted(fault.UnadmittedWrites) {
-		r.wg.Go(r.compactLoop)
-	}
+	r.wg.Go(r.compactLoop)
 	r.wg.Go(r.keepTime)
 	return r, nil
 }

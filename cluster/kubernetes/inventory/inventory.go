@@ -147,12 +147,6 @@ func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
 	return row, row != nil
 }
 
-// Read implements [catalog.Catalog].
-func (v *Inventory) Read(key catalog.Key, _ int) (row *commandv1.WorkloadRow, cost int) {
-	row, _ = v.Get(key.Namespace, key.Name)
-	return row, 0
-}
-
 // read is Get with the error of [graph.assemble]. The row is nil if the workload does not exist.
 func (v *Inventory) read(key catalog.Key) (*commandv1.WorkloadRow, error) {
 	v.mu.RLock()

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"trivet/internal/auth/tenant"
 	"trivet/internal/errs"
 )
 
@@ -78,9 +77,6 @@ func (id ID) String() string {
 func (id ID) URI() *url.URL {
 	return &url.URL{Scheme: "spiffe", Host: id.Cluster, Path: "/" + string(id.Role) + "/" + id.Name}
 }
-
-// Tenant returns the party to which id's use of shared resources is charged. See [tenant.Of].
-func (id ID) Tenant() string { return tenant.Of(id.String()) }
 
 // Validate returns an error unless id survives a round trip through String and
 // ParseID.

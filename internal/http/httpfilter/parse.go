@@ -3,12 +3,12 @@ package httpfilter
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"regexp/syntax"
 	"strings"
 	"unicode"
 
 	"trivet/internal/http/http1"
-	"trivet/internal/regexlimit"
 )
 
 // maxPrefixes limits how often an invalid expression is parsed again to find the mistake.
@@ -73,7 +73,7 @@ func checkToken(part, text string) error {
 }
 
 // A compiler compiles the patterns of one filter, and limits their total size.
-type compiler struct{ size regexlimit.Budget }
+type compiler struct{ size int }
 
 func (c *compiler) compileHeader(h *header) error {
 	if h.name == KeyHeader {
@@ -112,7 +112,7 @@ func (c *compiler) compile(part string, p *pattern) error {
 	case kindGlob:
 		expr = "(?s)^" + strings.ReplaceAll(quote(expr), `\*`, ".*") + "$"
 	}
-	re, tree, err := c.size.Compile(expr)
+	re, tree, err := c.compileRegexp(expr)
 	if err == nil {
 		p.re, p.required = re, []byte(findRequired(tree))
 	}
@@ -120,6 +120,39 @@ func (c *compiler) compile(part string, p *pattern) error {
 		return &Error{part, p.source, len(p.source) - len(p.text) + locateError(expr, e) + 1, e.Code.String()}
 	}
 	return err
+}
+
+// maxFilterSize limits the regular expressions of a filter, in instructions. Matching takes time in
+// proportion to that, and a few counted repetitions can make it thousands of times the text's length.
+const maxFilterSize = 2048
+
+// compileRegexp is like [regexp.Compile], and also returns the syntax tree. Any error is a [*syntax.Error].
+func (c *compiler) compileRegexp(expr string) (*regexp.Regexp, *syntax.Regexp, error) {
+	tree, err := syntax.Parse(expr, syntax.Perl)
+	if err != nil {
+		return nil, nil, err
+	}
+	c.size += countInstructions(tree)
+	if c.size > maxFilterSize {
+		return nil, nil, &syntax.Error{Code: syntax.ErrLarge, Expr: expr}
+	}
+	re, err := regexp.Compile(expr)
+	return re, tree, err
+}
+
+// countInstructions approximates the size of re's program without expanding repetitions.
+func countInstructions(re *syntax.Regexp) int {
+	if re.Op == syntax.OpLiteral {
+		return len(re.Rune)
+	}
+	n := 0
+	for _, sub := range re.Sub {
+		n += countInstructions(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		n *= max(1, re.Min, re.Max)
+	}
+	return n + 1
 }
 
 // findRequired returns a literal that every match of re contains, or "".

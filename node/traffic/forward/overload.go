@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/fault"
 	"trivet/internal/limit"
 	"trivet/tunnel/httproute"
 )
@@ -75,9 +74,6 @@ func (f *Forwarder) memoryLevel() httproute.MemoryLevel {
 // CheckOverload reports whether the pod's ports should be bypassed, because the node or the pod is
 // near a limit. If so, it returns the warning for the owners of its intercepts.
 func (p *Pod) CheckOverload() (_ Warning, overloaded bool) {
-	if fault.Planted(fault.FailClosed) {
-		return Warning{}, false
-	}
 	if err := p.forwarder.checkRoom(); err != nil {
 		hint := "look for a flood, or ask an operator to raise the node's memory limit"
 		if errors.Is(err, limit.ErrDescriptors) {

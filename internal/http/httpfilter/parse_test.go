@@ -1,4 +1,4 @@
-package regexlimit
+package httpfilter
 
 import (
 	"errors"
@@ -17,16 +17,16 @@ func TestOnlyLargeExpressionsAreRefused(t *testing.T) {
 		``: false, `(?i)^/API/[^/]+$`: false, `^\pL+$`: false, `^.{0,1000}$`: false,
 		strings.Repeat("a", 5000): true, `(?:.{999}.{999}.{999}){0,}`: true,
 	} {
-		if _, _, err := new(Budget).Compile(expr); isTooLarge(err) != want || (err != nil) != want {
-			t.Errorf("Compile(%.40q) = %.60v; want too large: %t", expr, err, want)
+		if _, _, err := new(compiler).compileRegexp(expr); isTooLarge(err) != want || (err != nil) != want {
+			t.Errorf("compileRegexp(%.40q) = %.60v; want too large: %t", expr, err, want)
 		}
 	}
 }
 
-func TestExpressionsShareABudget(t *testing.T) {
-	var b Budget
+func TestExpressionsOfAFilterAddUp(t *testing.T) {
+	var c compiler
 	for i, want := range []bool{false, false, true} {
-		if _, _, err := b.Compile(`.{999}`); isTooLarge(err) != want {
+		if _, _, err := c.compileRegexp(`.{999}`); isTooLarge(err) != want {
 			t.Errorf("expression %d: %v; want too large: %t", i+1, err, want)
 		}
 	}
