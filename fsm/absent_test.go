@@ -160,3 +160,14 @@ func TestNewTokenReplacesAnExpiredOne(t *testing.T) {
 	r.advance(2 * time.Second)
 	r.wantOK(create("b"))
 }
+
+// The caller's grant may cover only the workload that it intercepts.
+func TestNewInterceptSparesOtherUsersWorkloads(t *testing.T) {
+	t.Parallel()
+	r := newLimitFixture(t, &commandv1.Limits{InterceptsPerNamespace: 1})
+	r.mustApply(cmdArriveAgent(agentInfo("payments", "u2")))
+	r.wantOK(r.arrive(colleague, "bob"), r.arrive(ci, "a"))
+	r.wantOK(r.applyAs(colleague, cmdCreate("bob", interceptSpec("bob", "i", "payments", 80))))
+	r.leave("bob")
+	r.wantInUse(r.intercept(ci, "a", "i", 80), "interceptsPerNamespace")
+}

@@ -142,6 +142,11 @@ func (t *tx) findInterceptRoom(
 		if row.GetSessionId() == session.GetId() || (session.GetCompat() && !row.GetCompat()) {
 			return nil
 		}
+		// Only this workload was authorized, and the caller's grant may cover no other.
+		sameWorkload := row.GetSpec().GetNamespace() == namespace && row.GetSpec().GetWorkload() == spec.GetWorkload()
+		if row.GetIdentity() != identity && !sameWorkload {
+			return nil
+		}
 		owner, _ := t.work.sessions.get(row.GetSessionId())
 		return owner
 	}

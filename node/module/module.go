@@ -135,10 +135,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer agent.Close()
 
-	profiles, err := profiler.New(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
-	if err != nil {
-		return err
-	}
+	profiles := profiler.NewPool(profiler.Config{Command: cfg.ProfilerCommand, Pods: resolver, Actors: cfg.Actors, Logger: cfg.Logger})
 	defer profiles.Close()
 
 	var wg sync.WaitGroup

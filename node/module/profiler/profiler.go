@@ -62,12 +62,13 @@ type Profiler struct {
 	recordings map[*recording]bool // guarded by mu, as are their contents
 }
 
-// New returns a Profiler, which the caller must close. It starts no process yet.
-func New(cfg Config) (*Profiler, error) {
+// New returns a Profiler, which the caller must close. name is that of its actor. It starts no
+// process yet.
+func New(name string, cfg Config) (*Profiler, error) {
 	p := &Profiler{cfg: cfg, spawner: spawn.New(), keepWarm: keepWarm, recordings: make(map[*recording]bool)}
 	var err error
 	p.actor, err = actor.Spawn(cfg.Actors, actor.Spec[message]{
-		Name: "profiler", Kind: "profiler", New: func() actor.Behavior[message] { return &owner{Profiler: p} },
+		Name: name, Kind: "profiler", New: func() actor.Behavior[message] { return &owner{Profiler: p} },
 	})
 	if err != nil {
 		p.spawner.Close()

@@ -71,7 +71,7 @@ func start(t *testing.T, files string, commands map[string]string) *fixture {
 	actors := actor.NewSystem(actor.Options{Logger: logger})
 	t.Cleanup(func() { check(t, actors.Shutdown(context.Background())) })
 	var err error
-	f.Profiler, err = New(Config{Pods: pods.New(pods.Config{Node: "node", WorkloadsFile: file}), Actors: actors, Logger: logger, Command: func() *exec.Cmd {
+	f.Profiler, err = New("profiler", Config{Pods: pods.New(pods.Config{Node: "node", WorkloadsFile: file}), Actors: actors, Logger: logger, Command: func() *exec.Cmd {
 		cmd := exec.Command("prlimit", "--memlock=65536", "unshare", "--cgroup", "setpriv", "--bounding-set="+chartCapabilities, os.Args[0], workerArg)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 		f.latest.Store(cmd)
@@ -234,6 +234,33 @@ func TestWorkerLifecycle(t *testing.T) {
 		t.Errorf("Record while the worker is killed: %v", err)
 	}
 	record(2)
+}
+
+func TestStalledWorkerCostsOnlyItsNamespace(t *testing.T) {
+	f := start(t, t.TempDir(), map[string]string{"idle": "exec sleep 600"})
+	pool := NewPool(f.cfg)
+	defer pool.Close()
+	hostile, failed := request("idle", maxDuration), make(chan error)
+	hostile.Namespace = "mallory"
+	go func() {
+		_, err := pool.Record(t.Context(), hostile)
+		failed <- err
+	}()
+	wait.Until(t, "the recording has begun", func() bool {
+		m, _, err := pool.acquire(hostile.Namespace)
+		check(t, err)
+		_, next := m.plan()
+		return len(m.list()) > 0 && next == pollInterval
+	})
+	stalled := f.latest.Load().Process
+	check(t, stalled.Signal(syscall.SIGSTOP))
+	if _, err := pool.Record(t.Context(), request("idle", time.Second)); err != nil {
+		t.Errorf("another namespace's profile: %v", err)
+	}
+	check(t, stalled.Kill())
+	if err := <-failed; errs.Code(err) != codes.Unavailable {
+		t.Errorf("the profile of the failed worker: %v", err)
+	}
 }
 
 func TestUnusedWorkerStops(t *testing.T) {
