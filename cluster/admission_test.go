@@ -39,7 +39,7 @@ func (f *fixture) version(m managersvc.ManagerClient) error {
 }
 
 func TestCallRateOfAnIdentity(t *testing.T) {
-	f := newFixture(t, 1, withCompat, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 1 })
+	f := newFixture(t, 1, withCompat, func(c *cluster.Config) { c.CallLimits.CallsPerSecond = 1 })
 	// burst makes many calls at once, and returns the first error.
 	burst := func(connect func() managersvc.ManagerClient) error {
 		ctx, cancel := context.WithCancel(f.ctx)
@@ -77,7 +77,7 @@ func TestCallRateOfAnIdentity(t *testing.T) {
 
 func TestConnectionsOfAnIdentity(t *testing.T) {
 	const allowed = 3
-	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.ConnectionsPerIdentity = allowed })
+	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.ConnectionsPerIdentity = allowed })
 	connect := func(role pki.Role, name string) (*grpc.ClientConn, error) {
 		conn := f.Conn(f.Servers[0], role, name)
 		err := f.version(managersvc.NewManagerClient(conn))

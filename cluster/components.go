@@ -40,7 +40,7 @@ func (s *Server) open(peerTLS *tls.Config) (gate *membership.RaftGate, err error
 	}
 	s.ports, err = listener.Open(listener.Config{
 		Main: cfg.Listen, Listener: cfg.Listener, Compat: cfg.Compat.Listen, Admin: cfg.Admin,
-		Source: cfg.Source, Limits: cfg.Quotas, VerifyServer: s.denyList.Verify, Logger: s.log,
+		Source: cfg.Source, Limits: cfg.CallLimits, VerifyServer: s.denyList.Verify, Logger: s.log,
 		HasGrant: s.hasGrant, CheckRevoked: s.verifier.Check, Monitor: limit.NewMonitor(cfg.Usage),
 	})
 	if err != nil {

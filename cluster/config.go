@@ -105,8 +105,8 @@ type Config struct {
 	Modules map[string][]byte
 	// Limits holds the leader's timeouts. The zero value selects the defaults.
 	Limits actors.Limits
-	// Quotas limits connections and calls. Zero fields select the defaults.
-	Quotas listener.Limits
+	// CallLimits limits connections and calls. Zero fields select the defaults.
+	CallLimits listener.Limits
 	// Usage measures the process. It defaults to [limit.Measure].
 	Usage func() limit.Usage
 	// Version is the build version to report.
@@ -159,7 +159,7 @@ func (c Config) withDefaults() Config {
 	}
 	c.Backups.Retain = cmp.Or(c.Backups.Retain, backup.DefaultRetain)
 	c.Backups.Dir = cmp.Or(c.Backups.Dir, filepath.Join(c.DataDir, "backups"))
-	c.Quotas = c.Quotas.WithDefaults()
+	c.CallLimits = c.CallLimits.WithDefaults()
 	if c.Usage == nil {
 		c.Usage = limit.Measure
 	}

@@ -162,7 +162,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 		Source: creds.Source, Keyring: creds.Keyring, Issuing: creds.Issuing, Kubernetes: creds.Kubernetes,
 		Multiplier: f.RaftMultiplier, SnapshotThreshold: f.Snapshot.Threshold, SnapshotInterval: f.Snapshot.Interval.Duration(),
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version, Describe: f.describe,
-		Quotas: f.Limits, Compat: f.Compat, TunnelIdle: tunnel.IdleLimits{TCP: f.TunnelIdle.TCP.Duration(), UDP: f.TunnelIdle.UDP.Duration()},
+		CallLimits: f.Limits, Compat: f.Compat, TunnelIdle: tunnel.IdleLimits{TCP: f.TunnelIdle.TCP.Duration(), UDP: f.TunnelIdle.UDP.Duration()},
 	}
 	ring := logring.New(recentLog)
 	cfg.Logger = slog.New(ring.Handler(logger.Handler(), slog.LevelInfo)).With("server", f.Name)

@@ -76,7 +76,7 @@ func TestFloodsLockOutNobody(t *testing.T) {
 	needs.Proof(t)
 	f := newFixture(t, 3, func(c *cluster.Config) {
 		withCompat(c)
-		c.Admin, c.Quotas.Unauthenticated = "127.0.0.1:0", 256
+		c.Admin, c.CallLimits.Unauthenticated = "127.0.0.1:0", 256
 	})
 	target, other := f.Servers[0], f.Servers[1]
 	f.Stop(f.Servers[2]) // a write now needs both others
@@ -168,7 +168,7 @@ func testEnrollmentFlood(t *testing.T, c *clustertest.Cluster) {
 }
 
 func TestServersAreExemptFromConnectionLimit(t *testing.T) {
-	c := clustertest.Start(t, 1, func(c *cluster.Config) { c.Quotas.MaxConnections = 1 })
+	c := clustertest.Start(t, 1, func(c *cluster.Config) { c.CallLimits.MaxConnections = 1 })
 	check := func(role pki.Role) error {
 		_, err := healthpb.NewHealthClient(c.Conn(c.Servers[0], role, "server-1")).Check(testContext(t), &healthpb.HealthCheckRequest{})
 		return err

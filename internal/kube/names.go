@@ -7,7 +7,7 @@ const Group = "trivet.dev"
 // The objects by which a client finds an installation.
 const (
 	// LoginClusterRole lets users log in. Its NamespaceAnnotation locates the
-	// installation. It is cluster-scoped so that tenants cannot forge it.
+	// installation. It is cluster-scoped so that the owners of namespaces cannot forge it.
 	LoginClusterRole    = "trivet-login"
 	NamespaceAnnotation = Group + "/namespace"
 

@@ -94,7 +94,7 @@ func TestAllowDoesNotReviveStolenCredentials(t *testing.T) {
 
 func TestRevokedKeyHasItsOwnCallRate(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, 1, func(c *cluster.Config) { c.Quotas.CallsPerSecond = 1 })
+	f := newFixture(t, 1, func(c *cluster.Config) { c.CallLimits.CallsPerSecond = 1 })
 	fetchList := func(conn grpc.ClientConnInterface) error {
 		_, err := operatorsvc.NewOperatorClient(conn).GetRevocations(f.ctx, new(operatorv1.GetRevocationsRequest))
 		return err

@@ -38,7 +38,7 @@ type ProfilerClient interface {
 	// Record returns when the duration has passed. Before that, it may start the profiler,
 	// and waits up to 15 seconds for it to read the programs.
 	// It fails with NOT_FOUND for an unknown PID, with
-	// RESOURCE_EXHAUSTED if the caller's tenant already records 4 profiles, and with
+	// RESOURCE_EXHAUSTED if the node records too many profiles, and with
 	// UNAVAILABLE if the profiler fails.
 	Record(ctx context.Context, in *v1.RecordRequest, opts ...grpc.CallOption) (*v1.RecordResponse, error)
 }
@@ -74,7 +74,7 @@ type ProfilerServer interface {
 	// Record returns when the duration has passed. Before that, it may start the profiler,
 	// and waits up to 15 seconds for it to read the programs.
 	// It fails with NOT_FOUND for an unknown PID, with
-	// RESOURCE_EXHAUSTED if the caller's tenant already records 4 profiles, and with
+	// RESOURCE_EXHAUSTED if the node records too many profiles, and with
 	// UNAVAILABLE if the profiler fails.
 	Record(context.Context, *v1.RecordRequest) (*v1.RecordResponse, error)
 	mustEmbedUnimplementedProfilerServer()

@@ -38,8 +38,7 @@ const (
 //
 // A caller with the client role is an observer. It gets the rows of the workloads on
 // which it has the verb observe, from the modules and columns that are observable. It
-// gets no count that includes other rows, its row IDs are in no order, and its tenant
-// may have 8 watches and 8 scans.
+// gets no count that includes other rows, and its row IDs are in no order.
 type RowsClient interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
@@ -145,8 +144,7 @@ func (c *rowsClient) Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grp
 //
 // A caller with the client role is an observer. It gets the rows of the workloads on
 // which it has the verb observe, from the modules and columns that are observable. It
-// gets no count that includes other rows, its row IDs are in no order, and its tenant
-// may have 8 watches and 8 scans.
+// gets no count that includes other rows, and its row IDs are in no order.
 type RowsServer interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
