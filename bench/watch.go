@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -42,15 +44,10 @@ type WatchOptions struct {
 
 // Watch measures how long a change to an agent takes to reach many watchers. The
 // time includes the write itself.
-func Watch(ctx context.Context, o WatchOptions) (res *Result, err error) {
-	res = NewResult("watch")
-	t, cleanup, err := startTrivet(ctx, o.Exe, &o.Dir)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, cleanup()) }()
+func Watch(ctx context.Context, o WatchOptions) (*Result, error) {
+	res := NewResult("watch")
 	for _, kind := range []watchKind{deltaWatch, snapshotWatch} {
-		if err := o.measure(ctx, t, kind, res); err != nil {
+		if err := o.measure(ctx, kind, res); err != nil {
 			return nil, fmt.Errorf("%s: %w", kind.name, err)
 		}
 	}
@@ -75,7 +72,17 @@ var (
 	}}
 )
 
-func (o WatchOptions) measure(ctx context.Context, t *trivetStore, kind watchKind, res *Result) (err error) {
+func (o WatchOptions) measure(ctx context.Context, kind watchKind, res *Result) (err error) {
+	// On a shared cluster, the departure of earlier watchers would count as the cost of these.
+	dir := o.Dir
+	if dir != "" {
+		dir = filepath.Join(dir, strings.Fields(kind.name)[0])
+	}
+	t, cleanup, err := startTrivet(ctx, o.Exe, &dir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, cleanup()) }()
 	a := &watcherGroup{t: t, delivered: make(chan time.Time, o.Watchers)}
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() { cancel(); err = errors.Join(err, a.close()) }()
