@@ -90,8 +90,8 @@ type Handlers struct {
 
 const (
 	// streamWindowBytes is what the server buffers of a tunnel whose other end does not read. It
-	// allows 25 Mbit/s toward the server for each stream at a round trip of 40 ms.
-	streamWindowBytes = 128 << 10
+	// allows 50 Mbit/s toward the server for each stream at a round trip of 40 ms.
+	streamWindowBytes = 256 << 10
 	// connWindowBytes bounds only the data in flight, because gRPC returns this credit on receipt.
 	connWindowBytes = 8 << 20
 	// streamWorkers goroutines are reused for handlers, which saves growing a stack for
