@@ -7,7 +7,6 @@ import (
 	"path"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"trivet/node/module/pods/tasks"
@@ -16,9 +15,6 @@ import (
 
 // minSweep is the number of unused cgroups that are not worth a sweep.
 const minSweep = 1024
-
-// maxAskedIDs bounds the containers that one refresh asks the runtime for by ID.
-const maxAskedIDs = 1024
 
 // containerID matches the IDs that Kubernetes runtimes, Docker and Podman generate.
 var containerID = regexp.MustCompile(`[0-9a-f]{64}`)
@@ -53,11 +49,6 @@ func (g *group) hasSuffix(suffix string) bool {
 		}
 	}
 	return true
-}
-
-// isBelow reports whether g or one of its ancestors is named after the container with the given ID.
-func (g *group) isBelow(id string) bool {
-	return g != nil && (strings.Contains(g.Name, id) || g.parent.isBelow(id))
 }
 
 // inheritOwner settles g if its name must not be trusted, because a container or an
@@ -135,24 +126,14 @@ func (c *cgroups) addChain(id uint64, at time.Duration, levels int) *group {
 	return g
 }
 
-// listContainerIDs returns at most maxAskedIDs of the IDs in the names of groups, in which parents
-// precede their children. The outermost come first, because a container names the cgroups below it.
-func listContainerIDs(groups []*group) []string {
-	var byDepth [][]string
-	depths := make(map[*group]int) // the IDs in a group's path
+// listContainerIDs returns the IDs in the names of groups.
+func listContainerIDs(groups []*group) (ids []string) {
 	for _, g := range groups {
-		depth := depths[g.parent]
-		if depth == len(byDepth) {
-			byDepth = append(byDepth, nil)
-		}
 		if id := containerID.FindString(g.Name); id != "" {
-			byDepth[depth] = append(byDepth[depth], id)
-			depth++
+			ids = append(ids, id)
 		}
-		depths[g] = depth
 	}
-	ids := slices.Concat(byDepth...)
-	return ids[:min(len(ids), maxAskedIDs)]
+	return ids
 }
 
 // settle finds the owners of groups, which were all seen before entries were listed.

@@ -217,16 +217,3 @@ func TestEndedTasksKeepNoChainsOfCgroups(t *testing.T) {
 	}
 	m.expect(m.mkdir("/pods/a/2"+chain), 0, 2, "a")
 }
-
-func TestNestedNamesDoNotCrowdOutContainers(t *testing.T) {
-	m := newModel(t, nil)
-	id := func(i int) string { return fmt.Sprintf("%064x", i) }
-	for i := range 2 * maxAskedIDs {
-		m.start(uint32(10+i), 1, path.Join("/pods", id(0), id(10+i)))
-	}
-	m.start(2, 1, "/pods/"+id(1))
-	ids := listContainerIDs(m.cgroups.unsettled)
-	if len(ids) > maxAskedIDs || ids[0] != id(0) || ids[1] != id(1) {
-		t.Errorf("the runtime is asked for %d IDs, starting with %v", len(ids), ids[:2])
-	}
-}

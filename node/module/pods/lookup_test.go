@@ -169,21 +169,6 @@ func TestNetworkNamespaceLeadsToPod(t *testing.T) {
 	}
 }
 
-func TestOversizedContainerHidesNoOther(t *testing.T) {
-	t.Parallel()
-	d, cfg := startRuntime(t)
-	hostile, before := d.Run(t, makePodSpec("a-hostile")), d.Run(t, makePodSpec("before"))
-	d.Inflate(t, hostile)
-	l := openLookup(t, cfg)
-	awaitNames(t, l, before.PID, "shop/before/app/")
-	large := makePodSpec("large")
-	for i := range 10 {
-		large.Env = append(large.Env, fmt.Sprintf("V%d=%0100000d", i, 0))
-	}
-	awaitNames(t, l, d.Run(t, large).PID, "shop/large/app/")
-	awaitNames(t, l, d.Run(t, makePodSpec("after")).PID, "shop/after/app/")
-}
-
 func TestFailingSources(t *testing.T) {
 	t.Parallel()
 	d, cfg := startRuntime(t)

@@ -195,15 +195,6 @@ func (w *watcher) refreshContainers(ctx context.Context) (again bool, err error)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.dockerErr = listing.DockerErr
-	var postponed []*owner
-	groups = slices.DeleteFunc(groups, func(g *group) bool {
-		unread := slices.ContainsFunc(listing.Unread, g.isBelow)
-		if unread && !g.settled {
-			postponed = append(postponed, g.owner)
-		}
-		return unread
-	})
-	shortenDeadlines(postponed) // the rows of other containers wait behind theirs
 	w.index.cgroups.settle(groups, listing.Entries)
 	w.applyWorkloadsLocked()
 	if len(groups) > 0 && len(w.listRecentLocked(gapWorkload)) > 0 {
@@ -212,7 +203,7 @@ func (w *watcher) refreshContainers(ctx context.Context) (again bool, err error)
 	unnamed := w.listRecentLocked(gapContainer)
 	shortenDeadlines(unnamed)
 	expected := slices.ContainsFunc(unnamed, func(o *owner) bool { return time.Since(o.deadline) < 0 })
-	return expected || listing.DockerErr != nil || len(postponed) > 0, nil
+	return expected || listing.DockerErr != nil, nil
 }
 
 func (w *watcher) refreshWorkloads(ctx context.Context) (again bool, err error) {

@@ -22,9 +22,6 @@ const (
 	hostNetworkHint    = "set containerd.hostNetwork in the node configuration to allow this"
 )
 
-// incompleteHint goes with the problem of a record.
-const incompleteHint = "give the container fewer or smaller environment variables, arguments, ports and mounts"
-
 // state classifies a container for the trivet_node_containers metric.
 type state string
 
@@ -62,8 +59,6 @@ type assembler struct {
 	restarted bool
 	uids      map[string]bool
 	byName    map[[2]string]*workload.Workload
-	// unreadable holds, by network namespace, a running container whose labels are unknown.
-	unreadable map[netns.ID]*record
 }
 
 // target identifies a container by pod UID and name, as an intercept does.
@@ -74,7 +69,6 @@ type target struct{ uid, container string }
 func (a *assembler) assemble(records []*record) *workload.Set {
 	a.states, a.problems, a.targets = map[state]int{}, map[key]error{}, map[target]*record{}
 	a.uids, a.byName = map[string]bool{}, map[[2]string]*workload.Workload{}
-	a.unreadable = map[netns.ID]*record{}
 	groups := a.groupByPod(records)
 	// The newest pod wins a name conflict.
 	slices.SortFunc(groups, func(x, y []*record) int { return -compareAge(x[0], y[0]) })
@@ -104,17 +98,6 @@ func (a *assembler) groupByPod(records []*record) [][]*record {
 	for _, r := range slices.SortedFunc(slices.Values(records), compareAge) {
 		if err := checkIgnoredLabels(r); err != nil {
 			a.problems[r.key] = err
-		}
-		if r.problem != nil {
-			a.problems[r.key] = r.problem
-		}
-		if r.problem != nil && r.Labels == nil {
-			// Only its network tells its pod, and the host's does not.
-			if r.PID != 0 && r.Net != a.hostNet && !r.HostNetwork {
-				a.unreadable[r.Net] = r
-			}
-			a.states[stateUnusable] += countRunning([]*record{r})
-			continue
 		}
 		uid := r.Labels[criPodUID]
 		switch pod := byPod["pod "+uid]; {
@@ -189,14 +172,6 @@ func (a *assembler) addPod(group []*record) state {
 		}
 	} else if owner.HostNetwork {
 		pod.Net, pod.Refusal, result = workload.Net{Host: true}, hostNetworkRefusal, stateRefused
-	}
-	incomplete := a.unreadable[owner.Net]
-	if i := slices.IndexFunc(group, func(r *record) bool { return r.problem != nil }); i >= 0 {
-		incomplete = group[i]
-	}
-	if incomplete != nil && pod.Refusal == "" {
-		name := cmp.Or(incomplete.Labels[criContainer], incomplete.ID)
-		pod.Refusal, pod.RefusalHint, result = fmt.Sprintf("container %s: %v", name, incomplete.problem), incompleteHint, stateRefused
 	}
 	pod.IP = a.address(owner)
 	if !pod.IP.IsValid() {

@@ -40,7 +40,7 @@ func bootID() string {
 func (s *Source) saveCache() {
 	var running []*record
 	for _, r := range s.records {
-		if r.PID != 0 && r.problem == nil {
+		if r.PID != 0 {
 			running = append(running, r)
 		}
 	}

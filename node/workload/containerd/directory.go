@@ -4,7 +4,6 @@ package containerd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -22,8 +21,6 @@ const (
 	// maxEntries is the size above which a Directory drops removed containers early and
 	// adds others only in List. It is far above the kubelet's default of 110 pods.
 	maxEntries = 8192
-	// searchWait is how long List waits for the containers that are older than the connection.
-	searchWait = 5 * time.Second
 )
 
 // Names identifies a container to users. Unknown names are empty.
@@ -31,7 +28,7 @@ type Names struct{ Namespace, Pod, Container, Workload string }
 
 // An Entry describes a container in any state.
 type Entry struct {
-	// Names is zero if Docker has not named the container, or it is too large. A pod's sandbox has no
+	// Names is zero if Docker has not named the container. A pod's sandbox has no
 	// Container, and a container without identifying labels has only its ID there.
 	Names
 	// PodUID is set for a Kubernetes pod, whose Workload only the manager knows.
@@ -84,8 +81,6 @@ func (d *Directory) Len() int {
 type Listing struct {
 	// Entries lists the containers that exist or were removed recently.
 	Entries []Entry
-	// Unread lists the IDs of containers that are so large that a later Listing has them.
-	Unread []string
 	// DockerErr is set if Docker has not named some entries.
 	DockerErr error
 }
@@ -98,25 +93,18 @@ func (d *Directory) List(ctx context.Context, ids []string) (Listing, error) {
 	if err := d.refresh(ctx, ids); err != nil {
 		return Listing{}, fmt.Errorf("%w at %s: %w", errUnreachable, d.store.Address, err)
 	}
-	l := Listing{Unread: d.store.listLarge()}
+	var l Listing
 	var requests errgroup.Group
 	requests.SetLimit(maxRequests)
 	existing := map[string]bool{}
-	var unnamed []Entry
 	for _, r := range d.store.list() {
-		if errors.Is(r.problem, errTooLarge) {
-			// Its cgroup must still count as a container's. These are the names that the CRI plugin gives.
-			unnamed = append(unnamed, Entry{Instance: r.ID, Cgroups: []string{"/" + r.ID, "/cri-containerd-" + r.ID + ".scope"}})
-		}
-		if r.problem == nil {
-			existing[formatInstance(r)] = true
-			requests.Go(func() error { return d.addContainer(ctx, r) })
-		}
+		existing[formatInstance(r)] = true
+		requests.Go(func() error { return d.addContainer(ctx, r) })
 	}
 	if err := requests.Wait(); err != nil {
 		l.DockerErr = fmt.Errorf("ask Docker at %s: %w", d.store.Docker, err)
 	}
-	l.Entries = append(d.expireEntries(existing), unnamed...)
+	l.Entries = d.expireEntries(existing)
 	return l, nil
 }
 
@@ -130,11 +118,7 @@ func (d *Directory) refresh(ctx context.Context, ids []string) error {
 			keys = append(keys, key{ns, id})
 		}
 	}
-	if err := d.store.refresh(ctx, keys); err != nil {
-		return err
-	}
-	d.store.awaitSearch(ctx, searchWait)
-	return nil
+	return d.store.refresh(ctx, keys)
 }
 
 // expireEntries returns all entries and then drops the expired ones.

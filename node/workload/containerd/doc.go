@@ -20,7 +20,7 @@
 // # Tracking changes
 //
 // A [Source] lists the tasks after each event, and every 30 seconds. It reads each
-// container once, by itself, so one that is too large affects only its pod. While
+// container once, and again only if it changes. While
 // containerd is unreachable it serves the last list, minus exited processes. The
 // list is cached on disk to survive a node restart.
 //
@@ -31,6 +31,5 @@
 //
 // [Source.Replace] pauses containers for intercepts that replace the application.
 // Each pause is recorded on disk first, so the next Source can resume the container
-// after a crash. Neither pausing nor resuming involves containerd, or waits for
-// another pod.
+// after a crash. Neither pausing nor resuming involves containerd.
 package containerd

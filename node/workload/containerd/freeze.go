@@ -19,9 +19,6 @@ import (
 	"trivet/internal/sys/cgroup"
 )
 
-// scanTurn holds a value while listChildren reads all of /proc.
-var scanTurn = make(chan struct{}, 1)
-
 // freeze freezes r at a moment when runc is not starting a process in it. Frozen halfway, runc
 // would block the shim, and with it the exec probes of the pod's other containers. A runc that
 // starts later finds the container frozen and gives up.
@@ -40,7 +37,7 @@ func (r pauseRecord) freeze(ctx context.Context) error {
 		if err := freezer.Freeze(ctx); err != nil {
 			return err
 		}
-		starting, err := r.isStartingExec(ctx)
+		starting, err := r.isStartingExec()
 		if err == nil && !starting {
 			return nil
 		}
@@ -55,7 +52,7 @@ func (r pauseRecord) freeze(ctx context.Context) error {
 
 // isStartingExec reports whether the shim of r is running "runc exec ID", which ends as soon
 // as the new process has started.
-func (r pauseRecord) isStartingExec(ctx context.Context) (bool, error) {
+func (r pauseRecord) isStartingExec() (bool, error) {
 	shim, err := readParent(r.PID)
 	if err != nil {
 		return false, err
@@ -64,7 +61,7 @@ func (r pauseRecord) isStartingExec(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	children, err := listChildren(ctx, shim)
+	children, err := listChildren(shim)
 	return slices.ContainsFunc(children, func(pid int) bool {
 		// The shim's other children are the pod's processes, which choose their own arguments.
 		if ns, _ := readPIDNamespace(pid); ns != runtimeNS || pid == r.PID {
@@ -93,7 +90,7 @@ func readParent(pid int) (int, error) {
 }
 
 // listChildren returns the PIDs of the children of a process.
-func listChildren(ctx context.Context, parent int) (children []int, _ error) {
+func listChildren(parent int) (children []int, _ error) {
 	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", parent)) // the pattern is valid
 	for _, name := range lists {
 		list, _ := os.ReadFile(name) // the thread may have exited
@@ -106,10 +103,6 @@ func listChildren(ctx context.Context, parent int) (children []int, _ error) {
 		return children, nil
 	}
 	// The kernel was built without CONFIG_PROC_CHILDREN.
-	if err := takeTurn(ctx, scanTurn); err != nil {
-		return nil, err
-	}
-	defer func() { <-scanTurn }()
 	procs, err := procfs.AllProcs()
 	for _, p := range procs {
 		if stat, err := p.Stat(); err == nil && stat.PPID == parent {

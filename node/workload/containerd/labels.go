@@ -39,29 +39,6 @@ const (
 	composeService = "com.docker.compose.service"
 )
 
-// trimLabels drops the labels that the author of a Kubernetes pod or its image has chosen, except
-// one for checkIgnoredLabels.
-func trimLabels(labels map[string]string) map[string]string {
-	if labels[criPodUID] == "" {
-		return labels
-	}
-	kept, ignored := map[string]string{}, ""
-	for name, value := range labels {
-		switch name {
-		case criKind, criPodName, criPodNamespace, criPodUID, criContainer:
-			kept[name] = value
-		default:
-			if strings.HasPrefix(name, "trivet/") {
-				ignored = max(ignored, name)
-			}
-		}
-	}
-	if ignored != "" {
-		kept[ignored] = labels[ignored]
-	}
-	return kept
-}
-
 // identity names a pod and its workload.
 type identity struct{ namespace, workload, kind, pod, uid string }
 

@@ -51,13 +51,7 @@ type record struct {
 	// HostNetwork is set if Net is containerd's own namespace. A node that runs in a pod
 	// is in a different one.
 	HostNetwork bool `json:"hostNetwork,omitempty"`
-
-	// problem is why the record is incomplete, if it is. Even its labels may be missing.
-	problem error
 }
-
-// podNamespace returns the Kubernetes namespace of r, or "" if it has none.
-func (r *record) podNamespace() string { return r.Labels[criPodNamespace] }
 
 // runtimeID returns the container ID in Kubernetes format, or "" if the container
 // is not running.
@@ -178,11 +172,7 @@ func envBytes(entries []string) (n int) {
 func (s *Source) loadEnv(k key) ([]string, error) {
 	ctx, cancel := context.WithTimeout(s.store.ctx, s.cfg.Timeout)
 	defer cancel()
-	if err := takeTurn(ctx, s.store.largeTurn); err != nil {
-		return nil, fmt.Errorf("wait for other large containers: %w", err)
-	}
-	defer func() { <-s.store.largeTurn }()
-	c, err := s.store.get(ctx, k, maxBytes)
+	c, err := s.store.get(ctx, k)
 	if err != nil {
 		return nil, fmt.Errorf("read it from containerd: %w", err)
 	}
@@ -192,7 +182,7 @@ func (s *Source) loadEnv(k key) ([]string, error) {
 }
 
 func newRecord(k key, c *containersapi.Container) *record {
-	return &record{key: k, Labels: trimLabels(c.GetLabels()), Created: c.GetCreatedAt().AsTime(), Updated: c.GetUpdatedAt().AsTime()}
+	return &record{key: k, Labels: c.GetLabels(), Created: c.GetCreatedAt().AsTime(), Updated: c.GetUpdatedAt().AsTime()}
 }
 
 // runtimeMounts are added to every container by the runtime.

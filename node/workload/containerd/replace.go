@@ -21,12 +21,13 @@ import (
 const (
 	// pauseTimeout limits pausing one container.
 	pauseTimeout = 5 * time.Second
+	// maxPauseRetry is the longest delay before a failed pause or resumption is tried again.
+	maxPauseRetry = 5 * time.Second
 	// inheritGrace is the time that agents have to claim the previous Source's pauses.
 	inheritGrace = 5 * time.Second
 )
 
-// A pauser pauses and resumes containers. A container can draw out its pause, so each pod's
-// runs in a goroutine of its own.
+// A pauser pauses and resumes containers, one at a time.
 type pauser struct {
 	dir    string
 	logger *slog.Logger
@@ -34,13 +35,12 @@ type pauser struct {
 	wake   chan struct{}
 
 	mu       sync.Mutex
-	requests map[string]pauseRequest // guarded by mu; the new ones, by pod UID
+	requests map[string]pauseRequest // guarded by mu; by pod UID
 	targets  map[target]*record      // guarded by mu; replaced, but not modified
 
-	// reconcileMu guards the remaining fields. Attempts run without it.
+	// reconcileMu guards the remaining fields.
 	reconcileMu sync.Mutex
 	released    bool
-	pods        map[string]*podPause // by UID
 	paused      map[key]pauseRecord
 	// predecessor is Config.Activated until the paused containers have been inherited. Only
 	// run changes it.
@@ -53,24 +53,6 @@ type pauser struct {
 type pauseRequest struct {
 	containers []string
 	waiters    []chan error
-}
-
-// podPause is the progress of a pod toward its latest request.
-type podPause struct {
-	pauseRequest
-	attempt *attempt // nil unless one is in progress
-	retryAt time.Time
-	backoff retry.Backoff
-}
-
-// An attempt pauses some containers of a pod.
-type attempt struct {
-	records []pauseRecord
-	cancel  context.CancelFunc
-	// obsolete is set if the result is not that of the latest request.
-	obsolete bool
-	done     chan struct{} // closed once err is set
-	err      error
 }
 
 // pauseRecord identifies a container that this node paused and must resume.
@@ -105,7 +87,6 @@ func (s *Source) Release() {
 	p.reconcileMu.Lock()
 	defer p.reconcileMu.Unlock()
 	p.released = true
-	p.stopAttempts()
 }
 
 // ResumeAll resumes the containers that an earlier Source with the directory dir left
@@ -150,7 +131,7 @@ func (r pauseRecord) isFrozen() (bool, error) {
 func newPauser(cfg Config, gauge prometheus.Gauge) (*pauser, error) {
 	p := &pauser{
 		dir: cfg.Dir, logger: cfg.Logger, gauge: gauge, wake: make(chan struct{}, 1), predecessor: cfg.Activated,
-		requests: map[string]pauseRequest{}, pods: map[string]*podPause{}, paused: map[key]pauseRecord{},
+		requests: map[string]pauseRequest{}, paused: map[key]pauseRecord{},
 	}
 	if p.predecessor != nil {
 		return p, nil
@@ -176,11 +157,15 @@ func (p *pauser) setTargets(targets map[target]*record) {
 // run serves requests until ctx is done. It then resumes all containers, unless p was released.
 func (p *pauser) run(ctx context.Context) {
 	defer p.resumeAll()
+	backoff := retry.Backoff{Min: relistRetry, Max: maxPauseRetry}
 	for {
 		// The first iteration resumes containers left paused by a crash.
 		var again <-chan time.Time
-		if !p.reconcile() {
-			again = time.After(relistRetry)
+		done := p.reconcile(ctx)
+		if done {
+			backoff.Reset()
+		} else {
+			again = time.After(backoff.Next())
 		}
 		select {
 		case <-ctx.Done():
@@ -226,115 +211,65 @@ func (p *pauser) takeCharge() bool {
 	return !p.released && p.predecessor == nil
 }
 
-// reconcile resumes containers and starts to pause others. It returns false if something is
-// left to try again.
-func (p *pauser) reconcile() (done bool) {
+// reconcile resumes and pauses containers as requested. It returns false if something is left to
+// try again.
+func (p *pauser) reconcile(ctx context.Context) (done bool) {
 	p.reconcileMu.Lock()
 	defer p.reconcileMu.Unlock()
 	if !p.takeCharge() {
 		return true
 	}
-	wanted := p.takeRequests()
-	for uid, pod := range p.pods {
-		p.checkAttempt(pod, wanted[uid])
-	}
+	wanted, waiters := p.takeRequests()
 	done = p.resumeUnwanted(wanted)
-	p.startAttempts(wanted)
-	p.gauge.Set(float64(len(p.paused)))
-	for uid, pod := range p.pods {
-		switch {
-		case pod.attempt != nil: // its end wakes run
-		case !pod.retryAt.IsZero():
-			done = false
-		default:
-			pod.answer(nil)
-			if len(pod.containers) == 0 {
-				delete(p.pods, uid)
+	failures := map[string]error{} // by pod UID
+	for uid, records := range wanted {
+		for _, r := range records {
+			if err := p.pause(ctx, r); err != nil {
+				p.logger.Error("cannot pause container; retrying", "container", r.String(), "err", err)
+				failures[uid], done = fmt.Errorf("pause container %s: %w", r, err), false
 			}
 		}
 	}
+	p.gauge.Set(float64(len(p.paused)))
+	answer(waiters, failures)
 	return done
 }
 
-// takeRequests applies the new requests, and returns the containers to keep paused by pod UID.
-func (p *pauser) takeRequests() map[string][]pauseRecord {
+// takeRequests returns the containers to keep paused, and takes the channels that await a result.
+// Both maps are by pod UID.
+func (p *pauser) takeRequests() (wanted map[string][]pauseRecord, waiters map[string][]chan error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	wanted, waiters = map[string][]pauseRecord{}, map[string][]chan error{}
 	for uid, req := range p.requests {
-		if p.pods[uid] == nil {
-			p.pods[uid] = &podPause{backoff: retry.Backoff{Min: relistRetry, Max: relistInterval}}
+		waiters[uid] = req.waiters
+		if len(req.containers) == 0 {
+			delete(p.requests, uid)
+			continue
 		}
-		pod := p.pods[uid]
-		if pod.attempt != nil && !slices.Equal(pod.containers, req.containers) {
-			pod.attempt.abandon()
-		}
-		pod.containers, pod.waiters, pod.retryAt = req.containers, append(pod.waiters, req.waiters...), time.Time{}
-	}
-	clear(p.requests)
-	wanted := map[string][]pauseRecord{}
-	for uid, pod := range p.pods {
-		for _, name := range pod.containers {
+		p.requests[uid] = pauseRequest{containers: req.containers}
+		for _, name := range req.containers {
 			if r := p.targets[target{uid, name}]; r != nil && r.PID != 0 {
 				wanted[uid] = append(wanted[uid], pauseRecord{key: r.key, PID: r.PID, Cgroups: r.Cgroups})
 			}
 		}
 	}
-	return wanted
+	return wanted, waiters
 }
 
-func (a *attempt) abandon() {
-	a.obsolete = true
-	a.cancel()
-}
-
-// checkAttempt collects the result of a pod's attempt, and abandons one whose containers have
-// ended.
-func (p *pauser) checkAttempt(pod *podPause, wanted []pauseRecord) {
-	a := pod.attempt
-	if a == nil {
-		return
-	}
-	for _, r := range a.records {
-		if !slices.ContainsFunc(wanted, func(w pauseRecord) bool { return w.PID == r.PID }) {
-			a.abandon()
+// answer sends each pod's failure, or nil, to its waiters.
+func answer(waiters map[string][]chan error, failures map[string]error) {
+	for uid, channels := range waiters {
+		for _, c := range channels {
+			c <- failures[uid]
 		}
 	}
-	select {
-	case <-a.done:
-		pod.attempt = nil
-	default:
-		return
-	}
-	switch {
-	case a.obsolete:
-	case a.err != nil:
-		p.fail(pod, a.err)
-	default:
-		pod.backoff.Reset()
-	}
-}
-
-func (p *pauser) fail(pod *podPause, err error) {
-	p.logger.Error("cannot pause container; retrying", "err", err)
-	pod.retryAt = time.Now().Add(pod.backoff.Next())
-	pod.answer(err)
-}
-
-func (pod *podPause) answer(err error) {
-	for _, w := range pod.waiters {
-		w <- err
-	}
-	pod.waiters = nil
 }
 
 // resumeUnwanted returns false if it has to be called again.
 func (p *pauser) resumeUnwanted(wanted map[string][]pauseRecord) (done bool) {
 	kept := map[key]int{} // values are PIDs
-	for uid, pod := range p.pods {
-		records := wanted[uid]
-		if pod.attempt != nil { // it may yet freeze them
-			records = slices.Concat(records, pod.attempt.records)
-		}
+	for _, records := range wanted {
 		for _, r := range records {
 			kept[r.key] = r.PID
 		}
@@ -376,71 +311,24 @@ func (p *pauser) resume(records []pauseRecord) (failures error) {
 	return errors.Join(failures, p.save())
 }
 
-// startAttempts records the wanted containers that are not paused, and starts to pause them.
-// The records outlast a failure, because the pause may have taken effect.
-func (p *pauser) startAttempts(wanted map[string][]pauseRecord) {
-	running := map[*podPause][]pauseRecord{}
-	before := maps.Clone(p.paused)
-	for uid, pod := range p.pods {
-		if pod.attempt != nil || time.Now().Before(pod.retryAt) {
-			continue
-		}
-		pod.retryAt = time.Time{}
-		for _, r := range wanted[uid] {
-			if frozen, err := r.isFrozen(); err != nil {
-				p.fail(pod, fmt.Errorf("pause container %s: %w", r, err))
-			} else if !frozen {
-				p.paused[r.key], running[pod] = r, append(running[pod], r)
-			}
-		}
-	}
-	if len(running) == 0 {
-		return
-	}
-	if err := p.save(); err != nil { // without its record, a crash would leave a container paused
-		p.paused = before
-		for pod := range running {
-			p.fail(pod, err)
-		}
-		return
-	}
-	for pod, records := range running {
-		ctx, cancel := context.WithCancel(context.Background())
-		a := &attempt{records: records, cancel: cancel, done: make(chan struct{})}
-		pod.attempt = a
-		go func() {
-			defer p.notify()
-			defer close(a.done)
-			defer cancel()
-			for _, r := range records {
-				a.err = errors.Join(a.err, p.pause(ctx, r))
-			}
-		}()
-	}
-}
-
+// pause records and freezes r, unless it is already frozen. The record outlasts a failure, because
+// the pause may have taken effect.
 func (p *pauser) pause(ctx context.Context, r pauseRecord) error {
+	if frozen, err := r.isFrozen(); frozen || err != nil {
+		return err
+	}
+	p.paused[r.key] = r
+	if err := p.save(); err != nil {
+		delete(p.paused, r.key)
+		return err // without its record, a crash would leave the container paused
+	}
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
 	if err := r.freeze(ctx); err != nil {
-		return fmt.Errorf("pause container %s: %w", r, err)
+		return err
 	}
 	p.logger.Info("container paused for a replace intercept", "container", r.String())
 	return nil
-}
-
-// stopAttempts abandons all attempts and waits for them.
-func (p *pauser) stopAttempts() {
-	for _, pod := range p.pods {
-		if pod.attempt != nil {
-			pod.attempt.abandon()
-		}
-	}
-	for _, pod := range p.pods {
-		if pod.attempt != nil {
-			<-pod.attempt.done
-		}
-	}
 }
 
 // resumeAll resumes every container that this node paused.
@@ -450,13 +338,10 @@ func (p *pauser) resumeAll() {
 	if !p.takeCharge() {
 		return
 	}
-	p.takeRequests()
-	p.stopAttempts()
+	_, waiters := p.takeRequests()
 	if err := p.resume(slices.Collect(maps.Values(p.paused))); err != nil {
 		p.logger.Error("containers remain paused until the node restarts", "containers", len(p.paused), "err", err)
 	}
 	p.gauge.Set(float64(len(p.paused)))
-	for _, pod := range p.pods {
-		pod.answer(nil)
-	}
+	answer(waiters, nil)
 }

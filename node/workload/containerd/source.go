@@ -114,13 +114,6 @@ func Open(ctx context.Context, cfg Config) (*Source, error) {
 	}
 	s.records = s.loadCache()
 	s.relist(ctx, firstTimeout)
-	if s.lastErr == nil {
-		// Without its stopped and large containers, a pod would seem to change right away.
-		idle, cancel := context.WithTimeout(ctx, firstTimeout)
-		defer cancel()
-		s.store.awaitIdle(idle)
-		s.relist(ctx, firstTimeout)
-	}
 	return s, nil
 }
 

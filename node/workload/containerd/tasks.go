@@ -18,8 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// shimWait limits the wait for shims. A pod can keep its own busy, for example with so many
-// variables that runc takes minutes to create a container.
+// shimWait limits the wait for shims, so that one that hangs does not delay the other pods.
 const shimWait = 500 * time.Millisecond
 
 // findProcesses refreshes the store, and returns the PIDs of the running containers. complete is

@@ -17,14 +17,11 @@ import (
 
 	"github.com/containerd/containerd/api/types/runc/options"
 	"github.com/containerd/containerd/v2/client"
-	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/pkg/cio"
-	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/containerd/v2/pkg/oci"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/typeurl/v2"
 	"github.com/opencontainers/runtime-spec/specs-go"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	"trivet/test/kit/netnstest"
 )
@@ -172,24 +169,6 @@ func (c *Container) Start(t testing.TB) {
 		t.Fatalf("start container %s: %v", c.ID, err)
 	}
 	c.task, c.PID = task, int(task.Pid())
-}
-
-// Inflate makes the container's record larger than the 16 MiB that containerd sends, until the
-// test ends.
-func (d *Daemon) Inflate(t testing.TB, c *Container) {
-	t.Helper()
-	setExtension := func(name string, size int) {
-		ctx, cancel := context.WithTimeout(namespaces.WithNamespace(context.Background(), c.Namespace), callTimeout)
-		defer cancel()
-		extensions := map[string]typeurl.Any{name: &anypb.Any{TypeUrl: "padding", Value: make([]byte, size)}}
-		_, err := d.Client.ContainerService().Update(ctx, containers.Container{ID: c.ID, Extensions: extensions}, "extensions."+name)
-		if err != nil && !errdefs.IsResourceExhausted(err) { // the response has the whole record
-			t.Errorf("update container %s: %v", c.ID, err)
-		}
-	}
-	setExtension("first", 9<<20)
-	setExtension("second", 9<<20)
-	t.Cleanup(func() { setExtension("second", 1) })
 }
 
 // ExitAtOnce is an entry for Spec.Env that makes the greeter fail as soon as it starts.

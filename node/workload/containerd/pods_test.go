@@ -5,10 +5,6 @@ package containerd_test
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -18,7 +14,6 @@ import (
 	"github.com/prometheus/procfs"
 
 	"trivet/node/workload"
-	"trivet/node/workload/containerd"
 	"trivet/test/kit/containerdtest"
 	"trivet/test/kit/netnstest"
 	"trivet/test/kit/wait"
@@ -31,7 +26,7 @@ func runPod(t *testing.T, d *containerdtest.Daemon, name string, env ...string) 
 	labels := func(key, value string) map[string]string {
 		return map[string]string{
 			"io.kubernetes.pod.namespace": name, "io.kubernetes.pod.name": name, "io.kubernetes.pod.uid": name,
-			"chosen-by-the-image": "junk", key: value,
+			key: value,
 		}
 	}
 	sandbox := d.Run(t, containerdtest.Spec{Namespace: "k8s.io", ID: name + "-sandbox", Labels: labels("io.cri-containerd.kind", "sandbox")})
@@ -61,32 +56,21 @@ func (r *fixture) awaitKubernetesPod(uid, desc string, cond func(*workload.Pod) 
 
 func isServed(p *workload.Pod) bool { return p.Refusal == "" && len(p.Containers) == 1 }
 
-func TestOversizedContainerAffectsOnlyItsPod(t *testing.T) {
+func TestStoppedContainerIsKnown(t *testing.T) {
 	t.Parallel()
 	d, dir := containerdtest.Start(t), t.TempDir()
 	r := startSource(t, d, dir)
-	// Containerd lists the hostile container first.
-	hostile := runPod(t, d, "hostile")
-	d.Inflate(t, hostile)
-	runPod(t, d, "shop")
 	runPod(t, d, "stopped").Stop(t)
-	for _, when := range []string{"after events", "after a restart"} {
-		r.awaitKubernetesPod("shop", "another pod is served "+when, isServed)
-		r.awaitKubernetesPod("stopped", "a stopped container is known "+when, isServed)
-		r.awaitKubernetesPod("hostile", "the pod is refused "+when, func(p *workload.Pod) bool { return strings.Contains(p.Refusal, "16 MiB") })
-		r.stop()
-		if cache, err := os.ReadFile(filepath.Join(dir, "containers.yaml")); err != nil || strings.Contains(string(cache), "junk") {
-			t.Errorf("cache = %s, %v; want one without unknown labels", cache, err)
-		}
-		r = startSource(t, d, dir)
-	}
+	r.awaitKubernetesPod("stopped", "the container is known from events", isServed)
+	r.stop()
+	startSource(t, d, dir).awaitKubernetesPod("stopped", "the container is known after a restart", isServed)
 }
 
 func TestBusyShimAffectsOnlyItsPod(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
 	r := startSource(t, d, t.TempDir())
-	proc, err := procfs.NewProc(runPod(t, d, "hostile").PID)
+	proc, err := procfs.NewProc(runPod(t, d, "hung").PID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +118,7 @@ func TestLargeEnvironmentIsLoadedOnDemand(t *testing.T) {
 	d.Launch(t)
 }
 
-func TestPauseCannotHoldUpOtherPods(t *testing.T) {
+func TestPauseFailsWhileAnExecStarts(t *testing.T) {
 	t.Parallel()
 	d := containerdtest.Start(t)
 	r := startSource(t, d, t.TempDir())
@@ -150,40 +134,11 @@ func TestPauseCannotHoldUpOtherPods(t *testing.T) {
 	// Only in the runtime's PID namespace does it pass for runc.
 	slow, slowUID := runWithImpostor("slow", oci.WithHostNamespace(specs.PIDNamespace))
 	r.replace(webUID, "web")
-
-	first := r.Replace(slowUID, []string{"slow"})
-	wait.Until(t, "the pause begins", func() bool {
-		records, _ := os.ReadFile(filepath.Join(r.dir, "paused.yaml"))
-		return strings.Contains(string(records), "slow")
-	})
-	r.replace(webUID)
-	r.replace(webUID, "web")
-	r.replace(slowUID)
-	// It would have failed if any of the others had waited for its end.
-	if err := <-first; err != nil {
-		t.Errorf("abandoned pause: %v", err)
-	}
-	if slow, web := slow.Status(t), web.Status(t); slow != "running" || web != "paused" {
-		t.Errorf("the containers are %s and %s, want running and paused", slow, web)
-	}
 	if err := <-r.Replace(slowUID, []string{"slow"}); err == nil {
 		t.Error("the pause succeeded during an exec that never starts")
 	}
-}
-
-func TestOversizedContainerHasAnEntryWithoutNames(t *testing.T) {
-	t.Parallel()
-	d := containerdtest.Start(t)
-	d.Inflate(t, runPod(t, d, "hostile"))
-	directory, err := containerd.OpenDirectory(containerd.Settings{Address: d.Address, Namespaces: []string{"k8s.io"}})
-	if err != nil {
-		t.Fatal(err)
+	r.replace(slowUID)
+	if slow, web := slow.Status(t), web.Status(t); slow != "running" || web != "paused" {
+		t.Errorf("the containers are %s and %s, want running and paused", slow, web)
 	}
-	defer directory.Close()
-	wait.Until(t, "the container's cgroup is listed", func() bool {
-		listing, _ := directory.List(t.Context(), nil)
-		return slices.ContainsFunc(listing.Entries, func(e containerd.Entry) bool {
-			return e.Names == containerd.Names{} && e.Instance != "" && slices.Contains(e.Cgroups, "/hostile-app")
-		})
-	})
 }
