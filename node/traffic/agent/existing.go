@@ -4,7 +4,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -48,7 +47,7 @@ func (d *driver) handleExisting(r *routeState) string {
 		action = "closed"
 		d.start(func(ctx context.Context) { d.resetExisting(ctx, to, rule) })
 	}
-	if err != nil && !errors.Is(err, errNotCounted) {
+	if err != nil {
 		d.cfg.Logger.Warn("failed to list existing connections", "port", r.Port, "err", err)
 		return "existing connections may stay with the application"
 	}

@@ -3,7 +3,6 @@
 package agent
 
 import (
-	"errors"
 	"slices"
 
 	"trivet/node/traffic/forward"
@@ -11,12 +10,6 @@ import (
 	"trivet/node/traffic/steal"
 	"trivet/node/workload"
 )
-
-// maxCountedPorts limits the listings of connections for one plan. They only yield numbers for
-// the owners, and each delays the plan.
-const maxCountedPorts = 8
-
-var errNotCounted = errors.New("too many ports have changed at once")
 
 // findings holds what the driver has read from a pod's processes and sockets for one plan, so
 // that the cost does not grow with the number of routes.
@@ -68,11 +61,8 @@ func (d *driver) findReplacedPorts(c workload.Container) (pausePorts, error) {
 	})
 }
 
-// countExisting returns the length of listExisting, or errNotCounted.
+// countExisting returns the length of listExisting.
 func (d *driver) countExisting(r forward.Rule) (int, error) {
-	if _, known := d.found.existing[r.Port]; !known && len(d.found.existing) == maxCountedPorts {
-		return 0, errNotCounted
-	}
 	direct, err := find(&d.found.existing, r.Port, func() (int, error) {
 		conns, err := listDirect(d.pod, r.Port)
 		return len(conns), err

@@ -90,8 +90,11 @@ func hasPrivatePIDs(pod *workload.Pod) (private, known bool) {
 func Sockets(c workload.Container) (map[uint32]bool, error) {
 	_, id, _ := strings.Cut(c.ID(), "://")
 	pids, err := cgroup.Processes(c.PID(), id)
-	owned, searchErr := sockdiag.PodInodes(pids)
-	return owned, cmp.Or(err, searchErr)
+	owned := map[uint32]bool{}
+	for _, pid := range pids {
+		_ = sockdiag.AddInodes(owned, pid) // the process may have exited
+	}
+	return owned, err
 }
 
 // ListeningPorts returns the TCP ports on which a container's processes listen.

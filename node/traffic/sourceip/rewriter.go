@@ -29,7 +29,7 @@ const (
 	// ReasonNoCgroup means that the application is in the root of the cgroup v2
 	// hierarchy.
 	ReasonNoCgroup = "no_cgroup"
-	// ReasonLimit means that source ports or map entries are exhausted, or that the kernel is too slow.
+	// ReasonLimit means that source ports or map entries are exhausted.
 	ReasonLimit = "limit"
 	// ReasonNoNamespace means that the node connects from outside the pod.
 	ReasonNoNamespace = "outside"
@@ -94,15 +94,8 @@ func (r *Rewriter) Close() error {
 // sockdiag.ErrNoListener if there is none, and an *Error if rewriting is
 // impossible.
 func (r *Rewriter) Prepare(app netip.AddrPort) error {
-	r.mu.Lock()
-	isAttached := len(r.links) > 0
-	r.mu.Unlock()
-	s, err := listeners.find(isAttached, func() (sockdiag.Socket, error) { return sockdiag.Listener(r.ns, app) })
+	s, err := sockdiag.Listener(r.ns, app)
 	switch {
-	case errors.Is(err, errSlowLookup) && isAttached:
-		return nil // the listener is almost certainly where it was
-	case errors.Is(err, errSlowLookup):
-		return newError(ReasonLimit, err)
 	case errors.Is(err, sockdiag.ErrNoListener):
 		return err
 	case err != nil:

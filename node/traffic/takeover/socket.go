@@ -9,8 +9,6 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"trivet/node/traffic/sockdiag"
 )
 
 // ErrBusy reports that a connection is in the middle of something. A later attempt may succeed.
@@ -29,7 +27,7 @@ const (
 type Socket int
 
 // Close closes the duplicate.
-func (s Socket) Close() { sockdiag.Close(int(s)) }
+func (s Socket) Close() { _ = unix.Close(int(s)) }
 
 // Unwatch removes the filter of a [Watcher].
 func (s Socket) Unwatch() {

@@ -4,7 +4,6 @@ package podns
 
 import (
 	"fmt"
-	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -60,11 +59,10 @@ func ownSockets() (map[uint32]bool, error) {
 		if !self && !isPeer(proc) {
 			continue
 		}
-		open, err := sockdiag.Inodes(proc.PID)
+		err := sockdiag.AddInodes(inodes, proc.PID)
 		if err != nil && self { // a sibling may have exited
 			return nil, err
 		}
-		maps.Copy(inodes, open)
 	}
 	return inodes, nil
 }
@@ -74,7 +72,7 @@ func ownSockets() (map[uint32]bool, error) {
 func isPeer(proc procfs.Proc) bool {
 	other, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", proc.PID))
 	if other != ownPIDNamespace() {
-		return false // and a pod's command lines can take megabytes
+		return false
 	}
 	args, _ := proc.CmdLine()
 	return len(args) > 1 && slices.Equal(args[1:], os.Args[1:])
