@@ -7,7 +7,6 @@
 
 #include "call.h"
 #include "event.h"
-#include "owner.h"
 #include "relay.h"
 
 #define IPPROTO_MPTCP 262
@@ -15,7 +14,7 @@
 
 /* IGNORED_INTERVAL is the time between events of a connection that is not decoded. */
 #define IGNORED_INTERVAL 1000000000ULL
-/* REFUSED_INTERVAL is the time between an owner's events REFUSED. */
+/* REFUSED_INTERVAL is the time between a cgroup's events REFUSED. */
 #define REFUSED_INTERVAL 1000000000ULL
 
 /* MIDSTREAM is the first offset of a connection whose start was not seen. Its low 32 bits are 0. */
@@ -96,9 +95,8 @@ struct process {
 };
 
 struct connection {
-	/* id is mostly random, because the kernel reuses the addresses of sockets. */
+	/* id is random, because the kernel reuses the addresses of sockets. */
 	u64 id;
-	u64 owner;
 	/* The next offsets, by direction, on the socket and inside TLS. */
 	u64 offset[2], plaintext_offset[2];
 	/* origin holds the sequence numbers of the first offsets. */
@@ -122,7 +120,7 @@ struct connection {
 };
 
 /* connections has the address of a struct sock as its key, because neither uprobes nor on_return
- * can use socket storage. It evicts nothing. A connection that finds no room in its owner's share
+ * can use socket storage. It evicts nothing. A connection that finds no room
  * is added once there is some, as one that is older than the module. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -130,6 +128,17 @@ struct {
 	__type(key, u64);
 	__type(value, struct connection);
 } connections SEC(".maps");
+
+/* connection_count is the number of entries in connections. */
+static s64 connection_count;
+
+/* refusals has the time of each cgroup's last event REFUSED. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 4096);
+	__type(key, u64);
+	__type(value, u64);
+} refusals SEC(".maps");
 
 /* A local is an address in one process. */
 struct local {
@@ -148,7 +157,7 @@ struct session {
 	u32 reports; /* counts the calls that were reported */
 };
 
-/* sessions has at most one entry for each connection, and so the same shares. It evicts only
+/* sessions has at most one entry for each connection. It evicts only
  * because a session that is paired while its socket closes can stay behind. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
@@ -269,10 +278,9 @@ static __always_inline void set_origin(struct connection *c, u64 sk, u32 sent, u
 	c->sequenced = read_protocol(sk) == IPPROTO_TCP;
 }
 
-static __always_inline void init_connection(struct connection *c, u64 sk, u64 owner, u8 flags)
+static __always_inline void init_connection(struct connection *c, u64 sk, u8 flags)
 {
-	c->id = tag_with_owner((u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32(), owner);
-	c->owner = owner;
+	c->id = (u64)bpf_get_prandom_u32() << 32 | bpf_get_prandom_u32();
 	c->flags = flags;
 	read_remote_ip(c->peer_address, (void *)sk);
 	c->peer_port = remote_port((void *)sk);
@@ -342,19 +350,20 @@ static __always_inline bool describe_process(struct event *e, struct process *p)
 }
 
 /* report_refusal counts a call of the current process whose connection has found no room. */
-__noinline int report_refusal(struct owner *o, u64 sk)
+__noinline int report_refusal(u64 sk)
 {
 	struct process p = find_process();
 	struct event *e;
-	u64 now;
+	u64 now, *last;
 
-	if (!o || !p.traced)
+	if (!p.traced)
 		return 0;
 	trivet_lost();
 	now = bpf_ktime_get_ns();
-	if (now < o->refused + REFUSED_INTERVAL)
+	last = bpf_map_lookup_elem(&refusals, &p.cgroup);
+	if (last && now < *last + REFUSED_INTERVAL)
 		return 0;
-	o->refused = now;
+	bpf_map_update_elem(&refusals, &p.cgroup, &now, BPF_ANY);
 	e = trivet_begin(&events, sizeof(*e));
 	if (!e)
 		return 0;
@@ -367,40 +376,33 @@ __noinline int report_refusal(struct owner *o, u64 sk)
 	return 0;
 }
 
-/* find_room returns the owner of a socket if that may add a connection, and otherwise 0.
- * in_call is set if the current process is using the socket. */
-__noinline u64 find_room(u64 sk, bool in_call)
+/* find_room reports whether a socket can be added to connections. in_call is set if the current
+ * process is using the socket. */
+__noinline int find_room(u64 sk, bool in_call)
 {
-	u64 owner = find_owner(sk);
-	struct owner *o = bpf_map_lookup_elem(&owners, &owner);
-
-	if (!o) {
-		bpf_map_update_elem(&owners, &owner, &(struct owner){}, BPF_NOEXIST);
-		o = bpf_map_lookup_elem(&owners, &owner);
-	}
-	if (!o || has_room(o, ((struct bpf_map *)&connections)->max_entries))
-		return owner;
+	if (connection_count < ((struct bpf_map *)&connections)->max_entries)
+		return true;
 	if (in_call)
-		report_refusal(o, sk);
-	return 0;
+		report_refusal(sk);
+	return false;
 }
 
 static __always_inline void add_connection(struct connection *c, u64 sk)
 {
 	if (!bpf_map_update_elem(&connections, &sk, c, BPF_NOEXIST))
-		count_connection(c->owner, 1);
+		__sync_fetch_and_add(&connection_count, 1);
 }
 
 /* adopt_connection adds a connection whose handshake was not seen, after a call that moved the
  * given numbers of bytes. */
-__noinline int adopt_connection(u64 sk, u64 owner, u32 sent, u32 received)
+__noinline int adopt_connection(u64 sk, u32 sent, u32 received)
 {
 	struct connection c = {.offset = {MIDSTREAM, MIDSTREAM}, .plaintext_offset = {MIDSTREAM, MIDSTREAM}};
 
 	/* No program would see the end of this one; see on_state. */
 	if (read_protocol(sk) == IPPROTO_MPTCP && BPF_CORE_READ((struct sock_common *)sk, skc_state) == CLOSE)
 		return 0;
-	init_connection(&c, sk, owner, is_accepted(sk) ? SERVER : 0);
+	init_connection(&c, sk, is_accepted(sk) ? SERVER : 0);
 	set_origin(&c, sk, sent, received);
 	add_connection(&c, sk);
 	return 0;
@@ -410,14 +412,12 @@ __noinline int adopt_connection(u64 sk, u64 owner, u32 sent, u32 received)
 static __always_inline struct connection *find_connection(u64 sk, u32 sent, u32 received)
 {
 	struct connection *c = bpf_map_lookup_elem(&connections, &sk);
-	u64 owner;
 
 	if (c)
 		return c;
-	owner = find_room(sk, true);
-	if (!owner)
+	if (!find_room(sk, true))
 		return NULL;
-	adopt_connection(sk, owner, sent, received);
+	adopt_connection(sk, sent, received);
 	find_caller(bpf_map_lookup_elem(&connections, &sk), sk, true); /* here, to save stack */
 	return bpf_map_lookup_elem(&connections, &sk);
 }
@@ -532,11 +532,9 @@ __noinline int remove_session(struct connection *c, u64 sk)
 
 static __always_inline void remove_connection(struct connection *c, u64 sk)
 {
-	u64 owner = c->owner;
-
 	remove_session(c, sk);
 	if (!bpf_map_delete_elem(&connections, &sk))
-		count_connection(owner, -1);
+		__sync_fetch_and_add(&connection_count, -1);
 }
 
 static __always_inline void end_connection(u64 sk, enum kind kind)

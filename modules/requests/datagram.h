@@ -6,6 +6,9 @@
 #include "call.h"
 #include "connection.h"
 
+/* GOLDEN_RATIO is the multiplier of Fibonacci hashing. */
+#define GOLDEN_RATIO 0x9e3779b97f4a7c15
+
 /* The header and the question fit in 512 bytes; see RFC 1035, section 2.3.4. */
 #define MAX_DATAGRAM 512
 #define MAX_DATAGRAM_BUFFERS 8
@@ -91,7 +94,6 @@ __noinline int report_datagram(struct call *call)
 	bpf_probe_read_user(&transaction, sizeof(transaction), (void *)read_buffer(call, 0).base);
 	if (is_sampled_out(e, (e->connection + transaction) * GOLDEN_RATIO >> 40))
 		return 0;
-	e->connection = tag_with_owner(e->connection, find_owner(call->sk));
 	emit_gathered(e, call, buffers, MAX_DATAGRAM_BUFFERS, MAX_DATAGRAM);
 	return 0;
 }

@@ -22,7 +22,7 @@ enum kind {
 	CLOSED,
 	SAMPLED_OUT, /* no more events of the connection follow */
 	LOST,        /* likewise, and its last ones may have been missed */
-	REFUSED,     /* the process has connections beyond its share, which have no events */
+	REFUSED,     /* the process has connections beyond the limit, which have no events */
 };
 
 enum flag {

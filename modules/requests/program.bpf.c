@@ -321,12 +321,12 @@ int BPF_PROG(on_splice, struct sock *sk)
 	return 0;
 }
 
-__noinline int open_connection(u64 sk, u64 owner, bool accepted)
+__noinline int open_connection(u64 sk, bool accepted)
 {
 	struct event e = {.kind = CONNECTING};
 	struct connection c = {};
 
-	init_connection(&c, sk, owner, accepted ? SERVER : 0);
+	init_connection(&c, sk, accepted ? SERVER : 0);
 	if (accepted) {
 		set_origin(&c, sk, 0, 0);
 		find_caller(&c, sk, false);
@@ -383,14 +383,11 @@ int BPF_PROG(on_state, struct sock *sk, int before, int after)
 	if (after == SYN_SENT)
 		note_caller(key);
 	if (after == SYN_SENT || (before == SYN_RECV && after == ESTABLISHED)) {
-		u64 owner;
-
 		c = bpf_map_lookup_elem(&connections, &key);
 		if (c) /* an earlier socket whose end was missed */
 			remove_connection(c, key);
-		owner = find_room(key, after == SYN_SENT);
-		if (owner)
-			open_connection(key, owner, after == ESTABLISHED);
+		if (find_room(key, after == SYN_SENT))
+			open_connection(key, after == ESTABLISHED);
 		return 0;
 	}
 	if (is_closing(sk, after)) {

@@ -10,7 +10,6 @@
 #include "trivet/socket.h"
 
 #include "call.h"
-#include "owner.h"
 
 /* A caller is unknown if its port is 0. */
 struct caller {
@@ -41,6 +40,12 @@ struct {
 	__type(key, struct relay);
 	__type(value, struct caller);
 } callers SEC(".maps");
+
+struct sock_common___net {
+	struct {
+		void *net;
+	} skc_net;
+} KERNEL;
 
 struct inet_sock {
 	__be16 inet_sport; /* unlike skc_num, still set when a handshake fails */

@@ -123,7 +123,7 @@ func (c *requestConverter) put(raw []byte) bool {
 	case eventLost:
 		c.cause = causeLoss
 	case eventRefused:
-		c.instance.warn("a pod has had more connections than its share, and the rest were not traced; find it by the status '" +
+		c.instance.warn("the node has had too many connections to trace them all; find the pods that lack rows by the status '" +
 			requests.StatusConnections + "', and raise the limit with --map-size connections=N --map-size sessions=N")
 	default:
 		c.cause = causeEvent

@@ -16,11 +16,7 @@ import (
 // bundles outlive the node's binary, so another layout needs another name for the decoder.
 type socketEvent []byte
 
-const (
-	socketEventSize = 88
-	// ownerShift is OWNER_SHIFT.
-	ownerShift = 44
-)
+const socketEventSize = 88
 
 // Values of enum kind.
 const (
@@ -78,7 +74,7 @@ func (e socketEvent) decode(out *requests.Event) {
 	out.Offset, out.Reverse, out.HasReverse = e.offset(), e.reverse(), e.kind() != eventSampledOut
 	out.Size, out.Data, out.Errno = e.size(), e.data(), syscall.Errno(e[87])
 	out.PID, out.Cgroup, out.Weight = e.pid(), e.cgroup(), 1<<e.shift()
-	out.Owner, out.Command, out.Peer = e.connection()>>ownerShift, e[40:56], netip.AddrPort{}
+	out.Command, out.Peer = e[40:56], netip.AddrPort{}
 	if end := bytes.IndexByte(out.Command, 0); end >= 0 {
 		out.Command = out.Command[:end]
 	}

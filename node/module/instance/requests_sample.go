@@ -19,8 +19,6 @@ const (
 	minSampledRate = 3000
 	// maxSampled is the size of the map shifts.
 	maxSampled = 4096
-	// maxHalvings bounds the time of one decision. Each visits every busy cgroup.
-	maxHalvings = 256
 )
 
 // A load describes the interval since the previous decision.
@@ -124,7 +122,7 @@ func (s *connectionSampler) shrink(elapsed time.Duration, share float64) (change
 		c.events /= float64(int(1) << s.shifts[cgroup])
 		total += c.events
 	}
-	for goal := share * total; total > goal && len(changed) < maxHalvings; {
+	for goal := share * total; total > goal; {
 		var cgroup uint64
 		var largest *cost
 		for other, c := range s.costs {

@@ -52,9 +52,9 @@ const (
 type conn struct {
 	tracker *Tracker
 	id      uint64
-	group   *group
 	element *list.Element
-	charged int
+	// counted is the part of the size of the Tracker that is due to this conn.
+	counted int
 	// promoted is when element last moved to the front.
 	promoted time.Duration
 

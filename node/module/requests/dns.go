@@ -21,16 +21,16 @@ const (
 	maxAttempts = 6
 	// maxSameLookups limits the concurrent lookups of one name by one client.
 	maxSameLookups = 256
-	lookupSize     = 3 * entrySize
-	// lookupLimit is the part of its limit that an owner can fill with lookups, which are
-	// evicted only after its connections.
-	lookupLimit = 4 << 20
+	// maxLookups limits the lookups in progress, each of which takes about a kilobyte.
+	maxLookups = 16384
 )
 
 // A lookupKey identifies the queries that can be retries of each other.
 type lookupKey struct {
 	name string
 	kind dnsmessage.Type
+	// cgroup separates the servers that one client asks.
+	cgroup uint64
 	// A client is known by its process on its own side, and by its address on the server's.
 	pid    uint32
 	client netip.Addr
@@ -74,7 +74,7 @@ func (t *Tracker) addDatagram(e *Event) {
 	if err != nil || question.Class != dnsmessage.ClassINET {
 		return
 	}
-	key := lookupKey{name: t.dnsName(&question.Name), kind: question.Type, pid: e.PID}
+	key := lookupKey{name: t.dnsName(&question.Name), kind: question.Type, cgroup: e.Cgroup, pid: e.PID}
 	a := queryID{conn: e.Conn, id: header.ID}
 	side := Client
 	if e.Sent == header.Response {
@@ -127,8 +127,7 @@ func findRetried(lookups []*lookup, a queryID, now time.Duration) *lookup {
 }
 
 func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
-	g := t.group(e.owner())
-	l := findRetried(g.lookups.entries[key], a, e.Time)
+	l := findRetried(t.lookups[key], a, e.Time)
 	if l == nil {
 		o := origin{side: side}
 		o.update(t, e)
@@ -137,15 +136,12 @@ func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 		if l.Operation == "" {
 			l.Operation = "TYPE" + strconv.Itoa(int(key.kind))
 		}
-		full := g.lookupCount*lookupSize >= lookupLimit || len(g.lookups.entries[key]) == maxSameLookups
-		if full || !t.makeRoom(g, lookupSize) {
+		if t.lookupCount == maxLookups || len(t.lookups[key]) == maxSameLookups {
 			t.reportUndecoded(&l.exchange, StatusMemory)
 			return
 		}
-		g.lookups.put(key, append(g.lookups.entries[key], l))
-		t.resizeTables(g)
-		g.lookupCount++
-		t.charge(g, lookupSize)
+		t.lookups[key] = append(t.lookups[key], l)
+		t.lookupCount++
 	}
 	l.attempts = append(l.attempts, attempt{a, e.Time, e.Size})
 	l.active = e.Time
@@ -153,11 +149,7 @@ func (t *Tracker) addQuery(e *Event, key lookupKey, a queryID, side Side) {
 }
 
 func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessage.RCode) {
-	g := t.groups[e.owner()]
-	if g == nil {
-		return
-	}
-	t.removeLookups(g, key, func(l *lookup) bool {
+	t.removeLookups(key, func(l *lookup) bool {
 		if !slices.ContainsFunc(l.attempts, func(b attempt) bool { return b.queryID == a }) {
 			return false
 		}
@@ -195,9 +187,9 @@ func (t *Tracker) answerLookup(e *Event, key lookupKey, a queryID, code dnsmessa
 	})
 }
 
-func (t *Tracker) expireLookups(g *group, now time.Duration) {
-	for key := range g.lookups.entries {
-		t.removeLookups(g, key, func(l *lookup) bool {
+func (t *Tracker) expireLookups(now time.Duration) {
+	for key := range t.lookups {
+		t.removeLookups(key, func(l *lookup) bool {
 			if now-l.Time >= Deadline {
 				t.reportUnanswered(&l.exchange, now)
 			}
@@ -207,17 +199,12 @@ func (t *Tracker) expireLookups(g *group, now time.Duration) {
 	}
 }
 
-func (t *Tracker) removeLookups(g *group, key lookupKey, done func(*lookup) bool) {
-	before := len(g.lookups.entries[key])
-	switch rest := slices.DeleteFunc(g.lookups.entries[key], done); {
-	case len(rest) == 0:
-		delete(g.lookups.entries, key)
-	case len(rest) < cap(rest)/4:
-		g.lookups.put(key, slices.Clone(rest)) // the spare room is not charged
-	default:
-		g.lookups.put(key, rest)
+func (t *Tracker) removeLookups(key lookupKey, done func(*lookup) bool) {
+	rest := slices.DeleteFunc(t.lookups[key], done)
+	t.lookupCount -= len(t.lookups[key]) - len(rest)
+	if len(rest) == 0 {
+		delete(t.lookups, key)
+	} else {
+		t.lookups[key] = rest
 	}
-	removed := before - len(g.lookups.entries[key])
-	g.lookupCount -= removed
-	t.charge(g, -removed*lookupSize)
 }

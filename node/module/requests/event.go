@@ -3,7 +3,6 @@
 package requests
 
 import (
-	"cmp"
 	"net/netip"
 	"syscall"
 	"time"
@@ -81,8 +80,6 @@ type Event struct {
 
 	PID    uint32
 	Cgroup uint64
-	// Owner identifies the pod that pays for the socket's memory. If it is zero, Cgroup does.
-	Owner uint64
 	// Command is the name of the process, without trailing zeros. The Tracker does not keep it.
 	Command []byte
 	// Peer may be unknown for a Datagram that was received.
@@ -91,8 +88,6 @@ type Event struct {
 	// Zero means 1.
 	Weight uint32
 }
-
-func (e *Event) owner() uint64 { return cmp.Or(e.Owner, e.Cgroup) }
 
 // Advice tells the source of events how much of a stream is worth capturing. It applies
 // to both directions of the events with the same Conn and TLS, and may be disregarded.
@@ -134,7 +129,7 @@ const (
 	StatusHeaderTable = "header table missed"
 	// StatusMemory means that the request was dropped to stay within a memory limit.
 	StatusMemory = "memory limit"
-	// StatusConnections stands for the traffic of a pod's connections beyond its share.
+	// StatusConnections stands for the traffic of connections beyond the node's limit.
 	StatusConnections = "connection limit"
 	// StatusEncrypted stands for TLS traffic whose library has no probes.
 	StatusEncrypted = "encrypted"

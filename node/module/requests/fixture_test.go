@@ -78,8 +78,8 @@ func (tr *trace) end() {
 	tr.t.Helper()
 	tr.add(Close)
 	tr.wait(2 * Deadline)
-	if k := tr.tracker; k.size != 0 || len(k.plain)+len(k.secure)+len(k.groups) > 0 {
-		tr.t.Errorf("the Tracker still holds %d bytes in %d cgroups", k.size, len(k.groups))
+	if k := tr.tracker; k.size != 0 || len(k.plain)+len(k.secure)+len(k.lookups)+len(k.unread)+k.lookupCount > 0 {
+		tr.t.Errorf("the Tracker still holds %d bytes and %d lookups", k.size, k.lookupCount)
 	}
 }
 

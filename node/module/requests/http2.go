@@ -231,7 +231,7 @@ type http2Decoder struct {
 	conn    *conn
 	halves  [2]http2Half
 	headers headers
-	streams table[uint32, *exchange]
+	streams map[uint32]*exchange
 	// lastStream is the highest ID that has been counted.
 	lastStream uint32
 	// lastAccepted is the highest ID that the server will process.
@@ -249,7 +249,7 @@ func newHTTP2(c *conn) decoder {
 func (d *http2Decoder) acceptsEarly() bool { return true }
 
 func (d *http2Decoder) size() int {
-	size := 4*entrySize + d.streams.size() + len(d.streams.entries)*exchangeSize
+	size := 4*entrySize + len(d.streams)*exchangeSize
 	for i := range d.halves {
 		half := &d.halves[i]
 		size += cap(half.framer.body) + cap(half.block) + 4*half.tableSize
@@ -317,7 +317,7 @@ func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool 
 	if (h.kind() == http2.FrameContinuation) != (half.opening.header != nil) {
 		return false
 	}
-	x := d.streams.entries[h.stream()]
+	x := d.streams[h.stream()]
 	switch h.kind() {
 	case http2.FrameHeaders, http2.FramePushPromise:
 		half.opening = message{header: append(half.openingHeader[:0], h...), length: -frameHeaderSize, start: m.start}
@@ -338,14 +338,14 @@ func (d *http2Decoder) frame(dir direction, m *message, now time.Duration) bool 
 	case http2.FrameRSTStream:
 		if x != nil && len(m.body) == 4 {
 			d.reset(x, dir, http2.ErrCode(binary.BigEndian.Uint32(m.body)), now)
-			delete(d.streams.entries, h.stream())
+			delete(d.streams, h.stream())
 		}
 	case http2.FrameGoAway:
 		if dir == toClient && len(m.body) == 8 && http2.ErrCode(binary.BigEndian.Uint32(m.body[4:])) == http2.ErrCodeNo {
 			// The server ignores later streams, and the client repeats them on another connection.
 			// nginx ends each connection so after 1,000 requests.
 			d.lastAccepted = binary.BigEndian.Uint32(m.body)
-			maps.DeleteFunc(d.streams.entries, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
+			maps.DeleteFunc(d.streams, func(id uint32, _ *exchange) bool { return id > d.lastAccepted })
 		}
 	}
 	return true
@@ -378,7 +378,7 @@ func (d *http2Decoder) endBlock(dir direction, now time.Duration) bool {
 		d.skips = true
 		d.countSkipped(id)
 	}
-	if x := d.streams.entries[id]; x != nil {
+	if x := d.streams[id]; x != nil {
 		if dir == toClient {
 			respond(x, &fields, h.has(http2.FlagHeadersEndStream))
 		}
@@ -423,11 +423,14 @@ func (d *http2Decoder) open(id uint32, h *headers, start time.Duration) {
 			x.step = streamMaybeGRPC
 		}
 	}
-	if len(d.streams.entries) == maxPending {
+	if len(d.streams) == maxPending {
 		t.reportUndecoded(x, StatusMemory)
 		return
 	}
-	d.streams.put(id, x)
+	if d.streams == nil {
+		d.streams = make(map[uint32]*exchange)
+	}
+	d.streams[id] = x
 }
 
 // isGRPCPath matches /package.Service/Method.
@@ -492,7 +495,7 @@ func (d *http2Decoder) advance(x *exchange, dir direction, m *message, now time.
 	x.ResponseBytes += m.size()
 	if last {
 		d.finish(x, now)
-		delete(d.streams.entries, h.stream())
+		delete(d.streams, h.stream())
 	}
 }
 
@@ -524,16 +527,16 @@ func (d *http2Decoder) reset(x *exchange, dir direction, code http2.ErrCode, now
 }
 
 func (d *http2Decoder) expire(now time.Duration) {
-	for id, x := range d.streams.entries {
+	for id, x := range d.streams {
 		if x.wait == due && now-x.active >= Deadline {
 			d.conn.tracker.reportUnanswered(x, now)
-			delete(d.streams.entries, id)
+			delete(d.streams, id)
 		}
 	}
 }
 
 func (d *http2Decoder) close(now time.Duration) {
-	for _, x := range d.streams.entries {
+	for _, x := range d.streams {
 		if x.wait == streaming {
 			d.finish(x, now)
 		} else {
@@ -543,8 +546,8 @@ func (d *http2Decoder) close(now time.Duration) {
 }
 
 func (d *http2Decoder) abandon(why string) {
-	for _, x := range d.streams.entries {
+	for _, x := range d.streams {
 		d.conn.tracker.reportUndecoded(x, why)
 	}
-	clear(d.streams.entries)
+	clear(d.streams)
 }

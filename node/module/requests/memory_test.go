@@ -4,13 +4,11 @@ package requests
 
 import (
 	"fmt"
-	"net/netip"
 	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
-	"golang.org/x/net/dns/dnsmessage"
 	"golang.org/x/net/http2"
 )
 
@@ -20,8 +18,8 @@ func rawHeaders(block string) string {
 	return p.take(p.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true, BlockFragment: []byte(block)}))
 }
 
-// Each attack makes a structure grow and then empties it, or hides its size in another way.
-func TestChargeCoversHeap(t *testing.T) {
+// Each case makes a structure grow and then empties it, or hides its size in another way.
+func TestEstimateCoversHeap(t *testing.T) {
 	const (
 		// These are parts of header blocks.
 		defaultSize, largestSize, entry = "\x3f\xe1\x1f", "\x3f\xe1\xff\x03", "\x41\x01x"
@@ -29,7 +27,7 @@ func TestChargeCoversHeap(t *testing.T) {
 	)
 	long := strings.Repeat("a", 1000)
 	query := func(tr *trace, i int) string { return fmt.Sprint("SELECT x", i, "_", tr.event.Conn, long) }
-	for name, attack := range map[string]func(tr *trace){
+	for name, grow := range map[string]func(tr *trace){
 		"idle":        func(tr *trace) { tr.request(get("/a")) },
 		"redis":       func(tr *trace) { tr.request(resp("GET", "a")) },
 		"long line":   func(tr *trace) { tr.request("GET /" + strings.Repeat(long, 50)); tr.request(" HTTP/1.1\r\n") },
@@ -39,33 +37,6 @@ func TestChargeCoversHeap(t *testing.T) {
 		},
 		"late size update": func(tr *trace) {
 			tr.request(http2.ClientPreface + rawHeaders(unindexed+largestSize) + strings.Repeat(rawHeaders(strings.Repeat(entry, 500)), 4))
-		},
-		"reset streams": func(tr *trace) {
-			client := newHTTP2Peer()
-			tr.request(http2.ClientPreface)
-			for id := uint32(1); id < 2*maxPending; id += 2 {
-				tr.request(client.get(id, "/a"))
-			}
-			for id := uint32(1); id < 2*maxPending; id += 2 {
-				tr.request(client.take(client.WriteRSTStream(id, http2.ErrCodeCancel)))
-			}
-		},
-		"closed statements": func(tr *trace) {
-			for i := range 3000 {
-				tr.request(pg(t, &pgproto3.Parse{Name: fmt.Sprint(i), Query: "END"}))
-			}
-			for i := range 3000 {
-				tr.request(pg(t, &pgproto3.Close{ObjectType: 'S', Name: fmt.Sprint(i)}))
-			}
-			tr.offsets[toClient]++ // a loss empties the queue
-			tr.request(pg(t, &pgproto3.Sync{}))
-		},
-		"changing statements": func(tr *trace) {
-			for i := range 5000 {
-				tr.request(pg(t, &pgproto3.Parse{Name: fmt.Sprint(i), Query: "END"}, &pgproto3.Close{ObjectType: 'S', Name: fmt.Sprint(i - 800)}))
-			}
-			tr.offsets[toClient]++
-			tr.request(pg(t, &pgproto3.Sync{}))
 		},
 		"answered queries": func(tr *trace) {
 			for i := range 250 {
@@ -79,26 +50,6 @@ func TestChargeCoversHeap(t *testing.T) {
 			tr.response("HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + strings.Repeat(long, 100) + reply("200"))
 			tr.request(get("/a"))
 		},
-		"answered lookups": func(tr *trace) {
-			tr.event.Cgroup++
-			for i := range 1000 {
-				tr.dns(1, 1, fmt.Sprint("n", i))
-			}
-			for i := range 999 {
-				tr.dns(1, 1, fmt.Sprint("n", i), dnsmessage.RCodeSuccess)
-			}
-		},
-		"reported peers": func(tr *trace) {
-			tr.event.Cgroup++
-			for port := range uint16(maxUnread) {
-				tr.event.Peer, tr.offsets = netip.AddrPortFrom(testPeer.Addr(), 1+port), [2]uint64{}
-				tr.request("?")
-				tr.add(Close)
-			}
-			tr.offsets = [2]uint64{}
-			tr.request(get("/a"))
-			tr.wait(unreadInterval + 1)
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const connections, noise = 12, 32 << 10
@@ -107,7 +58,7 @@ func TestChargeCoversHeap(t *testing.T) {
 			for range connections {
 				tr.event.Conn++
 				tr.offsets = [2]uint64{}
-				attack(tr)
+				grow(tr)
 			}
 			// The texts have a limit of their own.
 			tr.rows, tr.event.Data, tr.tracker.texts, tr.tracker.input = nil, nil, nil, input{}

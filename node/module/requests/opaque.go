@@ -14,8 +14,8 @@ const (
 
 	// unreadInterval is how long the bytes of undecodable traffic add up to one row.
 	unreadInterval = 3 * time.Second
-	// maxUnread limits those rows for each owner. Further peers share a row without an address.
-	maxUnread = 256
+	// maxUnread limits those rows. Further peers share a row without an address.
+	maxUnread = 4096
 
 	// firstEphemeralPort is the start of Linux's default ip_local_port_range.
 	firstEphemeralPort = 32768
@@ -124,9 +124,9 @@ type unreadKey struct {
 	peer           netip.AddrPort
 }
 
-// flushOpaque moves the counted bytes to the group, so that short connections share a row.
+// flushOpaque moves the counted bytes to the Tracker, so that short connections share a row.
 func (c *conn) flushOpaque(now time.Duration) {
-	t, g, o := c.tracker, c.group, &c.opaque
+	t, o := c.tracker, &c.opaque
 	requestBytes, responseBytes := o.sent, o.received
 	o.sent, o.received = 0, 0
 	hasPlaintext := !c.tls && t.secure[c.id] != nil
@@ -139,30 +139,27 @@ func (c *conn) flushOpaque(now time.Duration) {
 		key.side, key.peer = Server, netip.AddrPortFrom(c.peer.Addr(), 0)
 		requestBytes, responseBytes = responseBytes, requestBytes
 	}
-	if g.unread.entries[key] == nil && (len(g.unread.entries) >= maxUnread || t.size >= totalLimit) {
+	if t.unread[key] == nil && len(t.unread) >= maxUnread {
 		key.peer = netip.AddrPort{}
 	}
-	r := g.unread.entries[key]
+	r := t.unread[key]
 	if r == nil {
 		r = new(c.newRequest("unknown", min(o.since, now)))
 		r.Side, r.Peer, r.Outcome, r.Status = key.side, key.peer, Undecoded, StatusUnknown
 		if o.encrypted {
 			r.Protocol, r.Status = "tls", StatusEncrypted
 		}
-		g.unread.put(key, r)
-		t.resizeTables(g)
-		t.charge(g, entrySize)
+		t.unread[key] = r
 	}
 	r.RequestBytes += requestBytes
 	r.ResponseBytes += responseBytes
 }
 
-func (t *Tracker) expireUnread(g *group, now time.Duration) {
-	for key, r := range g.unread.entries {
+func (t *Tracker) expireUnread(now time.Duration) {
+	for key, r := range t.unread {
 		if now-r.Time >= unreadInterval {
 			t.emit(r)
-			delete(g.unread.entries, key)
-			t.charge(g, -entrySize)
+			delete(t.unread, key)
 		}
 	}
 }

@@ -36,38 +36,41 @@ func startsSQL(b []byte, dialect redact.Dialect) bool {
 
 // prepared holds statements by name or ID. When it is full, it forgets arbitrary ones.
 type prepared struct {
-	byName table[string, statement]
+	byName map[string]statement
 	// used is the sum of preparedSize.
 	used int
 }
 
-func (p *prepared) size() int { return p.used + p.byName.size() }
+func (p *prepared) size() int { return p.used }
 
 func (p *prepared) get(name []byte) statement {
-	if s, ok := p.byName.entries[string(name)]; ok {
+	if s, ok := p.byName[string(name)]; ok {
 		return s
 	}
 	return unknownStatement
 }
 
 func (p *prepared) put(name []byte, s statement) {
-	if p.byName.entries[string(name)] == s {
+	if p.byName[string(name)] == s {
 		return
 	}
 	p.remove(string(name))
-	for victim := range p.byName.entries {
+	for victim := range p.byName {
 		if p.used < preparedLimit {
 			break
 		}
 		p.remove(victim)
 	}
-	p.byName.put(string(name), s)
+	if p.byName == nil {
+		p.byName = make(map[string]statement)
+	}
+	p.byName[string(name)] = s
 	p.used += preparedSize(len(name), s)
 }
 
 func (p *prepared) remove(name string) {
-	if s, ok := p.byName.entries[name]; ok {
-		delete(p.byName.entries, name)
+	if s, ok := p.byName[name]; ok {
+		delete(p.byName, name)
 		p.used -= preparedSize(len(name), s)
 	}
 }

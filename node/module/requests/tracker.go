@@ -4,7 +4,6 @@ package requests
 
 import (
 	"container/list"
-	"math"
 	"strings"
 	"time"
 )
@@ -17,8 +16,7 @@ const Deadline = 10 * time.Second
 // again at a later request, like one that is older than the Tracker.
 const (
 	connLimit  = 2 << 20
-	groupLimit = 32 << 20
-	totalLimit = 96 << 20
+	totalLimit = 80 << 20
 	textLimit  = 1 << 20
 
 	// entrySize stands for a small structure and its place in a map.
@@ -34,14 +32,18 @@ const promotionInterval = 10 * time.Millisecond
 
 // A Tracker follows connections and reports their requests. It is not safe for concurrent use.
 //
-// It keeps about 100 MB at most. At that limit, the owner that holds the most gives up its
-// least recently used connections, and then whatever else it holds.
+// It keeps about 100 MB at most. At that limit, it drops the least recently used connections.
 type Tracker struct {
 	emit func(*Request)
 	// plain and secure hold the streams outside and inside of TLS, by Event.Conn.
 	plain, secure map[uint64]*conn
-	groups        map[uint64]*group
-	size          int
+	// conns holds every *conn, the most recently used first, and size is their estimated memory.
+	conns list.List
+	size  int
+
+	lookups     map[lookupKey][]*lookup
+	lookupCount int
+	unread      map[unreadKey]*Request
 
 	texts    map[string]string
 	textSize int
@@ -49,26 +51,16 @@ type Tracker struct {
 	input    input
 }
 
-// A group is the state of one owner; see [Event].
-type group struct {
-	size        int
-	conns       list.List // of *conn, the most recently used first
-	lookups     table[lookupKey, []*lookup]
-	lookupCount int
-	unread      table[unreadKey, *Request]
-	// tableSize is the part of size that is charged for lookups and unread themselves.
-	tableSize int
-}
-
 // NewTracker returns a Tracker that calls emit for each request, from within Add and Expire.
 // The Request is valid only during the call; its strings may be kept.
 func NewTracker(emit func(*Request)) *Tracker {
 	return &Tracker{
-		emit:   emit,
-		plain:  make(map[uint64]*conn),
-		secure: make(map[uint64]*conn),
-		groups: make(map[uint64]*group),
-		texts:  make(map[string]string),
+		emit:    emit,
+		plain:   make(map[uint64]*conn),
+		secure:  make(map[uint64]*conn),
+		lookups: make(map[lookupKey][]*lookup),
+		unread:  make(map[unreadKey]*Request),
+		texts:   make(map[string]string),
 	}
 }
 
@@ -108,36 +100,27 @@ func (t *Tracker) Add(e *Event) Advice {
 // Expire reports the requests that have waited too long. Call it about once a second, after
 // adding the events up to now.
 func (t *Tracker) Expire(now time.Duration) {
-	for id, g := range t.groups {
-		for e := g.conns.Front(); e != nil; {
-			c := e.Value.(*conn)
-			e = e.Next()
-			if now-c.now >= idleLimit {
-				c.close(now)
-				t.remove(c)
-				continue
-			}
-			c.expire(now)
-			t.resize(c)
+	for e := t.conns.Front(); e != nil; {
+		c := e.Value.(*conn)
+		e = e.Next()
+		if now-c.now >= idleLimit {
+			c.close(now)
+			t.remove(c)
+			continue
 		}
-		t.expireLookups(g, now)
-		t.expireUnread(g, now)
-		t.resizeTables(g)
-		if g.size == entrySize {
-			t.size -= entrySize
-			delete(t.groups, id)
-		}
+		c.expire(now)
+		t.resize(c)
 	}
+	t.expireLookups(now)
+	t.expireUnread(now)
 }
 
 // Flush reports the undecodable traffic that is still being added up. Call it at the end.
 func (t *Tracker) Flush(now time.Duration) {
-	for _, g := range t.groups {
-		for e := g.conns.Front(); e != nil; e = e.Next() {
-			e.Value.(*conn).flushOpaque(now)
-		}
-		t.expireUnread(g, now+unreadInterval)
+	for e := t.conns.Front(); e != nil; e = e.Next() {
+		e.Value.(*conn).flushOpaque(now)
 	}
+	t.expireUnread(now + unreadInterval)
 }
 
 func (t *Tracker) streams(tls bool) map[uint64]*conn {
@@ -147,27 +130,17 @@ func (t *Tracker) streams(tls bool) map[uint64]*conn {
 	return t.plain
 }
 
-func (t *Tracker) group(owner uint64) *group {
-	g := t.groups[owner]
-	if g == nil {
-		g = new(group)
-		t.groups[owner] = g
-		t.charge(g, entrySize)
-	}
-	return g
-}
-
 // open returns the stream of e, which it creates if necessary.
 func (t *Tracker) open(e *Event) *conn {
 	c := t.streams(e.TLS)[e.Conn]
 	if c != nil {
 		if e.Time-c.promoted >= promotionInterval {
 			c.promoted = e.Time
-			c.group.conns.MoveToFront(c.element)
+			t.conns.MoveToFront(c.element)
 		}
 		return c
 	}
-	c = &conn{tracker: t, id: e.Conn, group: t.group(e.owner()), origin: origin{tls: e.TLS}}
+	c = &conn{tracker: t, id: e.Conn, origin: origin{tls: e.TLS}}
 	if socket := t.plain[e.Conn]; socket != nil {
 		c.side, c.peer = socket.side, socket.peer
 		// The probes have come too late for this connection.
@@ -175,7 +148,7 @@ func (t *Tracker) open(e *Event) *conn {
 			socket.flushOpaque(e.Time)
 		}
 	}
-	c.element = c.group.conns.PushFront(c)
+	c.element = t.conns.PushFront(c)
 	t.streams(e.TLS)[e.Conn] = c
 	return c
 }
@@ -196,74 +169,25 @@ func (t *Tracker) close(e *Event) {
 
 func (t *Tracker) remove(c *conn) {
 	delete(t.streams(c.tls), c.id)
-	c.group.conns.Remove(c.element)
-	t.charge(c.group, -c.charged)
-}
-
-func (t *Tracker) charge(g *group, n int) {
-	g.size += n
-	t.size += n
+	t.conns.Remove(c.element)
+	t.size -= c.counted
 }
 
 func (t *Tracker) resize(c *conn) {
 	size := c.size()
-	t.charge(c.group, size-c.charged)
-	c.charged = size
-}
-
-// resizeTables charges g for its tables, and frees those that are empty.
-func (t *Tracker) resizeTables(g *group) {
-	g.lookups.freeIfEmpty()
-	g.unread.freeIfEmpty()
-	size := g.lookups.size() + g.unread.size()
-	t.charge(g, size-g.tableSize)
-	g.tableSize = size
+	t.size += size - c.counted
+	c.counted = size
 }
 
 // account enforces the limits after c has changed.
 func (t *Tracker) account(c *conn) {
 	t.resize(c)
-	if c.charged > connLimit {
+	if c.counted > connLimit {
 		t.evict(c)
 	}
-	t.makeRoom(c.group, 0)
-}
-
-// makeRoom drops state until g can grow by n bytes, and reports whether it can.
-func (t *Tracker) makeRoom(g *group, n int) bool {
-	for g.size+n > groupLimit || t.size+n > totalLimit {
-		victim := g
-		if g.size+n <= groupLimit {
-			for _, other := range t.groups {
-				if other.size > victim.size {
-					victim = other
-				}
-			}
-		}
-		before := victim.size
-		if oldest := victim.conns.Back(); oldest != nil {
-			t.evict(oldest.Value.(*conn))
-			continue
-		}
-		t.evictEntries(victim)
-		if victim.size == before {
-			return false
-		}
+	for t.size > totalLimit {
+		t.evict(t.conns.Back().Value.(*conn))
 	}
-	return true
-}
-
-// evictEntries drops the lookups of one name or, if g has none, reports its undecodable traffic early.
-func (t *Tracker) evictEntries(g *group) {
-	defer t.resizeTables(g)
-	for key := range g.lookups.entries {
-		t.removeLookups(g, key, func(l *lookup) bool {
-			t.reportUndecoded(&l.exchange, StatusMemory)
-			return true
-		})
-		return
-	}
-	t.expireUnread(g, math.MaxInt64)
 }
 
 func (t *Tracker) evict(c *conn) {

@@ -157,10 +157,10 @@ func heapSize() int {
 	return int(stats.HeapAlloc)
 }
 
-// Each attack runs until it has filled its cgroup's limit.
-func TestHostileCgroup(t *testing.T) {
+// Each grow runs until it has filled its cgroup's limit.
+func TestMemoryIsLimited(t *testing.T) {
 	long := strings.Repeat("a", 900)
-	for name, attack := range map[string]func(tr *trace){
+	for name, grow := range map[string]func(tr *trace){
 		"connections": func(tr *trace) { tr.request("?") },
 		"pipeline":    func(tr *trace) { tr.request(strings.Repeat(get("/a"), 2*maxPending)) },
 		"line":        func(tr *trace) { tr.request("GET /" + strings.Repeat(long, 70)) },
@@ -186,78 +186,47 @@ func TestHostileCgroup(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			tr := newTrace(t, Client)
-			tr.request(get("/innocent"))
-			innocent, offsets := tr.event, tr.offsets
 			before := heapSize()
-			tr.event.Cgroup++
-			for opened := 1; len(tr.tracker.plain) > opened*2/3-10; opened++ {
+			for opened := 1; len(tr.tracker.plain) > opened*9/10-10; opened++ {
 				tr.event.Conn++
 				tr.offsets, tr.rows = [2]uint64{}, nil
-				attack(tr)
+				grow(tr)
 			}
-			if used := heapSize() - before; used > groupLimit*5/4 {
-				t.Errorf("the cgroup holds %d MiB, want about %d", used>>20, groupLimit>>20)
+			if used := heapSize() - before; used > totalLimit*5/4 {
+				t.Errorf("the Tracker holds %d MiB, want about %d", used>>20, totalLimit>>20)
 			}
-			tr.event, tr.offsets, tr.rows = innocent, offsets, nil
-			tr.response(reply("200"))
-			tr.want("http GET /innocent -> ok 200")
+			runtime.KeepAlive(tr)
 		})
 	}
 }
 
-// Each of the pod's cgroups holds less than the innocent one.
-func TestCgroupsOfAPodShareALimit(t *testing.T) {
+func TestLeastRecentlyUsedConnectionIsDropped(t *testing.T) {
 	tr := newTrace(t, Server)
-	tr.request(get("/innocent"))
-	innocent, offsets := tr.event, tr.offsets
-	for i := range uint64(totalLimit / (3 * entrySize)) {
-		tr.tracker.Add(&Event{Kind: ConnectStarted, Conn: 100 + i, Cgroup: 100 + i, Owner: 99})
-	}
-	tr.event, tr.offsets = innocent, offsets
-	tr.rows = nil
-	tr.response(reply("200"))
-	tr.want("http GET /innocent -> ok 200")
-}
-
-func TestTotalLimit(t *testing.T) {
-	tr := newTrace(t, Server)
-	tr.request(get("/innocent"))
-	innocent, offsets := tr.event, tr.offsets
+	tr.request(get("/oldest"))
 	line := "GET /" + strings.Repeat("a", 60000)
 	for i := range uint64(2 * totalLimit / len(line)) {
-		tr.event.Conn, tr.event.Cgroup = 100+i, 100+i%8
+		tr.event.Conn, tr.offsets = 100+i, [2]uint64{}
 		tr.request(line)
 	}
 	if tr.tracker.size > totalLimit {
 		t.Errorf("the Tracker holds %d bytes, want at most %d", tr.tracker.size, totalLimit)
 	}
-	tr.event, tr.offsets = innocent, offsets
-	tr.response(reply("200"))
-	tr.want("http GET /innocent -> ok 200")
-}
-
-// Each flooding owner holds only lookups, and more than the innocent one.
-func TestLookupsDisplaceNoSmallerOwner(t *testing.T) {
-	tr := newTrace(t, Client)
-	tr.request(get("/innocent"))
-	innocent, offsets := tr.event, tr.offsets
-	for owner := range uint64(totalLimit/lookupLimit + 2) {
-		tr.event.Cgroup = 100 + owner
-		for i := range lookupLimit / lookupSize {
-			tr.dns(100, 1, fmt.Sprint("name", i))
-		}
+	if len(tr.rows) == 0 || tr.rows[0].Route != "/oldest" || tr.rows[0].Status != StatusMemory {
+		t.Fatalf("the first of %d rows is not the oldest request with the status %q", len(tr.rows), StatusMemory)
 	}
-	tr.event, tr.offsets, tr.rows = innocent, offsets, nil
-	tr.request(strings.Repeat(get("/more"), 20))
-	if len(tr.rows) == 0 || tr.tracker.size > totalLimit {
-		t.Errorf("the Tracker holds %d bytes, and has reported %d evictions", tr.tracker.size, len(tr.rows))
-	}
-	for _, r := range tr.rows {
-		if r.Protocol != "dns" || r.Status != StatusMemory {
-			t.Fatalf("making room gave the row %+v, want only evicted lookups", r)
-		}
-	}
+	tr.event.Conn, tr.offsets = 99, [2]uint64{}
+	tr.request(get("/newest"))
 	tr.rows = nil
 	tr.response(reply("200"))
-	tr.want("http GET /innocent -> ok 200")
+	tr.want("http GET /newest -> ok 200")
+}
+
+func TestLookupsAreLimited(t *testing.T) {
+	tr := newTrace(t, Client)
+	for i := range maxLookups + 1 {
+		tr.dns(100, 1, fmt.Sprint("name", i))
+	}
+	if len(tr.rows) != 1 || tr.rows[0].Status != StatusMemory {
+		t.Errorf("got %d rows, want one with the status %q", len(tr.rows), StatusMemory)
+	}
 }
