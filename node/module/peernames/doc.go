@@ -6,7 +6,7 @@
 // present and previous owner, and a row gets the names of the one that had it at the row's
 // time, or NULL.
 //
-// A block with a new address waits for the answer, for half a second at most. Each namespace
-// has a rate of addresses and a share of that waiting, so a pod that scans the network costs
-// only its own namespace its names.
+// A block with a new address waits for the answer, for half a second at most. All blocks
+// together wait for a tenth of the time at most, so a pod that calls many addresses, such as a
+// crawler, does not stall the modules.
 package peernames

@@ -145,5 +145,5 @@ func (l *Lookup) Warnings() []string {
 	case l.resolver.err != nil:
 		return []string{fmt.Sprintf(rowproto.PeerWarning+"cannot look them up on the servers: %v", l.resolver.err)}
 	}
-	return []string{fmt.Sprintf(rowproto.PeerWarning+"the servers were slow, or a namespace used more than %d new addresses a second", unknownRate)}
+	return []string{rowproto.PeerWarning + "the servers were slow, or the node's pods used too many new addresses"}
 }

@@ -169,40 +169,38 @@ func TestNoGuessWithoutServers(t *testing.T) {
 	})
 }
 
-func TestScanCostsOnlyItsNamespace(t *testing.T) {
+func TestScanDoesNotStallModule(t *testing.T) {
 	runTest(t, func(t *testing.T, f *fixture) {
 		const length = time.Minute
 		var waited time.Duration
 		next := netip.MustParseAddr("172.16.0.0")
-		for began, step := time.Now(), 0; time.Since(began) < length; step++ {
+		for began := time.Now(); time.Since(began) < length; {
 			var scanned []string
-			for range 100 {
+			for range 400 {
 				next = next.Next()
 				scanned = append(scanned, next.String()+":22")
 			}
 			before := time.Now()
-			f.name("evil/scanner", 0, scanned...)
+			f.name("shop/crawler", 0, scanned...)
 			waited += time.Since(before)
-			if step%20 == 0 {
-				addr := fmt.Sprint("10.0.0.", step/20)
-				f.set(addr, &nodev1.PeerOwner{Namespace: "data", Workload: "db"})
-				f.want("shop/web", 0, addr+":80", "data/db/")
-			}
 			time.Sleep(50 * time.Millisecond)
 		}
-		f.change(func() {
-			if limit := unknownRate*(burstSeconds+61) + 100; f.queries > limit || waited > length/waitDivisor+waitBurst+maxWait {
-				t.Errorf("the scan made %d queries and delayed the module by %s", f.queries, waited)
-			}
-		})
+		if waited > length/waitDivisor+waitBurst+maxWait {
+			t.Errorf("the scan delayed the module by %s", waited)
+		}
+		f.resolver.mu.Lock()
+		if n := len(f.resolver.entries); n > maxEntries {
+			t.Errorf("the cache has %d entries", n)
+		}
+		f.resolver.mu.Unlock()
 		if !slices.ContainsFunc(f.Warnings(), func(w string) bool { return strings.Contains(w, "new addresses") }) {
 			t.Errorf("warnings = %q", f.Warnings())
 		}
 		time.Sleep(time.Minute)
 		f.resolver.mu.Lock()
 		defer f.resolver.mu.Unlock()
-		if n := len(f.resolver.scopes); n > 0 {
-			t.Errorf("%d namespaces remain in the cache", n)
+		if n := len(f.resolver.entries); n > 0 {
+			t.Errorf("%d addresses remain in the cache", n)
 		}
 	})
 }

@@ -23,14 +23,12 @@ const (
 	// A new pod may send before the servers know its address, so for reportLag an address
 	// without an owner is asked for every retryAge.
 	reportLag, retryAge = 10 * time.Second, 250 * time.Millisecond
-	// idleAge is the age at which an answer is dropped. With the rates, it bounds the cache.
+	// idleAge is the age at which an answer is dropped.
 	idleAge = 5 * time.Second
 
-	// The addresses per second that a namespace may ask for, without and with a known owner.
-	// The bursts are those of burstSeconds.
-	unknownRate, knownRate, burstSeconds = 200, 1000, 5
-	// The rows of a namespace may delay a module for one part in waitDivisor of the time, and
-	// run ahead of that by waitBurst.
+	// maxEntries bounds the cache and the queue.
+	maxEntries = 16384
+	// Rows may wait for one part in waitDivisor of the time, and run ahead of that by waitBurst.
 	waitDivisor, waitBurst = 10, 2 * time.Second
 
 	// callRate limits the calls per second, and maxQueries is the servers' limit for one.
@@ -47,27 +45,25 @@ type Resolver struct {
 	resolve ResolveFunc
 	wake    chan struct{} // signals a queue that is not empty
 
-	mu     sync.Mutex
-	scopes map[string]*scope // guarded by mu; by namespace
-	queue  []*entry          // guarded by mu
+	mu      sync.Mutex
+	entries map[query]*entry // guarded by mu
+	queue   []*entry         // guarded by mu
+	// waitedUntil is when the waiting so far is within its part of the time. mu guards it.
+	waitedUntil time.Time
 	// answered is closed and replaced after each call, and err is that call's. mu guards both.
 	answered chan struct{}
 	err      error
 }
 
-// A scope holds the addresses that the rows of one namespace have asked for.
-type scope struct {
-	namespace      string
-	entries        map[netip.Addr]*entry
-	unknown, known *rate.Limiter
-	// paidUntil is when the delays so far are within the namespace's share.
-	paidUntil time.Time
+// A query is an address in the rows of a namespace. The answer depends on both.
+type query struct {
+	namespace string
+	addr      netip.Addr
 }
 
 // An entry is what is known about an address.
 type entry struct {
-	scope   *scope
-	addr    netip.Addr
+	query
 	created time.Time
 	queued  bool // also while its call is in progress
 
@@ -78,7 +74,7 @@ type entry struct {
 
 // New returns a Resolver. The caller must call [Resolver.Run].
 func New(resolve ResolveFunc) *Resolver {
-	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), scopes: make(map[string]*scope), answered: make(chan struct{})}
+	return &Resolver{resolve: resolve, wake: make(chan struct{}, 1), entries: make(map[query]*entry), answered: make(chan struct{})}
 }
 
 // Run asks the servers for the queued addresses until ctx is done.
@@ -110,7 +106,7 @@ func (r *Resolver) ask(ctx context.Context) {
 	}
 	req := new(nodev1.ResolvePeersRequest)
 	for _, e := range batch {
-		req.Queries = append(req.Queries, &nodev1.PeerQuery{Namespace: e.scope.namespace, Address: e.addr.AsSlice()})
+		req.Queries = append(req.Queries, &nodev1.PeerQuery{Namespace: e.namespace, Address: e.addr.AsSlice()})
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -150,39 +146,21 @@ func (r *Resolver) prune() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for namespace, s := range r.scopes {
-		maps.DeleteFunc(s.entries, func(_ netip.Addr, e *entry) bool { return !e.queued && now.Sub(e.sent) > idleAge })
-		if len(s.entries) == 0 && s.paidUntil.Before(now) {
-			delete(r.scopes, namespace)
-		}
-	}
+	maps.DeleteFunc(r.entries, func(_ query, e *entry) bool { return !e.queued && now.Sub(e.sent) > idleAge })
 }
 
 // findLocked returns the entry for an address, and queues it if its answer is missing or
-// about to expire. It returns nil if the namespace may not ask for another address.
+// about to expire. It returns nil if the cache is full.
 func (r *Resolver) findLocked(namespace []byte, addr netip.Addr, now time.Time) *entry {
-	s := r.scopes[string(namespace)]
-	if s == nil {
-		s = &scope{
-			namespace: string(namespace), entries: make(map[netip.Addr]*entry),
-			unknown: rate.NewLimiter(unknownRate, burstSeconds*unknownRate), known: rate.NewLimiter(knownRate, burstSeconds*knownRate),
-		}
-		r.scopes[s.namespace] = s
-	}
-	e := s.entries[addr]
-	if e != nil && !e.isDue(now) {
+	e := r.entries[query{string(namespace), addr}]
+	switch {
+	case e == nil && len(r.entries) == maxEntries:
+		return nil
+	case e == nil:
+		e = &entry{query: query{string(namespace), addr}, created: now}
+		r.entries[e.query] = e
+	case !e.isDue(now):
 		return e
-	}
-	budget := s.unknown
-	if e != nil && e.hasOwner() {
-		budget = s.known
-	}
-	if !budget.AllowN(now, 1) {
-		return e
-	}
-	if e == nil {
-		e = &entry{scope: s, addr: addr, created: now}
-		s.entries[addr] = e
 	}
 	e.queued, r.queue = true, append(r.queue, e)
 	r.signal()
@@ -223,11 +201,10 @@ func (e *entry) findOwner(at time.Time) *nodev1.PeerOwner {
 
 // mayWaitLocked reports whether a row should wait for the answer about e, which may be nil.
 func (r *Resolver) mayWaitLocked(e *entry, now time.Time) bool {
-	return e != nil && e.queued && r.err == nil && e.scope.paidUntil.Sub(now) < waitDivisor*waitBurst
+	return e != nil && e.queued && r.err == nil && r.waitedUntil.Sub(now) < waitDivisor*waitBurst
 }
 
-// awaitLocked waits until the entries have answers, or for limit, and charges their namespaces.
-// It releases mu meanwhile.
+// awaitLocked waits until the entries have answers, or for limit. It releases mu meanwhile.
 func (r *Resolver) awaitLocked(entries []*entry, limit time.Duration) {
 	began := time.Now()
 	timeout := time.NewTimer(limit)
@@ -242,10 +219,6 @@ func (r *Resolver) awaitLocked(entries []*entry, limit time.Duration) {
 		}
 		r.mu.Lock()
 	}
-	now, charged := time.Now(), make(map[*scope]bool)
-	for _, e := range entries {
-		if s := e.scope; !charged[s] {
-			s.paidUntil, charged[s] = now.Add(max(s.paidUntil.Sub(now), 0)+waitDivisor*now.Sub(began)), true
-		}
-	}
+	now := time.Now()
+	r.waitedUntil = now.Add(max(r.waitedUntil.Sub(now), 0) + waitDivisor*now.Sub(began))
 }
