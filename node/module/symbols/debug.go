@@ -25,8 +25,6 @@ const (
 	debugDir = "/usr/lib/debug"
 	// Origin stands for the directory of the mapped file in [Request.Path].
 	Origin = "$ORIGIN"
-	// maxSteps limits the components of a path, including those of its symbolic links.
-	maxSteps = 128
 	// maxChecksummed limits the size of a debug file that only its checksum identifies.
 	maxChecksummed = 1 << 30
 )
@@ -115,7 +113,7 @@ func describes(debug io.ReaderAt, size int64, program *elfFile, largeScans *rate
 func (b *Binary) DebugPaths() []string { return b.f.listDebugPaths() }
 
 // UseDebugFile makes Find search a debug file too, and reports whether it belongs to b. The
-// caller must limit the reads, and trust the debug file: anyone can make one that seems to belong.
+// caller must trust the debug file: anyone can make one that seems to belong.
 func (b *Binary) UseDebugFile(r io.ReaderAt, size int64) bool {
 	if !describes(r, size, b.f, rate.NewLimiter(rate.Inf, 0)) {
 		return false
@@ -133,12 +131,21 @@ func openDebug(dir string, r Request) (*os.File, error) {
 	// After chroot, both links begin with the path of the new root.
 	root, _ := os.Readlink(dir + "/root")
 	parent := strings.TrimPrefix(mapped[:max(strings.LastIndexByte(mapped, '/'), 0)], strings.TrimSuffix(root, "/"))
-	w := walk{dir: dir}
-	defer w.leave(0)
-	if err := w.follow(strings.Replace(r.Path, Origin, parent, 1)); err != nil {
+	rootHandle, err := unix.Open(dir+"/root", unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
 		return nil, err
 	}
-	handle := w.handles[len(w.handles)-1]
+	defer unix.Close(rootHandle)
+	// Neither ".." nor a link may leave the root of the process.
+	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
+	handle, err := unix.Openat2(rootHandle, strings.Replace(r.Path, Origin, parent, 1), how)
+	if errors.Is(err, unix.EAGAIN) {
+		return nil, errStuck // a rename has disturbed the lookup, and the caller tries again later
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(handle)
 	var mount unix.Statfs_t
 	// /proc/kcore is an ELF file.
 	if err := unix.Fstatfs(handle, &mount); err != nil || fsutil.IsKernelFileSystem(&mount) {
@@ -155,71 +162,4 @@ func openDebug(dir string, r Request) (*os.File, error) {
 		return nil, errors.Join(ErrNotELF, f.Close())
 	}
 	return f, nil
-}
-
-// A walk resolves a path in the root of the process in dir. Unlike openat2, it checks each
-// file system before it looks up a name there.
-type walk struct {
-	dir string
-	// handles holds O_PATH descriptors, from the root to the current file.
-	handles []int
-	checked uint64 // a mount ID
-}
-
-func (w *walk) follow(path string) error {
-	if _, err := w.enter(unix.AT_FDCWD, w.dir+"/root", 0); err != nil {
-		return err
-	}
-	for rest, steps := strings.Split(path, "/"), 0; len(rest) > 0; steps++ {
-		name, depth := rest[0], len(w.handles)
-		rest = rest[1:]
-		switch {
-		case steps == maxSteps:
-			return unix.ELOOP
-		case name == "" || name == ".":
-			continue
-		case name == "..":
-			w.leave(max(depth-1, 1))
-			continue
-		}
-		target, err := w.enter(w.handles[depth-1], name, unix.O_NOFOLLOW)
-		if err != nil {
-			return err
-		}
-		if strings.HasPrefix(target, "/") {
-			depth = 1
-		}
-		if target != "" {
-			w.leave(depth)
-			rest = append(strings.Split(target, "/"), rest...)
-		}
-	}
-	return nil
-}
-
-// enter appends a file to w.handles, and returns its target if it is a symbolic link.
-func (w *walk) enter(parent int, name string, flags int) (target string, err error) {
-	handle, err := unix.Openat(parent, name, unix.O_PATH|unix.O_CLOEXEC|flags, 0)
-	if err != nil {
-		return "", err
-	}
-	w.handles = append(w.handles, handle)
-	stat, err := statHandle(handle)
-	if err == nil && stat.Mnt_id != w.checked {
-		w.checked, err = stat.Mnt_id, checkFileSystem(w.dir, stat)
-	}
-	if err != nil || stat.Mode&unix.S_IFMT != unix.S_IFLNK {
-		return "", err
-	}
-	buf := make([]byte, unix.PathMax)
-	n, err := unix.Readlinkat(handle, "", buf)
-	return string(buf[:max(n, 0)]), err
-}
-
-// leave closes all but the first depth handles.
-func (w *walk) leave(depth int) {
-	for _, handle := range w.handles[depth:] {
-		unix.Close(handle)
-	}
-	w.handles = w.handles[:depth]
 }

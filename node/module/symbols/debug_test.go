@@ -8,10 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
 
 // split builds a stripped program, and its debug file in another directory.
@@ -73,9 +70,6 @@ func TestDebugRequestsOpenNoSecrets(t *testing.T) {
 		if err := open(path); !errors.Is(err, ErrNotELF) {
 			t.Errorf("open %s: %v, want a refusal", path, err)
 		}
-	}
-	if err := open(strings.Repeat("/.", maxSteps) + program); !errors.Is(err, unix.ELOOP) {
-		t.Errorf("open a long path: %v", err)
 	}
 }
 

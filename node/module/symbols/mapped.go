@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-var errUserFileSystem = errors.New("files on FUSE and on other file systems that a user may control are not read")
+var errUserFileSystem = errors.New("files on FUSE and on unknown file systems are not read")
 
 // openMapped opens a mapped ELF file of the process in dir. It uses no path that the
 // process can influence, so it also finds deleted files and files in containers.
@@ -75,50 +75,34 @@ func checkFileSystem(dir string, stat *unix.Statx_t) error {
 	if stat.Dev_major != 0 || unix.Mkdev(0, stat.Dev_minor) == memfdDevice() {
 		return nil // only administrators can mount block devices
 	}
-	// After chroot, a process no longer lists the mount that it is on.
-	id := fmt.Sprint(stat.Mnt_id)
-	m, err := findMount(func(m mount) bool { return m.id == id }, dir, "/proc/1", "/proc/self")
-	switch {
-	case err != nil:
-		return err
-	case strings.HasPrefix(m.kind, "fuse"):
+	kind, err := findMountType(dir, stat.Mnt_id)
+	if strings.HasPrefix(kind, "fuse") {
 		return errUserFileSystem
-	case m.kind != "overlay":
-		return nil
-	}
-	// In a user namespace, any user can put an overlay on top of FUSE. The overlays of
-	// container runtimes are also mounted on the host.
-	theirs, err := os.Readlink(dir + "/ns/user")
-	if ours, _ := os.Readlink("/proc/self/ns/user"); err == nil && theirs != ours {
-		_, err = findMount(func(other mount) bool { return other.device == m.device }, "/proc/1", "/proc/self")
 	}
 	return err
 }
 
-type mount struct{ id, device, kind string }
-
-// findMount returns the first matching mount of the processes in dirs.
-func findMount(match func(mount) bool, dirs ...string) (m mount, err error) {
-	for _, dir := range dirs {
-		found := false
+// findMountType returns the file system type of a mount of the process in dir.
+func findMountType(dir string, id uint64) (kind string, err error) {
+	prefix := fmt.Appendf(nil, "%d ", id)
+	// After chroot, a process no longer lists the mount that it is on.
+	for _, dir := range []string{dir, "/proc/1", "/proc/self"} {
 		err = cmp.Or(err, scanList(dir+"/mountinfo", func(line []byte) bool {
 			// 36 35 0:52 / /mnt rw shared:1 - overlay overlay rw
-			before, after, _ := bytes.Cut(line, []byte(" - "))
-			kind, _, whole := bytes.Cut(after, []byte(" "))
-			if fields := strings.SplitN(string(before), " ", 4); whole && len(fields) == 4 {
-				m = mount{fields[0], fields[2], string(kind)}
-				found = match(m)
+			if bytes.HasPrefix(line, prefix) {
+				_, after, _ := strings.Cut(string(line), " - ")
+				kind, _, _ = strings.Cut(after, " ")
 			}
-			return !found
+			return kind == ""
 		}))
-		if found {
-			return m, nil
+		if kind != "" {
+			return kind, nil
 		}
 	}
 	if errors.Is(err, unix.EINVAL) { // a zombie has no mounts
 		err = ErrGone
 	}
-	return m, cmp.Or(err, errUserFileSystem)
+	return "", cmp.Or(err, errUserFileSystem)
 }
 
 // memfdDevice returns the device of files in memory, which no process lists as a mount.

@@ -10,7 +10,6 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,16 +19,10 @@ import (
 const (
 	openTimeout = time.Second
 	// A call that outlasts openTimeout keeps a thread until the kernel returns. Further
-	// requests fail at once for its process, and at these counts for its owner and for
-	// all processes.
-	maxStuckPerOwner, maxStuck = 4, 256
+	// requests fail at once for its process, and at maxStuck such calls for all processes.
+	maxStuck = 256
 	// maxMappings limits the executable mappings of a process.
 	maxMappings = 4096
-	// A copy of a longer mapping keeps this many bytes of its start and end, which hold the
-	// numbers and the file's base name. That limits a copy of all mappings to 2 MiB.
-	lineHead, lineTail = 128, 288
-	// maxListSize limits the bytes read from a list of mappings or mounts.
-	maxListSize = 32 << 20
 )
 
 // A Table recognizes these errors by their text.
@@ -79,10 +72,10 @@ type Opener struct {
 
 // A call is a request in progress.
 type call struct {
-	dir, owner string
-	done       chan struct{}
-	file       *os.File
-	err        error
+	dir  string
+	done chan struct{}
+	file *os.File
+	err  error
 }
 
 // Open returns the requested file, which the caller must close. It trusts neither
@@ -168,24 +161,16 @@ func (o *Opener) runBounded(dir string, open func() (*os.File, error)) (*os.File
 func (o *Opener) admit(dir string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.stuck) == 0 {
-		return true
-	}
-	owner, owned := readOwner(dir), 0
 	for c := range o.stuck {
 		if c.dir == dir {
 			return false
 		}
-		if c.owner == owner {
-			owned++
-		}
 	}
-	return owned < maxStuckPerOwner && len(o.stuck) < maxStuck
+	return len(o.stuck) < maxStuck
 }
 
 // abandon counts c as stuck until it returns.
 func (o *Opener) abandon(c *call) {
-	c.owner = readOwner(c.dir)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.stuck == nil {
@@ -203,16 +188,6 @@ func (o *Opener) abandon(c *call) {
 	}()
 }
 
-// readOwner identifies the user and cgroup of a process. Neither file takes a lock
-// that the process can hold.
-func readOwner(dir string) string {
-	status, _ := os.ReadFile(dir + "/status")
-	cgroup, _ := os.ReadFile(dir + "/cgroup")
-	_, user, _ := strings.Cut(string(status), "\nUid:\t")
-	user, _, _ = strings.Cut(user, "\t")
-	return user + " " + string(cgroup)
-}
-
 // scanList calls visit with the start of each line of a file until it returns false.
 func scanList(path string, visit func(line []byte) bool) error {
 	f, err := os.Open(path)
@@ -220,12 +195,9 @@ func scanList(path string, visit func(line []byte) bool) error {
 		return err
 	}
 	defer f.Close()
-	limited := &io.LimitedReader{R: f, N: maxListSize}
-	for lines, continued := bufio.NewReader(limited), false; ; {
+	for lines, continued := bufio.NewReader(f), false; ; {
 		line, more, err := lines.ReadLine()
 		switch {
-		case limited.N == 0:
-			return fmt.Errorf("%s is too large", path)
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
@@ -243,10 +215,6 @@ func copyMaps(dir string) (*os.File, error) {
 	count := 0
 	err := scanList(dir+"/maps", func(line []byte) bool {
 		if _, mode, _ := bytes.Cut(line, []byte(" ")); len(mode) > 2 && mode[2] == 'x' {
-			if len(line) > lineHead+lineTail {
-				text = append(append(text, line[:lineHead]...), "..."...)
-				line = line[len(line)-lineTail:]
-			}
 			text = append(append(text, line...), '\n')
 			count++
 		}

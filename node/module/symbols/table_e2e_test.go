@@ -136,8 +136,7 @@ func TestContainerFileSystems(t *testing.T) {
 		return
 	}
 	p := start(t, "unshare", "-Urm", "sh", "-c", overlay, dir, t.TempDir())
-	p.expect(`first\+0x\w+`, p.hidden)
-	p.expectWarning("a user may control")
+	p.expect("hidden", p.hidden)
 }
 
 func TestAddressSpaceChanges(t *testing.T) {

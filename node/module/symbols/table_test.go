@@ -33,13 +33,13 @@ func TestOpenerLimitsStuckCalls(t *testing.T) {
 		var o Opener
 		release := make(chan struct{})
 		hang := func() (*os.File, error) { <-release; return nil, ErrGone }
-		for i := range 100 {
+		for i := range 3 * maxStuck {
 			if _, err := o.runBounded(strconv.Itoa(i/2), hang); !errors.Is(err, errStuck) {
 				t.Fatalf("runBounded() = %v, want %v", err, errStuck)
 			}
 		}
-		if !o.admit("/proc/self") || len(o.stuck) != maxStuckPerOwner {
-			t.Errorf("another owner is refused, or %d calls are stuck", len(o.stuck))
+		if len(o.stuck) != maxStuck {
+			t.Errorf("%d calls are stuck", len(o.stuck))
 		}
 		close(release)
 		synctest.Wait()

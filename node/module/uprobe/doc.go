@@ -17,7 +17,7 @@
 // writer until the probes are gone. As other containers may share the inode, offsets come only
 // from its own bytes or from a debug file of the host.
 //
-// Containers control these files. Paths cannot leave the container's root, only
-// regular files are opened, and reads are limited in size and rate. The kernel holds up
+// Containers control these files. Paths cannot leave the container's root, and only
+// regular files are opened. The kernel holds up
 // every fork while it visits the mappings of a probed file, so uprobes trust the node's pods.
 package uprobe

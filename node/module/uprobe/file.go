@@ -4,7 +4,6 @@ package uprobe
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -18,7 +17,6 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
-	"golang.org/x/time/rate"
 
 	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
@@ -81,16 +79,15 @@ type file struct {
 }
 
 // locate finds the functions of the probes, which must be those of f.binary.
-func (f *file) locate(ctx context.Context, reads *rate.Limiter, probes []*Probe) {
-	meter := func(source *os.File) io.ReaderAt { return &meteredReader{ctx: ctx, file: source, shared: reads} }
-	f.sites, f.results = locate(meter(f.source), func(path string, use func(io.ReaderAt, int64)) {
+func (f *file) locate(probes []*Probe) {
+	f.sites, f.results = locate(f.source, func(path string, use func(io.ReaderAt, int64)) {
 		debug, err := f.openDebug(path)
 		if err != nil {
 			return // most files have none
 		}
 		defer debug.Close()
 		if st, err := readStamp(debug); err == nil {
-			use(meter(debug), int64(st.size))
+			use(debug, int64(st.size))
 		}
 	}, probes)
 	if matchesRunning(f.binary) {
@@ -247,10 +244,6 @@ func sameInode(a, b *file) (bool, error) {
 	if a.stamp == b.stamp || a.stamp.size != b.stamp.size {
 		return a.stamp == b.stamp, nil
 	}
-	// Mapping a hole there would allocate a page that this process pays for, and the pod keeps.
-	if isOnTmpfs(a.source) || isOnTmpfs(b.source) {
-		return a.stamp.device == b.stamp.device && a.stamp.inode == b.stamp.inode, nil
-	}
 	for range 5 {
 		before, err1 := readFrame(a.source)
 		other, err2 := readFrame(b.source)
@@ -263,12 +256,6 @@ func sameInode(a, b *file) (bool, error) {
 		}
 	}
 	return false, errors.New("identify inode: page frame numbers are unavailable")
-}
-
-func isOnTmpfs(f *os.File) bool {
-	var stat unix.Statfs_t
-	_ = control(f, func(fd int) { _ = unix.Fstatfs(fd, &stat) }) // readFrame reports a closed file
-	return stat.Type == unix.TMPFS_MAGIC
 }
 
 // readFrame returns the number of the physical page that caches the start of f, or 0.

@@ -15,9 +15,7 @@ import (
 
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
-	"golang.org/x/time/rate"
 
-	"trivet/node/module/symbols"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/wait"
 )
@@ -82,23 +80,6 @@ func TestUnsafeKernelGetsNoReturnProbes(t *testing.T) {
 	call()
 	if entries, returns := takeEntries(), takeReturns(); entries != 1 || returns != 0 {
 		t.Errorf("one call gave %d entries and %d returns, want 1 and 0", entries, returns)
-	}
-}
-
-func TestLongPathsAreNotKept(t *testing.T) {
-	dir := t.TempDir() + strings.Repeat("/"+strings.Repeat("d", 250), 14)
-	check(t, os.MkdirAll(dir, 0o755))
-	compileEcho(t, dir+"/app")
-	cmd := exec.Command(dir + "/app")
-	startEcho(t, cmd)()
-	list, err := new(symbols.Opener).Open(symbols.Request{Kind: symbols.KindMaps, PID: uint32(cmd.Process.Pid)})
-	check(t, err)
-	defer list.Close()
-	var text bytes.Buffer
-	_, err = text.ReadFrom(list)
-	check(t, err)
-	if line, _, _ := strings.Cut(text.String(), "\n"); len(line) > 512 || !strings.HasSuffix(line, "d/app") {
-		t.Errorf("the first mapping is %q", line)
 	}
 }
 
@@ -184,8 +165,7 @@ func TestProbesOfOneFileAreLimited(t *testing.T) {
 	}
 }
 
-// A file gets a new stamp from chmod, and is attached anew after each writer.
-func TestChangingFilesAreNotKept(t *testing.T) {
+func TestProblemsOfOneContainerAreLimited(t *testing.T) {
 	needs.Root(t)
 	path := t.TempDir() + "/app"
 	compileEcho(t, path)
@@ -196,7 +176,7 @@ func TestChangingFilesAreNotKept(t *testing.T) {
 	check(t, err)
 	s := &Set{
 		probes: []*Probe{probe}, binaries: map[string][]*Probe{Running: {probe}}, wildcards: []string{Running}, self: self,
-		reads: rate.NewLimiter(rate.Inf, 0), readers: make(chan struct{}, 1), files: make(map[*file]int),
+		readers: make(chan struct{}, 1), files: make(map[*file]int),
 	}
 	n := &namespace{set: s, running: make(map[key]*use)}
 	defer n.releaseAll()
@@ -208,28 +188,8 @@ func TestChangingFilesAreNotKept(t *testing.T) {
 		startEcho(t, cmd)()
 		pids = append(pids, cmd.Process.Pid)
 	}
-	for round := range 6 {
-		for i := range files {
-			before, err := statLink(fmt.Sprint(path, i))
-			check(t, err)
-			wait.Until(t, "the change time moves", func() bool {
-				check(t, os.Chmod(fmt.Sprint(path, i), 0o755))
-				now, _ := statLink(fmt.Sprint(path, i))
-				return now != before
-			})
-		}
-		if round > 3 {
-			for _, f := range s.listFiles() {
-				s.discard(f) // as for a writer
-			}
-		}
-		n.readProcesses(t.Context(), pids)
-		references := 0
-		for _, count := range s.files {
-			references += count
-		}
-		if len(n.running) != files || references != files || len(n.runningProblems) != maxMatches {
-			t.Errorf("round %d: %d files have %d uses, %d references and %d problems", round, files, len(n.running), references, len(n.runningProblems))
-		}
+	n.readProcesses(t.Context(), pids)
+	if len(n.running) != files || len(n.runningProblems) != maxMatches {
+		t.Errorf("%d files have %d uses and %d problems", files, len(n.running), len(n.runningProblems))
 	}
 }

@@ -4,25 +4,15 @@ package uprobe
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 
-	"golang.org/x/time/rate"
-
 	"trivet/node/module/symbols"
 )
 
 const (
-	// The files of a Set share readRate bytes per second, so that a stream of huge files
-	// takes only a part of a core. A library needs some kilobytes, and a large Go program 10 MB.
-	readRate, readBurst = 128 << 20, 1 << 30
-	// minRead is the cost of a system call, in bytes.
-	minRead = 4 << 10
-	// maxFileReads limits the bytes read from one file.
-	maxFileReads = 1 << 30
 	// maxFunctionSize limits the code that is decoded.
 	maxFunctionSize = 1 << 20
 	// maxFileSites limits the probes of one file. Kernels before 6.6 remove about ten a
@@ -55,26 +45,6 @@ type sites struct {
 	// hijack makes the kernel replace the return address there, and run the program when
 	// the function returns.
 	hijack bool
-}
-
-// A meteredReader bounds the work that a hostile file can cause.
-type meteredReader struct {
-	ctx    context.Context
-	file   io.ReaderAt
-	shared *rate.Limiter
-	total  int
-}
-
-func (r *meteredReader) ReadAt(p []byte, offset int64) (int, error) {
-	cost := max(len(p), minRead)
-	r.total += cost
-	if r.total > maxFileReads {
-		return 0, fmt.Errorf("searching the file exceeds %d MiB of reads", maxFileReads>>20)
-	}
-	if err := r.shared.WaitN(r.ctx, cost); err != nil {
-		return 0, err
-	}
-	return r.file.ReadAt(p, offset)
 }
 
 // A debugOpener passes the content of a possible debug file to use, if there is such a file.

@@ -59,7 +59,6 @@ type namespace struct {
 	listings listings
 	held     map[key]*file // found by name
 	running  map[key]*use
-	lostFile bool // a discarded file has left running since the last scan
 
 	// These are guarded by Set.mu.
 	lastScan                  time.Time // when scans last had room

@@ -149,8 +149,7 @@ func (n *namespace) takeMissed() bool {
 // of all members if it may not know some of them. count is the number of earlier scans.
 func (n *namespace) updateRunning(ctx context.Context, members []int, count int) {
 	retry, sweep := count%searchEvery == 0, count%sweepEvery == 0
-	incomplete := count == 0 || n.lostFile || (retry && n.takeMissed())
-	n.lostFile = false
+	incomplete := count == 0 || (retry && n.takeMissed())
 	var failed []int
 	for k, u := range n.running {
 		switch {
@@ -256,29 +255,9 @@ func (n *namespace) holdMapped(ctx context.Context, name string, k key, r symbol
 	return n.set.acquire(ctx, &file{binary: k.binary, source: source, stamp: k.stamp, name: name})
 }
 
-// forgetReplaced drops the earlier use of f, to which a pod can give any number of stamps, and
-// those of discarded files. A namespace thus has no more uses with a file than the Set has files.
-func (n *namespace) forgetReplaced(f *file) {
-	n.set.mu.Lock()
-	defer n.set.mu.Unlock()
-	for k, u := range n.running {
-		_, listed := n.set.files[u.file]
-		switch {
-		case u.file == nil:
-		case !listed:
-			delete(n.running, k)
-			n.lostFile = true
-		case u.file == f:
-			delete(n.running, k)
-			n.set.files[f]-- // the caller has another reference
-		}
-	}
-}
-
 // remember keeps u if it holds a file, or a problem that there is room for.
 func (n *namespace) remember(k key, u *use) {
 	if u.file != nil {
-		n.forgetReplaced(u.file)
 		n.running[k] = u
 		return
 	}

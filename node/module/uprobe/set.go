@@ -17,7 +17,6 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
@@ -84,7 +83,6 @@ type Set struct {
 	self      *file // this program
 	ignored   ignoreList
 	opener    symbols.Opener
-	reads     *rate.Limiter
 	cancel    context.CancelFunc
 	watchers  sync.WaitGroup
 	done      chan struct{}
@@ -116,7 +114,7 @@ func Attach(ctx context.Context, probes []*Probe) (*Set, error) {
 	}
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Set{
-		probes: probes, self: self, binaries: make(map[string][]*Probe), reads: rate.NewLimiter(readRate, readBurst),
+		probes: probes, self: self, binaries: make(map[string][]*Probe),
 		cancel: cancel, done: make(chan struct{}), namespaces: make(map[string]*namespace), files: make(map[*file]int),
 		readers: make(chan struct{}, maxReaders),
 	}
@@ -290,7 +288,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 
 	// A large file must not hold up other containers.
 	probes := s.binaries[candidate.binary]
-	candidate.locate(ctx, s.reads, probes)
+	candidate.locate(probes)
 	if len(candidate.results) == 0 {
 		// Other containers have the same key, so the bytes must have been those of the stamp.
 		if candidate.checkUnchanged() == nil {
