@@ -27,9 +27,6 @@ type group struct {
 	// owner is provisional until the group is settled.
 	owner   *owner
 	settled bool
-	// inherited is set by inheritOwner. Such a group has no name, and its parent is the nearest
-	// ancestor that is not inherited.
-	inherited bool
 	// enclosing is set for the cgroup of PID 1 and its ancestors, which may be a container
 	// of another runtime, as in kind.
 	enclosing bool
@@ -55,18 +52,13 @@ func (g *group) hasSuffix(suffix string) bool {
 // unprivileged user chose it.
 func (g *group) inheritOwner() bool {
 	p := g.parent
-	if p == nil || !p.settled || g.inherited {
+	if p == nil || !p.settled {
 		return g.settled
 	}
 	inContainer := p.owner.instance != ""
 	userChosen := p.Delegated && !p.enclosing
 	if inContainer || userChosen {
 		g.owner, g.settled, g.Delegated = p.owner, true, true
-		// Its creator can make any number of them, and ended tasks keep theirs.
-		g.Name, g.inherited = "", true
-		if p.inherited {
-			g.parent = p.parent
-		}
 	}
 	return g.settled
 }

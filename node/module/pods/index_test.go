@@ -195,25 +195,3 @@ func TestDeepCgroupIsSearchedOnce(t *testing.T) {
 	}
 	m.expect(0, 2, 2, "?")
 }
-
-func TestEndedTasksKeepNoChainsOfCgroups(t *testing.T) {
-	const processes = 100
-	m := newModel(t, map[string]string{"a": "/pods/a"})
-	chain := strings.Repeat("/"+strings.Repeat("x", 255), 25)
-	for pid := uint32(2); pid < 2+processes; pid++ {
-		m.start(pid, 1, fmt.Sprint("/pods/a/", pid, chain))
-		m.end(pid, 1, 3)
-		if pid > processes/2 { // the others come before their container is known
-			m.expect(0, pid, 2, "a")
-		}
-	}
-	m.sweepGroups()
-	names := 0
-	for _, g := range m.cgroups.byID {
-		names += len(g.Name)
-	}
-	if n := len(m.cgroups.byID); n > processes+3 || names > 10 {
-		t.Errorf("%d ended processes keep %d cgroups with %d bytes of names", processes, n, names)
-	}
-	m.expect(m.mkdir("/pods/a/2"+chain), 0, 2, "a")
-}

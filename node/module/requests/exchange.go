@@ -52,7 +52,7 @@ type exchange struct {
 	// auxiliary marks a login or another step that gets a row only if it fails.
 	auxiliary bool
 	reported  bool
-	// statementSize is what the connection is charged for the statement, in bytes.
+	// statementSize is what the connection counts for the statement, in bytes.
 	statementSize int
 
 	// step and count belong to the decoder.

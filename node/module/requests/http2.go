@@ -180,7 +180,7 @@ func (half *http2Half) decodeBlock(h *headers) error {
 		}
 		half.table.SetEmitFunc(h.add)
 	}
-	// The decoder refuses any update beyond the size that is charged.
+	// The decoder refuses any update beyond the size that is counted.
 	half.tableSize = max(half.tableSize, findTableSize(half.block))
 	half.table.SetAllowedMaxDynamicTableSize(uint32(half.tableSize))
 	_, err := half.table.Write(half.block)

@@ -23,7 +23,7 @@ const (
 	inodeOffset = 4 + idSize + 16
 )
 
-// maxSockets limits the replies to one request, since a pod chooses their number.
+// maxSockets limits the replies to one request.
 const maxSockets = 32 << 10
 
 var errTooManySockets = fmt.Errorf("the pod has more than %d such sockets", maxSockets)

@@ -282,19 +282,3 @@ func TestCloseIdle(t *testing.T) {
 		t.Errorf("caller read %v, want EOF", err)
 	}
 }
-
-// A pod can hide a socket from the node, or lock its filter.
-func TestSocketKeepsNoMapsOfAClosedWatcher(t *testing.T) {
-	f := newFixture(t, "127.0.0.1")
-	f.watch()
-	info, err := f.watcher.kernel.Records.Info()
-	f.must(err)
-	id, _ := info.ID()
-	f.watcher.Close()
-	f.pass(f.caller, f.server, request)
-	wait.Until(t, "the kernel has freed the ring", func() bool {
-		m, err := ebpf.NewMapFromID(id)
-		m.Close()
-		return errors.Is(err, os.ErrNotExist)
-	})
-}

@@ -65,7 +65,6 @@ type Watcher struct {
 		Wanted  *ebpf.Map     `ebpf:"trivet_wanted"`
 		Records *ebpf.Map     `ebpf:"trivet_records"`
 	}
-	slot    *slot
 	reader  *ringbuf.Reader
 	record  ringbuf.Record
 	callers map[uint64]*caller
@@ -92,9 +91,6 @@ func NewWatcher() (*Watcher, error) {
 		return nil, fmt.Errorf("load socket filter: %w", err)
 	}
 	w.reader, err = ringbuf.NewReader(w.kernel.Records)
-	if err == nil {
-		w.slot, err = takeSlot(w.kernel.Filter)
-	}
 	if err != nil {
 		w.Close()
 		return nil, fmt.Errorf("load socket filter: %w", err)
@@ -106,10 +102,6 @@ func NewWatcher() (*Watcher, error) {
 func (w *Watcher) Close() {
 	if w.reader != nil {
 		_ = w.reader.Close()
-	}
-	if w.slot != nil {
-		w.slot.release()
-		w.slot = nil
 	}
 	k := w.kernel
 	_, _, _, _ = k.Filter.Close(), k.Records.Close(), k.Wanted.Close(), k.Watches.Close()
@@ -125,7 +117,7 @@ func (w *Watcher) Watch(s Socket, cookie uint64) error {
 		return fmt.Errorf("watch socket: %w", err)
 	}
 	w.callers[cookie] = new(caller)
-	return os.NewSyscallError("attach socket filter", unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, w.slot.filter.FD()))
+	return os.NewSyscallError("attach socket filter", unix.SetsockoptInt(int(s), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, w.kernel.Filter.FD()))
 }
 
 // Sample has the next segment of a watched socket reported, whatever its kind.
