@@ -5,8 +5,6 @@ package control
 import (
 	"context"
 	"log/slog"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -63,7 +61,7 @@ func (s *Stream) sync(ctx context.Context, conn *serverpool.Conn) error {
 		return err
 	}
 	hello := proto.CloneOf(s.Hello)
-	hello.Highest, hello.Deltas = s.Fences.Last().GetFence(), true
+	hello.Highest = s.Fences.Last().GetFence()
 	accepted, applied := make(chan uint64, 1), make(chan uint64)
 	sender.Go(func() { s.flushStates(ctx, accepted, applied) })
 	sender.Go(func() { s.sendReports(ctx, stream, hello, applied) })
@@ -134,13 +132,11 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 			s.OnConnected(false)
 		}
 	}()
-	for previous := new(nodev1.DesiredState); ; {
+	for {
 		desired, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		complete(desired, previous)
-		previous = desired // even if it is stale, because the next delta refers to it
 		switch err := s.Fences.Accept(desired); errs.Reason(err) {
 		case "":
 		case ReasonForeignCluster:
@@ -164,25 +160,4 @@ func (s *Stream) recvDesiredStates(stream nodesvc.NodeControl_SyncClient, server
 		}
 		accepted <- desired.GetFence().GetRevision()
 	}
-}
-
-// complete adds to desired what its delta, if it has one, leaves to the previous state.
-func complete(desired, previous *nodev1.DesiredState) {
-	delta := desired.GetDelta()
-	if delta == nil {
-		return
-	}
-	if delta.GetSameAgents() {
-		desired.Agents = previous.GetAgents()
-	}
-	replaced := map[string]bool{}
-	for _, id := range delta.GetEndedIntercepts() {
-		replaced[id] = true
-	}
-	for _, in := range desired.GetIntercepts() {
-		replaced[in.GetId()] = true
-	}
-	kept := slices.DeleteFunc(slices.Clone(previous.GetIntercepts()), func(in *nodev1.Intercept) bool { return replaced[in.GetId()] })
-	desired.Intercepts, desired.Delta = append(kept, desired.GetIntercepts()...), nil
-	slices.SortFunc(desired.Intercepts, func(a, b *nodev1.Intercept) int { return strings.Compare(a.GetId(), b.GetId()) })
 }

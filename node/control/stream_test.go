@@ -130,7 +130,7 @@ func TestReportsWorkloadsAndReceivesDesiredState(t *testing.T) {
 		t.Errorf("desired state mismatch (-want +got):\n%s", d)
 	}
 	st := f.manager.State()
-	hello := &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6", Deltas: true}
+	hello := &nodev1.NodeHello{Name: "node-a", BootId: "boot", Version: "1.0.0", StealBackend: "proxy", StealReason: "no root", Kernel: "6"}
 	if d := cmp.Diff(hello, st.Hellos[0], protocmp.Transform()); d != "" {
 		t.Errorf("hello (-want +got):\n%s", d)
 	}

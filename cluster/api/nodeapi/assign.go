@@ -4,7 +4,6 @@ package nodeapi
 
 import (
 	"cmp"
-	"iter"
 	"slices"
 	"sync"
 
@@ -16,6 +15,30 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 )
+
+// describeNode returns the desired state of a node without its fence.
+func describeNode(root *fsm.Root, node string, apiPort uint16) *nodev1.DesiredState {
+	out := &nodev1.DesiredState{
+		LogLevel: findLogLevel(root, settings.NodeLogLevel(node), settings.KeyLogLevel), ApiPort: uint32(apiPort),
+		// Even a drained node needs them, or it would end their connections before the grace period.
+		Intercepts: listIntercepts(root, node),
+	}
+	if row, _ := root.Node(node); row.GetDrain() != nil {
+		out.Drain = &nodev1.Drain{Id: row.GetDrain().GetId(), Grace: row.GetDrain().GetGrace()}
+	} else {
+		out.Agents = listAssignments(root, node)
+	}
+	return out
+}
+
+// fenceOf uses the term of the last applied entry, not the current term, so that servers with the
+// same state produce the same fence.
+func fenceOf(root *fsm.Root) *nodev1.Fence {
+	meta := root.Meta()
+	return &nodev1.Fence{
+		ClusterId: meta.GetClusterId(), RestoreEpoch: meta.GetRestoreEpoch(), Term: root.Position().Term, Revision: root.Revision(),
+	}
+}
 
 // listAssignments returns the agents that a node should run.
 func listAssignments(root *fsm.Root, node string) (out []*nodev1.AgentAssignment) {
@@ -52,48 +75,31 @@ func isReplaced(root *fsm.Root, w *commandv1.WorkloadRow, pod *commandv1.Pod) bo
 	return false
 }
 
-// listIntercepts returns the intercepts of the workloads that have a pod on node.
+// listIntercepts returns the intercepts of the workloads that have a pod on node, sorted by ID.
 func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
-	for w := range root.WorkloadsOn(node) {
-		out = appendIntercepts(out, root, node, w, root.InterceptsFor(w.GetNamespace(), w.GetName()))
-	}
-	return out
-}
-
-// maxPodsOnNode bounds the pods of a workload whose state each of its intercepts repeats. No node
-// runs that many, but any number can be bound to one.
-const maxPodsOnNode = 1024
-
-// appendIntercepts appends those of rows that node must know. They are intercepts of w.
-func appendIntercepts(
-	out []*nodev1.Intercept, root *fsm.Root, node string, w *commandv1.WorkloadRow, rows iter.Seq[*commandv1.InterceptRow],
-) []*nodev1.Intercept {
 	self, _ := root.Node(node)
-	// Kubernetes can schedule a pod on a node whose scope excludes it.
-	pods := slices.DeleteFunc(slices.Clone(fsm.PodsOn(w, node)), func(p *commandv1.Pod) bool {
-		return !root.MayHost(self.GetIdentity(), w.GetNamespace(), p.GetIp())
-	})
-	if len(pods) == 0 {
-		return out
-	}
-	pods = pods[:min(len(pods), maxPodsOnNode)]
-	ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
-	defaults := make(map[string]string) // containers, by Service
-	for row := range rows {
-		// The row of a revoked intercept remains only to inform its owner.
-		if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
+	for w := range root.WorkloadsOn(node) {
+		// Kubernetes can schedule a pod on a node whose scope excludes it.
+		pods := slices.DeleteFunc(slices.Clone(fsm.PodsOn(w, node)), func(p *commandv1.Pod) bool {
+			return !root.MayHost(self.GetIdentity(), w.GetNamespace(), p.GetIp())
+		})
+		if len(pods) == 0 {
 			continue
 		}
-		in := toIntercept(root, row, pods)
-		if in.GetContainer() == "" {
-			service := row.GetSpec().GetServiceName()
-			if _, known := defaults[service]; !known {
-				defaults[service] = ports().DefaultContainer(service, pods[0])
+		ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
+		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
+			// The row of a revoked intercept remains only to inform its owner.
+			if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
+				continue
 			}
-			in.DefaultContainer = defaults[service]
+			in := toIntercept(root, row, pods)
+			if in.GetContainer() == "" {
+				in.DefaultContainer = ports().DefaultContainer(row.GetSpec().GetServiceName(), pods[0])
+			}
+			out = append(out, in)
 		}
-		out = append(out, in)
 	}
+	slices.SortFunc(out, func(a, b *nodev1.Intercept) int { return cmp.Compare(a.GetId(), b.GetId()) })
 	return out
 }
 

@@ -4,8 +4,6 @@ package nodeapi
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 
 	"trivet/fsm"
@@ -65,41 +63,5 @@ func TestInterceptsStayWithinNodeScope(t *testing.T) {
 	}}})
 	if got := listIntercepts(f.Root(), "n"); len(got) != 0 {
 		t.Errorf("outside its scope, the node gets %v", got)
-	}
-}
-
-func TestNodeGetsOnlyChanges(t *testing.T) {
-	for deltas, want := range map[bool][]string{
-		true:  {"+alice:80", "+alice:81", "", "-alice:80"},
-		false: {"+alice:80", "+alice:80 +alice:81", "", "+alice:81"},
-	} {
-		f := newFixture(t)
-		f.intercept(80)
-		root, feed := f.Root(), newFeed("n", 0, deltas)
-		cursor := f.WatchFrom(root)
-		var got []string
-		send := func() {
-			batch := cursor.Next()
-			feed.note(root, batch)
-			root = batch.Root
-			state := feed.next(root)
-			var parts []string
-			for _, in := range state.GetIntercepts() {
-				parts = append(parts, "+"+in.GetId())
-			}
-			for _, id := range state.GetDelta().GetEndedIntercepts() {
-				parts = append(parts, "-"+id)
-			}
-			got = append(got, strings.Join(parts, " "))
-		}
-		send()
-		f.intercept(81)
-		send()
-		send()
-		f.apply("", &commandv1.Command{Op: &commandv1.Command_RemoveIntercept{RemoveIntercept: &commandv1.RemoveIntercept{Id: "alice:80"}}})
-		send()
-		if !slices.Equal(got, want) {
-			t.Errorf("with deltas=%t, the node got %q, want %q", deltas, got, want)
-		}
 	}
 }

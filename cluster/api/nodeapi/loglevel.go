@@ -3,7 +3,6 @@
 package nodeapi
 
 import (
-	"strings"
 	"time"
 
 	"trivet/fsm"
@@ -21,22 +20,6 @@ func findLogLevel(root *fsm.Root, keys ...string) *nodev1.LogLevel {
 	default:
 		return &nodev1.LogLevel{Level: l.Level, Until: l.Until.UnixNano()}
 	}
-}
-
-// affectsLogLevel reports whether a configuration key can set the level of a node or its agents.
-// Users can set those of their namespaces.
-func affectsLogLevel(root *fsm.Root, key, node string) bool {
-	rest, isAgents := strings.CutPrefix(key, settings.NamespaceLogLevel(""))
-	if !isAgents {
-		return settings.IsLogLevel(key)
-	}
-	namespace, _, _ := strings.Cut(rest, "/")
-	for w := range root.WorkloadsOn(node) {
-		if w.GetNamespace() == namespace {
-			return true
-		}
-	}
-	return false
 }
 
 // nextLevelExpiry returns when the first override in d expires, in Unix nanoseconds, or 0.

@@ -3,7 +3,7 @@
 // Package nodeapi implements trivet.node.v1.NodeControl.
 //
 // On the control stream, a node's hello and workload reports become Raft commands,
-// and the node receives its desired state, and after that each change of it. A server
+// and the node receives its desired state, and receives it again when it changes. A server
 // first catches up to the highest revision that the node has seen, so the desired
 // state never moves backward. The node acknowledges each state, and receives one after
 // every deletion of an intercept on its pods, so that a deletion can be confirmed.
@@ -21,6 +21,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
 	"trivet/cluster/auth/grants"
@@ -31,6 +32,7 @@ import (
 	"trivet/cluster/sessions"
 	"trivet/fsm"
 	"trivet/internal/errs"
+	"trivet/internal/settings"
 	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
@@ -116,7 +118,7 @@ func (s *Service) Sync(stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1
 
 	recvErr := make(chan error, 1)
 	go func() { recvErr <- s.recvLoop(ctx, stream) }()
-	err = s.sendLoop(ctx, stream, newFeed(caller.Name, s.cfg.Sessions.APIPort(), hello.GetDeltas()), recvErr)
+	err = s.sendLoop(ctx, stream, caller.Name, recvErr)
 	cancel()
 	return err
 }
@@ -221,29 +223,35 @@ func (s *Service) proposeWorkloads(ctx context.Context, r *nodev1.NodeReport) er
 
 // sendLoop sends the desired state on every change until the stream ends.
 func (s *Service) sendLoop(
-	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], f *feed, recvErr <-chan error,
+	ctx context.Context, stream grpc.BidiStreamingServer[nodev1.NodeReport, nodev1.DesiredState], node string, recvErr <-chan error,
 ) error {
 	root := s.cfg.Core.Root()
 	cursor := s.cfg.Core.WatchFrom(root)
 	isRelevant := func(root *fsm.Root, e fsm.Event) bool {
 		// An intercept that the node has may have been created anew for another workload.
-		wasHere := e.Table == fsm.TableIntercepts && affectsPods(root, fsm.Event{Old: e.Old}, f.node)
-		// A change of the configuration takes too long to judge here.
-		return wasHere || e.Table == fsm.TableConfig || affectsNode(root, e, f.node)
+		wasHere := e.Table == fsm.TableIntercepts && affectsPods(root, fsm.Event{Old: e.Old}, node)
+		return wasHere || affectsNode(root, e, node)
 	}
 	levelExpiry := time.NewTimer(0)
 	defer levelExpiry.Stop()
+	var sent *nodev1.DesiredState
+	// needsAck is set if even an equal state must be sent, for the node to acknowledge.
+	needsAck := true
 	for {
-		if _, ok := root.Node(f.node); !ok {
-			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", f.node).WithHint("reconnect")
+		if _, ok := root.Node(node); !ok {
+			return errs.Errorf(codes.Unavailable, "node %q is no longer registered", node).WithHint("reconnect")
 		}
-		if next := f.next(root); next != nil {
-			if err := stream.Send(next); err != nil {
+		state := describeNode(root, node, s.cfg.Sessions.APIPort())
+		state.Fence = sent.GetFence() // a new fence alone is no change
+		if needsAck || !proto.Equal(state, sent) {
+			state.Fence = fenceOf(root)
+			if err := stream.Send(state); err != nil {
 				return err
 			}
+			sent, needsAck = state, false
 		}
 		levelExpiry.Stop()
-		if until := nextLevelExpiry(f.last); until != 0 {
+		if until := nextLevelExpiry(sent); until != 0 {
 			// When this override expires, another one may apply.
 			levelExpiry.Reset(time.Until(time.Unix(0, until)))
 		}
@@ -251,10 +259,9 @@ func (s *Service) sendLoop(
 		case err := <-recvErr:
 			return err
 		case <-levelExpiry.C:
-			f.stale = true
 		case <-cursor.WaitFor(isRelevant):
 			batch := cursor.Next()
-			f.note(root, batch)
+			needsAck = batch.Resync || deletesIntercept(batch.Events, node, root, batch.Root)
 			root = batch.Root
 		case <-ctx.Done():
 			return ctx.Err()
@@ -270,7 +277,7 @@ func affectsNode(root *fsm.Root, e fsm.Event, node string) bool {
 	case fsm.TableNodes:
 		return e.Key == node
 	case fsm.TableConfig:
-		return affectsLogLevel(root, e.Key, node)
+		return settings.IsLogLevel(e.Key)
 	default:
 		return affectsPods(root, e, node)
 	}

@@ -189,7 +189,7 @@ func (x Intercept_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Intercept_State.Descriptor instead.
 func (Intercept_State) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10, 0}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{9, 0}
 }
 
 // Kind is the mechanism of a probe.
@@ -254,7 +254,7 @@ func (x Probe_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Probe_Kind.Descriptor instead.
 func (Probe_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{25, 0}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24, 0}
 }
 
 // Fence orders desired states by restore epoch, then term, then revision. A node
@@ -431,9 +431,7 @@ type NodeHello struct {
 	// Whether the node's debug service is enabled.
 	Debug bool `protobuf:"varint,11,opt,name=debug,proto3" json:"debug,omitempty"`
 	// How long the node keeps module rows, in nanoseconds. Zero means a day.
-	RowRetention int64 `protobuf:"varint,12,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
-	// Whether the node understands DesiredState.delta.
-	Deltas        bool `protobuf:"varint,13,opt,name=deltas,proto3" json:"deltas,omitempty"`
+	RowRetention  int64 `protobuf:"varint,12,opt,name=row_retention,json=rowRetention,proto3" json:"row_retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -550,13 +548,6 @@ func (x *NodeHello) GetRowRetention() int64 {
 		return x.RowRetention
 	}
 	return 0
-}
-
-func (x *NodeHello) GetDeltas() bool {
-	if x != nil {
-		return x.Deltas
-	}
-	return false
 }
 
 // Workloads wraps a list so that an empty list differs from an absent one.
@@ -913,9 +904,7 @@ type DesiredState struct {
 	// that is missing has ended. They name secret sessions, so nodes do not store them.
 	Intercepts []*Intercept `protobuf:"bytes,5,rep,name=intercepts,proto3" json:"intercepts,omitempty"`
 	// The loopback port of the API for applications in the pods that ask for it, or 0.
-	ApiPort uint32 `protobuf:"varint,6,opt,name=api_port,json=apiPort,proto3" json:"api_port,omitempty"`
-	// If set, intercepts has only those that differ from the stream's previous state.
-	Delta         *Delta `protobuf:"bytes,7,opt,name=delta,proto3" json:"delta,omitempty"`
+	ApiPort       uint32 `protobuf:"varint,6,opt,name=api_port,json=apiPort,proto3" json:"api_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -992,68 +981,6 @@ func (x *DesiredState) GetApiPort() uint32 {
 	return 0
 }
 
-func (x *DesiredState) GetDelta() *Delta {
-	if x != nil {
-		return x.Delta
-	}
-	return nil
-}
-
-// Delta completes a DesiredState that omits what has not changed.
-type Delta struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The IDs of the previous state's intercepts that have ended.
-	EndedIntercepts []string `protobuf:"bytes,1,rep,name=ended_intercepts,json=endedIntercepts,proto3" json:"ended_intercepts,omitempty"`
-	// Whether the agents are omitted, because they are those of the previous state.
-	SameAgents    bool `protobuf:"varint,2,opt,name=same_agents,json=sameAgents,proto3" json:"same_agents,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Delta) Reset() {
-	*x = Delta{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Delta) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Delta) ProtoMessage() {}
-
-func (x *Delta) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Delta.ProtoReflect.Descriptor instead.
-func (*Delta) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *Delta) GetEndedIntercepts() []string {
-	if x != nil {
-		return x.EndedIntercepts
-	}
-	return nil
-}
-
-func (x *Delta) GetSameAgents() bool {
-	if x != nil {
-		return x.SameAgents
-	}
-	return false
-}
-
 // Intercept is an intercept of one port.
 type Intercept struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1117,7 +1044,7 @@ type Intercept struct {
 
 func (x *Intercept) Reset() {
 	*x = Intercept{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1056,7 @@ func (x *Intercept) String() string {
 func (*Intercept) ProtoMessage() {}
 
 func (x *Intercept) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1069,7 @@ func (x *Intercept) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Intercept.ProtoReflect.Descriptor instead.
 func (*Intercept) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Intercept) GetId() string {
@@ -1342,7 +1269,7 @@ type Catch struct {
 
 func (x *Catch) Reset() {
 	*x = Catch{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1281,7 @@ func (x *Catch) String() string {
 func (*Catch) ProtoMessage() {}
 
 func (x *Catch) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1294,7 @@ func (x *Catch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Catch.ProtoReflect.Descriptor instead.
 func (*Catch) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Catch) GetStatuses() []string {
@@ -1397,7 +1324,7 @@ type GrpcTunnel struct {
 
 func (x *GrpcTunnel) Reset() {
 	*x = GrpcTunnel{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1336,7 @@ func (x *GrpcTunnel) String() string {
 func (*GrpcTunnel) ProtoMessage() {}
 
 func (x *GrpcTunnel) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1349,7 @@ func (x *GrpcTunnel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrpcTunnel.ProtoReflect.Descriptor instead.
 func (*GrpcTunnel) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GrpcTunnel) GetRoundtripLatency() int64 {
@@ -1455,7 +1382,7 @@ type AgentReport struct {
 
 func (x *AgentReport) Reset() {
 	*x = AgentReport{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1394,7 @@ func (x *AgentReport) String() string {
 func (*AgentReport) ProtoMessage() {}
 
 func (x *AgentReport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1407,7 @@ func (x *AgentReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentReport.ProtoReflect.Descriptor instead.
 func (*AgentReport) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AgentReport) GetAgent() *Agent {
@@ -1531,7 +1458,7 @@ type Agent struct {
 
 func (x *Agent) Reset() {
 	*x = Agent{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1470,7 @@ func (x *Agent) String() string {
 func (*Agent) ProtoMessage() {}
 
 func (x *Agent) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1483,7 @@ func (x *Agent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Agent.ProtoReflect.Descriptor instead.
 func (*Agent) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Agent) GetNamespace() string {
@@ -1637,7 +1564,7 @@ type ContainerExport struct {
 
 func (x *ContainerExport) Reset() {
 	*x = ContainerExport{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1576,7 @@ func (x *ContainerExport) String() string {
 func (*ContainerExport) ProtoMessage() {}
 
 func (x *ContainerExport) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1589,7 @@ func (x *ContainerExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerExport.ProtoReflect.Descriptor instead.
 func (*ContainerExport) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ContainerExport) GetEnvironment() map[string]string {
@@ -1697,7 +1624,7 @@ type AgentSession struct {
 
 func (x *AgentSession) Reset() {
 	*x = AgentSession{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +1636,7 @@ func (x *AgentSession) String() string {
 func (*AgentSession) ProtoMessage() {}
 
 func (x *AgentSession) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +1649,7 @@ func (x *AgentSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentSession.ProtoReflect.Descriptor instead.
 func (*AgentSession) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AgentSession) GetId() string {
@@ -1743,7 +1670,7 @@ type EndAgentRequest struct {
 
 func (x *EndAgentRequest) Reset() {
 	*x = EndAgentRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1682,7 @@ func (x *EndAgentRequest) String() string {
 func (*EndAgentRequest) ProtoMessage() {}
 
 func (x *EndAgentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1695,7 @@ func (x *EndAgentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAgentRequest.ProtoReflect.Descriptor instead.
 func (*EndAgentRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EndAgentRequest) GetSessionId() string {
@@ -1787,7 +1714,7 @@ type EndAgentResponse struct {
 
 func (x *EndAgentResponse) Reset() {
 	*x = EndAgentResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1726,7 @@ func (x *EndAgentResponse) String() string {
 func (*EndAgentResponse) ProtoMessage() {}
 
 func (x *EndAgentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1739,7 @@ func (x *EndAgentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAgentResponse.ProtoReflect.Descriptor instead.
 func (*EndAgentResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 // ReviewInterceptRequest reports the state of an intercept in one pod.
@@ -1840,7 +1767,7 @@ type ReviewInterceptRequest struct {
 
 func (x *ReviewInterceptRequest) Reset() {
 	*x = ReviewInterceptRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1779,7 @@ func (x *ReviewInterceptRequest) String() string {
 func (*ReviewInterceptRequest) ProtoMessage() {}
 
 func (x *ReviewInterceptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1792,7 @@ func (x *ReviewInterceptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewInterceptRequest.ProtoReflect.Descriptor instead.
 func (*ReviewInterceptRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReviewInterceptRequest) GetSessionId() string {
@@ -1933,7 +1860,7 @@ type ReviewInterceptResponse struct {
 
 func (x *ReviewInterceptResponse) Reset() {
 	*x = ReviewInterceptResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +1872,7 @@ func (x *ReviewInterceptResponse) String() string {
 func (*ReviewInterceptResponse) ProtoMessage() {}
 
 func (x *ReviewInterceptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +1885,7 @@ func (x *ReviewInterceptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewInterceptResponse.ProtoReflect.Descriptor instead.
 func (*ReviewInterceptResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 // LogLevel is a log level override.
@@ -1974,7 +1901,7 @@ type LogLevel struct {
 
 func (x *LogLevel) Reset() {
 	*x = LogLevel{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +1913,7 @@ func (x *LogLevel) String() string {
 func (*LogLevel) ProtoMessage() {}
 
 func (x *LogLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +1926,7 @@ func (x *LogLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLevel.ProtoReflect.Descriptor instead.
 func (*LogLevel) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LogLevel) GetLevel() string {
@@ -2037,7 +1964,7 @@ type AgentAssignment struct {
 
 func (x *AgentAssignment) Reset() {
 	*x = AgentAssignment{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +1976,7 @@ func (x *AgentAssignment) String() string {
 func (*AgentAssignment) ProtoMessage() {}
 
 func (x *AgentAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +1989,7 @@ func (x *AgentAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentAssignment.ProtoReflect.Descriptor instead.
 func (*AgentAssignment) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AgentAssignment) GetNamespace() string {
@@ -2124,7 +2051,7 @@ type PodSpec struct {
 
 func (x *PodSpec) Reset() {
 	*x = PodSpec{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2063,7 @@ func (x *PodSpec) String() string {
 func (*PodSpec) ProtoMessage() {}
 
 func (x *PodSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2076,7 @@ func (x *PodSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodSpec.ProtoReflect.Descriptor instead.
 func (*PodSpec) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PodSpec) GetKind() string {
@@ -2195,7 +2122,7 @@ type ContainerSpec struct {
 
 func (x *ContainerSpec) Reset() {
 	*x = ContainerSpec{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2134,7 @@ func (x *ContainerSpec) String() string {
 func (*ContainerSpec) ProtoMessage() {}
 
 func (x *ContainerSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2147,7 @@ func (x *ContainerSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerSpec.ProtoReflect.Descriptor instead.
 func (*ContainerSpec) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ContainerSpec) GetName() string {
@@ -2265,7 +2192,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2204,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2217,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Probe) GetKind() Probe_Kind {
@@ -2353,7 +2280,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2365,7 +2292,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2378,7 +2305,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VolumeMount) GetPath() string {
@@ -2430,7 +2357,7 @@ type AdmitClientRequest struct {
 
 func (x *AdmitClientRequest) Reset() {
 	*x = AdmitClientRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2442,7 +2369,7 @@ func (x *AdmitClientRequest) String() string {
 func (*AdmitClientRequest) ProtoMessage() {}
 
 func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2455,7 +2382,7 @@ func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientRequest.ProtoReflect.Descriptor instead.
 func (*AdmitClientRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AdmitClientRequest) GetSessionId() string {
@@ -2513,7 +2440,7 @@ type AdmitClientResponse struct {
 
 func (x *AdmitClientResponse) Reset() {
 	*x = AdmitClientResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2452,7 @@ func (x *AdmitClientResponse) String() string {
 func (*AdmitClientResponse) ProtoMessage() {}
 
 func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2465,7 @@ func (x *AdmitClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitClientResponse.ProtoReflect.Descriptor instead.
 func (*AdmitClientResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdmitClientResponse) GetCandidates() []string {
@@ -2564,7 +2491,7 @@ type ListPodOwnersRequest struct {
 
 func (x *ListPodOwnersRequest) Reset() {
 	*x = ListPodOwnersRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2503,7 @@ func (x *ListPodOwnersRequest) String() string {
 func (*ListPodOwnersRequest) ProtoMessage() {}
 
 func (x *ListPodOwnersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2516,7 @@ func (x *ListPodOwnersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodOwnersRequest.ProtoReflect.Descriptor instead.
 func (*ListPodOwnersRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 // ListPodOwnersResponse lists a node's Kubernetes pods.
@@ -2603,7 +2530,7 @@ type ListPodOwnersResponse struct {
 
 func (x *ListPodOwnersResponse) Reset() {
 	*x = ListPodOwnersResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2542,7 @@ func (x *ListPodOwnersResponse) String() string {
 func (*ListPodOwnersResponse) ProtoMessage() {}
 
 func (x *ListPodOwnersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2555,7 @@ func (x *ListPodOwnersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPodOwnersResponse.ProtoReflect.Descriptor instead.
 func (*ListPodOwnersResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListPodOwnersResponse) GetPods() []*PodOwner {
@@ -2655,7 +2582,7 @@ type PodOwner struct {
 
 func (x *PodOwner) Reset() {
 	*x = PodOwner{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2594,7 @@ func (x *PodOwner) String() string {
 func (*PodOwner) ProtoMessage() {}
 
 func (x *PodOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2607,7 @@ func (x *PodOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodOwner.ProtoReflect.Descriptor instead.
 func (*PodOwner) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PodOwner) GetNamespace() string {
@@ -2722,7 +2649,7 @@ type ResolvePeersRequest struct {
 
 func (x *ResolvePeersRequest) Reset() {
 	*x = ResolvePeersRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2661,7 @@ func (x *ResolvePeersRequest) String() string {
 func (*ResolvePeersRequest) ProtoMessage() {}
 
 func (x *ResolvePeersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2674,7 @@ func (x *ResolvePeersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeersRequest.ProtoReflect.Descriptor instead.
 func (*ResolvePeersRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResolvePeersRequest) GetQueries() []*PeerQuery {
@@ -2770,7 +2697,7 @@ type PeerQuery struct {
 
 func (x *PeerQuery) Reset() {
 	*x = PeerQuery{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +2709,7 @@ func (x *PeerQuery) String() string {
 func (*PeerQuery) ProtoMessage() {}
 
 func (x *PeerQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +2722,7 @@ func (x *PeerQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerQuery.ProtoReflect.Descriptor instead.
 func (*PeerQuery) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PeerQuery) GetNamespace() string {
@@ -2823,7 +2750,7 @@ type ResolvePeersResponse struct {
 
 func (x *ResolvePeersResponse) Reset() {
 	*x = ResolvePeersResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2762,7 @@ func (x *ResolvePeersResponse) String() string {
 func (*ResolvePeersResponse) ProtoMessage() {}
 
 func (x *ResolvePeersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2775,7 @@ func (x *ResolvePeersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvePeersResponse.ProtoReflect.Descriptor instead.
 func (*ResolvePeersResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ResolvePeersResponse) GetAnswers() []*PeerAnswer {
@@ -2873,7 +2800,7 @@ type PeerAnswer struct {
 
 func (x *PeerAnswer) Reset() {
 	*x = PeerAnswer{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +2812,7 @@ func (x *PeerAnswer) String() string {
 func (*PeerAnswer) ProtoMessage() {}
 
 func (x *PeerAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +2825,7 @@ func (x *PeerAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerAnswer.ProtoReflect.Descriptor instead.
 func (*PeerAnswer) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PeerAnswer) GetOwners() []*PeerOwner {
@@ -2937,7 +2864,7 @@ type PeerOwner struct {
 
 func (x *PeerOwner) Reset() {
 	*x = PeerOwner{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +2876,7 @@ func (x *PeerOwner) String() string {
 func (*PeerOwner) ProtoMessage() {}
 
 func (x *PeerOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +2889,7 @@ func (x *PeerOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerOwner.ProtoReflect.Descriptor instead.
 func (*PeerOwner) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PeerOwner) GetNamespace() string {
@@ -3020,7 +2947,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3032,7 +2959,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3045,7 +2972,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Drain) GetId() uint64 {
@@ -3075,7 +3002,7 @@ type DrainResult struct {
 
 func (x *DrainResult) Reset() {
 	*x = DrainResult{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3014,7 @@ func (x *DrainResult) String() string {
 func (*DrainResult) ProtoMessage() {}
 
 func (x *DrainResult) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3027,7 @@ func (x *DrainResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResult.ProtoReflect.Descriptor instead.
 func (*DrainResult) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DrainResult) GetId() uint64 {
@@ -3136,7 +3063,7 @@ type ReportHealthRequest struct {
 
 func (x *ReportHealthRequest) Reset() {
 	*x = ReportHealthRequest{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3075,7 @@ func (x *ReportHealthRequest) String() string {
 func (*ReportHealthRequest) ProtoMessage() {}
 
 func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3088,7 @@ func (x *ReportHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthRequest.ProtoReflect.Descriptor instead.
 func (*ReportHealthRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReportHealthRequest) GetProcess() string {
@@ -3212,7 +3139,7 @@ type TrafficSample struct {
 
 func (x *TrafficSample) Reset() {
 	*x = TrafficSample{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3151,7 @@ func (x *TrafficSample) String() string {
 func (*TrafficSample) ProtoMessage() {}
 
 func (x *TrafficSample) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3164,7 @@ func (x *TrafficSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficSample.ProtoReflect.Descriptor instead.
 func (*TrafficSample) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TrafficSample) GetDuration() int64 {
@@ -3273,7 +3200,7 @@ type InterceptCounts struct {
 
 func (x *InterceptCounts) Reset() {
 	*x = InterceptCounts{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3212,7 @@ func (x *InterceptCounts) String() string {
 func (*InterceptCounts) ProtoMessage() {}
 
 func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3225,7 @@ func (x *InterceptCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterceptCounts.ProtoReflect.Descriptor instead.
 func (*InterceptCounts) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *InterceptCounts) GetConnections() uint64 {
@@ -3345,7 +3272,7 @@ type ReportHealthResponse struct {
 
 func (x *ReportHealthResponse) Reset() {
 	*x = ReportHealthResponse{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3284,7 @@ func (x *ReportHealthResponse) String() string {
 func (*ReportHealthResponse) ProtoMessage() {}
 
 func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3297,7 @@ func (x *ReportHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHealthResponse.ProtoReflect.Descriptor instead.
 func (*ReportHealthResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 // HealthProblem is a failing check of a node.
@@ -3388,7 +3315,7 @@ type HealthProblem struct {
 
 func (x *HealthProblem) Reset() {
 	*x = HealthProblem{}
-	mi := &file_trivet_node_v1_node_proto_msgTypes[43]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3327,7 @@ func (x *HealthProblem) String() string {
 func (*HealthProblem) ProtoMessage() {}
 
 func (x *HealthProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_node_v1_node_proto_msgTypes[43]
+	mi := &file_trivet_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3340,7 @@ func (x *HealthProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProblem.ProtoReflect.Descriptor instead.
 func (*HealthProblem) Descriptor() ([]byte, []int) {
-	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_trivet_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HealthProblem) GetCheck() string {
@@ -3453,7 +3380,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x05hello\x18\x01 \x01(\v2\x19.trivet.node.v1.NodeHelloR\x05hello\x127\n" +
 	"\tworkloads\x18\x02 \x01(\v2\x19.trivet.node.v1.WorkloadsR\tworkloads\x125\n" +
 	"\adrained\x18\x03 \x01(\v2\x1b.trivet.node.v1.DrainResultR\adrained\x12+\n" +
-	"\x11accepted_revision\x18\x04 \x01(\x04R\x10acceptedRevision\"\xf3\x03\n" +
+	"\x11accepted_revision\x18\x04 \x01(\x04R\x10acceptedRevision\"\xdb\x03\n" +
 	"\tNodeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -3467,8 +3394,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\x06labels\x18\n" +
 	" \x03(\v2%.trivet.node.v1.NodeHello.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05debug\x18\v \x01(\bR\x05debug\x12#\n" +
-	"\rrow_retention\x18\f \x01(\x03R\frowRetention\x12\x16\n" +
-	"\x06deltas\x18\r \x01(\bR\x06deltas\x1a9\n" +
+	"\rrow_retention\x18\f \x01(\x03R\frowRetention\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
@@ -3498,7 +3424,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\rContainerPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
-	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\xdb\x02\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"\xae\x02\n" +
 	"\fDesiredState\x12+\n" +
 	"\x05fence\x18\x01 \x01(\v2\x15.trivet.node.v1.FenceR\x05fence\x127\n" +
 	"\x06agents\x18\x02 \x03(\v2\x1f.trivet.node.v1.AgentAssignmentR\x06agents\x125\n" +
@@ -3507,12 +3433,7 @@ const file_trivet_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"intercepts\x18\x05 \x03(\v2\x19.trivet.node.v1.InterceptR\n" +
 	"intercepts\x12\x19\n" +
-	"\bapi_port\x18\x06 \x01(\rR\aapiPort\x12+\n" +
-	"\x05delta\x18\a \x01(\v2\x15.trivet.node.v1.DeltaR\x05delta\"S\n" +
-	"\x05Delta\x12)\n" +
-	"\x10ended_intercepts\x18\x01 \x03(\tR\x0fendedIntercepts\x12\x1f\n" +
-	"\vsame_agents\x18\x02 \x01(\bR\n" +
-	"sameAgents\"\xb0\v\n" +
+	"\bapi_port\x18\x06 \x01(\rR\aapiPort\"\xb0\v\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
@@ -3760,7 +3681,7 @@ func file_trivet_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_trivet_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_trivet_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_trivet_node_v1_node_proto_goTypes = []any{
 	(ExistingConnections)(0),        // 0: trivet.node.v1.ExistingConnections
 	(PodState)(0),                   // 1: trivet.node.v1.PodState
@@ -3775,106 +3696,104 @@ var file_trivet_node_v1_node_proto_goTypes = []any{
 	(*Container)(nil),               // 10: trivet.node.v1.Container
 	(*ContainerPort)(nil),           // 11: trivet.node.v1.ContainerPort
 	(*DesiredState)(nil),            // 12: trivet.node.v1.DesiredState
-	(*Delta)(nil),                   // 13: trivet.node.v1.Delta
-	(*Intercept)(nil),               // 14: trivet.node.v1.Intercept
-	(*Catch)(nil),                   // 15: trivet.node.v1.Catch
-	(*GrpcTunnel)(nil),              // 16: trivet.node.v1.GrpcTunnel
-	(*AgentReport)(nil),             // 17: trivet.node.v1.AgentReport
-	(*Agent)(nil),                   // 18: trivet.node.v1.Agent
-	(*ContainerExport)(nil),         // 19: trivet.node.v1.ContainerExport
-	(*AgentSession)(nil),            // 20: trivet.node.v1.AgentSession
-	(*EndAgentRequest)(nil),         // 21: trivet.node.v1.EndAgentRequest
-	(*EndAgentResponse)(nil),        // 22: trivet.node.v1.EndAgentResponse
-	(*ReviewInterceptRequest)(nil),  // 23: trivet.node.v1.ReviewInterceptRequest
-	(*ReviewInterceptResponse)(nil), // 24: trivet.node.v1.ReviewInterceptResponse
-	(*LogLevel)(nil),                // 25: trivet.node.v1.LogLevel
-	(*AgentAssignment)(nil),         // 26: trivet.node.v1.AgentAssignment
-	(*PodSpec)(nil),                 // 27: trivet.node.v1.PodSpec
-	(*ContainerSpec)(nil),           // 28: trivet.node.v1.ContainerSpec
-	(*Probe)(nil),                   // 29: trivet.node.v1.Probe
-	(*VolumeMount)(nil),             // 30: trivet.node.v1.VolumeMount
-	(*AdmitClientRequest)(nil),      // 31: trivet.node.v1.AdmitClientRequest
-	(*AdmitClientResponse)(nil),     // 32: trivet.node.v1.AdmitClientResponse
-	(*ListPodOwnersRequest)(nil),    // 33: trivet.node.v1.ListPodOwnersRequest
-	(*ListPodOwnersResponse)(nil),   // 34: trivet.node.v1.ListPodOwnersResponse
-	(*PodOwner)(nil),                // 35: trivet.node.v1.PodOwner
-	(*ResolvePeersRequest)(nil),     // 36: trivet.node.v1.ResolvePeersRequest
-	(*PeerQuery)(nil),               // 37: trivet.node.v1.PeerQuery
-	(*ResolvePeersResponse)(nil),    // 38: trivet.node.v1.ResolvePeersResponse
-	(*PeerAnswer)(nil),              // 39: trivet.node.v1.PeerAnswer
-	(*PeerOwner)(nil),               // 40: trivet.node.v1.PeerOwner
-	(*Drain)(nil),                   // 41: trivet.node.v1.Drain
-	(*DrainResult)(nil),             // 42: trivet.node.v1.DrainResult
-	(*ReportHealthRequest)(nil),     // 43: trivet.node.v1.ReportHealthRequest
-	(*TrafficSample)(nil),           // 44: trivet.node.v1.TrafficSample
-	(*InterceptCounts)(nil),         // 45: trivet.node.v1.InterceptCounts
-	(*ReportHealthResponse)(nil),    // 46: trivet.node.v1.ReportHealthResponse
-	(*HealthProblem)(nil),           // 47: trivet.node.v1.HealthProblem
-	nil,                             // 48: trivet.node.v1.NodeHello.LabelsEntry
-	nil,                             // 49: trivet.node.v1.Container.EnvironmentEntry
-	nil,                             // 50: trivet.node.v1.Intercept.PodsEntry
-	nil,                             // 51: trivet.node.v1.Intercept.HeaderFiltersEntry
-	nil,                             // 52: trivet.node.v1.Intercept.MetadataEntry
-	nil,                             // 53: trivet.node.v1.Intercept.BypassingEntry
-	nil,                             // 54: trivet.node.v1.Agent.ContainersEntry
-	nil,                             // 55: trivet.node.v1.ContainerExport.EnvironmentEntry
-	nil,                             // 56: trivet.node.v1.Probe.HeadersEntry
-	nil,                             // 57: trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	nil,                             // 58: trivet.node.v1.TrafficSample.InterceptsEntry
+	(*Intercept)(nil),               // 13: trivet.node.v1.Intercept
+	(*Catch)(nil),                   // 14: trivet.node.v1.Catch
+	(*GrpcTunnel)(nil),              // 15: trivet.node.v1.GrpcTunnel
+	(*AgentReport)(nil),             // 16: trivet.node.v1.AgentReport
+	(*Agent)(nil),                   // 17: trivet.node.v1.Agent
+	(*ContainerExport)(nil),         // 18: trivet.node.v1.ContainerExport
+	(*AgentSession)(nil),            // 19: trivet.node.v1.AgentSession
+	(*EndAgentRequest)(nil),         // 20: trivet.node.v1.EndAgentRequest
+	(*EndAgentResponse)(nil),        // 21: trivet.node.v1.EndAgentResponse
+	(*ReviewInterceptRequest)(nil),  // 22: trivet.node.v1.ReviewInterceptRequest
+	(*ReviewInterceptResponse)(nil), // 23: trivet.node.v1.ReviewInterceptResponse
+	(*LogLevel)(nil),                // 24: trivet.node.v1.LogLevel
+	(*AgentAssignment)(nil),         // 25: trivet.node.v1.AgentAssignment
+	(*PodSpec)(nil),                 // 26: trivet.node.v1.PodSpec
+	(*ContainerSpec)(nil),           // 27: trivet.node.v1.ContainerSpec
+	(*Probe)(nil),                   // 28: trivet.node.v1.Probe
+	(*VolumeMount)(nil),             // 29: trivet.node.v1.VolumeMount
+	(*AdmitClientRequest)(nil),      // 30: trivet.node.v1.AdmitClientRequest
+	(*AdmitClientResponse)(nil),     // 31: trivet.node.v1.AdmitClientResponse
+	(*ListPodOwnersRequest)(nil),    // 32: trivet.node.v1.ListPodOwnersRequest
+	(*ListPodOwnersResponse)(nil),   // 33: trivet.node.v1.ListPodOwnersResponse
+	(*PodOwner)(nil),                // 34: trivet.node.v1.PodOwner
+	(*ResolvePeersRequest)(nil),     // 35: trivet.node.v1.ResolvePeersRequest
+	(*PeerQuery)(nil),               // 36: trivet.node.v1.PeerQuery
+	(*ResolvePeersResponse)(nil),    // 37: trivet.node.v1.ResolvePeersResponse
+	(*PeerAnswer)(nil),              // 38: trivet.node.v1.PeerAnswer
+	(*PeerOwner)(nil),               // 39: trivet.node.v1.PeerOwner
+	(*Drain)(nil),                   // 40: trivet.node.v1.Drain
+	(*DrainResult)(nil),             // 41: trivet.node.v1.DrainResult
+	(*ReportHealthRequest)(nil),     // 42: trivet.node.v1.ReportHealthRequest
+	(*TrafficSample)(nil),           // 43: trivet.node.v1.TrafficSample
+	(*InterceptCounts)(nil),         // 44: trivet.node.v1.InterceptCounts
+	(*ReportHealthResponse)(nil),    // 45: trivet.node.v1.ReportHealthResponse
+	(*HealthProblem)(nil),           // 46: trivet.node.v1.HealthProblem
+	nil,                             // 47: trivet.node.v1.NodeHello.LabelsEntry
+	nil,                             // 48: trivet.node.v1.Container.EnvironmentEntry
+	nil,                             // 49: trivet.node.v1.Intercept.PodsEntry
+	nil,                             // 50: trivet.node.v1.Intercept.HeaderFiltersEntry
+	nil,                             // 51: trivet.node.v1.Intercept.MetadataEntry
+	nil,                             // 52: trivet.node.v1.Intercept.BypassingEntry
+	nil,                             // 53: trivet.node.v1.Agent.ContainersEntry
+	nil,                             // 54: trivet.node.v1.ContainerExport.EnvironmentEntry
+	nil,                             // 55: trivet.node.v1.Probe.HeadersEntry
+	nil,                             // 56: trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	nil,                             // 57: trivet.node.v1.TrafficSample.InterceptsEntry
 }
 var file_trivet_node_v1_node_proto_depIdxs = []int32{
 	6,  // 0: trivet.node.v1.NodeReport.hello:type_name -> trivet.node.v1.NodeHello
 	7,  // 1: trivet.node.v1.NodeReport.workloads:type_name -> trivet.node.v1.Workloads
-	42, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
+	41, // 2: trivet.node.v1.NodeReport.drained:type_name -> trivet.node.v1.DrainResult
 	4,  // 3: trivet.node.v1.NodeHello.highest:type_name -> trivet.node.v1.Fence
-	48, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
+	47, // 4: trivet.node.v1.NodeHello.labels:type_name -> trivet.node.v1.NodeHello.LabelsEntry
 	8,  // 5: trivet.node.v1.Workloads.workloads:type_name -> trivet.node.v1.Workload
 	9,  // 6: trivet.node.v1.Workload.pods:type_name -> trivet.node.v1.Pod
 	10, // 7: trivet.node.v1.Pod.containers:type_name -> trivet.node.v1.Container
 	11, // 8: trivet.node.v1.Container.ports:type_name -> trivet.node.v1.ContainerPort
-	49, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
+	48, // 9: trivet.node.v1.Container.environment:type_name -> trivet.node.v1.Container.EnvironmentEntry
 	4,  // 10: trivet.node.v1.DesiredState.fence:type_name -> trivet.node.v1.Fence
-	26, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
-	25, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
-	41, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
-	14, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
-	13, // 15: trivet.node.v1.DesiredState.delta:type_name -> trivet.node.v1.Delta
-	2,  // 16: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
-	50, // 17: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
-	51, // 18: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
-	0,  // 19: trivet.node.v1.Intercept.existing:type_name -> trivet.node.v1.ExistingConnections
-	16, // 20: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
-	52, // 21: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
-	53, // 22: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
-	15, // 23: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
-	18, // 24: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
-	54, // 25: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
-	55, // 26: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
-	1,  // 27: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
-	19, // 28: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
-	27, // 29: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
-	25, // 30: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
-	28, // 31: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
-	29, // 32: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
-	30, // 33: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
-	3,  // 34: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
-	56, // 35: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
-	35, // 36: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
-	37, // 37: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
-	39, // 38: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
-	40, // 39: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
-	57, // 40: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
-	47, // 41: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
-	44, // 42: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
-	58, // 43: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
-	1,  // 44: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
-	19, // 45: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
-	45, // 46: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	25, // 11: trivet.node.v1.DesiredState.agents:type_name -> trivet.node.v1.AgentAssignment
+	24, // 12: trivet.node.v1.DesiredState.log_level:type_name -> trivet.node.v1.LogLevel
+	40, // 13: trivet.node.v1.DesiredState.drain:type_name -> trivet.node.v1.Drain
+	13, // 14: trivet.node.v1.DesiredState.intercepts:type_name -> trivet.node.v1.Intercept
+	2,  // 15: trivet.node.v1.Intercept.state:type_name -> trivet.node.v1.Intercept.State
+	49, // 16: trivet.node.v1.Intercept.pods:type_name -> trivet.node.v1.Intercept.PodsEntry
+	50, // 17: trivet.node.v1.Intercept.header_filters:type_name -> trivet.node.v1.Intercept.HeaderFiltersEntry
+	0,  // 18: trivet.node.v1.Intercept.existing:type_name -> trivet.node.v1.ExistingConnections
+	15, // 19: trivet.node.v1.Intercept.grpc_tunnel:type_name -> trivet.node.v1.GrpcTunnel
+	51, // 20: trivet.node.v1.Intercept.metadata:type_name -> trivet.node.v1.Intercept.MetadataEntry
+	52, // 21: trivet.node.v1.Intercept.bypassing:type_name -> trivet.node.v1.Intercept.BypassingEntry
+	14, // 22: trivet.node.v1.Intercept.catch:type_name -> trivet.node.v1.Catch
+	17, // 23: trivet.node.v1.AgentReport.agent:type_name -> trivet.node.v1.Agent
+	53, // 24: trivet.node.v1.Agent.containers:type_name -> trivet.node.v1.Agent.ContainersEntry
+	54, // 25: trivet.node.v1.ContainerExport.environment:type_name -> trivet.node.v1.ContainerExport.EnvironmentEntry
+	1,  // 26: trivet.node.v1.ReviewInterceptRequest.state:type_name -> trivet.node.v1.PodState
+	18, // 27: trivet.node.v1.ReviewInterceptRequest.container:type_name -> trivet.node.v1.ContainerExport
+	26, // 28: trivet.node.v1.AgentAssignment.spec:type_name -> trivet.node.v1.PodSpec
+	24, // 29: trivet.node.v1.AgentAssignment.log_level:type_name -> trivet.node.v1.LogLevel
+	27, // 30: trivet.node.v1.PodSpec.containers:type_name -> trivet.node.v1.ContainerSpec
+	28, // 31: trivet.node.v1.ContainerSpec.probes:type_name -> trivet.node.v1.Probe
+	29, // 32: trivet.node.v1.ContainerSpec.volumes:type_name -> trivet.node.v1.VolumeMount
+	3,  // 33: trivet.node.v1.Probe.kind:type_name -> trivet.node.v1.Probe.Kind
+	55, // 34: trivet.node.v1.Probe.headers:type_name -> trivet.node.v1.Probe.HeadersEntry
+	34, // 35: trivet.node.v1.ListPodOwnersResponse.pods:type_name -> trivet.node.v1.PodOwner
+	36, // 36: trivet.node.v1.ResolvePeersRequest.queries:type_name -> trivet.node.v1.PeerQuery
+	38, // 37: trivet.node.v1.ResolvePeersResponse.answers:type_name -> trivet.node.v1.PeerAnswer
+	39, // 38: trivet.node.v1.PeerAnswer.owners:type_name -> trivet.node.v1.PeerOwner
+	56, // 39: trivet.node.v1.PeerOwner.headless_services:type_name -> trivet.node.v1.PeerOwner.HeadlessServicesEntry
+	46, // 40: trivet.node.v1.ReportHealthRequest.problems:type_name -> trivet.node.v1.HealthProblem
+	43, // 41: trivet.node.v1.ReportHealthRequest.traffic:type_name -> trivet.node.v1.TrafficSample
+	57, // 42: trivet.node.v1.TrafficSample.intercepts:type_name -> trivet.node.v1.TrafficSample.InterceptsEntry
+	1,  // 43: trivet.node.v1.Intercept.PodsEntry.value:type_name -> trivet.node.v1.PodState
+	18, // 44: trivet.node.v1.Agent.ContainersEntry.value:type_name -> trivet.node.v1.ContainerExport
+	44, // 45: trivet.node.v1.TrafficSample.InterceptsEntry.value:type_name -> trivet.node.v1.InterceptCounts
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_trivet_node_v1_node_proto_init() }
@@ -3888,7 +3807,7 @@ func file_trivet_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_node_v1_node_proto_rawDesc), len(file_trivet_node_v1_node_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   55,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
