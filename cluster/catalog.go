@@ -23,7 +23,6 @@ func (s *Server) wireCatalog(svc *services) error {
 	if s.cfg.Kubernetes == nil {
 		reported := catalog.NewReported(s.engine)
 		s.catalog, s.tasks = reported, append(s.tasks, reported.Run)
-		svc.metrics.MustRegister(metrics.Catalog(&reported.Hub))
 		return nil
 	}
 	resolvConf, err := os.ReadFile("/etc/resolv.conf")
@@ -42,7 +41,7 @@ func (s *Server) wireCatalog(svc *services) error {
 	s.tasks = append(s.tasks, func(ctx context.Context) { egress.Run(ctx, svc.feeds, s.cfg.Kubernetes.Namespace) })
 	s.health.Add(egress.Check)
 	svc.placement = &diagnosis.Kubernetes{Namespace: s.cfg.Kubernetes.Namespace, ListNodes: inv.ListNodes}
-	svc.metrics.MustRegister(metrics.Catalog(&inv.Hub), metrics.Inventory(inv.Counts))
+	svc.metrics.MustRegister(metrics.Inventory(inv.Counts))
 	return nil
 }
 

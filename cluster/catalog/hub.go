@@ -6,10 +6,9 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 )
 
-// maxPending bounds the keys of a subscription. Beyond it, the subscriber rereads whole namespaces.
+// maxPending bounds the keys of a subscription. Beyond it, the subscriber rereads everything.
 const maxPending = 4096
 
 // A Topic selects changes. At most one field is set. The zero value selects all workloads.
@@ -24,9 +23,8 @@ type Topic struct {
 
 // A Hub delivers changes to subscriptions without blocking. The zero value is ready to use.
 type Hub struct {
-	mu        sync.Mutex
-	topics    map[Topic]map[*Subscription]bool // guarded by mu
-	overflows atomic.Uint64
+	mu     sync.Mutex
+	topics map[Topic]map[*Subscription]bool // guarded by mu
 }
 
 // A Subscription collects the changes of one topic.
@@ -53,20 +51,16 @@ func (h *Hub) Watch(topic Topic) *Subscription {
 	return s
 }
 
-// Publish announces that a workload may have changed or, if key has no name, any in its namespace.
+// Publish announces that a workload may have changed.
 func (h *Hub) Publish(key Key) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	whole := Key{Namespace: key.Namespace}
 	for _, topic := range []Topic{{}, {Namespace: key.Namespace}} {
 		for s := range h.topics[topic] {
-			switch {
-			case s.keys[whole]:
-			case len(s.keys) < maxPending:
+			if len(s.keys) < maxPending {
 				s.keys[key] = true
-			default:
-				s.keys[whole] = true
-				h.overflows.Add(1)
+			} else {
+				s.all = true
 			}
 			s.signal()
 		}
@@ -96,9 +90,6 @@ func (h *Hub) invalidateLocked(topic Topic) {
 	}
 }
 
-// Overflows returns how often a subscriber fell so far behind that it had to reread a namespace.
-func (h *Hub) Overflows() uint64 { return h.overflows.Load() }
-
 func (s *Subscription) signal() {
 	select {
 	case s.wake <- struct{}{}:
@@ -114,8 +105,8 @@ func (s *Subscription) Changed() <-chan struct{} {
 	return s.wake
 }
 
-// Take returns the keys that changed since the last call. A key without a name stands for its
-// namespace. If all is set, others may have changed too.
+// Take returns the keys that changed since the last call. If all is set, others may have
+// changed too.
 func (s *Subscription) Take() (keys []Key, all bool) {
 	if s == nil {
 		return nil, false

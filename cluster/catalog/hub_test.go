@@ -3,7 +3,6 @@
 package catalog
 
 import (
-	"slices"
 	"strconv"
 	"testing"
 )
@@ -14,8 +13,8 @@ func TestHubBoundsSlowSubscribers(t *testing.T) {
 	for i := range 2 * maxPending {
 		hub.Publish(Key{"a", strconv.Itoa(i)})
 	}
-	if keys, all := slow.Take(); len(keys) > maxPending+1 || !slices.Contains(keys, Key{Namespace: "a"}) || all || hub.Overflows() != 1 {
-		t.Errorf("got %d keys, all = %v, %d overflows; want a bounded set and one overflow", len(keys), all, hub.Overflows())
+	if keys, all := slow.Take(); len(keys) > maxPending || !all {
+		t.Errorf("got %d keys, all = %v; want a bounded set and all", len(keys), all)
 	}
 	if len(slow.Changed()) != 1 || len(other.Changed()) != 0 {
 		t.Error("want only the subscriber of the changed namespace to wake")

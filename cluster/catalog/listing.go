@@ -3,6 +3,7 @@
 package catalog
 
 import (
+	"maps"
 	"slices"
 
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -37,23 +38,10 @@ func (l *Listing) Get(key Key) (*commandv1.WorkloadRow, bool) {
 
 // Stale takes the results of [Subscription.Take], and returns the sorted keys that the caller
 // must get again. They include those of workloads that may have been deleted.
-func (l *Listing) Stale(changed []Key, all bool) (keys []Key) {
-	whole := make(map[string]bool)
-	for _, key := range changed {
-		if key.Name == "" {
-			whole[key.Namespace] = true
-		} else {
-			keys = append(keys, key)
-		}
-	}
-	if all || len(whole) > 0 {
-		isStale := func(namespace string) bool { return all || whole[namespace] }
-		keys = append(keys, l.catalog.Select(func(namespace string) bool { return isStale(namespace) && l.includes(namespace) })...)
-		for key := range l.listed {
-			if isStale(key.Namespace) {
-				keys = append(keys, key)
-			}
-		}
+func (l *Listing) Stale(changed []Key, all bool) []Key {
+	keys := slices.Clone(changed)
+	if all {
+		keys = slices.AppendSeq(l.catalog.Select(l.includes), maps.Keys(l.listed))
 	}
 	SortKeys(keys)
 	return slices.Compact(keys)

@@ -12,9 +12,6 @@ import (
 	"trivet/internal/kube"
 )
 
-// maxPageBytes bounds a list response. It exceeds etcd's limit for one object, 1.5 MiB.
-const maxPageBytes = 4 << 20
-
 // A Client is what the feeds of one process share. It is safe for concurrent use.
 type Client struct {
 	typed   *kube.Client
@@ -22,11 +19,7 @@ type Client struct {
 }
 
 // NewClient returns a Client. A feed that lists again briefly holds its objects twice.
-func NewClient(client *kube.Client) (*Client, error) {
-	typed, err := client.LimitResponses(maxPageBytes)
-	if err != nil {
-		return nil, err
-	}
+func NewClient(typed *kube.Client) (*Client, error) {
 	untyped, err := dynamic.NewForConfigAndClient(typed.Config(), typed.HTTP())
 	if err != nil {
 		return nil, fmt.Errorf("configure Kubernetes client: %w", err)
@@ -34,8 +27,7 @@ func NewClient(client *kube.Client) (*Client, error) {
 	return &Client{typed: typed, dynamic: untyped}, nil
 }
 
-// ListWatch returns the API of a resource in a namespace, or in all if that is empty. A list
-// that is larger than a page fails with an [net/http.MaxBytesError].
+// ListWatch returns the API of a resource in a namespace, or in all if that is empty.
 func (c *Client) ListWatch(r kube.Resource, namespace string) *cache.ListWatch {
 	if client := c.typed.REST(r); client != nil {
 		return cache.NewFilteredListWatchFromClient(client, r.Resource, namespace, func(*metav1.ListOptions) {})

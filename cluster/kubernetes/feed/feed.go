@@ -3,7 +3,6 @@ package feed
 import (
 	"context"
 	"errors"
-	"net/http"
 	"reflect"
 	"time"
 	"unicode/utf8"
@@ -28,10 +27,6 @@ const (
 	maxPageObjects = 500
 	// pageTimeout is the API server's default request timeout.
 	pageTimeout = time.Minute
-
-	// MaxNameBytes is the length of the longest name that a Feed keeps. Most kinds allow 253 bytes,
-	// but roles and bindings have no limit.
-	MaxNameBytes = 1 << 10
 )
 
 // A Feed follows one resource. Its functions are never called concurrently.
@@ -54,7 +49,7 @@ type Feed[T any] struct {
 // Run follows the API server until ctx is done. It retries all failures.
 func (f Feed[T]) Run(ctx context.Context, c *Client) {
 	ctx = klog.NewContext(ctx, klog.Logger{}) // Report sees every failure
-	s := &store[T]{feed: f, api: c.ListWatch(f.Resource, f.Namespace), pageObjects: maxPageObjects}
+	s := &store[T]{feed: f, api: c.ListWatch(f.Resource, f.Namespace)}
 	if f.Name != "" {
 		s.selector = "metadata.name=" + f.Name
 	}
@@ -70,8 +65,6 @@ type store[T any] struct {
 	feed     Feed[T]
 	api      *cache.ListWatch
 	selector string
-	// pageObjects shrinks when a page is too large, and then grows slowly.
-	pageObjects int64
 }
 
 // IsWatchListSemanticsUnSupported selects paged lists, which every API server supports.
@@ -84,7 +77,11 @@ type listed[T any] struct {
 }
 
 func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
-	page, err := s.fetchPage(ctx, opts.Continue)
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
+	defer cancel()
+	// With a resource version, the API server may ignore the limit or return stale objects.
+	opts = metav1.ListOptions{FieldSelector: s.selector, Limit: maxPageObjects, Continue: opts.Continue}
+	page, err := s.api.ListWithContext(ctx, opts)
 	if err != nil {
 		s.report("list", err)
 		// The pager answers an expired token with one more call, whose result it takes for the
@@ -104,22 +101,6 @@ func (s *store[T]) listPage(ctx context.Context, opts metav1.ListOptions) (runti
 	})
 }
 
-// fetchPage asks for fewer objects until they fit, because the API has no limit in bytes.
-func (s *store[T]) fetchPage(ctx context.Context, next string) (runtime.Object, error) {
-	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
-	defer cancel()
-	for {
-		// With a resource version, the API server may ignore the limit or return stale objects.
-		page, err := s.api.ListWithContext(ctx, metav1.ListOptions{FieldSelector: s.selector, Limit: s.pageObjects, Continue: next})
-		var tooLarge *http.MaxBytesError
-		if !errors.As(err, &tooLarge) || s.pageObjects == 1 {
-			s.pageObjects = min(s.pageObjects+s.pageObjects/8+1, maxPageObjects)
-			return page, err
-		}
-		s.pageObjects = max(s.pageObjects/4, 1)
-	}
-}
-
 func (s *store[T]) openWatch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
 	opts.FieldSelector = s.selector
 	w, err := s.api.WatchWithContext(ctx, opts)
@@ -136,7 +117,7 @@ func (s *store[T]) report(verb string, err error) {
 // trim converts an object. It returns nil for one that is not kept.
 func (s *store[T]) trim(item runtime.Object) *T {
 	// Roles and bindings can have any name. A repaired one would no longer identify its object.
-	if name := nameOf(item).Name; len(name) > MaxNameBytes || !utf8.ValidString(name) {
+	if !utf8.ValidString(nameOf(item).Name) {
 		return nil
 	}
 	repairText(reflect.ValueOf(item))

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	goruntime "runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -86,11 +85,11 @@ type kept struct {
 	name types.NamespacedName
 }
 
-// TestLargeObjectsAreAllKept lists more large objects than fit in a page.
-func TestLargeObjectsAreAllKept(t *testing.T) {
+// TestAllPagesAreKept lists more objects than fit in a page.
+func TestAllPagesAreKept(t *testing.T) {
 	api := &fakeAPI{deleted: make(chan []corev1.ConfigMap)}
 	api.add("large", 12, 500<<10)
-	api.add("shop", 100, 1<<10)
+	api.add("shop", maxPageObjects, 1<<10)
 	server := httptest.NewServer(api)
 	t.Cleanup(server.Close)
 	typed, err := kube.NewClient(&rest.Config{Host: server.URL})
@@ -100,9 +99,6 @@ func TestLargeObjectsAreAllKept(t *testing.T) {
 	client, err := NewClient(typed)
 	if err != nil {
 		t.Fatal(err)
-	}
-	if _, err := client.ListWatch(kube.ConfigMaps, "").ListWithContext(t.Context(), metav1.ListOptions{Limit: maxPageObjects}); err == nil {
-		t.Error("a page of 6 MiB was read")
 	}
 
 	var mu sync.Mutex
@@ -119,7 +115,7 @@ func TestLargeObjectsAreAllKept(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			clear(objects)
-			if len(all) < 100 {
+			if len(all) <= maxPageObjects {
 				t.Errorf("a list of %d objects was taken for complete", len(all))
 			}
 			for _, o := range all {
@@ -145,9 +141,9 @@ func TestLargeObjectsAreAllKept(t *testing.T) {
 			return nil
 		})
 	}
-	await(map[string]int{"large": 12, "shop": 100})
+	await(map[string]int{"large": 12, "shop": maxPageObjects})
 	api.deleteFirst(9)
-	await(map[string]int{"large": 3, "shop": 100})
+	await(map[string]int{"large": 3, "shop": maxPageObjects})
 }
 
 func TestInvalidTextIsRepaired(t *testing.T) {
@@ -166,24 +162,6 @@ func TestInvalidTextIsRepaired(t *testing.T) {
 	}
 	s := &store[string]{feed: Feed[string]{Trim: trim}}
 	s.trim(pod)
-}
-
-func TestShortTextKeepsNoLargeBuffer(t *testing.T) {
-	const count, size = 64, 1 << 20
-	heap := func() int64 {
-		var stats goruntime.MemStats
-		goruntime.GC()
-		goruntime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
-	before, texts := heap(), make([]string, count)
-	for i := range texts {
-		texts[i] = repair(strings.Repeat("\xff", size))
-	}
-	if held := heap() - before; held > count*size/2 {
-		t.Errorf("%d repaired texts of %d bytes hold %d bytes", len(texts), len(texts[0]), held)
-	}
-	goruntime.KeepAlive(texts)
 }
 
 func TestInvalidNameIsNotRepaired(t *testing.T) {

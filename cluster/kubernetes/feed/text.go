@@ -37,10 +37,4 @@ func repairText(v reflect.Value) {
 	}
 }
 
-func repair(s string) string {
-	if utf8.ValidString(s) {
-		return s
-	}
-	// The result can be far shorter than its buffer, which it would keep in memory.
-	return strings.Clone(strings.ToValidUTF8(s, string(utf8.RuneError)))
-}
+func repair(s string) string { return strings.ToValidUTF8(s, string(utf8.RuneError)) }

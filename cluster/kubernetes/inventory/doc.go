@@ -5,8 +5,7 @@
 // Every server watches pods, their controllers, Services, Ingresses and nodes. Each
 // object is trimmed as it arrives and linked into one graph, so the cost of an event
 // depends on the objects that it affects and not on the size of the cluster. Workloads
-// are assembled from the graph on demand. A workload that exceeds a limit is listed as
-// failed, and a request for it gets an error.
+// are assembled from the graph on demand.
 //
 // A workload enters the replicated state when a session first uses it. From then on, the
 // leader's [Mirror] keeps the row current, and drops it when it is no longer used. The

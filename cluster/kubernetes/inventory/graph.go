@@ -9,7 +9,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/cluster/catalog"
-	"trivet/fsm"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
@@ -37,9 +36,8 @@ type scoped struct{ namespace, text string }
 type graph struct {
 	objects map[id]*object
 	byKind  index[string]
-	// byName, byQualified and byNamespace have the objects that define a workload.
+	// byName and byNamespace have the objects that define a workload.
 	byName      index[scoped]
-	byQualified index[scoped]
 	byNamespace index[string]
 	byOwner     index[id]
 	byTemplate  index[id]
@@ -77,7 +75,7 @@ func newGraph() *graph {
 		objects: map[id]*object{}, byKind: index[string]{}, byName: index[scoped]{}, byNamespace: index[string]{},
 		byOwner: index[id]{}, byTemplate: index[id]{}, byLabel: index[scoped]{}, bySelector: index[scoped]{},
 		byBackend: index[scoped]{}, byService: index[scoped]{}, byNode: index[string]{}, byIP: index[netip.Addr]{}, bySubnet: index[subnet]{},
-		routed: index[string]{}, byQualified: index[scoped]{}, byEndpoint: index[endpoint]{},
+		routed: index[string]{}, byEndpoint: index[endpoint]{},
 		services: index[string]{}, bySubdomain: index[scoped]{},
 	}
 }
@@ -104,7 +102,6 @@ func (g *graph) link(o *object, add bool) {
 	g.byKind.link(o.kind, o, add)
 	if w, ok := o.defines(); ok {
 		g.byName.link(scoped{w.namespace, w.name}, o, add)
-		g.byQualified.link(scoped{w.namespace, fsm.QualifiedName(w.name, w.kind)}, o, add)
 		g.byNamespace.link(w.namespace, o, add)
 	}
 	if o.owner != nil {
@@ -187,16 +184,6 @@ func (g *graph) podsOf(key id) (pods []*object) {
 
 // named returns the workloads of all kinds that have a name.
 func (g *graph) named(namespace, name string) []id { return defined(g.byName[scoped{namespace, name}]) }
-
-// hasNamesake reports whether a workload of another kind has the name of w.
-func (g *graph) hasNamesake(w id) bool {
-	for o := range g.byName[scoped{w.namespace, w.name}] {
-		if other, _ := o.defines(); other != w {
-			return true
-		}
-	}
-	return false
-}
 
 func defined(objects sets.Set[*object]) []id {
 	found := sets.New[id]()

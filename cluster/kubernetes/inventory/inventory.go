@@ -135,27 +135,22 @@ func (v *Inventory) nameLocked(w id) string {
 	if row, ok := root.WorkloadOfKind(w.namespace, w.name, w.kind); ok {
 		return row.GetName()
 	}
-	if _, taken := root.Workload(w.namespace, w.name); taken || v.graph.hasNamesake(w) {
+	if _, taken := root.Workload(w.namespace, w.name); taken || len(v.graph.named(w.namespace, w.name)) > 1 {
 		return fsm.QualifiedName(w.name, w.kind)
 	}
 	return w.name
 }
 
-// Get implements [catalog.Catalog]. A workload that is too large is failed and has no parts.
+// Get implements [catalog.Catalog].
 func (v *Inventory) Get(namespace, name string) (*commandv1.WorkloadRow, bool) {
-	row, _ := v.read(catalog.Key{Namespace: namespace, Name: name}) // Find and Hold report the error
-	return row, row != nil
-}
-
-// read is Get with the error of [graph.assemble]. The row is nil if the workload does not exist.
-func (v *Inventory) read(key catalog.Key) (*commandv1.WorkloadRow, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	w, ok := v.workloadLocked(key)
-	if !ok {
-		return nil, nil
+	for _, w := range v.graph.named(namespace, fsm.PlainName(name)) {
+		if v.nameLocked(w) == name {
+			return v.graph.assemble(w, name), true
+		}
 	}
-	return v.graph.assemble(w, key.Name)
+	return nil, false
 }
 
 // checkStorable returns an error if w, which may be nil, is too large for the replicated state.
@@ -165,22 +160,6 @@ func checkStorable(w *commandv1.WorkloadRow) error {
 			len(w.GetPods()), w.GetName(), size, fsm.MaxWorkloadBytes).WithHint("scale the workload down")
 	}
 	return nil
-}
-
-// workloadLocked is the inverse of nameLocked. It looks at one object, because any number of
-// kinds can share a name.
-func (v *Inventory) workloadLocked(key catalog.Key) (id, bool) {
-	objects := v.graph.byName[scoped{key.Namespace, key.Name}]
-	if strings.Contains(key.Name, ":") {
-		objects = v.graph.byQualified[scoped{key.Namespace, key.Name}]
-	} else if row, stored := v.cfg.Core.Root().Workload(key.Namespace, key.Name); stored {
-		objects = v.graph.byQualified[scoped{key.Namespace, fsm.QualifiedName(key.Name, row.GetKind())}]
-	}
-	for o := range objects {
-		w, _ := o.defines()
-		return w, v.nameLocked(w) == key.Name
-	}
-	return id{}, false
 }
 
 // List implements [catalog.Catalog].
@@ -261,10 +240,7 @@ func (v *Inventory) findLocked(namespace string, ref catalog.Ref) (catalog.Targe
 	}
 	rows := make([]*commandv1.WorkloadRow, len(workloads))
 	for i, w := range workloads {
-		rows[i], err = v.graph.assemble(w, v.nameLocked(w))
-		if err != nil {
-			return catalog.Target{}, err
-		}
+		rows[i] = v.graph.assemble(w, v.nameLocked(w))
 	}
 	slices.SortFunc(rows, compareBackends)
 	target.Workload = rows[0]
@@ -302,12 +278,11 @@ func (v *Inventory) Hold(ctx context.Context, session string, w *commandv1.Workl
 	if row, _ := v.cfg.Core.Root().Workload(w.GetNamespace(), w.GetName()); slices.Contains(row.GetHolders(), session) {
 		return nil
 	}
-	_, err := v.read(keyOf(w))
-	if err := cmp.Or(err, checkStorable(w)); err != nil {
+	if err := checkStorable(w); err != nil {
 		return err
 	}
 	op := &commandv1.HoldWorkload{SessionId: session, Workload: diff(nil, w).GetWorkload()}
-	_, err = v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
+	_, err := v.cfg.Core.Propose(ctx, "", nil, &commandv1.Command{Op: &commandv1.Command_HoldWorkload{HoldWorkload: op}})
 	return err
 }
 

@@ -377,8 +377,7 @@ func TestRefusedStartIsRetriedLater(t *testing.T) {
 	var proposals []int
 	now := time.Now()
 	for _, after := range []time.Duration{0, sweepInterval, startRetry} {
-		fx.mirror.refreshRouted()
-		proposals = append(proposals, len(fx.mirror.planRouted(now.Add(after))))
+		proposals = append(proposals, len(fx.mirror.planRouted(now.Add(after), fx.inv.listRouted())))
 	}
 	fx.expect("proposals", proposals, "[1 0 1]")
 }

@@ -4,8 +4,6 @@ package inventory
 
 import (
 	"fmt"
-	"runtime"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +12,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	kruntime "k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/utils/ptr"
 
@@ -27,21 +24,6 @@ import (
 func (fx *fixture) store(kind string, obj kruntime.Object) {
 	o := trim(kind, obj)
 	fx.inv.update(o.id, o)
-}
-
-func (fx *fixture) expectTooLarge(ref, cause string) {
-	fx.t.Helper()
-	if _, err := fx.inv.Find("shop", ref); errs.Reason(err) != fsm.ReasonTooLarge || !strings.Contains(err.Error(), cause) {
-		fx.t.Errorf("Find(%s) = %v, want an error about %q", ref, err, cause)
-	}
-}
-
-func allocatedBy(f func()) int {
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	f()
-	runtime.ReadMemStats(&after)
-	return int(after.TotalAlloc - before.TotalAlloc)
 }
 
 func repeat[T any](n int, element func(i int) T) (out []T) {
@@ -96,58 +78,21 @@ func withPorts(n int) func(*corev1.Pod) {
 	}
 }
 
-func TestObjectsCostInProportionToTheirSize(t *testing.T) {
-	for _, tc := range []struct {
-		name    string
-		edit    func(*corev1.Pod)
-		refusal string
-	}{
-		{"items times mounts", withMounts(6000), "variables and mounted files"},
-		{"variables times an annotation", withFields(10_000, 200<<10), "variables and mounted files"},
-		{"ports times the agent's ports", withPorts(10_000), "20000 ports"},
-		{"containers", func(p *corev1.Pod) {
-			p.Spec.Containers = repeat(1000, func(i int) corev1.Container { return corev1.Container{Name: fmt.Sprint("c", i)} })
-		}, "1000 containers"},
-		{"arguments of a probe", func(p *corev1.Pod) {
-			p.Spec.Containers[0].LivenessProbe = &corev1.Probe{ProbeHandler: corev1.ProbeHandler{Exec: &corev1.ExecAction{Command: make([]string, 700_000)}}}
-		}, "700000 mounts and arguments"},
-		{"many mounts", withMounts(200), ""},
-		{"many variables", withFields(1000, 1000), ""},
-		{"many ports", withPorts(maxPorts / 2), ""},
+func TestLargeSpecsAreComplete(t *testing.T) {
+	for name, edit := range map[string]func(*corev1.Pod){
+		"many mounts": withMounts(200), "many variables": withFields(1000, 1000), "many ports": withPorts(3000),
 	} {
-		t.Run(tc.name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			fx, pod := newFixture(t), newPod("web")
-			tc.edit(pod)
-			pod.Status.PodIPs = []corev1.PodIP{{IP: "10.0.0.1"}}
-			deployment := &appsv1.Deployment{ObjectMeta: pod.ObjectMeta, Spec: appsv1.DeploymentSpec{
+			edit(pod)
+			fx.store(catalog.Pod, pod)
+			fx.store(catalog.Deployment, &appsv1.Deployment{ObjectMeta: pod.ObjectMeta, Spec: appsv1.DeploymentSpec{
 				Replicas: ptr.To[int32](0), Template: corev1.PodTemplateSpec{ObjectMeta: pod.ObjectMeta, Spec: pod.Spec},
-			}}
-			for kind, obj := range map[string]kruntime.Object{catalog.Pod: pod, catalog.Deployment: deployment} {
-				fx.store(kind, obj) // the first use of a message type allocates its tables
-				cost := allocatedBy(func() {
-					fx.store(kind, obj)
-					fx.inv.Get("shop", fsm.QualifiedName("web", kind))
-					fx.inv.listRouted("shop")
-				})
-				// This counts garbage too. The refused objects would take thousands of times their size.
-				if cost > 128*pod.Size() {
-					t.Errorf("a %s of %d bytes allocated %d", kind, pod.Size(), cost)
-				}
-			}
-			fx.expect("pods with an address", len(fx.inv.graph.byIP), "1")
-			if tc.refusal == "" {
-				declared, app := fx.inv.Declared(fx.find("deploy/web"), nil)[0], pod.Spec.Containers[0]
-				got := fmt.Sprint(len(declared.GetVariables()), len(declared.GetVolumes()), len(fx.find("pod/web").GetKubernetes().GetContainers()[0].GetPorts()))
-				fx.expect("variables, volumes and ports", got, fmt.Sprint(len(app.Env), len(app.VolumeMounts), len(app.Ports)))
-				return
-			}
-			fx.expectTooLarge("pod/web", tc.refusal)
-			fx.expectTooLarge("deploy/web", tc.refusal)
-			listed, _ := fx.inv.Get("shop", "web:deployment")
-			fx.expect("listed state", listed.GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
-			fx.expect("reason of Hold", errs.Reason(fx.inv.Hold(t.Context(), "session", listed)), fsm.ReasonTooLarge)
-			fx.mirror.sweep(t.Context(), time.Now())
-			fx.expect("bytes written", fx.written, "0")
+			}})
+			declared, app := fx.inv.Declared(fx.find("deploy/web"), nil)[0], pod.Spec.Containers[0]
+			ports := fx.find("pod/web").GetKubernetes().GetContainers()[0].GetPorts()
+			got := fmt.Sprint(len(declared.GetVariables()), len(declared.GetVolumes()), len(ports))
+			fx.expect("variables, volumes and ports", got, fmt.Sprint(len(app.Env), len(app.VolumeMounts), len(app.Ports)))
 		})
 	}
 }
@@ -165,34 +110,6 @@ func newService(namespace, name string, selector map[string]string, ports int) *
 	}}
 }
 
-func TestPartsOfAWorkloadAreBounded(t *testing.T) {
-	labels := newPod("").Labels
-	for cause, add := range map[string]func(fx *fixture, i int){
-		"3000 Service ports": func(fx *fixture, i int) {
-			fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i), labels, 1000))
-		},
-		"1200 Services": func(fx *fixture, i int) {
-			for j := range 400 {
-				fx.store(catalog.Service, newService("shop", fmt.Sprint("s", i, "-", j), labels, 1))
-			}
-		},
-		"3000 ports": func(fx *fixture, i int) {
-			pod := newForeignPod(fmt.Sprint("p", i), "X")
-			withPorts(1000)(pod)
-			pod.Spec.Containers[0].Name = fmt.Sprint("c", i)
-			fx.store(catalog.Pod, pod)
-		},
-	} {
-		fx := newFixture(t)
-		fx.store(catalog.Pod, newForeignPod("first", "X"))
-		add(fx, 0)
-		add(fx, 1)
-		fx.find("web")
-		add(fx, 2)
-		fx.expectTooLarge("web", cause)
-	}
-}
-
 // newForeignPod returns a pod of the workload "web" of a kind that is not watched.
 func newForeignPod(name, kind string) *corev1.Pod {
 	pod := newPod(name)
@@ -201,9 +118,9 @@ func newForeignPod(name, kind string) *corev1.Pod {
 }
 
 func TestEveryWorkloadOfALargeNamespaceIsComplete(t *testing.T) {
-	const workloads = 200
+	const workloads, servicePorts = 200, 3000
 	fx, labels := newFixture(t), newPod("").Labels
-	fx.store(catalog.Service, newService("shop", "wide", labels, maxPorts))
+	fx.store(catalog.Service, newService("shop", "wide", labels, servicePorts))
 	for i := range workloads {
 		fx.store(catalog.Deployment, newDeployment("shop", fmt.Sprint("web-", i), labels))
 	}
@@ -214,7 +131,7 @@ func TestEveryWorkloadOfALargeNamespaceIsComplete(t *testing.T) {
 			ports += len(s.GetPorts())
 		}
 	}
-	fx.expect("ports", ports, fmt.Sprint(workloads*maxPorts))
+	fx.expect("ports", ports, fmt.Sprint(workloads*servicePorts))
 }
 
 func TestOversizedWorkloadIsNotProposed(t *testing.T) {
@@ -233,78 +150,21 @@ func TestOversizedWorkloadIsNotProposed(t *testing.T) {
 	fx.expect("reason of Hold", errs.Reason(fx.inv.Hold(t.Context(), "other", fx.find("web"))), fsm.ReasonTooLarge)
 }
 
-func TestNamesakesAreListedInLinearTime(t *testing.T) {
-	const kinds = 1000
+func TestEveryNamesakeIsListed(t *testing.T) {
 	fx := newFixture(t)
-	for i := range kinds {
-		fx.store(catalog.Pod, newForeignPod(fmt.Sprint("p", i), fmt.Sprint("Kind", i)))
+	fx.store(catalog.Pod, newForeignPod("a", "X"))
+	fx.store(catalog.Pod, newForeignPod("b", "Y"))
+	var found []string
+	for _, key := range fx.inv.List("shop") {
+		row, _ := fx.inv.Get(key.Namespace, key.Name)
+		found = append(found, describe(row))
 	}
-	found := 0
-	cost := allocatedBy(func() {
-		for _, key := range fx.inv.List("shop") {
-			if _, ok := fx.inv.Get(key.Namespace, key.Name); ok {
-				found++
-			}
-		}
-	})
-	if found != kinds || cost > kinds*(8<<10) {
-		t.Errorf("got %d of %d workloads, and allocated %d bytes", found, kinds, cost)
-	}
+	fx.expect("workloads", found, "[X web:x a Y web:y b]")
 }
 
-func TestUnchangedRoutedWorkloadsAreNotAssembled(t *testing.T) {
-	fx := newFixture(t)
-	fx.store(catalog.Pod, newPod("web"))
-	fx.mirror.refreshRouted()
-	first := fx.mirror.routed["shop"]["web"]
-	fx.put("Pod", "other", "namespace: data", "")
-	fx.mirror.refreshRouted()
-	fx.expect("kept", first != nil && fx.mirror.routed["shop"]["web"] == first, "true")
-}
-
-func TestHugeQuantityIsNotParsed(t *testing.T) {
-	fx := newFixture(t)
-	for name, cpu := range map[string]string{"sound": "100m", "huge": "1e-2000000000"} {
-		fx.put("Rollout", name, "", `status: {phase: Healthy}, spec: {template: {spec: {containers: [{name: app, Resources: {limits: {cpu: "`+cpu+`"}}}]}}}`)
-	}
-	fx.expect("sound", fx.find("sound").GetKubernetes().GetState(), "WORKLOAD_STATE_AVAILABLE")
-	fx.expect("huge", fx.find("huge").GetKubernetes().GetState(), "WORKLOAD_STATE_FAILURE")
-}
-
-func TestHugeQuantityIsNotConverted(t *testing.T) {
-	for _, tc := range []struct{ limit, divisor, want string }{
-		{"1Ti", "1Mi", `value: "1048576"`},
-		{strings.Repeat("9", 1000), "1", `field: "limits.memory"`},
-		{"1e2000000000", "1", `field: "limits.memory"`},
-		{"1Ti", "1e2000000000", `field: "limits.memory"`},
-	} {
-		v := new(carrierv1.DeclaredVariable)
-		setResource(v, &corev1.ResourceFieldSelector{Resource: "limits.memory", Divisor: resource.MustParse(tc.divisor)},
-			corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse(tc.limit)}})
-		expectProto(t, v, tc.want)
-	}
-}
-
-func TestHugeRolloutIsNotDecoded(t *testing.T) {
-	volumes := slices.Repeat([]any{map[string]any{}}, maxRolloutValues)
-	spec := map[string]any{"template": map[string]any{"spec": map[string]any{"volumes": volumes}}}
-	if r, err := decodeRollout(&unstructured.Unstructured{Object: map[string]any{"spec": spec}}); err == nil {
-		t.Errorf("decoded %d volumes", len(r.Spec.Template.Spec.Volumes))
-	}
-}
-
-func TestRolloutWithLongNamesIsRefused(t *testing.T) {
-	long := strings.Repeat("x", 64)
-	for name, container := range map[string]map[string]any{
-		"container": {"name": long},
-		"port":      {"name": "app", "ports": []any{map[string]any{"name": long}}},
-		"protocol":  {"name": "app", "ports": []any{map[string]any{"protocol": long}}},
-	} {
-		spec := map[string]any{"template": map[string]any{"spec": map[string]any{"containers": []any{container}}}}
-		var o object
-		o.setController(&unstructured.Unstructured{Object: map[string]any{"spec": spec}})
-		if o.checkSize() == nil || len(o.containers) > 0 {
-			t.Errorf("a Rollout with a long %s is accepted", name)
-		}
-	}
+func TestResourceField(t *testing.T) {
+	v := new(carrierv1.DeclaredVariable)
+	setResource(v, &corev1.ResourceFieldSelector{Resource: "limits.memory", Divisor: resource.MustParse("1Mi")},
+		corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("1Ti")}})
+	expectProto(t, v, `value: "1048576"`)
 }

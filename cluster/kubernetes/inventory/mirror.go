@@ -51,10 +51,6 @@ type Mirror struct {
 
 	// retryAt has the workloads with routed ports that have been proposed but are not stored.
 	retryAt map[catalog.Key]time.Time
-	// routed has the workloads with routed ports by namespace and name, and routedChanges
-	// tells which of them are stale.
-	routed        map[string]map[string]*routedRow
-	routedChanges *catalog.Subscription
 
 	leading bool
 }
@@ -63,7 +59,6 @@ type Mirror struct {
 func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) bool) *Mirror {
 	return &Mirror{
 		inventory: v, core: v.cfg.Core, isLeader: isLeader, connected: connected, dirty: sets.New[catalog.Key](),
-		routedChanges: v.Watch(catalog.Topic{}),
 	}
 }
 
@@ -71,7 +66,6 @@ func NewMirror(v *Inventory, isLeader func() bool, connected func(node string) b
 func (m *Mirror) Run(ctx context.Context) {
 	changes := m.inventory.Watch(catalog.Topic{})
 	defer changes.Close()
-	defer m.routedChanges.Close()
 	cursor := m.core.WatchFrom(m.core.Root())
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -120,22 +114,9 @@ func (m *Mirror) listStored(keys []catalog.Key, all bool) (rows []*commandv1.Wor
 	if all {
 		return slices.Collect(root.Workloads)
 	}
-	whole := sets.New[string]()
 	for _, key := range keys {
-		if key.Name == "" {
-			whole.Insert(key.Namespace)
-		}
-	}
-	for _, key := range keys {
-		if row, ok := root.Workload(key.Namespace, key.Name); ok && !whole.Has(key.Namespace) {
+		if row, ok := root.Workload(key.Namespace, key.Name); ok {
 			rows = append(rows, row)
-		}
-	}
-	if len(whole) > 0 {
-		for row := range root.Workloads {
-			if whole.Has(row.GetNamespace()) {
-				rows = append(rows, row)
-			}
 		}
 	}
 	return rows
@@ -163,12 +144,12 @@ func (m *Mirror) syncRows(ctx context.Context, now time.Time, rows []*commandv1.
 			m.dirty.Insert(keyOf(row))
 			continue
 		}
-		want, err := m.inventory.read(keyOf(row))
-		if err := cmp.Or(err, checkStorable(want)); err != nil {
+		want, exists := m.inventory.Get(row.GetNamespace(), row.GetName())
+		if err := checkStorable(want); err != nil {
 			m.inventory.cfg.Logger.Warn("failed to store a change from Kubernetes", "err", err)
 			continue
 		}
-		if want == nil {
+		if !exists {
 			want = &commandv1.WorkloadRow{
 				Namespace: row.GetNamespace(), Name: row.GetName(), Kind: row.GetKind(),
 				Kubernetes: &commandv1.KubernetesWorkload{Deleted: true},
@@ -210,20 +191,19 @@ func (m *Mirror) sweep(ctx context.Context, now time.Time) {
 	m.dirty.Clear()
 	m.leading = m.isLeader()
 	if !m.leading {
-		m.idleSince, m.routed = nil, nil
-		m.routedChanges.Take()
+		m.idleSince = nil
 		return
 	}
 	m.syncRows(ctx, now, m.listStored(pending, elected))
 	if m.inventory.checkCurrent(kindNode) == nil {
-		m.refreshRouted()
-		m.propose(ctx, slices.Concat(m.planDrops(now), m.planRouted(now), m.planNodeRemovals(), m.planTerminations()))
+		routed := m.inventory.listRouted()
+		m.propose(ctx, slices.Concat(m.planDrops(now, routed), m.planRouted(now, routed), m.planNodeRemovals(), m.planTerminations()))
 	}
 }
 
 // planDrops drops the workloads that neither a session nor an annotation keeps. Only the use
 // by a session makes one linger.
-func (m *Mirror) planDrops(now time.Time) (cmds []*commandv1.Command) {
+func (m *Mirror) planDrops(now time.Time, routed map[catalog.Key]*commandv1.WorkloadRow) (cmds []*commandv1.Command) {
 	root, idle := m.core.Root(), make(map[catalog.Key]time.Time)
 	for row := range root.Workloads {
 		key := keyOf(row)
@@ -234,7 +214,7 @@ func (m *Mirror) planDrops(now time.Time) (cmds []*commandv1.Command) {
 		// An annotation may be missing only because the workload's kind is out of date.
 		mayBeLoading := now.Sub(idle[key]) < linger && m.inventory.checkCurrent(row.GetKind()) != nil
 		lingers := len(row.GetPods()) > 0 && (mayBeLoading || m.isUsed(row, now))
-		if !lingers && m.routed[key.Namespace][key.Name] == nil {
+		if !lingers && routed[key] == nil {
 			op := &commandv1.DropWorkload{Namespace: key.Namespace, Name: key.Name}
 			cmds = append(cmds, &commandv1.Command{Op: &commandv1.Command_DropWorkload{DropWorkload: op}})
 		}

@@ -49,8 +49,6 @@ type object struct {
 	pod        *commandv1.Pod
 	desired    int32
 	state      commandv1.WorkloadState
-	// tooLarge describes the limit that the containers exceed. They are then left out.
-	tooLarge string
 	// privileged marks a pod that has control of its node.
 	privileged bool
 	// defaultContainer is the value of kubectl's annotation.
@@ -131,8 +129,7 @@ func trim(kind string, from runtime.Object) *object {
 // ownerOf returns the controller of an object, or nil if the object is a workload itself.
 func ownerOf(kind string, m metav1.Object) *owner {
 	ref := metav1.GetControllerOfNoCopy(m)
-	// The API server accepts any text in an owner reference.
-	if ref == nil || max(len(ref.Name), len(ref.UID), len(ref.Kind)) > validation.DNS1123SubdomainMaxLength {
+	if ref == nil {
 		return nil
 	}
 	group, _, _ := strings.Cut(ref.APIVersion, "/")
@@ -171,7 +168,7 @@ func (o *object) setEndpoints(slice *discoveryv1.EndpointSlice) {
 	o.service = slice.Labels[discoveryv1.LabelServiceName]
 	o.selected = slice.Labels[discoveryv1.LabelManagedBy] == "endpointslice-controller.k8s.io"
 	if _, headless := slice.Labels[corev1.IsHeadlessService]; headless || !o.selected {
-		for _, p := range slice.Ports[:min(len(slice.Ports), maxHeadlessPorts)] {
+		for _, p := range slice.Ports {
 			o.headlessPorts = append(o.headlessPorts, uint32(ptr.Deref(p.Port, 0)))
 		}
 	}
@@ -192,10 +189,7 @@ func (o *object) setEndpoints(slice *discoveryv1.EndpointSlice) {
 func (o *object) setRoutes(in *networkingv1.Ingress) {
 	o.routes = make(map[string][]*commandv1.Route)
 	var addresses []string
-	// Every route repeats the addresses.
-	const maxAddresses = 16
-	balancers := in.Status.LoadBalancer.Ingress
-	for _, lb := range balancers[:min(len(balancers), maxAddresses)] {
+	for _, lb := range in.Status.LoadBalancer.Ingress {
 		addresses = append(addresses, cmp.Or(lb.Hostname, lb.IP))
 	}
 	tlsHosts, allTLS := sets.New[string](), false

@@ -17,8 +17,6 @@ const (
 	// its pods, and every node may ask.
 	serviceTTL     = 2 * time.Second
 	maxCachedPeers = 16384
-	// An answer covers this many ports and EndpointSlices of one address.
-	maxHeadlessPorts, maxHeadlessSlices = 16, 8
 )
 
 type cachedPeer struct {
@@ -88,18 +86,13 @@ func (v *Inventory) findOnlyBackendLocked(service *object) string {
 // findHeadless returns, by port, the only headless Service of a namespace that lists addr.
 func (g *graph) findHeadless(namespace string, addr netip.Addr) map[uint32]string {
 	listing := g.byEndpoint[endpoint{namespace, addr}]
-	if len(listing) == 0 || len(listing) > maxHeadlessSlices {
+	if len(listing) == 0 {
 		return nil
 	}
-	services, ports := make(map[uint32]string), 0
+	services := make(map[uint32]string)
 	for slice := range listing {
 		if service := g.objects[id{catalog.Service, namespace, slice.service}]; service == nil || len(service.ips) > 0 {
 			continue
-		}
-		// Nodes ask about thousands of addresses a second, so an answer must be small.
-		ports += len(slice.headlessPorts)
-		if ports > maxHeadlessPorts {
-			return nil
 		}
 		for _, port := range slice.headlessPorts {
 			if other, taken := services[port]; taken && other != slice.service {

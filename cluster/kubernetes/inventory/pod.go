@@ -48,14 +48,10 @@ func (o *object) setPod(p *corev1.Pod) {
 	}
 	o.pod = &commandv1.Pod{
 		Name: p.Name, Uid: o.uid, Ip: p.Status.PodIP, Node: p.Spec.NodeName, HostNetwork: p.Spec.HostNetwork,
-		Phase: phaseOf(p), Containers: o.containers, QosClass: string(p.Status.QOSClass),
+		Phase: phaseOf(p), Containers: o.containers, QosClass: string(p.Status.QOSClass), Spec: encodeSpec(p),
 	}
 	o.state, o.defaultContainer = stateOf(isReady(o), false), p.Annotations[defaultContainerAnnotation]
-	// A pod that is too large keeps its identity and addresses, which decide who may reach it.
-	if o.tooLarge == "" {
-		o.pod.Spec = encodeSpec(p)
-	}
-	if o.tooLarge == "" && p.Annotations[routedPortsAnnotation] != "" {
+	if p.Annotations[routedPortsAnnotation] != "" {
 		ports, _ := parseRoutedPorts(p)
 		o.routed = len(ports) > 0 && p.Spec.NodeName != ""
 	}
@@ -170,7 +166,7 @@ func parseRoutedPorts(p *corev1.Pod) (ports []uint32, problem string) {
 
 // encodeSpec returns a nodev1.PodSpec without its kind. Equal specs have equal encodings.
 func encodeSpec(p *corev1.Pod) []byte {
-	volumes, out := indexVolumes(&p.Spec), new(nodev1.PodSpec)
+	out := new(nodev1.PodSpec)
 	out.RoutedPorts, out.RoutedPortsProblem = parseRoutedPorts(p)
 	for _, c := range servingContainers(&p.Spec) {
 		container := &nodev1.ContainerSpec{Name: c.Name}
@@ -178,7 +174,7 @@ func encodeSpec(p *corev1.Pod) []byte {
 			toProbe("startup", c.StartupProbe, c.Ports), toProbe("liveness", c.LivenessProbe, c.Ports), toProbe("readiness", c.ReadinessProbe, c.Ports),
 		}, func(p *nodev1.Probe) bool { return p == nil })
 		for _, m := range c.VolumeMounts {
-			container.Volumes = append(container.Volumes, toVolumeMount(m, volumes[m.Name]))
+			container.Volumes = append(container.Volumes, toVolumeMount(m, findVolume(&p.Spec, m.Name)))
 		}
 		out.Containers = append(out.Containers, container)
 	}
@@ -189,12 +185,14 @@ func encodeSpec(p *corev1.Pod) []byte {
 	return raw
 }
 
-func indexVolumes(spec *corev1.PodSpec) map[string]*corev1.Volume {
-	volumes := make(map[string]*corev1.Volume, len(spec.Volumes))
+// findVolume returns a volume of spec, or nil.
+func findVolume(spec *corev1.PodSpec, name string) *corev1.Volume {
 	for i := range spec.Volumes {
-		volumes[spec.Volumes[i].Name] = &spec.Volumes[i]
+		if spec.Volumes[i].Name == name {
+			return &spec.Volumes[i]
+		}
 	}
-	return volumes
+	return nil
 }
 
 func toVolumeMount(m corev1.VolumeMount, v *corev1.Volume) *nodev1.VolumeMount {
@@ -264,6 +262,5 @@ func portNumber(port intstr.IntOrString, ports []corev1.ContainerPort) int32 {
 	return port.IntVal
 }
 
-// mountPath returns the clean, absolute path of m. It is a copy, because it can be a small part
-// of a large buffer.
-func mountPath(m corev1.VolumeMount) string { return strings.Clone(path.Join("/", m.MountPath)) }
+// mountPath returns the clean, absolute path of m.
+func mountPath(m corev1.VolumeMount) string { return path.Join("/", m.MountPath) }

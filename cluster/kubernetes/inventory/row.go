@@ -21,9 +21,8 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// assemble returns the row of an existing workload, under the given name. If the workload is too
-// large, it returns an error, and a failed row without any parts.
-func (g *graph) assemble(w id, name string) (*commandv1.WorkloadRow, error) {
+// assemble returns the row of an existing workload, under the given name.
+func (g *graph) assemble(w id, name string) *commandv1.WorkloadRow {
 	pods := g.podsOf(w)
 	slices.SortFunc(pods, func(a, b *object) int {
 		return cmp.Or(cmp.Compare(a.pod.GetNode(), b.pod.GetNode()), cmp.Compare(a.name, b.name))
@@ -41,23 +40,15 @@ func (g *graph) assemble(w id, name string) (*commandv1.WorkloadRow, error) {
 	if o.templateFrom != nil {
 		o = cmp.Or(g.objects[*o.templateFrom], o)
 	}
-	if err := g.addParts(row, w, o, pods); err != nil {
-		row.Pods = nil
-		row.Kubernetes = &commandv1.KubernetesWorkload{Uid: k.GetUid(), State: stateOf(false, true), DesiredReplicas: k.GetDesiredReplicas()}
-		return row, err
-	}
-	return row, nil
+	g.addParts(row, o, pods)
+	return row
 }
 
-// addParts adds the containers, pods and Services of w to row.
-func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pods []*object) error {
+// addParts adds the containers, pods and Services of a workload to its row.
+func (g *graph) addParts(row *commandv1.WorkloadRow, template *object, pods []*object) {
 	k, services := row.GetKubernetes(), sets.New[string]()
-	merged := merger{k: k, containers: map[string]*commandv1.Container{}, ports: sets.New[portKey]()}
 	byLabels := make(map[string][]string) // most pods have the labels of their siblings
 	for i, o := range slices.Concat([]*object{template}, pods) {
-		if err := o.checkSize(); err != nil {
-			return err
-		}
 		labels := strings.Join(o.labels, ",")
 		names, known := byLabels[labels]
 		if !known {
@@ -65,7 +56,7 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 			byLabels[labels] = names
 			services.Insert(names...)
 		}
-		merged.add(o.containers)
+		mergeContainers(k, o.containers)
 		k.DefaultContainer = cmp.Or(k.GetDefaultContainer(), o.defaultContainer) // service meshes annotate only pods
 		// A pod without a controller is also its own template.
 		if i > 0 && o.pod.GetNode() != "" {
@@ -74,17 +65,9 @@ func (g *graph) addParts(row *commandv1.WorkloadRow, w id, template *object, pod
 			row.Pods = append(row.Pods, pod)
 		}
 	}
-	var selecting []*object
 	for _, name := range sets.List(services) {
-		selecting = append(selecting, g.objects[id{catalog.Service, w.namespace, name}])
+		k.Services = append(k.Services, g.assembleService(g.objects[id{catalog.Service, row.GetNamespace(), name}]))
 	}
-	if cause := checkParts(k, selecting); cause != "" {
-		return errTooLarge(w, cause)
-	}
-	for _, service := range selecting {
-		k.Services = append(k.Services, g.assembleService(service))
-	}
-	return nil
 }
 
 // shallowCopy returns a message that shares the values of its fields with m.
@@ -97,45 +80,36 @@ func shallowCopy[M proto.Message](m M) M {
 	return out.Interface().(M)
 }
 
-// A merger collects the containers and ports of a workload in k.
-type merger struct {
-	k          *commandv1.KubernetesWorkload
-	containers map[string]*commandv1.Container
-	ports      sets.Set[portKey]
-}
-
-// A portKey identifies a port by its name or, if it has none, by its number.
-type portKey struct {
-	container, protocol, name string
-	number                    int32
-}
-
-// add adds the containers and ports that m lacks. The first number for a port name wins.
-func (m *merger) add(containers []*commandv1.Container) {
+// mergeContainers adds the containers and ports that k lacks. The first number for a port name wins.
+func mergeContainers(k *commandv1.KubernetesWorkload, containers []*commandv1.Container) {
 	renamed := listRenamedPorts(containers)
 	for _, c := range containers {
 		if c.GetName() == catalog.SidecarContainer {
 			continue // its ports stand in for the application's
 		}
-		merged := m.containers[c.GetName()]
-		if merged == nil {
-			merged = &commandv1.Container{Name: c.GetName()}
-			m.containers[c.GetName()], m.k.Containers = merged, append(m.k.Containers, merged)
+		i := slices.IndexFunc(k.GetContainers(), func(m *commandv1.Container) bool { return m.GetName() == c.GetName() })
+		if i < 0 {
+			i = len(k.GetContainers())
+			k.Containers = append(k.Containers, &commandv1.Container{Name: c.GetName()})
 		}
+		merged := k.GetContainers()[i]
 		for _, p := range c.GetPorts() {
 			if name, ok := renamed[p.GetName()]; ok {
 				p = &commandv1.ContainerPort{Name: name, Port: p.GetPort(), Protocol: p.GetProtocol()}
 			}
-			key := portKey{container: c.GetName(), protocol: p.GetProtocol(), name: p.GetName()}
-			if key.name == "" {
-				key.number = p.GetPort()
-			}
-			if !m.ports.Has(key) {
-				m.ports.Insert(key)
+			if !slices.ContainsFunc(merged.GetPorts(), func(q *commandv1.ContainerPort) bool { return isSamePort(p, q) }) {
 				merged.Ports = append(merged.Ports, p)
 			}
 		}
 	}
+}
+
+// isSamePort compares ports by name or, if they have none, by number.
+func isSamePort(p, q *commandv1.ContainerPort) bool {
+	if p.GetProtocol() != q.GetProtocol() || p.GetName() != q.GetName() {
+		return false
+	}
+	return p.GetName() != "" || p.GetPort() == q.GetPort()
 }
 
 // listRenamedPorts maps the names of the ports that a stock agent has taken over to their
