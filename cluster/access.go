@@ -15,16 +15,13 @@ import (
 )
 
 // wireAccess builds the authorizer.
-func (s *Server) wireAccess(svc *services) error {
+func (s *Server) wireAccess(svc *services) {
 	cfg := grants.Config{
 		Core: s.engine, Compat: s.cfg.Compat.confinement(), AllowWithoutPolicies: s.cfg.AllowWithoutPolicies,
 		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "access"),
 	}
 	if k := s.cfg.Kubernetes; k != nil {
-		reviewer, err := rbac.New(k.Client)
-		if err != nil {
-			return err
-		}
+		reviewer := rbac.New(k.Client)
 		s.wireLogin(svc, reviewer)
 		cfg.RBAC, cfg.OwnNamespace = reviewer, k.Namespace
 	}
@@ -32,7 +29,6 @@ func (s *Server) wireAccess(svc *services) error {
 	s.access = svc.access
 	svc.metrics.MustRegister(metrics.Access(svc.access))
 	s.tasks = append(s.tasks, svc.access.Run)
-	return nil
 }
 
 // requireGrant returns an error if the caller of an RPC has no grant at all.

@@ -86,9 +86,7 @@ func (s *Server) wireServices() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.wireAccess(svc); err != nil {
-		return err
-	}
+	s.wireAccess(svc)
 	if err := s.wireCatalog(svc); err != nil {
 		return err
 	}

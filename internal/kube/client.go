@@ -86,28 +86,6 @@ func InCluster() (*Client, error) {
 	return NewClient(config)
 }
 
-// LimitResponses returns a Client for the same server whose requests fail with an
-// [http.MaxBytesError] if the response has more bytes. Watches are exempt, because they are
-// decoded object by object.
-func (c *Client) LimitResponses(bytes int64) (*Client, error) {
-	config := c.Config()
-	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return responseLimiter{next, bytes} })
-	return NewClient(config)
-}
-
-type responseLimiter struct {
-	next  http.RoundTripper
-	bytes int64
-}
-
-func (l responseLimiter) RoundTrip(req *http.Request) (*http.Response, error) {
-	resp, err := l.next.RoundTrip(req)
-	if err == nil && !req.URL.Query().Has("watch") {
-		resp.Body = http.MaxBytesReader(nil, resp.Body, l.bytes)
-	}
-	return resp, err
-}
-
 // Config returns a copy of the client's configuration.
 func (c *Client) Config() *rest.Config { return rest.CopyConfig(c.config) }
 

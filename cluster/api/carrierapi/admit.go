@@ -161,7 +161,6 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 		if err := proto.Unmarshal(pod.GetSpec(), resp.GetSpec()); err != nil {
 			return nil, fmt.Errorf("decode the specification of pod %s: %w", pod.GetName(), err)
 		}
-		trimSpec(resp.GetSpec(), stream)
 	}
 	root := s.cfg.Core.Root()
 	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
@@ -169,19 +168,6 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 	resp.WithheldVariables = root.PolicyFor(sub.Identity, g.Namespace, g.Workload).GetWithheldEnvironment()
 	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload." + carrier.VerbOf(stream), Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
 	return resp, nil
-}
-
-// trimSpec leaves what the node needs for stream: the names of the containers and, for files, the
-// volumes of the selected one.
-func trimSpec(spec *nodev1.PodSpec, stream *carrierv1.PodStream) {
-	name := cmp.Or(stream.GetVolumes(), stream.GetFiles(), stream.GetSnapshot().GetContainer()).GetName()
-	for i, c := range spec.GetContainers() {
-		c.Probes = nil
-		selected := c.GetName() == name || (name == "" && i == 0)
-		if !selected || carrier.VerbOf(stream) != carrier.VerbFiles {
-			c.Volumes = nil
-		}
-	}
 }
 
 func toStrings[T fmt.Stringer](values []T) (out []string) {

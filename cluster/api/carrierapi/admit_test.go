@@ -10,7 +10,6 @@ import (
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/ticket"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/errtest"
 	"trivet/tunnel/carrier"
 )
@@ -26,30 +25,6 @@ func TestGrantExpiredAtServerIsUnavailable(t *testing.T) {
 	for user, want := range map[string]string{"alice": "UNAVAILABLE: server's clock", "mallory": "PERMISSION_DENIED: invalid pod grant"} {
 		if _, err := s.AdmitPodStream(ctx, &carrierv1.AdmitPodStreamRequest{Stream: stream, User: user}); !errtest.Is(err, want) {
 			t.Errorf("%s: error = %v, want %s", user, err, want)
-		}
-	}
-}
-
-func TestStreamsGetOnlyTheirPartOfASpec(t *testing.T) {
-	second := &carrierv1.PodContainer{Name: "b"}
-	for _, tc := range []struct {
-		stream *carrierv1.PodStream
-		want   string // the container that keeps its volumes
-	}{
-		{&carrierv1.PodStream{Action: &carrierv1.PodStream_Environment{Environment: second}}, ""},
-		{&carrierv1.PodStream{Action: &carrierv1.PodStream_Volumes{Volumes: new(carrierv1.PodContainer)}}, "a"},
-		{&carrierv1.PodStream{Action: &carrierv1.PodStream_Files{Files: second}}, "b"},
-		{&carrierv1.PodStream{Action: &carrierv1.PodStream_Snapshot{Snapshot: &carrierv1.PodSnapshot{Container: second}}}, "b"},
-	} {
-		spec := new(nodev1.PodSpec)
-		for _, name := range []string{"a", "b"} {
-			spec.Containers = append(spec.Containers, &nodev1.ContainerSpec{Name: name, Probes: []*nodev1.Probe{{}}, Volumes: []*nodev1.VolumeMount{{}}})
-		}
-		trimSpec(spec, tc.stream)
-		for _, c := range spec.GetContainers() {
-			if len(c.GetProbes()) > 0 || (len(c.GetVolumes()) > 0) != (c.GetName() == tc.want) {
-				t.Errorf("%v gets %v", tc.stream, c)
-			}
 		}
 	}
 }

@@ -23,18 +23,14 @@ type heldAccesses struct {
 	// wake is signaled when there are new accesses.
 	wake chan struct{}
 
-	mu          sync.Mutex // guards the maps, but not the accesses in them
-	byID        map[uint64]*heldAccess
-	byIntercept map[string]*heldAccess
-	added       map[uint64]*heldAccess // since the last takeAdded
-	bytes       int
+	mu    sync.Mutex // guards the maps, but not the accesses in them
+	byID  map[uint64]*heldAccess
+	added map[uint64]*heldAccess // since the last takeAdded
+	bytes int
 }
 
 func newHeldAccesses() *heldAccesses {
-	return &heldAccesses{
-		wake: make(chan struct{}, 1),
-		byID: map[uint64]*heldAccess{}, byIntercept: map[string]*heldAccess{}, added: map[uint64]*heldAccess{},
-	}
+	return &heldAccesses{wake: make(chan struct{}, 1), byID: map[uint64]*heldAccess{}, added: map[uint64]*heldAccess{}}
 }
 
 // receive applies the requests of stream until one fails.
@@ -55,7 +51,9 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) error {
 	defer set.mu.Unlock()
 	for _, id := range slices.AppendSeq(req.GetReleased(), maps.Keys(req.GetAdded())) {
 		if h := set.byID[id]; h != nil {
-			set.removeLocked(h)
+			set.bytes -= carrier.AccessSize(h.access)
+			delete(set.byID, id)
+			delete(set.added, id)
 		}
 	}
 	for id, a := range req.GetAdded() {
@@ -65,9 +63,6 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) error {
 			return errs.New(codes.ResourceExhausted, "TOO_LARGE", "the accesses of a stream may take at most %d bytes", carrier.MaxHeldBytes)
 		}
 		set.byID[id], set.added[id] = h, h
-		if h.access.GetIntercept() != "" {
-			set.byIntercept[a.GetIntercept()] = h
-		}
 	}
 	if len(req.GetAdded()) > 0 {
 		select {
@@ -76,16 +71,6 @@ func (set *heldAccesses) apply(req *carrierv1.HoldAccessRequest) error {
 		}
 	}
 	return nil
-}
-
-func (set *heldAccesses) removeLocked(h *heldAccess) {
-	set.bytes -= carrier.AccessSize(h.access)
-	delete(set.byID, h.id)
-	delete(set.added, h.id)
-	// A later intercept with the same ID may have taken the place.
-	if id := h.access.GetIntercept(); set.byIntercept[id] == h {
-		delete(set.byIntercept, id)
-	}
 }
 
 func (set *heldAccesses) isEmpty() bool {
@@ -111,15 +96,16 @@ func (set *heldAccesses) takeAdded() []*heldAccess {
 
 // findEnded returns the accesses to the intercepts that events delete or revoke. Such events are
 // frequent, so they must not start a round for all.
-func (set *heldAccesses) findEnded(events []fsm.Event) (ended []*heldAccess) {
-	set.mu.Lock()
-	defer set.mu.Unlock()
+func (set *heldAccesses) findEnded(events []fsm.Event) []*heldAccess {
+	ended := make(map[string]bool)
 	for _, e := range events {
 		row, _ := e.New.(*commandv1.InterceptRow)
-		hasEnded := e.Table == fsm.TableIntercepts && (row == nil || row.GetRevoked())
-		if h := set.byIntercept[e.Key]; hasEnded && h != nil && !slices.Contains(ended, h) {
-			ended = append(ended, h)
+		if e.Table == fsm.TableIntercepts && (row == nil || row.GetRevoked()) {
+			ended[e.Key] = true
 		}
 	}
-	return ended
+	if len(ended) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(set.all(), func(h *heldAccess) bool { return !ended[h.access.GetIntercept()] })
 }

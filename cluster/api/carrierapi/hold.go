@@ -197,22 +197,13 @@ func (s *Service) recheckAll(ctx context.Context, accesses []*heldAccess) {
 	ctx, cancel := grants.WithNodeRecheck(ctx)
 	defer cancel()
 	network := sync.OnceValue(s.cfg.Network)
-	grants.CheckEach(accesses, (*heldAccess).group, func(h *heldAccess) {
+	grants.CheckEach(accesses, func(h *heldAccess) {
 		if h.access.GetObserver() {
 			h.err = s.recheckView(ctx, h)
 		} else {
 			h.err = s.recheck(ctx, h.access, network)
 		}
 	})
-}
-
-// group returns the namespace in which the access is reviewed. An observer's may be any, so its
-// identity stands in.
-func (h *heldAccess) group() string {
-	if h.access.GetObserver() {
-		return "observer " + h.access.GetClient()
-	}
-	return h.access.GetWorkload().GetNamespace()
 }
 
 // recheck decides an access on the local state. A user keeps an access unless it is

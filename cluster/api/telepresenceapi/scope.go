@@ -103,7 +103,7 @@ func (s *Service) watchNamespaces(ctx context.Context, row *commandv1.SessionRow
 // findDenial returns an error if sub definitely may not list one of the namespaces.
 func (s *Service) findDenial(ctx context.Context, sub grants.Subject, names []string) error {
 	denial := make(chan error, len(names))
-	grants.CheckEach(names, func(ns string) string { return ns }, func(ns string) {
+	grants.CheckEach(names, func(ns string) {
 		if err := s.cfg.Access.Check(ctx, sub, grants.Request{Namespace: ns, Verb: grants.List}); grants.IsDenied(err) {
 			denial <- err
 		}

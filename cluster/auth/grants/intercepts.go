@@ -5,7 +5,6 @@ package grants
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -94,9 +93,7 @@ func (a *Authorizer) recheckIntercepts(ctx, round context.Context) {
 			undecided = append(undecided, row)
 		}
 	}
-	// A round may end before the last review, so the order must vary.
-	rand.Shuffle(len(undecided), func(i, j int) { undecided[i], undecided[j] = undecided[j], undecided[i] })
-	CheckEach(undecided, func(row *commandv1.InterceptRow) string { return row.GetSpec().GetNamespace() }, func(row *commandv1.InterceptRow) {
+	CheckEach(undecided, func(row *commandv1.InterceptRow) {
 		err := a.CheckIntercept(round, Owner(row), row)
 		writes.Go(func() error {
 			if IsDenied(err) {

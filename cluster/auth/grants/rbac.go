@@ -6,10 +6,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"k8s.io/client-go/util/workqueue"
 
 	"trivet/cluster/auth/roles"
 	"trivet/fsm"
@@ -68,11 +69,7 @@ func (a *Authorizer) reviewRequest(ctx context.Context, user kube.User, req Requ
 			return r.Name == "" || otherNamespace
 		})...)
 	}
-	allowed, err := a.reviewAll(ctx, user, rules)
-	if len(allowed) > 0 {
-		return true, nil
-	}
-	return false, err
+	return a.hasAny(ctx, user, rules)
 }
 
 // AllowsAny reports whether sub may perform one of reqs, which must have the same grantable verb.
@@ -128,8 +125,8 @@ func (a *Authorizer) findBoundNamespaces(ctx context.Context, user kube.User) (m
 	return bound, nil
 }
 
-// confirmTimeout bounds the reviews of one listing. Whoever administers a namespace can bind any
-// user there and make the reviews slow, which must not keep that user from other namespaces.
+// confirmTimeout bounds the reviews of one listing. A user may have very many bindings, and a
+// review without an answer must not hide the revocation of another.
 const confirmTimeout = 300 * time.Millisecond
 
 // A confirmation is the API server's answer about a rule that a binding grants.
@@ -146,68 +143,43 @@ func (a *Authorizer) confirm(ctx context.Context, user kube.User, rules []kube.R
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	results := make([]confirmation, len(rules))
-	var reviews errgroup.Group
-	reviews.SetLimit(concurrency)
-	for i, rule := range rules {
-		reviews.Go(func() error {
-			switch ok, err := a.review(ctx, user, rule); {
-			case ok:
-				results[i] = confirmed
-			case err == nil:
-				results[i] = refuted
-			}
-			return nil
-		})
-	}
-	_ = reviews.Wait() // the reviews return no errors
+	workqueue.ParallelizeUntil(context.Background(), concurrency, len(rules), func(i int) {
+		switch ok, err := a.review(ctx, user, rules[i]); {
+		case ok:
+			results[i] = confirmed
+		case err == nil:
+			results[i] = refuted
+		}
+	})
 	return results
 }
 
-// CheckEach calls check concurrently for all items, and waits for them. The checks of a namespace
-// whose reviews are slow hold up only each other.
-func CheckEach[T any](items []T, namespaceOf func(T) string, check func(T)) {
-	const maxNamespaces, perNamespace = 64, 8
-	byNamespace := make(map[string][]T)
-	for _, item := range items {
-		namespace := namespaceOf(item)
-		byNamespace[namespace] = append(byNamespace[namespace], item)
-	}
-	var namespaces errgroup.Group
-	namespaces.SetLimit(maxNamespaces)
-	for _, items := range byNamespace {
-		namespaces.Go(func() error {
-			var checks errgroup.Group
-			checks.SetLimit(perNamespace)
-			for _, item := range items {
-				checks.Go(func() error {
-					check(item)
-					return nil
-				})
-			}
-			return checks.Wait()
-		})
-	}
-	_ = namespaces.Wait() // the checks return no errors
+// CheckEach calls check concurrently for all items, and waits for them.
+func CheckEach[T any](items []T, check func(T)) {
+	workqueue.ParallelizeUntil(context.Background(), concurrency, len(items), func(i int) { check(items[i]) })
 }
 
-// reviewAll returns the namespaces of the rules that user has, and the first error.
-func (a *Authorizer) reviewAll(ctx context.Context, user kube.User, rules []kube.Rule) (map[string]bool, error) {
-	var mu sync.Mutex
-	allowed := map[string]bool{}
-	group, ctx := errgroup.WithContext(ctx)
+// hasAny reports whether user has one of rules. If not, the error is that of the first failed review.
+func (a *Authorizer) hasAny(ctx context.Context, user kube.User, rules []kube.Rule) (bool, error) {
+	var allowed atomic.Bool
+	var group errgroup.Group
 	group.SetLimit(concurrency)
 	for _, rule := range rules {
 		group.Go(func() error {
+			if allowed.Load() {
+				return nil // the answer is known
+			}
 			ok, err := a.review(ctx, user, rule)
 			if ok {
-				mu.Lock()
-				defer mu.Unlock()
-				allowed[rule.Namespace] = true
+				allowed.Store(true)
 			}
 			return err
 		})
 	}
-	return allowed, group.Wait()
+	if err := group.Wait(); !allowed.Load() {
+		return false, err
+	}
+	return true, nil
 }
 
 // VerbNames lists the verbs on workloads that RBAC can grant.

@@ -99,7 +99,7 @@ func (a *Authorizer) reviewView(ctx context.Context, user kube.User, previous *c
 	if len(bound) == 0 {
 		return nil, nil
 	}
-	// If the API server answers a question that no namespace can slow, each binding counts unless it is refuted.
+	// If the API server answers a question without a namespace, each binding counts unless it is refuted.
 	everything := kube.WorkloadRule(string(Observe), "", "")
 	seesAll, outage := a.review(ctx, user, everything)
 	if !seesAll && outage == nil {

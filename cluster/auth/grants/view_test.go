@@ -5,7 +5,6 @@ package grants
 import (
 	"context"
 	"runtime"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -119,19 +118,6 @@ func TestSlowNamespaceHidesNoOther(t *testing.T) {
 		if v, err := w.View(ctx, sub, nil); err != nil || !view.Shows(v, "shop", "db") || view.Shows(v, "bank", "db") {
 			t.Errorf("View() = %v, %v; want the user's namespaces", v, err)
 		}
-	})
-}
-
-func TestSlowNamespaceHoldsUpNoOtherCheck(t *testing.T) {
-	synctest.Test(t, func(*testing.T) { // fails on a deadlock
-		checked := make(chan struct{})
-		namespaces := append(slices.Repeat([]string{"evil"}, 1000), "shop")
-		CheckEach(namespaces, strings.Clone, func(namespace string) {
-			if namespace == "shop" {
-				close(checked)
-			}
-			<-checked
-		})
 	})
 }
 

@@ -23,15 +23,6 @@ import (
 	"trivet/internal/kube"
 )
 
-const (
-	// maxNames bounds the workloads of a namespace that Rules returns. Each costs a review, and
-	// whoever administers a namespace can bind any user.
-	maxNames = 100
-	// maxRuleItems bounds the verbs and names that are read of a role's rules on workloads, and
-	// maxNameBytes each name. No workload has a longer one.
-	maxRuleItems, maxNameBytes = 1024, 253
-)
-
 // bindings mirrors the parts of the cluster's RBAC objects that concern trivet.
 type bindings struct {
 	roles, clusterRoles, local, clusterWide *store
@@ -42,15 +33,10 @@ type bindings struct {
 // An entry is a role or a binding, reduced to the fields in use.
 type entry struct {
 	types.NamespacedName
-	// names has, for each verb on workloads, a name that it applies to, or "" for all. A role's
-	// rules are read once, however many bindings refer to it.
-	names    map[string]string
 	rules    []rbacv1.PolicyRule // those on workloads
 	usesRole bool                // a rule grants a role of trivet
 	role     rbacv1.RoleRef
 	subjects []string // as "KIND/NAME"
-	// trimmed caches listNames. Only trivet chooses the verbs.
-	trimmed sync.Map
 }
 
 func newBindings() *bindings {
@@ -61,17 +47,11 @@ func (b *bindings) stores() []*store {
 	return []*store{b.roles, b.clusterRoles, b.local, b.clusterWide}
 }
 
-// newFeed returns the feed that fills s. An entry that it leaves out only grants less.
+// newFeed returns the feed that fills s.
 func (b *bindings) newFeed(s *store) feed.Feed[entry] {
 	return feed.Feed[entry]{
 		Resource: rbacv1.SchemeGroupVersion.WithResource(s.resource),
-		Trim: func(obj runtime.Object) *entry {
-			e := toEntry(obj)
-			if len(e.role.Name) > feed.MaxNameBytes {
-				return nil // no such role is kept
-			}
-			return e
-		},
+		Trim:     toEntry,
 		Update: func(name types.NamespacedName, e *entry) {
 			s.set(name, e)
 			b.generation.Add(1)
@@ -101,40 +81,13 @@ func toEntry(obj runtime.Object) *entry {
 	e.usesRole = slices.ContainsFunc(rules, func(r rbacv1.PolicyRule) bool {
 		return covers(r.APIGroups, use.Group) && covers(r.Resources, use.Resource) && covers(r.Verbs, use.Verb)
 	})
-	e.rules, e.names = selectRules(rules), make(map[string]string)
-	for _, r := range slices.Backward(e.rules) { // the first rule wins
-		name := cmp.Or(r.ResourceNames...)
-		for _, verb := range r.Verbs {
-			e.names[verb] = name
+	workloads := kube.WorkloadRule("", "", "")
+	for _, r := range rules {
+		if covers(r.APIGroups, workloads.Group) && covers(r.Resources, workloads.Resource) {
+			e.rules = append(e.rules, r)
 		}
 	}
 	return &e
-}
-
-// selectRules returns the verbs and names of the rules on workloads, up to maxRuleItems.
-func selectRules(rules []rbacv1.PolicyRule) (selected []rbacv1.PolicyRule) {
-	want, room := kube.WorkloadRule("", "", ""), maxRuleItems
-	take := func(items []string) (taken []string) {
-		for _, item := range items {
-			if room > 0 && len(item) <= maxNameBytes {
-				taken = append(taken, item)
-				room--
-			}
-		}
-		return taken
-	}
-	for _, r := range rules {
-		if !covers(r.APIGroups, want.Group) || !covers(r.Resources, want.Resource) {
-			continue
-		}
-		kept := rbacv1.PolicyRule{Verbs: take(r.Verbs), ResourceNames: take(r.ResourceNames)}
-		// A rule that has lost all its names would stand for every workload.
-		widened := len(r.ResourceNames) > 0 && len(kept.ResourceNames) == 0
-		if len(kept.Verbs) > 0 && !widened {
-			selected = append(selected, kept)
-		}
-	}
-	return selected
 }
 
 func covers(list []string, item string) bool {
@@ -181,64 +134,39 @@ func (r *Reviewer) Candidates(ctx context.Context, user kube.User, verbs []strin
 }
 
 // Rules returns the rules with verb that bindings give user, in a stable order: for each
-// namespace, either one for all workloads or those for the first 100 names. The caller must
-// confirm them with Check.
+// namespace, either one for all workloads or one for each name. The caller must confirm them
+// with Check.
 func (r *Reviewer) Rules(ctx context.Context, user kube.User, verb string) ([]kube.Rule, error) {
 	bound, err := r.bindings.listFor(ctx, user)
 	if err != nil {
 		return nil, err
 	}
-	byNamespace, seen := make(map[string][]string), make(map[*entry]bool)
+	byNamespace := make(map[string][]string)
 	for _, binding := range bound {
-		// A binding is listed for each of the user's groups that it names.
-		if role := r.bindings.findRole(binding); role != nil && !seen[binding] {
-			seen[binding] = true
-			byNamespace[binding.Namespace] = mergeNames(byNamespace[binding.Namespace], role.listNames(verb))
-		}
+		byNamespace[binding.Namespace] = append(byNamespace[binding.Namespace], r.bindings.listNames(binding, verb)...)
 	}
 	var rules []kube.Rule
 	for _, namespace := range slices.Sorted(maps.Keys(byNamespace)) {
-		for _, name := range byNamespace[namespace] {
+		names := byNamespace[namespace]
+		if slices.Contains(names, "") {
+			names = []string{""}
+		}
+		slices.Sort(names)
+		for _, name := range slices.Compact(names) {
 			rules = append(rules, kube.WorkloadRule(verb, namespace, name))
 		}
 	}
 	return rules, nil
 }
 
-// mergeNames returns trimNames of two of its results. Nodes ask for the rules of each of their
-// users every second, and a namespace chooses its bindings, so it takes linear time.
-func mergeNames(a, b []string) []string {
-	switch {
-	case len(b) == 0 || slices.Equal(a, b) || slices.Contains(a, ""):
-		return a
-	case len(a) == 0 || b[0] == "":
-		return b
+// listNames returns the workloads on which binding grants verb, or only the empty name, which
+// stands for all.
+func (b *bindings) listNames(binding *entry, verb string) (names []string) {
+	role := b.findRole(binding)
+	if role == nil {
+		return nil
 	}
-	merged := make([]string, 0, min(len(a)+len(b), maxNames))
-	for len(merged) < maxNames && len(a)+len(b) > 0 {
-		// a has the smaller name.
-		if len(a) == 0 || (len(b) > 0 && b[0] < a[0]) {
-			a, b = b, a
-		}
-		if len(b) > 0 && b[0] == a[0] {
-			b = b[1:]
-		}
-		merged, a = append(merged, a[0]), a[1:]
-	}
-	return merged
-}
-
-// listNames returns the workloads on which a role grants verb, as trimNames does. The result is shared.
-func (e *entry) listNames(verb string) []string {
-	names, known := e.trimmed.Load(verb)
-	if !known {
-		names, _ = e.trimmed.LoadOrStore(verb, slices.Clone(e.collectNames(verb)))
-	}
-	return names.([]string)
-}
-
-func (e *entry) collectNames(verb string) (names []string) {
-	for _, r := range e.rules {
+	for _, r := range role.rules {
 		if !covers(r.Verbs, verb) {
 			continue
 		}
@@ -248,17 +176,7 @@ func (e *entry) collectNames(verb string) (names []string) {
 		names = append(names, r.ResourceNames...)
 	}
 	// An empty resource name matches no workload.
-	return trimNames(slices.DeleteFunc(names, func(name string) bool { return name == "" }))
-}
-
-// trimNames returns the first maxNames distinct names, or only the empty one, which stands for all.
-func trimNames(names []string) []string {
-	if slices.Contains(names, "") {
-		return []string{""}
-	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-	return slices.Clone(names[:min(len(names), maxNames)])
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
 }
 
 // listFor returns the bindings that name user or one of its groups.
@@ -290,13 +208,8 @@ func (b *bindings) mayGrant(user kube.User, rule kube.Rule) bool {
 		if binding.Namespace != "" && binding.Namespace != rule.Namespace {
 			return false
 		}
-		role := b.findRole(binding)
-		if role == nil {
-			return false
-		}
-		names := role.listNames(rule.Verb)
-		_, isNamed := slices.BinarySearch(names, rule.Name)
-		return isNamed || slices.Equal(names, []string{""})
+		names := b.listNames(binding, rule.Verb)
+		return slices.Contains(names, rule.Name) || slices.Contains(names, "")
 	})
 }
 
@@ -325,15 +238,9 @@ func (b *bindings) findRole(binding *entry) *entry {
 
 // findRule returns a rule with one of verbs that binding grants.
 func (b *bindings) findRule(binding *entry, verbs []string) (kube.Rule, bool) {
-	role := b.findRole(binding)
-	if role == nil {
-		return kube.Rule{}, false
-	}
 	for _, verb := range verbs {
-		for _, granted := range []string{verb, rbacv1.VerbAll} {
-			if name, ok := role.names[granted]; ok {
-				return kube.WorkloadRule(verb, binding.Namespace, name), true
-			}
+		if names := b.listNames(binding, verb); len(names) > 0 {
+			return kube.WorkloadRule(verb, binding.Namespace, names[0]), true
 		}
 	}
 	return kube.Rule{}, false

@@ -3,17 +3,15 @@
 package rbac
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"log/slog"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/time/rate"
 	rbacv1 "k8s.io/api/rbac/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"trivet/internal/errs"
 	"trivet/internal/kube"
@@ -30,9 +28,6 @@ const (
 	// Rate (per second) and burst of its passes over all bindings.
 	bindRate, bindBurst = 2, 10
 	bindRetry           = 5 * time.Second
-	// Writing bytesPerPass of subjects counts as a further pass. That keeps the writes to etcd at
-	// about 130 KiB/s, however often the bindings change.
-	bytesPerPass = 32 << 10
 )
 
 // anonymous lists the subjects that stand for callers without credentials.
@@ -59,7 +54,6 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 	var (
 		bound       uint64 // the generation that the bindings reflect
 		lastOmitted int
-		last        []rbacv1.Subject
 	)
 	for retry.Sleep(ctx, loginPoll) == nil {
 		generation := r.bindings.generation.Load()
@@ -75,10 +69,7 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 			cfg.Logger.Warn("too many subjects have grants; some cannot log in", "omitted", omitted,
 				"hint", "bind groups instead of users, or list their groups in the chart's value login.groups")
 		}
-		if !slices.Equal(subjects, last) {
-			chargeWrite(passes, subjects)
-		}
-		last, lastOmitted = subjects, omitted
+		lastOmitted = omitted
 		switch err := r.setLoginSubjects(ctx, cfg.Namespace, subjects); {
 		case err == nil:
 			bound = generation
@@ -86,17 +77,6 @@ func (r *Reviewer) BindLogins(ctx context.Context, cfg LoginConfig) {
 			cfg.Logger.Warn("failed to update who may log in; retrying", "err", err, "hint", errs.From(err).Hint)
 			r.bindings.awaitChange(ctx, generation)
 		}
-	}
-}
-
-// chargeWrite delays the next passes in proportion to the size of subjects.
-func chargeWrite(passes *rate.Limiter, subjects []rbacv1.Subject) {
-	size := 0
-	for _, s := range subjects {
-		size += len(s.Name) + subjectOverhead
-	}
-	for range size / bytesPerPass {
-		passes.Reserve()
 	}
 }
 
@@ -136,49 +116,25 @@ func (r *Reviewer) setLoginSubjects(ctx context.Context, namespace string, subje
 }
 
 // listGrantees returns the sorted subjects that have one of verbs or a role of trivet, and
-// the number that exceed maxSubjectBytes. Namespaces share that limit equally, so the
-// bindings of one cannot displace those of another.
+// the number that exceed maxSubjectBytes.
 func (b *bindings) listGrantees(verbs []string) (subjects []rbacv1.Subject, omitted int) {
-	byNamespace := map[string][]string{}
+	keys := sets.New[string]()
 	for _, binding := range append(b.local.list(), b.clusterWide.list()...) {
 		if _, ok := b.findRule(binding, verbs); ok || b.grantsRole(binding) {
-			byNamespace[binding.Namespace] = append(byNamespace[binding.Namespace], binding.subjects...)
+			keys.Insert(binding.subjects...)
 		}
 	}
-	// A subject's rank is the number of bytes that its namespace needs to include it.
-	ranks := map[string]int{}
-	for _, keys := range byNamespace {
-		slices.Sort(keys)
-		used := 0
-		for _, key := range slices.Compact(keys) {
-			used += measureSubject(key)
-			if used > maxSubjectBytes {
-				omitted++ // ranking all of them could take seconds
-				continue
-			}
-			ranks[key] = min(used, cmp.Or(ranks[key], used))
-		}
-	}
-	for _, key := range anonymous {
-		delete(ranks, key)
-	}
+	keys.Delete(anonymous...)
 	used := 0
-	for _, key := range slices.SortedFunc(maps.Keys(ranks), func(x, y string) int { return cmp.Or(ranks[x]-ranks[y], cmp.Compare(x, y)) }) {
-		used += measureSubject(key)
+	for _, key := range sets.List(keys) {
+		used += len(key) + subjectOverhead
 		if used > maxSubjectBytes {
 			break
 		}
 		kind, name, _ := strings.Cut(key, "/")
 		subjects = append(subjects, rbacv1.Subject{APIGroup: rbacv1.GroupName, Kind: kind, Name: name})
 	}
-	slices.SortFunc(subjects, func(x, y rbacv1.Subject) int { return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name)) })
-	return subjects, omitted + len(ranks) - len(subjects)
-}
-
-// measureSubject returns the bytes that a subject adds to an update, which is sent as JSON.
-func measureSubject(key string) int {
-	quoted, _ := json.Marshal(key) // any string can be encoded
-	return len(quoted) - len(`""`) + subjectOverhead
+	return subjects, len(keys) - len(subjects)
 }
 
 // grantsRole reports whether binding grants the viewer, debug or operator role.

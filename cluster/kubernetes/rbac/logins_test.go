@@ -7,14 +7,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"golang.org/x/time/rate"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
@@ -65,32 +61,11 @@ func TestOnlyGranteesMayLogIn(t *testing.T) {
 	for i := range 20_000 {
 		flood = append(flood, group(fmt.Sprint(i)))
 	}
-	bind("attacker", "everything", flood...)
+	bind("large", "everything", flood...)
 	got, omitted = b.listGrantees([]string{"steal"})
 	if size := (&rbacv1.RoleBinding{Subjects: got}).Size(); size > maxSubjectBytes || omitted == 0 {
 		t.Errorf("after a flood, the binding has %d bytes and omits %d subjects", size, omitted)
 	}
-	for _, subject := range want {
-		if !slices.Contains(got, subject) {
-			t.Errorf("another namespace displaced %s", subject.Name)
-		}
-	}
-}
-
-func TestLargeBindingsAreWrittenRarely(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		passes, subjects, writes := rate.NewLimiter(bindRate, bindBurst), make([]rbacv1.Subject, maxSubjectBytes/subjectOverhead), 0
-		for range time.Minute / loginPoll {
-			if passes.Allow() {
-				chargeWrite(passes, subjects)
-				writes++
-			}
-			time.Sleep(loginPoll)
-		}
-		if writes < 6 || writes > 8 {
-			t.Errorf("%d writes of the largest binding in a minute, want about 7", writes)
-		}
-	})
 }
 
 func TestFullLoginBindingCanShrink(t *testing.T) {

@@ -4,11 +4,9 @@ package rbac
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -37,11 +35,7 @@ func newReviewer(t *testing.T, config *rest.Config) *Reviewer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := New(client)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r
+	return New(client)
 }
 
 func TestReviewCache(t *testing.T) {
@@ -90,7 +84,7 @@ func TestReviewCache(t *testing.T) {
 func TestOneUserCannotFillTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api"})
-		r.requests.slots = semaphore.NewWeighted(0) // every review queues until it times out
+		r.requests = semaphore.NewWeighted(0) // every review queues until it times out
 		isRefused := func(name string, n int) bool {
 			user := kube.NewUser(authenticationv1.UserInfo{Username: name})
 			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
@@ -140,68 +134,6 @@ func TestOneNodeCannotBlockRechecks(t *testing.T) {
 	})
 }
 
-func TestAccessBeyondTheRateOfReviewsIsDenied(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
-		recheck := func(node, account, verb string, login int) error {
-			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:" + account, UID: fmt.Sprint(login)})
-			_, err := r.Recheck(t.Context(), node, user, kube.WorkloadRule(verb, "a", ""))
-			return err
-		}
-		const logins = 3 * heldBurst
-		var denied atomic.Int64
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		for login := range logins {
-			wg.Go(func() {
-				if errs.Code(recheck(fmt.Sprint(login%10), "mallory:a", "connect", login)) == codes.PermissionDenied {
-					denied.Add(1)
-				}
-			})
-		}
-		synctest.Wait()
-		if got, want := denied.Load(), int64(logins-heldBurst); got != want {
-			t.Errorf("%d accesses were denied, want %d", got, want)
-		}
-		wg.Wait()
-		if err := errors.Join(recheck("other", "shop:alice", "connect", 0), recheck("other", "mallory:a", "observe", 0)); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-func TestReviewsOfAUserAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
-		check := func(account string, n int) error {
-			user := kube.NewUser(authenticationv1.UserInfo{Username: "system:serviceaccount:" + account})
-			_, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", fmt.Sprint(n), ""))
-			return err
-		}
-		const seconds = 20
-		end := time.Now().Add(seconds * time.Second)
-		var wg sync.WaitGroup
-		for caller := range 50 {
-			wg.Go(func() {
-				for n := 0; time.Now().Before(end); n++ {
-					_ = check("shop:mallory", caller<<20+n)
-					time.Sleep(time.Millisecond) // on the fake clock
-				}
-			})
-		}
-		for n := 0; time.Now().Before(end); n++ {
-			if err := check("shop:alice", n); err != nil {
-				t.Errorf("another user: %v", err)
-			}
-		}
-		wg.Wait()
-		// The other user makes ten a second.
-		if got, limit := r.Stats()["denied"], uint64(userBurst+(seconds+1)*(userRate+10)); got > limit {
-			t.Errorf("the API server got %d reviews, want at most %d", got, limit)
-		}
-	})
-}
-
 func TestJobsOfOneUserAreAllReviewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
@@ -221,8 +153,7 @@ func TestJobsOfOneUserAreAllReviewed(t *testing.T) {
 	})
 }
 
-// A hostileAPIServer allows every review, except that it never answers in the namespace "slow"
-// and gives an endless reason in "verbose".
+// A hostileAPIServer allows every review, except that it never answers in the namespace "slow".
 type hostileAPIServer struct{}
 
 func (hostileAPIServer) RoundTrip(req *http.Request) (*http.Response, error) {
@@ -234,38 +165,25 @@ func (hostileAPIServer) RoundTrip(req *http.Request) (*http.Response, error) {
 	w.Header().Set("Content-Type", "application/json")
 	review.Status.Allowed = review.Spec.ResourceAttributes.Namespace != ""
 	err := json.NewEncoder(w).Encode(review)
-	resp := w.Result()
-	switch review.Spec.ResourceAttributes.Namespace {
-	case "slow":
+	if review.Spec.ResourceAttributes.Namespace == "slow" {
 		<-req.Context().Done()
 		return nil, req.Context().Err()
-	case "verbose":
-		resp.Body = io.NopCloser(rand.Reader)
 	}
-	return resp, err
+	return w.Result(), err
 }
 
-func TestEndlessReviewIsADenial(t *testing.T) {
-	r := newReviewer(t, &rest.Config{Host: "http://api", Transport: hostileAPIServer{}})
-	user := kube.NewUser(authenticationv1.UserInfo{Username: "mallory"})
-	if ok, err := r.Check(t.Context(), user, kube.WorkloadRule("steal", "verbose", "")); ok || err != nil {
-		t.Errorf("Check() = %t, %v; want a denial", ok, err)
-	}
-}
-
-func TestSlowNamespaceDelaysNoOtherReview(t *testing.T) {
+func TestLateRecheckFillsTheCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: hostileAPIServer{}})
-		user := kube.NewUser(authenticationv1.UserInfo{Username: "alice"})
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		for n := range 8 * maxNodeReviews {
-			wg.Go(func() { _, _ = r.Recheck(t.Context(), "node", user, kube.WorkloadRule("steal", "slow", fmt.Sprint(n))) })
+		r := newReviewer(t, &rest.Config{Host: "http://api", Transport: slowAPIServer{}})
+		user, rule := kube.NewUser(authenticationv1.UserInfo{Username: "alice"}), kube.WorkloadRule("steal", "shop", "")
+		late, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := r.Recheck(late, "node", user, rule); err == nil {
+			t.Fatal("the first round did not wait, but has an answer")
 		}
-		synctest.Wait()
-		start := time.Now()
-		if ok, err := r.Recheck(t.Context(), "node", user, kube.WorkloadRule("steal", "shop", "")); !ok || time.Since(start) > 0 {
-			t.Errorf("Recheck() = %t, %v after %s; want true at once", ok, err, time.Since(start))
+		time.Sleep(time.Second) // on the fake clock
+		if ok, err := r.Recheck(late, "node", user, rule); ok || err != nil {
+			t.Errorf("in the next round, Recheck() = %t, %v; want a denial", ok, err)
 		}
 	})
 }
@@ -292,7 +210,7 @@ func TestSlowNamespaceCannotPreventRevocation(t *testing.T) {
 				ObjectMeta: meta, RoleRef: rbacv1.RoleRef{Kind: "Role", Name: "dev"}, Subjects: []rbacv1.Subject{{Kind: rbacv1.UserKind, Name: "alice"}},
 			})
 			if tc.outage {
-				r.rechecks.slots = semaphore.NewWeighted(0)
+				r.clusterRechecks = semaphore.NewWeighted(0)
 			}
 			user, denied := kube.NewUser(authenticationv1.UserInfo{Username: tc.user}), false
 			rule := kube.WorkloadRule("steal", "slow", "web")

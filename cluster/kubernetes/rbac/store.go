@@ -3,91 +3,63 @@
 package rbac
 
 import (
-	"maps"
-	"slices"
-	"sync"
 	"sync/atomic"
 
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/tools/cache"
 )
+
+// subjectIndex names the index of bindings by subject key.
+const subjectIndex = "subject"
 
 // A store has the entries of one resource. It is safe for concurrent use.
 type store struct {
 	resource string
 	synced   atomic.Bool
-
-	mu      sync.RWMutex
-	entries map[types.NamespacedName]*entry // guarded by mu
-	// bySubject has the bindings by subject key. Guarded by mu.
-	bySubject map[string]sets.Set[*entry]
+	entries  cache.ThreadSafeStore // *entry by NAMESPACE/NAME
 }
 
 func newStore(resource string) *store {
-	return &store{resource: resource, entries: map[types.NamespacedName]*entry{}, bySubject: map[string]sets.Set[*entry]{}}
+	indexers := cache.Indexers{subjectIndex: func(e any) ([]string, error) { return e.(*entry).subjects, nil }}
+	return &store{resource: resource, entries: cache.NewThreadSafeStore(indexers, cache.Indices{})}
 }
 
 // set stores e, or deletes the entry if e is nil.
 func (s *store) set(name types.NamespacedName, e *entry) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.removeLocked(name)
-	if e != nil {
-		s.addLocked(e)
+	if e == nil {
+		s.entries.Delete(name.String())
+	} else {
+		s.entries.Update(name.String(), e)
 	}
 }
 
 func (s *store) replace(entries []*entry) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.entries)
-	clear(s.bySubject)
+	byName := make(map[string]any, len(entries))
 	for _, e := range entries {
-		s.addLocked(e)
+		byName[e.String()] = e
 	}
+	s.entries.Replace(byName, "")
 	s.synced.Store(true)
-}
-
-func (s *store) addLocked(e *entry) {
-	s.entries[e.NamespacedName] = e
-	for _, key := range e.subjects {
-		if s.bySubject[key] == nil {
-			s.bySubject[key] = sets.New[*entry]()
-		}
-		s.bySubject[key].Insert(e)
-	}
-}
-
-func (s *store) removeLocked(name types.NamespacedName) {
-	e := s.entries[name]
-	if e == nil {
-		return
-	}
-	delete(s.entries, name)
-	for _, key := range e.subjects {
-		delete(s.bySubject[key], e)
-		if len(s.bySubject[key]) == 0 {
-			delete(s.bySubject, key)
-		}
-	}
 }
 
 // get returns an entry, or nil.
 func (s *store) get(name types.NamespacedName) *entry {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.entries[name]
+	item, _ := s.entries.Get(name.String())
+	e, _ := item.(*entry)
+	return e
 }
 
-func (s *store) list() []*entry {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return slices.Collect(maps.Values(s.entries))
-}
+func (s *store) list() []*entry { return appendEntries(nil, s.entries.List()) }
 
 // appendBound appends the bindings of a subject.
 func (s *store) appendBound(bound []*entry, subject string) []*entry {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return slices.AppendSeq(bound, maps.Keys(s.bySubject[subject]))
+	items, _ := s.entries.ByIndex(subjectIndex, subject) // it fails only if the index does not exist
+	return appendEntries(bound, items)
+}
+
+func appendEntries(entries []*entry, items []any) []*entry {
+	for _, item := range items {
+		entries = append(entries, item.(*entry))
+	}
+	return entries
 }
