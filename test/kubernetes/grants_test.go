@@ -112,7 +112,7 @@ func TestLoginCannotFillEtcd(t *testing.T) {
 		{"generated name", func(r *signingRequest) { r.Name, r.GenerateName = "", "trivet-" }, "the name must be"},
 		{"one name too many", func(r *signingRequest) { r.Name = name(64) }, "the name must be"},
 		{"leading zero", func(r *signingRequest) { r.Name = "trivet-01-" + accounts }, "the name must be"},
-		{"another tenant's name", func(r *signingRequest) { r.Name = "trivet-0-alice" }, "the name must be"},
+		{"another user's name", func(r *signingRequest) { r.Name = "trivet-0-alice" }, "the name must be"},
 	} {
 		req := newSigningRequest(t, name(0))
 		tt.change(req)
@@ -174,6 +174,6 @@ func TestOtherSigningRequestsAreLeftAlone(t *testing.T) {
 		server.REST(kube.SigningRequests).Delete().Resource(kube.SigningRequests.Resource).Name(req.Name).Do(t.Context()).Error(), message)
 	wantRefused(t, "another Secret", tryCreate(t, server, kube.Secrets, kubetest.Namespace, &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "x"}}), message)
 	if err := server.Get(t.Context(), kube.Secrets, ns.name, "x", new(corev1.Secret)); !apierrors.IsForbidden(err) {
-		t.Errorf("a server reads a tenant's Secret: %v", err)
+		t.Errorf("a server reads a user's Secret: %v", err)
 	}
 }

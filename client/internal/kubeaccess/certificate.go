@@ -31,8 +31,9 @@ const (
 	signTimeout    = 12 * time.Second
 	// bindingGrace is the time that the servers have to let a new grantee log in.
 	bindingGrace = 3 * time.Second
-	// requestNames is the number of signing requests that a tenant may have at once. The
-	// chart's admission policy trivet-login sets it, and the form of their names.
+	// requestNames is the number of signing requests that a user, or the ServiceAccounts of a
+	// namespace, may have at once. The chart's admission policy trivet-login sets it, and the
+	// form of their names.
 	requestNames = 64
 	// credentialID is the user attribute that differs between the tokens of one user.
 	credentialID = "authentication.kubernetes.io/credential-id"
@@ -199,8 +200,9 @@ func (c *Cluster) requestCertificate(ctx context.Context, in *Installation, user
 // createRequest creates csr under one of the user's names, waiting until one is free.
 func (c *Cluster) createRequest(ctx context.Context, user string, csr *certificatesv1.CertificateSigningRequest) error {
 	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 200 * time.Millisecond}
-	for n, taken := rand.N(requestNames), false; ; n, taken = (n+1)%requestNames, true {
-		csr.Name = requestName(user, n)
+	for taken := false; ; taken = true {
+		// Jobs that start together would follow each other through the names in any fixed order.
+		csr.Name = requestName(user, rand.N(requestNames))
 		err := c.client.Load().Create(ctx, kube.SigningRequests, "", csr)
 		if apierrors.IsAlreadyExists(err) && backoff.Wait(ctx) == nil {
 			continue
@@ -215,12 +217,12 @@ func (c *Cluster) createRequest(ctx context.Context, user string, csr *certifica
 // requestName returns the nth name for the signing requests of user. The ServiceAccounts of
 // a namespace share theirs.
 func requestName(user string, n int) string {
-	tenant := strings.NewReplacer("/", "_", "%", "_").Replace(user)
+	owner := strings.NewReplacer("/", "_", "%", "_").Replace(user)
 	if account, ok := strings.CutPrefix(user, "system:serviceaccount:"); ok {
 		namespace, _, _ := strings.Cut(account, ":")
-		tenant = "system:serviceaccounts:" + namespace
+		owner = "system:serviceaccounts:" + namespace
 	}
-	return fmt.Sprintf("trivet-%d-%s", n, tenant)
+	return fmt.Sprintf("trivet-%d-%s", n, owner)
 }
 
 // awaitChain reads csr, through failures of the API server, until it is answered. It polls,

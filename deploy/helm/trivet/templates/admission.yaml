@@ -22,7 +22,7 @@ spec:
     {{- include "trivet.rightComesFromTrivet" $ | nindent 4 }}
   variables:
     # Whoever controls a namespace can create ServiceAccounts, so those count as one user.
-    - name: tenant
+    - name: owner
       expression: >-
         request.userInfo.username.startsWith('system:serviceaccount:')
         ? 'system:serviceaccounts:' + request.userInfo.username.split(':')[2]
@@ -30,11 +30,11 @@ spec:
   validations:
     - expression: object.spec.signerName == 'trivet.dev/user'
       message: the signer must be trivet.dev/user
-    # Names are unique, so this allows a tenant 64 requests. The servers delete each after 10 s.
+    # Names are unique, so an owner can have 64 requests at once. The servers delete each after 10 s.
     - expression: >-
         object.metadata.name.matches('^trivet-([1-5]?[0-9]|6[0-3])-') &&
-        object.metadata.name.split('-', 3)[2] == variables.tenant
-      messageExpression: "'the name must be trivet-N-' + variables.tenant + ', with N from 0 to 63'"
+        object.metadata.name.split('-', 3)[2] == variables.owner
+      messageExpression: "'the name must be trivet-N-' + variables.owner + ', with N from 0 to 63'"
     - expression: "!has(object.metadata.finalizers) && !has(object.metadata.ownerReferences)"
       message: only trivet may decide when the request is deleted
     # The request is in base64. Formatting also counts managedFields, which a client can supply.
