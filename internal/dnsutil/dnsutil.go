@@ -19,17 +19,7 @@ const (
 	attemptTimeout = 1500 * time.Millisecond
 	// udpSize is the EDNS buffer size that avoids fragmentation (DNS Flag Day 2020).
 	udpSize = 1232
-	// maxStrays is the number of responses to other queries after which an attempt fails.
-	maxStrays = 8
-
-	// A compression pointer of two bytes decodes to a name of up to 1 KiB, so a response is limited
-	// in pointers and in its bytes without compression. Both allow about 4,000 A records.
-	maxPointers, maxExpanded = 8192, 512 << 10
-	// pointerMark is the smallest first byte of a pointer (RFC 1035, section 4.1.4).
-	pointerMark = 0xc0
 )
-
-var errTooLarge = errors.New("the response of the name server is too large")
 
 // NameError returns an NXDOMAIN response.
 func NameError() *dns.Msg { return &dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}} }
@@ -77,7 +67,6 @@ type DialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 
 // Exchange returns the first response with the code NOERROR or NXDOMAIN from servers,
 // which are IP addresses. It tries each twice, and repeats a truncated query over TCP.
-// The servers need not be trusted.
 func Exchange(ctx context.Context, dial DialFunc, servers []string, name string, qtype uint16) (*dns.Msg, error) {
 	if _, ok := dns.IsDomainName(name); !ok {
 		return NameError(), nil // a search domain made it too long
@@ -99,7 +88,7 @@ func Exchange(ctx context.Context, dial DialFunc, servers []string, name string,
 }
 
 // Ask sends query to the name server at address (host:port) over UDP, and again over TCP if the
-// response is truncated. The server need not be trusted.
+// response is truncated.
 func Ask(ctx context.Context, dial DialFunc, address string, query *dns.Msg) (*dns.Msg, error) {
 	resp, err := exchangeOnce(ctx, dial, "udp", address, query)
 	if resp != nil && resp.Truncated {
@@ -116,40 +105,6 @@ func exchangeOnce(ctx context.Context, dial DialFunc, network, address string, q
 		return nil, err
 	}
 	defer conn.Close()
-	deadline, _ := attempt.Deadline()
-	_ = conn.SetDeadline(deadline) // if it fails, so does the write
-	framed := &dns.Conn{Conn: conn, UDPSize: udpSize}
-	if err := framed.WriteMsg(query); err != nil {
-		return nil, err
-	}
-	for range maxStrays {
-		var header dns.Header
-		wire, err := framed.ReadMsgHeader(&header)
-		if err != nil {
-			return nil, err
-		}
-		if header.Id == query.Id {
-			return unpack(wire)
-		}
-	}
-	return nil, dns.ErrId
-}
-
-// unpack decodes a response. Like [dns.Msg.Unpack], it may return a part along with an error.
-func unpack(wire []byte) (*dns.Msg, error) {
-	pointers := 0 // at most, since data has such bytes too
-	for _, b := range wire {
-		if b >= pointerMark {
-			pointers++
-		}
-	}
-	if pointers > maxPointers {
-		return nil, errTooLarge
-	}
-	resp := new(dns.Msg)
-	err := resp.Unpack(wire)
-	if resp.Len() > maxExpanded {
-		return nil, errTooLarge
-	}
+	resp, _, err := new(dns.Client).ExchangeWithConnContext(attempt, query, &dns.Conn{Conn: conn, UDPSize: udpSize})
 	return resp, err
 }

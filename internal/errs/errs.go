@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -29,14 +28,8 @@ import (
 // Domain is the google.rpc.ErrorInfo domain of trivet's errors.
 const Domain = "trivet"
 
-const (
-	// maxArgumentBytes bounds a string that is formatted into a message or a hint. Quoting can
-	// quadruple a caller's input.
-	maxArgumentBytes = 64 << 10
-	// maxStatusBytes bounds each text of a status. It travels in headers, and a connection keeps
-	// buffers as large as the largest that it has sent.
-	maxStatusBytes = 4 << 10
-)
+// maxStatusBytes bounds each text of a status, which travels in headers.
+const maxStatusBytes = 4 << 10
 
 // Error is a user-facing error. Create one with [Errorf] or [New].
 type Error struct {
@@ -67,26 +60,16 @@ func New(code codes.Code, reason, format string, args ...any) *Error {
 	if reason == "" {
 		reason = CodeName(code)
 	}
-	err := fmt.Errorf(format, shortenAll(args)...)
+	err := fmt.Errorf(format, args...)
 	return &Error{Code: code, Reason: reason, Message: err.Error(), cause: errors.Unwrap(err)}
 }
 
-// shorten returns s as valid UTF-8, without its middle if it is longer than limit bytes.
-func shorten(s string, limit int) string {
-	if len(s) > limit {
-		s = s[:limit/2] + "..." + s[len(s)-limit/2:]
+// shorten returns s as valid UTF-8, without its middle if it is longer than maxStatusBytes.
+func shorten(s string) string {
+	if len(s) > maxStatusBytes {
+		s = s[:maxStatusBytes/2] + "..." + s[len(s)-maxStatusBytes/2:]
 	}
 	return strings.ToValidUTF8(s, "?")
-}
-
-func shortenAll(args []any) []any {
-	for i, arg := range args {
-		if s, ok := arg.(string); ok && len(s) > maxArgumentBytes {
-			args = slices.Clone(args)
-			args[i] = shorten(s, maxArgumentBytes)
-		}
-	}
-	return args
 }
 
 var wordBoundary = regexp.MustCompile(`([a-z])([A-Z])`)
@@ -99,7 +82,7 @@ func CodeName(code codes.Code) string {
 // WithHint returns a copy of e with the hint set.
 func (e *Error) WithHint(format string, args ...any) *Error {
 	c := *e
-	c.Hint = fmt.Sprintf(format, shortenAll(args)...)
+	c.Hint = fmt.Sprintf(format, args...)
 	return &c
 }
 
@@ -130,13 +113,13 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // GRPCStatus returns e as a gRPC status with ErrorInfo and RetryInfo details.
 func (e *Error) GRPCStatus() *status.Status {
-	s := status.New(e.Code, shorten(e.Message, maxStatusBytes))
+	s := status.New(e.Code, shorten(e.Message))
 	info := &errdetails.ErrorInfo{Reason: e.Reason, Domain: Domain, Metadata: make(map[string]string)}
 	if e.Hint != "" {
-		info.Metadata["hint"] = shorten(e.Hint, maxStatusBytes)
+		info.Metadata["hint"] = shorten(e.Hint)
 	}
 	for k, v := range e.Meta {
-		info.Metadata[k] = shorten(v, maxStatusBytes)
+		info.Metadata[k] = shorten(v)
 	}
 	// If the details cannot be attached, the plain status is still correct.
 	if e.RetryAfter > 0 {
@@ -173,7 +156,7 @@ func Status(err error) error {
 		s = status.New(codes.Internal, err.Error())
 	}
 	short := s.Proto()
-	short.Message = shorten(short.GetMessage(), maxStatusBytes)
+	short.Message = shorten(short.GetMessage())
 	return status.ErrorProto(short)
 }
 

@@ -33,9 +33,6 @@ import (
 //   - They open ReportProcess only after DeployModule, and never again by itself.
 
 const (
-	// compatNodeDivisor limits unauthenticated nodes to half of the node limit, so that
-	// they cannot crowd out the others.
-	compatNodeDivisor = 2
 	// An agent has collectorTimeout to open ReportProcess. The stream is then checked at
 	// intervals of collectorPoll.
 	collectorTimeout, collectorPoll = time.Minute, time.Second
@@ -99,13 +96,11 @@ func (a *agent) registerCompatNode(ctx context.Context, info *deployer.Agent) er
 	samePod := old.GetStockAgent().GetPodUid() == info.GetPodId()
 	foundBefore := samePod && old.GetStockAgent().GetPodFound()
 	occupied := known && old.GetIdentity() != a.identity && len(a.cfg.View.Servers(nodeapi.AttachmentID(a.node))) > 0
-	switch limit := root.EffectiveLimits().GetNodes() / compatNodeDivisor; {
+	switch {
 	case foundBefore && !found && old.GetStockAgent().GetTerminated():
 		return errs.Errorf(codes.FailedPrecondition, "Kubernetes no longer has the agent's pod %q", info.GetPodId())
 	case occupied && (samePod || !found || !a.succeeds(pod, old.GetStockAgent())):
 		return errs.Errorf(codes.AlreadyExists, "node %q already has an agent connected from another address; give each node a unique name", info.GetNodeName())
-	case !known && countCompatNodes(root) >= limit:
-		return errs.Errorf(codes.ResourceExhausted, "limit of %d nodes without certificates reached; remove unused ones with: trivet node delete", limit)
 	}
 	stock := &commandv1.StockAgent{PodUid: info.GetPodId(), PodFound: found || foundBefore}
 	if a.cfg.Database == nil {
@@ -134,15 +129,6 @@ func (a *agent) succeeds(pod catalog.Placement, old *commandv1.StockAgent) bool 
 	}
 	// During an update, a DaemonSet may run both pods.
 	return previous.Key == pod.Key || previous.Pod.GetPhase() == commandv1.PodPhase_POD_PHASE_TERMINATING
-}
-
-func countCompatNodes(root *fsm.Root) (n uint32) {
-	for row := range root.Nodes {
-		if strings.HasPrefix(row.GetName(), roles.CompatNode("")) {
-			n++
-		}
-	}
-	return n
 }
 
 // isReplaced reports whether a stock agent no longer stands for its node.

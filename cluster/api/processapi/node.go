@@ -8,15 +8,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"trivet/cluster/catalog"
 	"trivet/proto/tricorder/deployer"
 )
-
-// Limits of the processes that are kept. A stock agent's identity is its address, from which
-// a caller can claim many nodes.
-const maxPerContainer, maxPerIdentity = 10_000, 100_000
 
 // A node is the state of one connected agent.
 type node struct {
@@ -27,13 +22,8 @@ type node struct {
 	refresh chan struct{}
 	// replaced is closed when the agent opens another stream.
 	replaced chan struct{}
-	// kept counts the processes of all open streams of the agent's identity. It is set by
-	// [Service.register].
-	kept *atomic.Int64
 
 	mu sync.Mutex
-	// closed is set once the processes no longer count in kept. Guarded by mu.
-	closed bool
 	// round is incremented by each list call. Guarded by mu.
 	round uint64
 	// containers is keyed by ID. Guarded by mu.
@@ -47,8 +37,6 @@ type container struct {
 	// queried and answered are the rounds of the last query and response.
 	queried, answered uint64
 	processes         []*deployer.Process
-	// truncated is set if processes lacks some of the response.
-	truncated bool
 }
 
 func newNode(name string, manages func(string) bool) *node {
@@ -87,23 +75,8 @@ func (n *node) pendingQueries(pods []catalog.Placement) (out []*deployer.Contain
 			}
 		}
 	}
-	for id, c := range before {
-		if n.containers[id] == nil {
-			n.kept.Add(-int64(len(c.processes)))
-		}
-	}
 	n.notifyLocked()
 	return out
-}
-
-// close returns the node's share of the limit. A listing in progress keeps its reports.
-func (n *node) close() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.closed = true
-	for _, c := range n.containers {
-		n.kept.Add(-int64(len(c.processes)))
-	}
 }
 
 func (n *node) notifyLocked() {
@@ -116,20 +89,10 @@ func (n *node) recordResponse(p *deployer.ProcessInfo) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := n.containers[p.GetContainer().GetId()]
-	if c == nil || n.closed {
+	if c == nil {
 		return
 	}
-	list := p.GetProcList()
-	wanted := int64(min(len(list), maxPerContainer))
-	total := n.kept.Add(wanted - int64(len(c.processes)))
-	excess := min(max(total-maxPerIdentity, 0), wanted)
-	n.kept.Add(-excess)
-	c.processes = nil
-	// The copies keep neither the rest of the message nor its unknown fields alive.
-	for _, process := range list[:wanted-excess] {
-		c.processes = append(c.processes, &deployer.Process{Id: process.GetId(), CreateTime: process.GetCreateTime()})
-	}
-	c.answered, c.truncated = c.queried, len(c.processes) < len(list)
+	c.answered, c.processes = c.queried, p.GetProcList()
 	n.notifyLocked()
 }
 
@@ -148,7 +111,7 @@ func (n *node) list(ctx context.Context) (reports []*deployer.ProcessInfo, probl
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var missing, stale, truncated int
+	var missing, stale int
 	for _, c := range n.containers {
 		switch {
 		case c.answered == 0:
@@ -156,8 +119,6 @@ func (n *node) list(ctx context.Context) (reports []*deployer.ProcessInfo, probl
 			continue
 		case c.answered < round:
 			stale++
-		case c.truncated:
-			truncated++
 		}
 		reports = append(reports, &deployer.ProcessInfo{Container: c.info, ProcList: c.processes})
 	}
@@ -170,7 +131,6 @@ func (n *node) list(ctx context.Context) (reports []*deployer.ProcessInfo, probl
 	}
 	note("did not report %d of its containers", missing)
 	note("is listed with earlier reports for %d of its containers", stale)
-	note("reported too many processes for %d of its containers", truncated)
 	return reports, strings.Join(problems, ", and ")
 }
 

@@ -14,7 +14,6 @@ import (
 	"errors"
 	"io"
 	"sync"
-	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -122,15 +121,8 @@ func (s *Service) register(key streamKey, n *node) (unregister func()) {
 	if old := s.nodes[key]; old != nil {
 		close(old.replaced)
 	}
-	n.kept = new(atomic.Int64)
-	for k, other := range s.nodes {
-		if k.identity == key.identity {
-			n.kept = other.kept
-		}
-	}
 	s.nodes[key] = n
 	return func() {
-		n.close()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.nodes[key] == n {
