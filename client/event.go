@@ -82,6 +82,8 @@ type Event struct {
 	// session.
 	From netip.AddrPort
 	ID   uint64
+	// Route is the path on which the connection arrived: "direct" or "relay ADDRESS".
+	Route string
 	// HTTP is set on EventConnection and EventClosed if request events describe the
 	// connection's traffic.
 	HTTP    bool

@@ -25,11 +25,17 @@ type forwarder struct {
 	requests *requestLog
 
 	mu sync.Mutex
-	// conns holds the open connections by [Connection.ID].
+	// conns holds the open connections by [Event.ID].
 	conns map[uint64]trackedConn // guarded by mu
 
 	open, caught                                              atomic.Int64
 	opened, refused, unmatched, malformed, fallbacks, in, out atomic.Uint64
+}
+
+// A trackedConn is an open connection, for which [Session.Drain] may wait.
+type trackedConn struct {
+	id     tunnel.ConnID
+	stream *carrier.Stream
 }
 
 func newForwarder(s *Session) *forwarder {
@@ -83,7 +89,8 @@ func (f *forwarder) serveInbound(ctx context.Context, st *carrier.Stream) {
 		return
 	}
 	name := port.it.spec.Name
-	e := Event{Kind: EventConnection, Intercept: name, From: id.Source(), ID: f.track(trackedConn{intercept: name, id: id, stream: st})}
+	e := Event{Kind: EventConnection, Intercept: name, From: id.Source(), Route: st.Stats().Path}
+	e.ID = f.track(trackedConn{id: id, stream: st})
 	if id.Protocol() == tunnel.UDP {
 		f.s.emit(e)
 		f.s.opts.Capture.Skip("UDP")
@@ -110,7 +117,7 @@ func (f *forwarder) flowError(port *localPort, from netip.AddrPort, err error) e
 	return err
 }
 
-// track registers an open connection and returns its [Connection.ID].
+// track registers an open connection and returns its [Event.ID].
 func (f *forwarder) track(c trackedConn) uint64 {
 	f.open.Add(1)
 	number := f.opened.Add(1)

@@ -30,8 +30,6 @@ var writes = map[string]bool{
 	operatorService + "DeletePolicy":    true,
 	operatorService + "DrainNode":       true,
 	operatorService + "RemoveNode":      true,
-
-	operatorService + "MarkAuditExported": true,
 }
 
 // A writer assigns sequence numbers to the writes of one pool.

@@ -11,14 +11,13 @@ import (
 	"trivet/cluster/kubernetes/rbac"
 	"trivet/internal/auth/pki"
 	"trivet/internal/kube"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // wireAccess builds the authorizer.
 func (s *Server) wireAccess(svc *services) error {
 	cfg := grants.Config{
 		Core: s.engine, Compat: s.cfg.Compat.confinement(), AllowWithoutPolicies: s.cfg.AllowWithoutPolicies,
-		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "access"),
+		IsLeader: s.replica.IsLeader, Audit: s.audit, Logger: s.log.With("component", "access"),
 	}
 	if k := s.cfg.Kubernetes; k != nil {
 		reviewer, err := rbac.New(k.Client)
@@ -49,18 +48,7 @@ func (s *Server) hasGrant(id pki.ID, user kube.User) bool {
 func (s *Server) wireLogin(svc *services, reviewer *rbac.Reviewer) {
 	signer := login.New(login.Config{
 		Client: s.cfg.Kubernetes.Client, Cluster: s.local.Identity.Cluster, Check: reviewer.Check, Issue: s.authority.IssueLogin,
-		IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "login"),
-		Audit: func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error {
-			// A login is no RPC, so the engine cannot tell who asks.
-			switch err := s.access.RequireAny(ctx, grants.Subject{Identity: identity, User: user}, ""); {
-			case grants.IsDenied(err):
-				return nil
-			case err != nil:
-				return err
-			}
-			_, err := s.engine.Propose(ctx, identity, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}})
-			return err
-		},
+		IsLeader: s.replica.IsLeader, Audit: s.audit, Logger: s.log.With("component", "login"),
 	})
 	svc.metrics.MustRegister(metrics.Login(signer, reviewer))
 	s.tasks = append(s.tasks, func(ctx context.Context) { reviewer.Run(ctx, svc.feeds) }, signer.Run, func(ctx context.Context) {

@@ -27,7 +27,6 @@ import (
 	"trivet/proto/telepresence/managersvc"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	"trivet/proto/trivet/carrier/v1/carriersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
@@ -69,8 +68,8 @@ func (f *fixture) interceptAs(m managersvc.ManagerClient) *manager.SessionInfo {
 func (f *fixture) awaitAudit(action, subject, reason string) {
 	f.t.Helper()
 	wait.Until(f.t, action+" is audited", func() bool {
-		for r := range f.Servers[0].Server.Root().Audit(commandv1.AuditClass_AUDIT_CLASS_ACTION, 0) {
-			if r.GetAction() == action && r.GetSubject() == subject && r.GetReason() == reason {
+		for _, e := range f.Audit() {
+			if e.Action == action && e.Subject == subject && e.Reason == reason {
 				return true
 			}
 		}

@@ -17,11 +17,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster"
-	"trivet/cluster/api/operatorapi"
 	"trivet/internal/auth/pki"
 	"trivet/proto/telepresence/manager"
 	"trivet/proto/telepresence/managersvc"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/proto/trivet/node/v1/nodesvc"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -80,7 +78,7 @@ func (l *syncLog) content() []byte {
 func TestEnvironmentsDoNotLeak(t *testing.T) {
 	logs := new(syncLog)
 	f := newFixture(t, 3, func(c *cluster.Config) {
-		c.Admin = "127.0.0.1:0"
+		c.Admin, c.AuditLog = "127.0.0.1:0", logs
 		c.Logger = slog.New(slog.NewJSONHandler(logs, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	f.plantWorkload()
@@ -195,15 +193,6 @@ func (f *fixture) addRPCOutputs(p outputs, agent *manager.SessionInfo, intercept
 			s, err := op.Watch(ctx, new(operatorv1.WatchRequest))
 			must(f.t, err)
 			return s.Recv()
-		},
-		"the audit": func() (proto.Message, error) {
-			out := new(operatorv1.ListAuditResponse)
-			for class := range commandv1.AuditClass_name {
-				for row := range f.Servers[0].Server.Root().Audit(commandv1.AuditClass(class), 0) {
-					out.Records = append(out.Records, operatorapi.ToAuditRecord(row))
-				}
-			}
-			return out, nil
 		},
 	} {
 		p[name] = func() []byte {

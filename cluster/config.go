@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -116,6 +117,8 @@ type Config struct {
 	DNS dns.Upstream
 	// TunnelIdle sets the idle timeouts of gRPC tunnels.
 	TunnelIdle tunnel.IdleLimits
+	// AuditLog receives the audit events, each in one Write. If nil, they are discarded.
+	AuditLog io.Writer
 	// Level, if not nil, controls Logger and follows the cluster-wide log level.
 	Level *loglevel.Var
 	// RecentLog, if not nil, returns recent log records for support bundles.
@@ -150,6 +153,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.DrainTimeout == 0 {
 		c.DrainTimeout = 5 * time.Second
+	}
+	if c.AuditLog == nil {
+		c.AuditLog = io.Discard
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -166,7 +166,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 	}
 	ring := logring.New(recentLog)
 	cfg.Logger = slog.New(ring.Handler(logger.Handler(), slog.LevelInfo)).With("server", f.Name)
-	cfg.Level, cfg.RecentLog = level, ring.Bytes
+	cfg.Level, cfg.RecentLog, cfg.AuditLog = level, ring.Bytes, w
 	cfg.AllowWithoutPolicies, cfg.APIPort = f.AllowWithoutPolicies, f.ApplicationAPI.Port
 	cfg.Backups = backup.Schedule{Interval: f.Backups.Interval.Duration(), Retain: f.Backups.Retain, Dir: f.Backups.Dir}
 	cfg.Tricorder.Namespaces = f.Tricorder.Namespaces

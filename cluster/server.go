@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/identity"
 	"trivet/cluster/backup"
@@ -40,6 +41,7 @@ const abortTimeout = time.Second
 type Server struct {
 	cfg   Config
 	log   *slog.Logger
+	audit *audit.Log
 	local membership.Local
 
 	// Set by open.
@@ -92,6 +94,7 @@ func Start(cfg Config) (*Server, error) {
 		Identity: cfg.Source.Credentials().ID, Address: cfg.Advertise, BootID: uuid.NewString(), Version: cfg.Version, Started: time.Now(),
 		Machine: membership.MachineID(),
 	}}
+	s.audit = audit.New(cfg.AuditLog, cfg.Name)
 	peerTLS := pki.ClientConfig(cfg.Source, pki.Policy{ALPN: []string{"h2"}, Roles: []pki.Role{pki.RoleServer}})
 	gate, err := s.open(peerTLS)
 	if err != nil {

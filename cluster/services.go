@@ -75,7 +75,7 @@ func (s *Server) wireServices() (err error) {
 	}
 	authority := identity.Config{
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
-		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey,
+		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey, Audit: s.audit,
 		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
 		VerifyClock: func() error { return health.VerifyClock(s.dir) },
 	}
@@ -130,7 +130,6 @@ func (s *Server) wireServices() (err error) {
 		metrics.Health(s.health), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
 		metrics.Admission(s.ports, svc.guard), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns), metrics.Findings(svc.diagnosis),
-		metrics.Audit(s.machine.Root),
 	)
 	s.wireBackups(svc)
 	evictor := identity.Evictor{
@@ -158,7 +157,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	operator := operatorapi.New(operatorapi.Config{
 		Name: s.cfg.Name, Version: s.cfg.Version, Core: s.engine, Raft: s.replica, Members: admin, Snapshots: s.backup,
 		Health: s.health, Authority: s.authority, View: s.view, Stopping: s.stopping, Logger: s.log,
-		Actors: inspector.Actors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access,
+		Actors: inspector.Actors, Diagnosis: svc.diagnosis, Catalog: s.catalog, Access: svc.access, Audit: s.audit,
 		SupportFiles: []support.File{
 			support.Process(s.ID(), s.local), support.Config(s.cfg.Describe), support.Health(s.health),
 			support.Metrics(svc.metrics), support.Log(s.cfg.RecentLog),
@@ -176,6 +175,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 		Access: svc.access, Catalog: s.catalog, IgnoreWorkloads: s.cfg.Kubernetes != nil, RecordHealth: svc.diagnosis.RecordNode,
 	})
 	carriers := carrierapi.New(carrierapi.Config{
+		Audit:   s.audit,
 		Catalog: s.catalog, Access: svc.access, Network: svc.manager.Network,
 		Core: s.engine, Keys: s.sealer.Tickets, Relays: s.allRelays, HasLeader: func() bool { return health.HasLeader(s.replica) },
 		RecheckClient: svc.manager.RecheckClient, Stopping: s.stopping,

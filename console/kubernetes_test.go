@@ -18,7 +18,6 @@ import (
 	"trivet/client"
 	"trivet/console"
 	"trivet/console/clusterpages"
-	"trivet/console/debugpages"
 	"trivet/internal/auth/pki"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/test/kit/fakemanager"
@@ -30,7 +29,7 @@ contexts: [{name: test, context: {cluster: test, user: ann}}]
 clusters: [{name: test, cluster: {server: %q, insecure-skip-tls-verify: true}}]
 users: [{name: ann, user: {token: ann}}]`
 
-// serveKubernetes is an API server that lets ann read the logs and events of the namespace shop.
+// serveKubernetes is an API server that lets ann read the events of the namespace shop.
 func serveKubernetes(w http.ResponseWriter, r *http.Request) {
 	fail := func(code int, reason, message string) {
 		w.WriteHeader(code)
@@ -46,14 +45,6 @@ func serveKubernetes(w http.ResponseWriter, r *http.Request) {
 			{"involvedObject": {"kind": "Pod", "name": "web-1"}, "type": "Warning", "reason": "BackOff", "message": "<b>restarting", "count": 3, "lastTimestamp": "2026-01-02T15:04:05Z"},
 			{"involvedObject": {"kind": "ReplicaSet", "name": "web-5d4f"}, "reason": "FailedCreate", "lastTimestamp": "2026-01-02T15:05:05Z"},
 			{"involvedObject": {"kind": "ReplicaSet", "name": "web-admin-5d4f"}, "reason": "Unrelated"}]}`)
-	case r.FormValue("previous") == "true":
-		fmt.Fprint(w, "2026-01-02T15:00:00Z panic\n")
-	case path == "pods/web-0/log":
-		fmt.Fprint(w, "2026-01-02T15:04:01.5Z first\n2026-01-02T15:04:03Z <b>third\x1b[0m\n")
-	case path == "pods/web-1/log":
-		fmt.Fprint(w, "2026-01-02T15:04:02Z second\n")
-	default:
-		fail(http.StatusBadRequest, "BadRequest", "container is waiting to start")
 	}
 }
 
@@ -74,7 +65,7 @@ func startConsole(t *testing.T) (load func(page string) string) {
 	}
 	pool, dialErr := client.Dial(t.Context(), client.Context{Servers: manager.Addresses(), Credentials: manager.ClientDir}, client.Options{})
 	server, err := console.Listen(console.Config{
-		Identity: pki.ID{Role: pki.RoleClient}, Pool: pool, Kubernetes: c.Kubernetes, Sections: []console.Section{clusterpages.New(""), debugpages.New()},
+		Identity: pki.ID{Role: pki.RoleClient}, Pool: pool, Kubernetes: c.Kubernetes, Sections: []console.Section{clusterpages.New("")},
 	})
 	if err := cmp.Or(writeErr, loadErr, dialErr, err); err != nil {
 		t.Fatal(err)
@@ -109,11 +100,6 @@ func startConsole(t *testing.T) (load func(page string) string) {
 func TestKubernetesPages(t *testing.T) {
 	load := startConsole(t)
 	for _, c := range []struct{ page, want, unwanted string }{
-		{"shop/web/logs", `web-2/app is missing: .*waiting to start.*web-0/app</span> first.*web-1/app</span> second.*&lt;b&gt;third\?`, "panic"},
-		{"shop/web/logs?pod=web-1", "second", "first"},
-		{"shop/web/logs?q=THIRD", "third", "second"},
-		{"shop/web/logs?previous=true", "panic", "second"},
-		{"bank/web/logs", `Access denied.*resources: \[pods/log\].*namespace bank`, "first"},
 		{"shop/web/pods", "2 of 3 ready.*pending.*FailedCreate.*3 times.*&lt;b&gt;restarting", "Unrelated"},
 		{"bank/web/pods", `web-0.*Access denied.*resources: \[events\]`, "BackOff"},
 	} {

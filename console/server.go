@@ -26,8 +26,8 @@ var files embed.FS
 const (
 	contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 		"frame-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-	// maxFormBytes holds an edited request body of 1 MiB after percent-encoding.
-	maxFormBytes = 8 << 20
+	// maxFormBytes is far more than the few short fields of any form.
+	maxFormBytes = 1 << 20
 	// readTimeout also bounds idle connections.
 	readTimeout     = 30 * time.Second
 	shutdownTimeout = time.Second

@@ -1,198 +1,233 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
-	"trivet/internal/auth/auditchain"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-// The number of audit records retained per class. Security events and user actions
-// stay long enough to be exported; lifecycle records are plentiful and less
-// valuable.
+// systemConfig is the prefix of trivet's own configuration keys.
+const systemConfig = "trivet/"
+
+// Bounds of the subject and the detail of an audit text, in bytes.
+const maxAuditSubject, maxAuditDetail = 512, 1024
+
+// auditMode determines whether a successful command is audited.
+type auditMode uint8
+
 const (
-	auditLong  = 10_000
-	auditShort = 2_000
+	// recordChange, the default, audits a command that changed a row.
+	recordChange auditMode = iota
+	recordAlways
+	recordNever
 )
 
-// maxAuditText bounds each string in a record, in bytes.
-const maxAuditText = 1024
-
-// auditClasses are the classes that have a chain.
-var auditClasses = [...]commandv1.AuditClass{security, action, lifecycle}
-
-// auditCapacity returns the number of records retained for a class, or 0 for an
-// invalid class.
-func auditCapacity(class commandv1.AuditClass) uint64 {
-	switch class {
-	case security, action:
-		return auditLong
-	case lifecycle:
-		return auditShort
+// describeForAudit returns the audit text of the applied command, or nil if it needs none.
+func (t *tx) describeForAudit(res *commandv1.Result) *commandv1.AuditText {
+	if !t.isAudited(res) {
+		return nil
 	}
-	return 0
-}
-
-// AuditClassName returns the name that users know a class by, such as "security".
-func AuditClassName(class commandv1.AuditClass) string {
-	return strings.ToLower(strings.TrimPrefix(class.String(), "AUDIT_CLASS_"))
-}
-
-func auditKey(class commandv1.AuditClass, number uint64) string {
-	return string(rune('0'+class)) + bigEndian(number)
-}
-
-var auditKind = &kind[*commandv1.AuditRow]{
-	id:     TableAudit,
-	tag:    byte(TableAudit),
-	newRow: func() *commandv1.AuditRow { return new(commandv1.AuditRow) },
-	key:    func(row *commandv1.AuditRow) string { return auditKey(row.GetClass(), row.GetNumber()) },
-	encode: func(e *encoder, row *commandv1.AuditRow) {
-		// The hash already covers the other fields.
-		e.bytes(row.GetHash())
-	},
-	stamp: func(row *commandv1.AuditRow, create, modify uint64) {
-		row.CreateRevision, row.ModifyRevision = create, modify
-	},
-	revisions: func(row *commandv1.AuditRow) (create, modify uint64) {
-		return row.GetCreateRevision(), row.GetModifyRevision()
-	},
-	silent: true,
-}
-
-// planAudit returns the class and the text of the applied command's audit record. The
-// action is empty if the command needs none.
-func (t *tx) planAudit(op *applier, res *commandv1.Result) (class commandv1.AuditClass, text auditText) {
-	if op == nil || res.GetRepeated() {
-		return class, text
-	}
-	class = op.class
-	if x := t.cmd.GetRecordAudit(); x != nil {
-		class = x.GetClass()
-	}
-	if t.cmd.GetSetIntercept().GetRevoke() {
-		class = action
-	}
-	if auditCapacity(class) == 0 {
-		return class, text
-	}
-	suffix := ""
-	switch res.GetCode() {
-	case commandv1.Code_CODE_OK:
-		if !t.shouldAudit() {
-			return class, text
-		}
-	case commandv1.Code_CODE_PERMISSION_DENIED:
-		n := t.countRecentDenials(class)
-		if n >= maxDenials || res.GetReason() == ReasonIdentityDenied {
-			return class, text
-		}
-		if n == maxDenials-1 {
-			suffix = denialsSuppressed
-		}
-	default:
-		return class, text
-	}
-	text = t.describeCommand(res)
-	text.detail = truncate(text.detail, maxAuditText) + suffix
-	return class, text
-}
-
-// audit appends an audit record for the applied command, if it needs one.
-func (t *tx) audit(op *applier, res *commandv1.Result) {
-	class, text := t.planAudit(op, res)
+	text := t.describeCommand(res)
 	if text.action == "" {
-		return
+		return nil
 	}
-	head, at := auditHead(t.work.meta.GetAudit(), class)
-	row := &commandv1.AuditRow{
-		Class: class, Number: head.GetNumber() + 1, Revision: t.revision(), Time: t.now(), Identity: t.cmd.GetIdentity(),
-		Action: truncate(text.action, maxAuditText), Subject: truncate(text.subject, maxAuditText), Code: res.GetCode(), Reason: res.GetReason(),
-		Detail: text.detail, PreviousHash: head.GetHash(),
-	}
-	row.Hash = auditchain.Hash(row)
-	put(t, &t.work.audit, row)
-	next := &commandv1.AuditHead{
-		Class: class, Number: row.GetNumber(), Hash: row.GetHash(), Oldest: max(head.GetOldest(), 1),
-		Exported: head.GetExported(), Dropped: head.GetDropped(), DroppedAtExport: head.GetDroppedAtExport(),
-	}
-	t.evictAudit(next)
-	// The slice is shared with published roots.
-	heads := slices.Clone(t.work.meta.GetAudit())
-	if at < 0 {
-		heads = append(heads, next)
-	} else {
-		heads[at] = next
-	}
-	t.work.meta.Audit = heads
-}
-
-func auditHead(heads []*commandv1.AuditHead, class commandv1.AuditClass) (*commandv1.AuditHead, int) {
-	for i, h := range heads {
-		if h.GetClass() == class {
-			return h, i
-		}
-	}
-	return nil, -1
-}
-
-// Audit yields the records of a class whose numbers are greater than after, oldest
-// first.
-func (r *Root) Audit(class commandv1.AuditClass, after uint64) func(yield func(*commandv1.AuditRow) bool) {
-	return func(yield func(*commandv1.AuditRow) bool) {
-		r.audit.ascend(auditKey(class, after+1), func(row *commandv1.AuditRow) bool {
-			return row.GetClass() == class && yield(row)
-		})
+	return &commandv1.AuditText{
+		Action: text.action, Subject: truncate(text.subject, maxAuditSubject), Detail: truncate(text.detail, maxAuditDetail),
 	}
 }
 
-const (
-	actionUseToken        = "token.use"
-	actionRemoveIntercept = "intercept.remove"
-	// removalLookback is the number of recent actions that InterceptRemover searches.
-	removalLookback = 256
-)
-
-// InterceptRemover returns the identity that recently deleted an intercept, or "".
-func (r *Root) InterceptRemover(id string) (identity string) {
-	head, _ := auditHead(r.meta.GetAudit(), action)
-	for row := range r.Audit(action, max(head.GetNumber(), removalLookback)-removalLookback) {
-		if row.GetSubject() != id || row.GetCode() != commandv1.Code_CODE_OK {
-			continue
-		}
-		identity = ""
-		if row.GetAction() == actionRemoveIntercept {
-			identity = row.GetIdentity()
-		}
+// isAudited selects changes and, of the rejections, only permission denials.
+func (t *tx) isAudited(res *commandv1.Result) bool {
+	if res.GetCode() != commandv1.Code_CODE_OK {
+		return res.GetCode() == commandv1.Code_CODE_PERMISSION_DENIED
 	}
-	return identity
+	changed := len(t.events) > t.start
+	return t.record == recordAlways || (t.record == recordChange && changed)
 }
 
-// auditProblems yields inconsistencies in the audit chains.
-func (r *Root) auditProblems(yield func(string) bool) {
-	total := 0
-	for _, class := range auditClasses {
-		head, _ := auditHead(r.meta.GetAudit(), class)
-		var rows []*commandv1.AuditRow
-		for row := range r.Audit(class, 0) {
-			rows = append(rows, row)
+// auditText is the description of a command. Its action is empty if the command is not audited.
+type auditText struct{ action, subject, detail string }
+
+// describeCommand returns the audit text for the applied command. It must not
+// include environments, configuration values, token secrets or keys.
+func (t *tx) describeCommand(res *commandv1.Result) auditText {
+	switch op := t.cmd.GetOp().(type) {
+	case *commandv1.Command_PutServer:
+		return auditText{"server.start", cmp.Or(op.PutServer.GetServer().GetName(), op.PutServer.GetServer().GetId()), op.PutServer.GetServer().GetVersion()}
+	case *commandv1.Command_RaiseEpoch:
+		return auditText{"cluster.recover", fmt.Sprint("epoch ", op.RaiseEpoch.GetEpoch()), ""}
+	case *commandv1.Command_RemoveServer:
+		return auditText{"server.remove", op.RemoveServer.GetId(), res.GetServer().GetName()}
+	case *commandv1.Command_SetLimits:
+		return auditText{"limits.set", "", describeLimits(op.SetLimits.GetLimits())}
+
+	case *commandv1.Command_PutIdentity:
+		if s := op.PutIdentity.GetScope(); s != nil {
+			return auditText{"identity.restrict", op.PutIdentity.GetUri(), fmt.Sprintf("namespaces %v, subnets %v", s.GetNamespaces(), s.GetSubnets())}
 		}
-		total += len(rows)
-		n := head.GetNumber()
-		startsAtOldest := len(rows) > 0 && rows[0].GetNumber() == head.GetOldest()
-		if uint64(len(rows)) != countRetained(head) || (n > 0 && !startsAtOldest) {
-			if !yield(fmt.Sprintf("audit class %v has %d records, but its head covers %d from %d to %d", class, len(rows), countRetained(head), head.GetOldest(), n)) {
-				return
-			}
-			continue
+		verb := "identity.allow"
+		if op.PutIdentity.GetDenied() {
+			verb = "identity.deny"
 		}
-		if err := auditchain.Verify(rows, head); err != nil && !yield(fmt.Sprintf("audit class %v: %v", class, err)) {
-			return
+		return auditText{verb, op.PutIdentity.GetUri(), op.PutIdentity.GetReason()}
+	case *commandv1.Command_CreateToken:
+		x := op.CreateToken
+		return auditText{"token.create", x.GetId(), fmt.Sprintf("role %s, names %q, uses %d", x.GetRole(), x.GetNameGlob(), x.GetUses())}
+	case *commandv1.Command_ConsumeToken:
+		return auditText{"token.use", op.ConsumeToken.GetId(), op.ConsumeToken.GetRole() + "/" + op.ConsumeToken.GetName()}
+	case *commandv1.Command_RevokeToken:
+		return auditText{"token.revoke", op.RevokeToken.GetId(), ""}
+	case *commandv1.Command_PutKey:
+		detail := op.PutKey.GetKey().GetKind()
+		if op.PutKey.GetKey().GetActive() {
+			detail += ", active"
+		}
+		if op.PutKey.GetRetirement() != nil {
+			detail += ", others retired"
+		}
+		return auditText{"key.put", op.PutKey.GetKey().GetId(), detail}
+	case *commandv1.Command_DeleteKey:
+		return auditText{"key.delete", op.DeleteKey.GetId(), ""}
+	case *commandv1.Command_PutPolicy:
+		return auditText{"policy.put", op.PutPolicy.GetPolicy().GetName(), ""}
+	case *commandv1.Command_DeletePolicy:
+		return auditText{"policy.delete", op.DeletePolicy.GetName(), ""}
+	}
+	if r := t.describeModuleCommand(res); r.action != "" {
+		return r
+	}
+	return t.describeResourceCommand(res)
+}
+
+// describeModuleCommand handles bundles, modules and rollouts.
+func (t *tx) describeModuleCommand(res *commandv1.Result) auditText {
+	switch op := t.cmd.GetOp().(type) {
+	case *commandv1.Command_PutBundle:
+		x := op.PutBundle
+		return auditText{"bundle.push", x.GetDigest(), strings.TrimSpace(x.GetModule() + " " + x.GetVersion())}
+	case *commandv1.Command_UndeployModule:
+		return auditText{"module.undeploy", op.UndeployModule.GetName(), ""}
+	case *commandv1.Command_DeleteModule:
+		return auditText{"module.delete", op.DeleteModule.GetName(), ""}
+	case *commandv1.Command_StartRollout:
+		return auditText{"rollout.start", op.StartRollout.GetModule(), op.StartRollout.GetDigest()}
+	case *commandv1.Command_ControlRollout:
+		return describeRollout(res.GetRollout(), op.ControlRollout.GetId())
+	case *commandv1.Command_AdvanceRollout:
+		return describeRollout(res.GetRollout(), op.AdvanceRollout.GetId())
+	}
+	return auditText{}
+}
+
+// describeRollout describes a rollout's new state. row is nil if the command was
+// rejected.
+func describeRollout(row *commandv1.RolloutRow, id string) auditText {
+	if row == nil {
+		return auditText{"rollout.change", id, ""}
+	}
+	state := strings.TrimPrefix(row.GetState().String(), "ROLLOUT_STATE_")
+	detail := fmt.Sprintf("%s %s, wave %d of %d", row.GetToDigest(), state, row.GetWave()+1, len(row.GetWaves()))
+	if row.GetMessage() != "" {
+		detail += ": " + row.GetMessage()
+	}
+	return auditText{"rollout.change", row.GetModule(), detail}
+}
+
+// describeResourceCommand handles configuration, sessions, intercepts and nodes.
+func (t *tx) describeResourceCommand(res *commandv1.Result) auditText {
+	switch op := t.cmd.GetOp().(type) {
+	case *commandv1.Command_PutConfig:
+		// User keys are too frequently written to audit.
+		if strings.HasPrefix(op.PutConfig.GetKey(), systemConfig) {
+			return auditText{"config.put", op.PutConfig.GetKey(), ""}
+		}
+	case *commandv1.Command_DeleteConfig:
+		if strings.HasPrefix(op.DeleteConfig.GetKey(), systemConfig) {
+			return auditText{"config.delete", op.DeleteConfig.GetKey(), ""}
+		}
+
+	case *commandv1.Command_ArriveClient:
+		text := auditText{"client.arrive", t.cmd.GetStampedId(), op.ArriveClient.GetInfo().GetName()}
+		if msg := res.GetMessage(); msg != "" {
+			text.detail += ": " + msg
+		}
+		return text
+	case *commandv1.Command_ArriveAgent:
+		info := op.ArriveAgent.GetInfo()
+		return auditText{"agent.arrive", info.GetNamespace() + "/" + info.GetName(), info.GetPodName()}
+	case *commandv1.Command_Depart:
+		return auditText{"session.depart", op.Depart.GetSessionId(), ""}
+	case *commandv1.Command_ExpireSessions:
+		return auditText{"session.expire", "", t.describeDeletedSessions()}
+
+	case *commandv1.Command_CreateIntercept:
+		spec := op.CreateIntercept.GetSpec()
+		text := auditText{
+			"intercept.create", InterceptID(op.CreateIntercept.GetSessionId(), spec.GetName()),
+			spec.GetNamespace() + "/" + spec.GetWorkload(),
+		}
+		if op.CreateIntercept.GetForce() {
+			text.action = "intercept.create.force"
+		}
+		if msg := res.GetMessage(); msg != "" {
+			text.detail += ": " + msg
+		}
+		return text
+	case *commandv1.Command_RemoveIntercept:
+		id := op.RemoveIntercept.GetId()
+		if id == "" {
+			id = InterceptID(op.RemoveIntercept.GetSessionId(), op.RemoveIntercept.GetName())
+		}
+		return auditText{"intercept.remove", id, ""}
+	case *commandv1.Command_SetIntercept:
+		if op.SetIntercept.GetRevoke() {
+			return auditText{"intercept.revoke", op.SetIntercept.GetId(), op.SetIntercept.GetMessage()}
+		}
+		if op.SetIntercept.GetRemove() {
+			return auditText{"intercept.end", op.SetIntercept.GetId(), ""}
+		}
+
+	case *commandv1.Command_PutNode:
+		return auditText{"node.start", op.PutNode.GetNode().GetName(), op.PutNode.GetNode().GetVersion()}
+	case *commandv1.Command_DrainNode:
+		if op.DrainNode.GetUndo() {
+			return auditText{"node.undrain", op.DrainNode.GetName(), ""}
+		}
+		return auditText{"node.drain", op.DrainNode.GetName(), ""}
+	case *commandv1.Command_RemoveNode:
+		return auditText{"node.remove", op.RemoveNode.GetName(), ""}
+	case *commandv1.Command_UninstallAgents:
+		return auditText{"agent.uninstall", op.UninstallAgents.GetNamespace(), strings.Join(op.UninstallAgents.GetNames(), " ")}
+	case *commandv1.Command_EnsureAgent:
+		return auditText{"agent.ensure", op.EnsureAgent.GetNamespace() + "/" + op.EnsureAgent.GetName(), ""}
+	}
+	return auditText{}
+}
+
+// describeDeletedSessions lists the sessions that the command deleted.
+func (t *tx) describeDeletedSessions() string {
+	var ids []string
+	for _, e := range t.events[t.start:] {
+		if e.Table == TableSessions && e.Op == Delete {
+			ids = append(ids, e.Key)
 		}
 	}
-	if total != r.audit.rows.Len() {
-		yield("an audit record has an unknown class")
+	return fmt.Sprintf("%d sessions: %s", len(ids), strings.Join(ids, " "))
+}
+
+// describeLimits lists the limits that are set explicitly.
+func describeLimits(l *commandv1.Limits) string {
+	var out []string
+	fields := l.ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		if fd := fields.Get(i); l.ProtoReflect().Has(fd) {
+			out = append(out, fmt.Sprintf("%s=%d", fd.JSONName(), l.ProtoReflect().Get(fd).Uint()))
+		}
 	}
+	if len(out) == 0 {
+		return "defaults"
+	}
+	return strings.Join(out, " ")
 }

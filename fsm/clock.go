@@ -60,7 +60,7 @@ func (t *tx) advanceTime() {
 }
 
 // moveTimers adds step to the times from which something is yet to expire. Times that
-// only record the past, such as those of the audit log, stay as they were written.
+// only record the past, such as creation times, stay as they were written.
 func (t *tx) moveTimers(step int64) {
 	w := t.work
 	moveTimes(t, &w.intercepts, step, func(r *commandv1.InterceptRow) []*int64 {

@@ -78,12 +78,11 @@ func diffPut[R any](d *differ, t *table[R], key string, old, s *stored) {
 	})
 }
 
-// meta compares the meta rows, ignoring the constantly changing times and audit
-// heads.
+// meta compares the meta rows, ignoring the constantly changing times.
 func (d *differ) meta(from, to *commandv1.MetaRow) {
 	stable := func(m *commandv1.MetaRow) *commandv1.MetaRow {
 		m = edit(m)
-		m.Time, m.SteadyTime, m.ClockOffset, m.Audit = 0, 0, 0, nil
+		m.Time, m.SteadyTime, m.ClockOffset = 0, 0, 0
 		return m
 	}
 	if a, b := stable(from), stable(to); !proto.Equal(a, b) {

@@ -167,7 +167,7 @@ func TestSchemaVersion(t *testing.T) {
 	for _, m := range []proto.Message{
 		&commandv1.SessionRow{}, &commandv1.InterceptRow{}, &commandv1.NodeRow{}, &commandv1.WorkloadRow{},
 		&commandv1.IdentityRow{}, &commandv1.TokenRow{}, &commandv1.ConfigRow{}, &commandv1.ServerRow{},
-		&commandv1.MetaRow{}, &commandv1.Result{}, &commandv1.KeyRow{}, &commandv1.PolicyRow{}, &commandv1.AuditRow{},
+		&commandv1.MetaRow{}, &commandv1.Result{}, &commandv1.KeyRow{}, &commandv1.PolicyRow{}, &commandv1.RemovalRow{},
 		&commandv1.BundleRow{}, &commandv1.ModuleRow{}, &commandv1.InstanceRow{}, &commandv1.RolloutRow{}, &commandv1.PreflightRow{},
 	} {
 		describeSchema(m.ProtoReflect().Descriptor(), seen)

@@ -70,7 +70,7 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"set alice:one seen=11 owner=away", "put-node n2", "report n1 default/web=web-1@app:http:80",
 		"ensure-agent alice default web", "uninstall alice default web", "remove-node n1",
 		"key k kind=issuing active sealed=x if=0", "delete-key issuing/1", "policy p order=1 identity=* steal copy filter max=60 withheld=AWS_*",
-		"delete-policy all", "limits sessions=1 bytes=10", "record snapshot.save x class=security detail=y", "remove-server s1",
+		"delete-policy all", "limits sessions=1 bytes=10", "remove-server s1",
 		"bundle snoop c signer=k", "presence absent=n1", "undeploy snoop", "delete-module snoop", "assign snoop b n1 gen=20",
 		"result snoop n1 failed message=x gen=21", "reset snoop n1@21", "rollout snoop b wave=50 wave=100 max=1", "control r1 paused",
 		"advance r1 seen=22 back",
@@ -83,7 +83,7 @@ func seedCommands(r *fixture) []*commandv1.Command {
 		"expire": in.expire, "absent": in.absent, "set-generation": in.setGeneration, "create": in.create, "remove": in.remove,
 		"review": in.review, "set": in.set, "put-node": in.putNode, "remove-node": in.removeNode,
 		"report": in.report, "ensure-agent": in.ensureAgent, "uninstall": in.uninstall, "key": in.putKey, "delete-key": in.deleteKey, "policy": in.putPolicy,
-		"delete-policy": in.deletePolicy, "limits": in.setLimits, "record": in.recordAudit, "remove-server": in.removeServer,
+		"delete-policy": in.deletePolicy, "limits": in.setLimits, "remove-server": in.removeServer,
 		"bundle": in.putBundle, "presence": in.setNodePresence, "undeploy": in.undeploy, "delete-module": in.deleteModule,
 		"assign": in.assign, "result": in.reportInstance, "reset": in.reset, "rollout": in.startRollout, "control": in.controlRollout, "advance": in.advanceRollout,
 	}

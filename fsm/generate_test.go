@@ -255,7 +255,7 @@ func genTokens(t *rapid.T, c *commandv1.Command) {
 }
 
 func genOthers(t *rapid.T, c *commandv1.Command) {
-	switch rapid.IntRange(0, 10).Draw(t, "other op") {
+	switch rapid.IntRange(0, 8).Draw(t, "other op") {
 	case 0:
 		c.Op = &commandv1.Command_InitCluster{InitCluster: &commandv1.InitCluster{
 			ClusterId: genKey.Draw(t, "cluster"), DedupeKey: secretHash("key"),
@@ -286,14 +286,6 @@ func genOthers(t *rapid.T, c *commandv1.Command) {
 		c.Op = &commandv1.Command_SetLimits{SetLimits: &commandv1.SetLimits{Limits: &commandv1.Limits{
 			SessionsPerIdentity: rapid.Uint32Range(0, 3).Draw(t, "sessions"), ConfigKeys: rapid.Uint32Range(0, 3).Draw(t, "keys"),
 			InterceptsPerIdentity: rapid.Uint32Range(0, 3).Draw(t, "intercepts"), AgentsPerNode: rapid.Uint32Range(0, 3).Draw(t, "agents"),
-		}}}
-	case 9:
-		c.Op = &commandv1.Command_RecordAudit{RecordAudit: &commandv1.RecordAudit{
-			Class: commandv1.AuditClass(rapid.Int32Range(0, 4).Draw(t, "class")), Action: genName.Draw(t, "action"), Detail: genKey.Draw(t, "detail"),
-		}}
-	case 10:
-		c.Op = &commandv1.Command_MarkAuditExported{MarkAuditExported: &commandv1.MarkAuditExported{Heads: []*commandv1.AuditHead{
-			{Class: commandv1.AuditClass(rapid.Int32Range(0, 4).Draw(t, "class")), Number: rapid.Uint64Range(0, 1).Draw(t, "number")},
 		}}}
 	}
 }

@@ -36,6 +36,7 @@ func (t *tx) putIntercept(row *commandv1.InterceptRow) {
 
 // deleteIntercept deletes an intercept and its children.
 func (t *tx) deleteIntercept(row *commandv1.InterceptRow) {
+	t.recordRemoval(row.GetId())
 	for _, child := range t.work.childrenOf(row) {
 		drop(t, &t.work.intercepts, child.GetId())
 	}

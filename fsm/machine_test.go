@@ -271,7 +271,7 @@ func TestRowsAreNeverChangedInPlace(t *testing.T) {
 
 func TestNames(t *testing.T) {
 	t.Parallel()
-	for table := range TableAudit + 1 {
+	for table := range TableRemovals + 1 {
 		if table > 0 && strings.HasPrefix(table.String(), "table") {
 			t.Errorf("table %d has no name", table)
 		}
@@ -287,7 +287,7 @@ func TestLenOfEveryTable(t *testing.T) {
 	r := newFixture(t, Options{})
 	populate(r)
 	root := r.m.Root()
-	for table := TableSessions; table <= TableAudit; table++ {
+	for table := TableSessions; table <= TableRemovals; table++ {
 		if root.Len(table) == 0 {
 			t.Errorf("%v is empty", table)
 		}
@@ -329,6 +329,8 @@ func populate(r *fixture) {
 	r.mustApply(withRequest(cmdPutConfig("greeting", "hello"), "client/w", 1, 1))
 	r.mustApply(cmdArriveClient("alice"))
 	r.mustApply(cmdArriveAgent(agentInfo("web", "w1")))
+	r.mustApply(cmdCreate("alice", interceptSpec("alice", "gone", "web", 80)))
+	r.mustApply(&commandv1.Command{Op: &commandv1.Command_RemoveIntercept{RemoveIntercept: &commandv1.RemoveIntercept{Id: "alice:gone"}}})
 	r.mustApply(withRequest(cmdCreate("alice", interceptSpec("alice", "one", "web", 80)), "client/w", 2, 1))
 	r.mustApply(withRequest(cmdReview("agent:w1", "alice:one", 1), "server/s1/b1", 1, 1))
 	r.mustApply(&commandv1.Command{Op: &commandv1.Command_PutKey{PutKey: &commandv1.PutKey{

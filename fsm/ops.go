@@ -16,88 +16,72 @@ const firstOp = 16
 type applier struct {
 	// minVersion is the command version that introduced the operation.
 	minVersion uint32
-	// class is the class of its audit records, if any. See describeCommand.
-	class commandv1.AuditClass
-	apply func(*tx) *commandv1.Result
+	apply      func(*tx) *commandv1.Result
 }
 
 // on binds an operation's getter to the method that applies it.
-func on[O any](
-	minVersion uint32, class commandv1.AuditClass, op func(*commandv1.Command) O, apply func(*tx, O) *commandv1.Result,
-) *applier {
+func on[O any](minVersion uint32, op func(*commandv1.Command) O, apply func(*tx, O) *commandv1.Result) *applier {
 	return &applier{
 		minVersion: minVersion,
-		class:      class,
 		apply:      func(t *tx) *commandv1.Result { return apply(t, op(t.cmd)) },
 	}
 }
 
-// Abbreviations for the table below. RecordAudit carries its own class.
-const (
-	unrecorded = commandv1.AuditClass_AUDIT_CLASS_UNSPECIFIED
-	security   = commandv1.AuditClass_AUDIT_CLASS_SECURITY
-	action     = commandv1.AuditClass_AUDIT_CLASS_ACTION
-	lifecycle  = commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE
-)
-
 // appliers maps each oneof wrapper type to its operation.
 var appliers = map[reflect.Type]*applier{
-	reflect.TypeFor[*commandv1.Command_InitCluster]():  on(1, security, (*commandv1.Command).GetInitCluster, (*tx).initCluster),
-	reflect.TypeFor[*commandv1.Command_RaiseEpoch]():   on(1, security, (*commandv1.Command).GetRaiseEpoch, (*tx).raiseEpoch),
-	reflect.TypeFor[*commandv1.Command_Tick]():         on(1, unrecorded, (*commandv1.Command).GetTick, (*tx).tick),
-	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, lifecycle, (*commandv1.Command).GetPutServer, (*tx).putServer),
-	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(1, security, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
-	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(1, security, (*commandv1.Command).GetSetLimits, (*tx).setLimits),
+	reflect.TypeFor[*commandv1.Command_InitCluster]():  on(1, (*commandv1.Command).GetInitCluster, (*tx).initCluster),
+	reflect.TypeFor[*commandv1.Command_RaiseEpoch]():   on(1, (*commandv1.Command).GetRaiseEpoch, (*tx).raiseEpoch),
+	reflect.TypeFor[*commandv1.Command_Tick]():         on(1, (*commandv1.Command).GetTick, (*tx).tick),
+	reflect.TypeFor[*commandv1.Command_PutServer]():    on(1, (*commandv1.Command).GetPutServer, (*tx).putServer),
+	reflect.TypeFor[*commandv1.Command_RemoveServer](): on(1, (*commandv1.Command).GetRemoveServer, (*tx).removeServer),
+	reflect.TypeFor[*commandv1.Command_SetLimits]():    on(1, (*commandv1.Command).GetSetLimits, (*tx).setLimits),
 
-	reflect.TypeFor[*commandv1.Command_PutConfig]():    on(1, action, (*commandv1.Command).GetPutConfig, (*tx).putConfig),
-	reflect.TypeFor[*commandv1.Command_DeleteConfig](): on(1, action, (*commandv1.Command).GetDeleteConfig, (*tx).deleteConfig),
+	reflect.TypeFor[*commandv1.Command_PutConfig]():    on(1, (*commandv1.Command).GetPutConfig, (*tx).putConfig),
+	reflect.TypeFor[*commandv1.Command_DeleteConfig](): on(1, (*commandv1.Command).GetDeleteConfig, (*tx).deleteConfig),
 
-	reflect.TypeFor[*commandv1.Command_PutIdentity]():  on(1, security, (*commandv1.Command).GetPutIdentity, (*tx).putIdentity),
-	reflect.TypeFor[*commandv1.Command_CreateToken]():  on(1, security, (*commandv1.Command).GetCreateToken, (*tx).createToken),
-	reflect.TypeFor[*commandv1.Command_ConsumeToken](): on(1, security, (*commandv1.Command).GetConsumeToken, (*tx).consumeToken),
-	reflect.TypeFor[*commandv1.Command_RevokeToken]():  on(1, security, (*commandv1.Command).GetRevokeToken, (*tx).revokeToken),
-	reflect.TypeFor[*commandv1.Command_PutKey]():       on(1, security, (*commandv1.Command).GetPutKey, (*tx).putKey),
-	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(1, security, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
+	reflect.TypeFor[*commandv1.Command_PutIdentity]():  on(1, (*commandv1.Command).GetPutIdentity, (*tx).putIdentity),
+	reflect.TypeFor[*commandv1.Command_CreateToken]():  on(1, (*commandv1.Command).GetCreateToken, (*tx).createToken),
+	reflect.TypeFor[*commandv1.Command_ConsumeToken](): on(1, (*commandv1.Command).GetConsumeToken, (*tx).consumeToken),
+	reflect.TypeFor[*commandv1.Command_RevokeToken]():  on(1, (*commandv1.Command).GetRevokeToken, (*tx).revokeToken),
+	reflect.TypeFor[*commandv1.Command_PutKey]():       on(1, (*commandv1.Command).GetPutKey, (*tx).putKey),
+	reflect.TypeFor[*commandv1.Command_DeleteKey]():    on(1, (*commandv1.Command).GetDeleteKey, (*tx).deleteKey),
 
-	reflect.TypeFor[*commandv1.Command_ArriveClient]():       on(1, lifecycle, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
-	reflect.TypeFor[*commandv1.Command_ArriveAgent]():        on(1, lifecycle, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),
-	reflect.TypeFor[*commandv1.Command_Depart]():             on(1, lifecycle, (*commandv1.Command).GetDepart, (*tx).depart),
-	reflect.TypeFor[*commandv1.Command_ExpireSessions]():     on(1, lifecycle, (*commandv1.Command).GetExpireSessions, (*tx).expireSessions),
-	reflect.TypeFor[*commandv1.Command_SetSessionPresence](): on(1, unrecorded, (*commandv1.Command).GetSetSessionPresence, (*tx).setSessionPresence),
-	reflect.TypeFor[*commandv1.Command_SetGeneration]():      on(1, unrecorded, (*commandv1.Command).GetSetGeneration, (*tx).setGeneration),
+	reflect.TypeFor[*commandv1.Command_ArriveClient]():       on(1, (*commandv1.Command).GetArriveClient, (*tx).arriveClient),
+	reflect.TypeFor[*commandv1.Command_ArriveAgent]():        on(1, (*commandv1.Command).GetArriveAgent, (*tx).arriveAgent),
+	reflect.TypeFor[*commandv1.Command_Depart]():             on(1, (*commandv1.Command).GetDepart, (*tx).depart),
+	reflect.TypeFor[*commandv1.Command_ExpireSessions]():     on(1, (*commandv1.Command).GetExpireSessions, (*tx).expireSessions),
+	reflect.TypeFor[*commandv1.Command_SetSessionPresence](): on(1, (*commandv1.Command).GetSetSessionPresence, (*tx).setSessionPresence),
+	reflect.TypeFor[*commandv1.Command_SetGeneration]():      on(1, (*commandv1.Command).GetSetGeneration, (*tx).setGeneration),
 
-	reflect.TypeFor[*commandv1.Command_CreateIntercept](): on(1, action, (*commandv1.Command).GetCreateIntercept, (*tx).createIntercept),
-	reflect.TypeFor[*commandv1.Command_RemoveIntercept](): on(1, action, (*commandv1.Command).GetRemoveIntercept, (*tx).removeIntercept),
-	reflect.TypeFor[*commandv1.Command_ReviewIntercept](): on(1, unrecorded, (*commandv1.Command).GetReviewIntercept, (*tx).reviewIntercept),
-	reflect.TypeFor[*commandv1.Command_SetIntercept]():    on(1, lifecycle, (*commandv1.Command).GetSetIntercept, (*tx).setIntercept),
-	reflect.TypeFor[*commandv1.Command_PutPolicy]():       on(1, security, (*commandv1.Command).GetPutPolicy, (*tx).putPolicy),
-	reflect.TypeFor[*commandv1.Command_DeletePolicy]():    on(1, security, (*commandv1.Command).GetDeletePolicy, (*tx).deletePolicy),
+	reflect.TypeFor[*commandv1.Command_CreateIntercept](): on(1, (*commandv1.Command).GetCreateIntercept, (*tx).createIntercept),
+	reflect.TypeFor[*commandv1.Command_RemoveIntercept](): on(1, (*commandv1.Command).GetRemoveIntercept, (*tx).removeIntercept),
+	reflect.TypeFor[*commandv1.Command_ReviewIntercept](): on(1, (*commandv1.Command).GetReviewIntercept, (*tx).reviewIntercept),
+	reflect.TypeFor[*commandv1.Command_SetIntercept]():    on(1, (*commandv1.Command).GetSetIntercept, (*tx).setIntercept),
+	reflect.TypeFor[*commandv1.Command_PutPolicy]():       on(1, (*commandv1.Command).GetPutPolicy, (*tx).putPolicy),
+	reflect.TypeFor[*commandv1.Command_DeletePolicy]():    on(1, (*commandv1.Command).GetDeletePolicy, (*tx).deletePolicy),
 
-	reflect.TypeFor[*commandv1.Command_PutNode]():         on(1, lifecycle, (*commandv1.Command).GetPutNode, (*tx).putNode),
-	reflect.TypeFor[*commandv1.Command_RemoveNode]():      on(1, action, (*commandv1.Command).GetRemoveNode, (*tx).removeNode),
-	reflect.TypeFor[*commandv1.Command_DrainNode]():       on(1, action, (*commandv1.Command).GetDrainNode, (*tx).drainNode),
-	reflect.TypeFor[*commandv1.Command_CompleteDrain]():   on(1, unrecorded, (*commandv1.Command).GetCompleteDrain, (*tx).completeDrain),
-	reflect.TypeFor[*commandv1.Command_ReportWorkloads](): on(1, unrecorded, (*commandv1.Command).GetReportWorkloads, (*tx).reportWorkloads),
-	reflect.TypeFor[*commandv1.Command_EnsureAgent]():     on(1, action, (*commandv1.Command).GetEnsureAgent, (*tx).ensureAgent),
-	reflect.TypeFor[*commandv1.Command_UninstallAgents](): on(1, action, (*commandv1.Command).GetUninstallAgents, (*tx).uninstallAgents),
-	reflect.TypeFor[*commandv1.Command_HoldWorkload]():    on(1, unrecorded, (*commandv1.Command).GetHoldWorkload, (*tx).holdWorkload),
-	reflect.TypeFor[*commandv1.Command_SyncWorkload]():    on(1, unrecorded, (*commandv1.Command).GetSyncWorkload, (*tx).syncWorkload),
-	reflect.TypeFor[*commandv1.Command_DropWorkload]():    on(1, unrecorded, (*commandv1.Command).GetDropWorkload, (*tx).dropWorkload),
+	reflect.TypeFor[*commandv1.Command_PutNode]():         on(1, (*commandv1.Command).GetPutNode, (*tx).putNode),
+	reflect.TypeFor[*commandv1.Command_RemoveNode]():      on(1, (*commandv1.Command).GetRemoveNode, (*tx).removeNode),
+	reflect.TypeFor[*commandv1.Command_DrainNode]():       on(1, (*commandv1.Command).GetDrainNode, (*tx).drainNode),
+	reflect.TypeFor[*commandv1.Command_CompleteDrain]():   on(1, (*commandv1.Command).GetCompleteDrain, (*tx).completeDrain),
+	reflect.TypeFor[*commandv1.Command_ReportWorkloads](): on(1, (*commandv1.Command).GetReportWorkloads, (*tx).reportWorkloads),
+	reflect.TypeFor[*commandv1.Command_EnsureAgent]():     on(1, (*commandv1.Command).GetEnsureAgent, (*tx).ensureAgent),
+	reflect.TypeFor[*commandv1.Command_UninstallAgents](): on(1, (*commandv1.Command).GetUninstallAgents, (*tx).uninstallAgents),
+	reflect.TypeFor[*commandv1.Command_HoldWorkload]():    on(1, (*commandv1.Command).GetHoldWorkload, (*tx).holdWorkload),
+	reflect.TypeFor[*commandv1.Command_SyncWorkload]():    on(1, (*commandv1.Command).GetSyncWorkload, (*tx).syncWorkload),
+	reflect.TypeFor[*commandv1.Command_DropWorkload]():    on(1, (*commandv1.Command).GetDropWorkload, (*tx).dropWorkload),
 
-	reflect.TypeFor[*commandv1.Command_RecordAudit]():       on(1, unrecorded, (*commandv1.Command).GetRecordAudit, (*tx).recordAudit),
-	reflect.TypeFor[*commandv1.Command_MarkAuditExported](): on(1, security, (*commandv1.Command).GetMarkAuditExported, (*tx).markAuditExported),
-
-	reflect.TypeFor[*commandv1.Command_PutBundle]():       on(1, action, (*commandv1.Command).GetPutBundle, (*tx).putBundle),
-	reflect.TypeFor[*commandv1.Command_UndeployModule]():  on(1, action, (*commandv1.Command).GetUndeployModule, (*tx).undeployModule),
-	reflect.TypeFor[*commandv1.Command_DeleteModule]():    on(1, action, (*commandv1.Command).GetDeleteModule, (*tx).deleteModule),
-	reflect.TypeFor[*commandv1.Command_AssignInstances](): on(1, unrecorded, (*commandv1.Command).GetAssignInstances, (*tx).assignInstances),
-	reflect.TypeFor[*commandv1.Command_ReportInstance]():  on(1, unrecorded, (*commandv1.Command).GetReportInstance, (*tx).reportInstance),
-	reflect.TypeFor[*commandv1.Command_ResetInstances]():  on(1, unrecorded, (*commandv1.Command).GetResetInstances, (*tx).resetInstances),
-	reflect.TypeFor[*commandv1.Command_StartRollout]():    on(1, action, (*commandv1.Command).GetStartRollout, (*tx).startRollout),
-	reflect.TypeFor[*commandv1.Command_ControlRollout]():  on(1, action, (*commandv1.Command).GetControlRollout, (*tx).controlRollout),
-	reflect.TypeFor[*commandv1.Command_ReportPreflight](): on(1, unrecorded, (*commandv1.Command).GetReportPreflight, (*tx).reportPreflight),
-	reflect.TypeFor[*commandv1.Command_AdvanceRollout]():  on(1, action, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
-	reflect.TypeFor[*commandv1.Command_SetNodePresence](): on(1, unrecorded, (*commandv1.Command).GetSetNodePresence, (*tx).setNodePresence),
+	reflect.TypeFor[*commandv1.Command_PutBundle]():       on(1, (*commandv1.Command).GetPutBundle, (*tx).putBundle),
+	reflect.TypeFor[*commandv1.Command_UndeployModule]():  on(1, (*commandv1.Command).GetUndeployModule, (*tx).undeployModule),
+	reflect.TypeFor[*commandv1.Command_DeleteModule]():    on(1, (*commandv1.Command).GetDeleteModule, (*tx).deleteModule),
+	reflect.TypeFor[*commandv1.Command_AssignInstances](): on(1, (*commandv1.Command).GetAssignInstances, (*tx).assignInstances),
+	reflect.TypeFor[*commandv1.Command_ReportInstance]():  on(1, (*commandv1.Command).GetReportInstance, (*tx).reportInstance),
+	reflect.TypeFor[*commandv1.Command_ResetInstances]():  on(1, (*commandv1.Command).GetResetInstances, (*tx).resetInstances),
+	reflect.TypeFor[*commandv1.Command_StartRollout]():    on(1, (*commandv1.Command).GetStartRollout, (*tx).startRollout),
+	reflect.TypeFor[*commandv1.Command_ControlRollout]():  on(1, (*commandv1.Command).GetControlRollout, (*tx).controlRollout),
+	reflect.TypeFor[*commandv1.Command_ReportPreflight](): on(1, (*commandv1.Command).GetReportPreflight, (*tx).reportPreflight),
+	reflect.TypeFor[*commandv1.Command_AdvanceRollout]():  on(1, (*commandv1.Command).GetAdvanceRollout, (*tx).advanceRollout),
+	reflect.TypeFor[*commandv1.Command_SetNodePresence](): on(1, (*commandv1.Command).GetSetNodePresence, (*tx).setNodePresence),
 
 	reflect.TypeFor[*commandv1.Command_UpgradeProbe](): {minVersion: 2, apply: func(*tx) *commandv1.Result { return done() }},
 }

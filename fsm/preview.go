@@ -13,7 +13,7 @@ import (
 type Preview struct {
 	// Result is meaningful only if Writes is false, or as a rejection.
 	Result *commandv1.Result
-	// Writes reports that the command would change a row or add an audit record. It does
+	// Writes reports that the command would change a row. It does
 	// not consider the meta row, which only operators and servers change.
 	Writes bool
 }
@@ -41,9 +41,8 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	defer previewEncoders.Put(t.enc)
 
 	res := t.checkAndApply(op)
-	_, record := t.planAudit(op, res)
 	if !res.GetRepeated() {
 		res.Revision = r.revision
 	}
-	return Preview{Result: res, Writes: len(t.events) > 0 || record.action != ""}, nil
+	return Preview{Result: res, Writes: len(t.events) > 0}, nil
 }

@@ -35,7 +35,7 @@ func TestPreviewPredictsApply(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			wrote := len(changes.Next().Events) > 0 || m.Root().Len(TableAudit) > before.Len(TableAudit)
+			wrote := len(changes.Next().Events) > 0
 			if res := results[0]; p.Writes != wrote || p.Result.GetCode() != res.GetCode() || p.Result.GetMessage() != res.GetMessage() {
 				t.Fatalf("Preview(%s) = %v, but Apply returned %v and wrote: %t", compact(original), p, res, wrote)
 			}

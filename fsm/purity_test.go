@@ -38,7 +38,7 @@ var forbidden = map[string]string{
 var allowed = []string{
 	"google.golang.org/protobuf/", "github.com/tidwall/btree",
 	"trivet/proto/trivet/command/v1", "trivet/proto/trivet/node/v1",
-	"trivet/proto/tricorder/deployer", "trivet/internal/auth/auditchain",
+	"trivet/proto/tricorder/deployer",
 	"trivet/internal/http/httpfilter", // only Shape, which compiles no regular expression
 }
 

@@ -19,6 +19,4 @@ const (
 	ReasonTokenUsed         = "TOKEN_USED"
 	ReasonPolicyDenied      = "POLICY_DENIED"
 	ReasonModuleNotFound    = "MODULE_NOT_FOUND"
-	// ReasonAuditReplaced means that a restore invalidated the audit records read so far.
-	ReasonAuditReplaced = "AUDIT_REPLACED"
 )

@@ -167,8 +167,8 @@ func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {
 		err = loadRow(l, &l.root.keys, rec)
 	case TablePolicies:
 		err = loadRow(l, &l.root.policies, rec)
-	case TableAudit:
-		err = loadRow(l, &l.root.audit, rec)
+	case TableRemovals:
+		err = loadRow(l, &l.root.removals, rec)
 	case TableBundles:
 		err = loadRow(l, &l.root.bundles, rec)
 	case TableModules:

@@ -50,7 +50,6 @@ func (r *Root) publish(prev *Root) *Root {
 			RestoreEpoch: r.meta.GetRestoreEpoch(),
 			Time:         r.meta.GetTime(),
 			Limits:       r.meta.GetLimits(),
-			Audit:        r.meta.GetAudit(),
 			SteadyTime:   r.meta.GetSteadyTime(),
 			ClockOffset:  r.meta.GetClockOffset(),
 		},
@@ -198,8 +197,8 @@ func (r *Root) Len(t Table) int {
 		return r.keys.rows.Len()
 	case TablePolicies:
 		return r.policies.rows.Len()
-	case TableAudit:
-		return r.audit.rows.Len()
+	case TableRemovals:
+		return r.removals.rows.Len()
 	case TableBundles:
 		return r.bundles.rows.Len()
 	case TableModules:

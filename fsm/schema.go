@@ -20,7 +20,7 @@ type tables struct {
 	results    table[*storedResult]
 	keys       table[*commandv1.KeyRow]
 	policies   table[*commandv1.PolicyRow]
-	audit      table[*commandv1.AuditRow]
+	removals   table[*commandv1.RemovalRow]
 	bundles    table[*commandv1.BundleRow]
 	modules    table[*commandv1.ModuleRow]
 	instances  table[*commandv1.InstanceRow]
@@ -42,7 +42,7 @@ func newTables() tables {
 		results:    newTable(resultKind),
 		keys:       newTable(keyKind),
 		policies:   newTable(policyKind),
-		audit:      newTable(auditKind),
+		removals:   newTable(removalKind),
 		bundles:    newTable(bundleKind),
 		modules:    newTable(moduleKind),
 		instances:  newTable(instanceKind),
@@ -65,7 +65,7 @@ func (t *tables) publish(prev *tables) tables {
 		results:    t.results.publish(&prev.results),
 		keys:       t.keys.publish(&prev.keys),
 		policies:   t.policies.publish(&prev.policies),
-		audit:      t.audit.publish(&prev.audit),
+		removals:   t.removals.publish(&prev.removals),
 		bundles:    t.bundles.publish(&prev.bundles),
 		modules:    t.modules.publish(&prev.modules),
 		instances:  t.instances.publish(&prev.instances),
@@ -88,7 +88,7 @@ func (t tables) fork() tables {
 	t.results.fork()
 	t.keys.fork()
 	t.policies.fork()
-	t.audit.fork()
+	t.removals.fork()
 	t.bundles.fork()
 	t.modules.fork()
 	t.instances.fork()

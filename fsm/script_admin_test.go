@@ -58,27 +58,10 @@ func (in *interpreter) setLimits(a arguments) *commandv1.Command {
 	}}}}
 }
 
-func (in *interpreter) recordAudit(a arguments) *commandv1.Command {
-	class := commandv1.AuditClass(commandv1.AuditClass_value["AUDIT_CLASS_"+strings.ToUpper(a.get("class", ""))])
-	return &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: &commandv1.RecordAudit{
-		Class: class, Action: a.pos(0), Subject: a.pos(1), Detail: a.get("detail", ""),
-	}}}
-}
-
-func (in *interpreter) markAuditExported(arguments) *commandv1.Command {
-	op := &commandv1.MarkAuditExported{Heads: in.m.Root().Meta().GetAudit()}
-	return &commandv1.Command{Op: &commandv1.Command_MarkAuditExported{MarkAuditExported: op}}
-}
-
-// audit prints the records of a class.
-func (in *interpreter) audit(a arguments) string {
-	class := commandv1.AuditClass(commandv1.AuditClass_value["AUDIT_CLASS_"+strings.ToUpper(a.pos(0))])
-	var lines []string
-	for row := range in.m.Root().Audit(class, number(a.get("after", "0"))) {
-		lines = append(lines, strings.TrimRight(fmt.Sprintf("  %d at %d: %s %s %s %s %s %s", row.GetNumber(), row.GetRevision(),
-			row.GetIdentity(), row.GetAction(), row.GetSubject(), strings.TrimPrefix(row.GetCode().String(), "CODE_"),
-			row.GetReason(), row.GetDetail()), " "))
-	}
+// audit prints the audit texts of the commands since its last use.
+func (in *interpreter) audit(arguments) string {
+	lines := in.audited
+	in.audited = nil
 	return strings.Join(lines, "\n")
 }
 
@@ -114,4 +97,15 @@ func (in *interpreter) uninstall(a arguments) *commandv1.Command {
 		op.Names = append(op.Names, a.pos(n))
 	}
 	return &commandv1.Command{Op: &commandv1.Command_UninstallAgents{UninstallAgents: op}}
+}
+
+// noteAudit keeps a result's audit text for the verb "audit".
+func (in *interpreter) noteAudit(identity string, res *commandv1.Result) {
+	text := res.GetAudit()
+	if text == nil {
+		return
+	}
+	line := fmt.Sprintf("  at %d: %s %s %s %s %s %s", res.GetRevision(), identity, text.GetAction(), text.GetSubject(),
+		strings.TrimPrefix(res.GetCode().String(), "CODE_"), res.GetReason(), text.GetDetail())
+	in.audited = append(in.audited, strings.TrimRight(line, " "))
 }

@@ -17,8 +17,9 @@ import (
 // interpreter runs the steps of one script.
 type interpreter struct {
 	*fixture
-	cursor *Cursor
-	verbs  map[string]func(arguments) string
+	cursor  *Cursor
+	verbs   map[string]func(arguments) string
+	audited []string
 }
 
 func newInterpreter(t *testing.T) *interpreter {
@@ -72,9 +73,7 @@ func newInterpreter(t *testing.T) *interpreter {
 		"policy":         command(in.putPolicy),
 		"delete-policy":  command(in.deletePolicy),
 		"limits":         command(in.setLimits),
-		"record":         command(in.recordAudit),
 		"audit":          in.audit,
-		"mark-exported":  command(in.markAuditExported),
 		"bundle":         command(in.putBundle),
 		"deploy":         in.deploy,
 		"presence":       command(in.setNodePresence),
@@ -129,7 +128,9 @@ func (in *interpreter) apply(a arguments, c *commandv1.Command) string {
 	if id := a.get("id", ""); id != "" {
 		c.StampedId = id
 	}
-	return in.formatResult(in.applyOne(c))
+	res := in.applyOne(c)
+	in.noteAudit(in.identity, res)
+	return in.formatResult(res)
 }
 
 func (in *interpreter) formatResult(res *commandv1.Result) string {
@@ -611,10 +612,10 @@ func TestEveryOperationHasAVerb(t *testing.T) {
 		"init", "server", "put", "delete", "identity", "token", "enroll", "revoke",
 		"arrive-client", "arrive-agent", "depart", "expire", "absent", "set-generation", "create", "remove",
 		"review", "set", "put-node", "remove-node", "report", "ensure-agent", "uninstall",
-		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits", "record",
+		"remove-server", "key", "delete-key", "policy", "delete-policy", "limits",
 		"bundle", "undeploy", "delete-module", "assign", "result", "reset",
 		"rollout", "control", "advance", "preflight", "presence", "upgrade-probe",
-		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain", "mark-exported",
+		"hold-workload", "sync-workload", "drop-workload", "drain-node", "complete-drain",
 		"tick", "raise-epoch",
 	}
 	if ops.Len() != len(names) || ops.Len() != len(appliers) {

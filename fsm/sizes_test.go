@@ -174,7 +174,7 @@ func TestReviewMessageIsTruncated(t *testing.T) {
 func TestTruncatedTextIsACopy(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 128<<10)
-	if unsafe.StringData(truncate(long, maxAuditText)) == unsafe.StringData(long) {
+	if unsafe.StringData(truncate(long, maxAuditDetail)) == unsafe.StringData(long) {
 		t.Error("the truncated text keeps its source in memory")
 	}
 }

@@ -66,7 +66,7 @@ func (s *Snapshot) write(f *frameWriter) error {
 	writeTable(f, &r.servers)
 	writeTable(f, &r.keys)
 	writeTable(f, &r.policies)
-	writeTable(f, &r.audit)
+	writeTable(f, &r.removals)
 	writeTable(f, &r.bundles)
 	writeTable(f, &r.modules)
 	writeTable(f, &r.instances)

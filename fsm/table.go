@@ -15,7 +15,7 @@ import (
 // never change or be reused.
 type Table uint8
 
-// The tables. TableDedupe and TableAudit produce no events, and TableMeta has one
+// The tables. TableDedupe and TableRemovals produce no events, and TableMeta has one
 // row.
 const (
 	TableSessions Table = iota + 1
@@ -30,7 +30,7 @@ const (
 	TableMeta
 	TableKeys
 	TablePolicies
-	TableAudit
+	TableRemovals
 	TableBundles
 	TableModules
 	TableInstances
@@ -40,7 +40,7 @@ const (
 
 var tableNames = [...]string{
 	"", "sessions", "intercepts", "nodes", "workloads", "identities", "tokens", "dedupe", "config",
-	"servers", "meta", "keys", "policies", "audit", "bundles", "modules", "instances", "rollouts",
+	"servers", "meta", "keys", "policies", "removals", "bundles", "modules", "instances", "rollouts",
 	"preflights",
 }
 

@@ -34,13 +34,12 @@ type tx struct {
 
 func (t *tx) revision() uint64 { return t.work.revision }
 
-// execute validates, applies and audits the command.
+// execute validates and applies the command.
 func (t *tx) execute(op *applier) *commandv1.Result {
 	res := t.checkAndApply(op)
 	if !res.GetRepeated() {
 		res.Revision = t.revision()
 	}
-	t.audit(op, res)
 	return res
 }
 
@@ -77,6 +76,8 @@ func (t *tx) checkAndApply(op *applier) *commandv1.Result {
 	res := op.apply(t)
 	res.Revision = t.revision()
 	res.Message, res.Hint = truncate(res.GetMessage(), maxResultText), truncate(res.GetHint(), maxResultText)
+	// The text is stored with the result, because only a retry may get to log it.
+	res.Audit = t.describeForAudit(res)
 	if slot != nil {
 		t.storeResult(slot, res)
 	}
@@ -154,7 +155,7 @@ func withHint(res *commandv1.Result, format string, args ...any) *commandv1.Resu
 	return res
 }
 
-// addNotice appends to the message of a successful result, which its audit record repeats.
+// addNotice appends to the message of a successful result, which its audit text repeats.
 func addNotice(res *commandv1.Result, format string, args ...any) {
 	if res.GetMessage() != "" {
 		res.Message += "; "

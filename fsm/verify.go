@@ -26,7 +26,7 @@ func (r *Root) Verify() error {
 	verifyTable(v, &r.results)
 	verifyTable(v, &r.keys)
 	verifyTable(v, &r.policies)
-	verifyTable(v, &r.audit)
+	verifyTable(v, &r.removals)
 	verifyTable(v, &r.bundles)
 	verifyTable(v, &r.modules)
 	verifyTable(v, &r.instances)
@@ -97,7 +97,7 @@ func verifyTable[R any](v *verifier, t *table[R]) {
 // checkInvariants returns the first violated invariant between rows.
 func (r *Root) checkInvariants() error {
 	for _, problems := range []iter.Seq[string]{
-		r.sessionProblems, r.interceptProblems, r.workloadProblems, r.dedupeProblems, r.keyProblems, r.auditProblems, r.moduleProblems,
+		r.sessionProblems, r.interceptProblems, r.workloadProblems, r.dedupeProblems, r.keyProblems, r.moduleProblems,
 	} {
 		for problem := range problems {
 			return &InvariantError{Detail: problem}

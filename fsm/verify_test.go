@@ -69,19 +69,6 @@ func TestVerifyDetectsCorruption(t *testing.T) {
 			func(r *Root) { store(r, &r.keys, &commandv1.KeyRow{Id: "issuing/2", Kind: "issuing", Active: true}) },
 			`two keys of kind "issuing" are active`,
 		},
-		"audit record lost": {
-			func(r *Root) { r.audit.remove(&r.sum, auditKey(security, 1)) },
-			"its head covers",
-		},
-		"audit record rewritten": {
-			func(r *Root) {
-				row, _ := r.audit.get(auditKey(security, 1))
-				row = edit(row)
-				row.Subject = "nothing to see"
-				store(r, &r.audit, row)
-			},
-			"was modified",
-		},
 		"result without a writer": {
 			func(r *Root) {
 				store(r, &r.results, &storedResult{writer: "nobody", number: 1, result: &commandv1.Result{}})

@@ -16,17 +16,6 @@ func (r *Reader) Status(ctx context.Context, module string) (map[string]*rowv1.S
 	})
 }
 
-// Purge deletes a module's stored rows and returns their number by node name. It
-// requires the operator role, and reports failures like [Reader.Status]. Unless force
-// is set, a node whose export to PostgreSQL is behind fails with FailedPrecondition.
-func (r *Reader) Purge(ctx context.Context, module string, force bool) (map[string]*rowv1.PurgeResponse, []Failure, error) {
-	return collect(ctx, r, nil, func(ctx context.Context, n *node) (*rowv1.PurgeResponse, error) {
-		ctx, cancel := n.limitWait(ctx)
-		defer cancel()
-		return n.api.Purge(ctx, &rowv1.PurgeRequest{Module: module, Force: force})
-	})
-}
-
 // collect calls the nodes that listNodes returns. The failures are sorted by node name.
 func collect[T any](ctx context.Context, r *Reader, conditions []Condition, call func(context.Context, *node) (T, error)) (map[string]T, []Failure, error) {
 	listed, err := r.listNodes(ctx, conditions)

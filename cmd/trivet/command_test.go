@@ -30,14 +30,13 @@ func TestListsInEveryFormat(t *testing.T) {
 	fx := clitest.New(t, 3, commands...)
 	clitest.Populate(fx)
 	for name, lines := range map[string][]string{
-		"node":        {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node delete n2", "node list"},
-		"process":     {"node processes", "node processes -o wide", "node processes --node n1 -o json", "node processes --node n3"},
-		"workload":    {"workload list", "workload list -n shop", "workload list -o wide", "workload list -o json", "workload list -n nowhere", "workload list -n nowhere -o json", "workload list -A", "workload list -A -n shop"},
-		"session":     {"operator sessions", "operator sessions -o wide", "operator sessions -o json"},
-		"intercept":   {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "intercept delete api", "intercept delete api -o json", "intercept list"},
-		"connections": {"intercept connections", "intercept connections -o json", "intercept connections --nothing"},
-		"operator":    {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
-		"context":     {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
+		"node":      {"node list", "node list -o wide", "node list -o json", "node list -o yaml", "node list -o jsonl", "node delete n2", "node list"},
+		"process":   {"node processes", "node processes -o wide", "node processes --node n1 -o json", "node processes --node n3"},
+		"workload":  {"workload list", "workload list -n shop", "workload list -o wide", "workload list -o json", "workload list -n nowhere", "workload list -n nowhere -o json", "workload list -A", "workload list -A -n shop"},
+		"session":   {"operator sessions", "operator sessions -o wide", "operator sessions -o json"},
+		"intercept": {"intercept list", "intercept list -o wide", "intercept list -o json", "intercept get api", "intercept get 4f0c:api -o yaml", "intercept get none", "intercept get none -o json", "intercept delete api", "intercept delete api -o json", "intercept list"},
+		"operator":  {"operator raft list-peers", "operator raft list-peers -o json", "operator raft transfer-leadership --to s2", "operator raft transfer-leadership --to s2 -o json"},
+		"context":   {"context list", "context list -o json", "context show", "context show shop-operator -o json", "context show --context shop-operator", "context use shop-operator", "context list", "context use shp", "context show none -o json"},
 	} {
 		fx.Golden(name, lines...)
 	}

@@ -18,10 +18,8 @@ import (
 var sharedFlags = map[string]string{
 	"dir":         "the directory in which the command keeps its files",
 	"file":        "the file to write",
-	"follow":      "keep printing new entries",
 	"for":         "how long the command's effect lasts",
 	"force":       "override the command's safety check",
-	"hosts":       "the command edits the hosts file",
 	"http-header": "a header of the requests in question",
 	"http-method": "the method of the requests in question",
 	"http-path":   "the path of the requests in question",

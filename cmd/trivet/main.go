@@ -7,14 +7,12 @@ import (
 	"trivet/cmd/trivet/internal/cmdtree"
 	"trivet/local/hostshelper"
 	"trivet/local/sandbox"
-	"trivet/local/selfcheck"
 )
 
 var commands = cmdtree.Commands
 
 func main() {
 	sandbox.RunHelper()
-	selfcheck.RunProbe()
 	hostshelper.Run()
 	os.Exit(cli.Main(commands...))
 }

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/client"
+	"trivet/client/modview"
 	"trivet/client/rows/requeststats"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	modulev1 "trivet/proto/trivet/module/v1"

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/modview"
 	"trivet/client/rows/requeststats"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 )
 

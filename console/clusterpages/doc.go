@@ -1,3 +1,3 @@
 // Package clusterpages provides the console's pages about servers, nodes, findings, actors,
-// access, the audit log, workloads, pods and intercepts.
+// workloads, pods and intercepts.
 package clusterpages

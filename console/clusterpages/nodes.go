@@ -9,8 +9,8 @@ import (
 
 	"trivet/client"
 	"trivet/console"
-	"trivet/console/nodeview"
 	"trivet/internal/errs"
+	"trivet/internal/nodeview"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/tricorder/deployer"

@@ -1,6 +1,7 @@
 package clusterpages
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -99,4 +100,18 @@ func describeLevel(level string) badge {
 // lack the command.
 func splitCode(hint string) [][]string {
 	return slices.Collect(slices.Chunk(strings.Split(hint, "`"), 2))
+}
+
+const uuid = `([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}`
+
+var (
+	interceptPattern = regexp.MustCompile(uuid + `:(\S+)`)
+	uuidPattern      = regexp.MustCompile(uuid)
+)
+
+// shortenIDs abbreviates the UUIDs in the name of an actor, and puts the name of an intercept
+// before its session.
+func shortenIDs(s string) string {
+	s = interceptPattern.ReplaceAllString(s, "$2 (session $1…)")
+	return uuidPattern.ReplaceAllString(s, "$1…")
 }

@@ -19,7 +19,6 @@ const listRefresh = 2 * time.Second
 var (
 	operators  = []client.Role{client.RoleOperator}
 	developers = []client.Role{client.RoleOperator, client.RoleClient}
-	overseers  = []client.Role{client.RoleOperator, client.RoleViewer}
 	readers    = []client.Role{client.RoleOperator, client.RoleViewer, client.RoleClient}
 )
 
@@ -28,13 +27,12 @@ var (
 func New(namespace string) console.Section {
 	cluster := func(key string) console.Nav { return console.Nav{Group: console.Cluster, Key: key} }
 	application := func(key string) console.Nav { return console.Nav{Group: console.Application, Key: key} }
-	audit, scope := newAuditLog(), scope(namespace)
+	scope := scope(namespace)
 	return console.Section{
 		Files: files,
 		Funcs: template.FuncMap{
 			"nodeState": describeNode, "interceptState": describeIntercept, "level": describeLevel,
 			"filter": describeFilter, "owner": describeOwner, "rate": formatRate, "splitCode": splitCode, "shortenIDs": shortenIDs,
-			"verbs": listVerbs, "tokenState": describeToken,
 		},
 		Pages: []console.Page{
 			{Path: "/cluster", Title: "Servers", Template: "overview.html", Nav: cluster("c"), Roles: readers, Load: loadOverview},
@@ -43,9 +41,6 @@ func New(namespace string) console.Section {
 			// Every connection to a node adds a record to the audit log.
 			{Path: "/nodes/{name}/actors", Template: "node-actors.html", Refresh: console.NoRefresh, Load: loadNodeActors},
 			{Path: "/doctor", Title: "Doctor", Template: "doctor.html", Nav: cluster("d"), Roles: readers, Refresh: listRefresh, Load: loadDoctor},
-			{Path: "/access", Title: "Access", Template: "access.html", Nav: cluster("p"), Roles: overseers, Refresh: listRefresh, Load: loadPolicies},
-			{Path: "/access/tokens", Title: "Tokens", Template: "tokens.html", Roles: operators, Refresh: listRefresh, Load: loadTokens},
-			{Path: "/audit", Title: "Audit log", Template: "audit.html", Nav: cluster("l"), Roles: operators, Refresh: listRefresh, Load: audit.load},
 			{Path: "/actors", Title: "Actors", Template: "actors.html", Nav: cluster("a"), Roles: operators, Load: loadLeaderActors},
 			{Path: "/workloads", Title: "Workloads", Template: "workloads.html", Nav: application("w"), Roles: readers, Refresh: listRefresh, Load: scope.loadWorkloads},
 			{Path: "/workloads/{namespace}/{name}/pods", Title: "Pods", Template: "pods.html", Roles: readers, Refresh: 5 * time.Second, Load: loadPods},

@@ -3,8 +3,8 @@ package modulepages
 import (
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/modview"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 	modulev1 "trivet/proto/trivet/module/v1"
 	"trivet/proto/trivet/module/v1/modulesvc"

@@ -5,8 +5,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/client/modview"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/modules"

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
+	"trivet/client/modview"
 	"trivet/client/rows"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/render"
 )
 

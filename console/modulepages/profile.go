@@ -13,12 +13,13 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/client/modview"
 	"trivet/client/rows"
 	"trivet/console"
-	"trivet/console/flamegraph"
-	"trivet/console/modview"
 	"trivet/internal/render"
+	"trivet/internal/rows/flamegraph"
 	"trivet/internal/rows/stackprof"
+	"trivet/local/profiling"
 	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
@@ -62,12 +63,12 @@ type recordingView struct {
 	profileView
 	Duration  string
 	Durations []string
-	Recording *modview.Recording // nil until the form is submitted
+	Recording *profiling.Recording // nil until the form is submitted
 }
 
 func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	r.Title = r.PathValue("name")
-	v := &recordingView{Duration: cmp.Or(r.Param("for"), modview.ProfileDuration.String()), Durations: durations}
+	v := &recordingView{Duration: cmp.Or(r.Param("for"), profiling.ProfileDuration.String()), Durations: durations}
 	if r.Param("for") == "" {
 		return v, nil
 	}
@@ -78,9 +79,9 @@ func (c *profileCache) loadWorkloadProfile(r *console.Request) (any, error) {
 	}
 	req := &profilev1.RecordRequest{
 		Namespace: r.PathValue("namespace"), Workload: console.ObjectName(r.PathValue("name")), Pod: strings.TrimSpace(r.Param("pod")),
-		Duration: durationpb.New(duration), Hertz: modview.ProfileHertz,
+		Duration: durationpb.New(duration), Hertz: profiling.ProfileHertz,
 	}
-	v.Recording, v.Err = modview.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
+	v.Recording, v.Err = profiling.RecordProfile(r.Context(), newReader(r, "profile "+req.Workload), req)
 	if rec := v.Recording; rec != nil {
 		v.Samples, v.Warnings, v.HasKernel = rec.Samples, rec.Profile.Comments, namesKernel(rec.Profile)
 		rec.Functions = rec.Functions[:min(len(rec.Functions), maxFunctions)]

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"trivet/client"
+	"trivet/client/modview"
 	"trivet/console"
-	"trivet/console/modview"
 )
 
 //go:embed files

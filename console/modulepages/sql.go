@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
+	"trivet/client/modview"
 	"trivet/client/rows"
 	"trivet/client/rows/query"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/render"
 	"trivet/internal/rows/rowprint"
 	"trivet/proto/trivet/row/v1/rowset"

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"trivet/client/modview"
 	"trivet/client/rows"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/render"
 	"trivet/proto/trivet/row/v1/rowset"
 )

@@ -25,7 +25,6 @@ type page struct {
 type selection struct {
 	inspector.Detail
 	Revealed bool
-	Draft    *inspector.Draft // nil unless the request is being edited
 	Err      error
 }
 
@@ -60,13 +59,5 @@ func loadSelection(r *console.Request, h *inspector.History, id string) *selecti
 	s := &selection{Revealed: isRevealed(r, id)}
 	s.Detail, s.Err = h.Get(id, s.Revealed)
 	s.ID = id // also after an error
-	if s.Err != nil || s.Unreplayable != "" || r.Param("edit") == "" {
-		return s
-	}
-	s.Draft = new(inspector.Draft)
-	*s.Draft, s.Err = h.Draft(id)
-	if s.Err == nil {
-		r.Refresh = console.NoRefresh // an eviction would discard the user's edits
-	}
 	return s
 }

@@ -11,8 +11,6 @@ function followURL() {
   else list?.scrollTo(0, 0);
   // j and k move from the focus, which a replay leaves on the original.
   if (list?.contains(document.activeElement)) row?.querySelector("a").focus();
-  // Typing must not trigger shortcuts.
-  document.getElementById("edit-target")?.focus();
 }
 
 document.addEventListener("console:render", followURL);

@@ -80,11 +80,7 @@ func sendReplay(r *console.Request, h *inspector.History) (id string, _ error) {
 		replay, err := h.ReplayTo(r.Context(), form.Get("ref"), port)
 		return replay.ID, err
 	}
-	var edit *inspector.Draft
-	if form.Has("header") {
-		edit = &inspector.Draft{Method: form.Get("method"), Target: form.Get("target"), Header: form.Get("header"), Body: form.Get("body"), KeepBody: !form.Has("body")}
-	}
-	return h.Replay(r.Context(), form.Get("ref"), edit)
+	return h.Replay(r.Context(), form.Get("ref"))
 }
 
 func clearRequests(r *console.Request, h *inspector.History) (console.Result, error) {

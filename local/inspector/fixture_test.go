@@ -119,9 +119,9 @@ func (f *fixture) list(filter string) []Summary {
 	return must(f.open().List(f.Context(), filter)).Matches
 }
 
-func (f *fixture) replay(id string, edit *Draft) (received, Detail) {
+func (f *fixture) replay(id string) (received, Detail) {
 	f.Helper()
-	replayed := must(f.open().Replay(f.Context(), id, edit))
+	replayed := must(f.open().Replay(f.Context(), id))
 	wait.Until(f, "the replay ends", func() bool { return !f.get(replayed).Pending })
 	d := f.get(replayed)
 	if d.ReplayOf != id || d.Aborted || d.Status != http.StatusFound || len(f.received) != 1 {

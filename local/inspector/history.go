@@ -106,15 +106,6 @@ func (h *History) Get(id string, reveal bool) (Detail, error) {
 	return describe(id, e, reveal), nil
 }
 
-// Draft returns a request for editing.
-func (h *History) Draft(id string) (Draft, error) {
-	e, err := h.read(id, true)
-	if err != nil {
-		return Draft{}, err
-	}
-	return maskRequest(e).buildDraft(e.Method), checkReplayable(e)
-}
-
 // Curl returns a request as a shell command. reveal turns masking off.
 func (h *History) Curl(id string, reveal bool) (string, error) {
 	e, err := h.read(id, true)
@@ -139,9 +130,9 @@ func (h *History) HAREntry(id string) (json.RawMessage, error) {
 }
 
 // Replay sends a request, with its real credentials, to the running intercept of its workload
-// and port. edit, if set, is a modified result of [History.Draft]. Replay returns the ID of
+// and port. Replay returns the ID of
 // the new request, which may be in progress and needs another [Open].
-func (h *History) Replay(ctx context.Context, id string, edit *Draft) (string, error) {
+func (h *History) Replay(ctx context.Context, id string) (string, error) {
 	e, err := h.read(id, false)
 	if err != nil {
 		return "", err
@@ -154,7 +145,7 @@ func (h *History) Replay(ctx context.Context, id string, edit *Draft) (string, e
 		return "", errs.Errorf(codes.FailedPrecondition, "the intercept of %s/%s keeps no requests, so it cannot show a replay", e.Namespace, e.Workload).
 			WithHint("restart it without --no-capture")
 	}
-	return replayMethod.Call(ctx, h.stateDir, p.name, replayRequest{id, edit})
+	return replayMethod.Call(ctx, h.stateDir, p.name, replayRequest{id})
 }
 
 // findReceiver returns the process and port to which e would be replayed, or nil.

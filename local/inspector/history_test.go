@@ -35,20 +35,20 @@ func TestRequestsOutliveTheirProcess(t *testing.T) {
 		func() { f.origin.Workload = "db"; f.start(new(capture.Store)) },
 	} {
 		start()
-		if _, err := f.open().Replay(t.Context(), id, nil); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts port 80") {
+		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts port 80") {
 			t.Errorf("replay to %+v: %v", f.origin, err)
 		}
 		f.stop()
 		f.origin = right
 	}
 	f.start(nil)
-	if _, err := f.open().Replay(t.Context(), id, nil); !errtest.Is(err, "FAILED_PRECONDITION: keeps no requests") {
+	if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, "FAILED_PRECONDITION: keeps no requests") {
 		t.Errorf("replay without capture: %v", err)
 	}
 	f.stop()
 	f.origin.Intercept = "renamed"
 	f.start(new(capture.Store))
-	if r, d := f.replay(id, nil); r.URL.Path != "/crash" || r.Header.Get("Authorization") != "Bearer hunter2" || d.Intercept != "renamed" {
+	if r, d := f.replay(id); r.URL.Path != "/crash" || r.Header.Get("Authorization") != "Bearer hunter2" || d.Intercept != "renamed" {
 		t.Errorf("received %v as %+v", r.Request, d)
 	}
 }

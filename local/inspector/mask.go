@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,19 +24,16 @@ const (
 	maxSpans = maxDecoded / minEcho
 )
 
-var placeholderPattern = regexp.MustCompile(`\*masked-(\d+)\*`)
-
 type secret struct {
 	value string
 	bare  bool
 }
 
-// A masker replaces the credentials of one exchange with numbered placeholders. The numbers
-// depend only on the text, so a replay can compute them again. The zero value is ready.
+// A masker replaces the credentials of one exchange with numbered placeholders. The
+// numbers depend only on the text. The zero value is ready.
 type masker struct {
-	reveal   bool // turns masking off
-	replaced bool // set once a credential has been masked
-	secrets  []secret
+	reveal   bool           // turns masking off
+	replaced bool           // set once a credential has been masked
 	numbers  map[secret]int // from 1
 	echoes   []string       // the spellings of the first credentials that have at least minEcho bytes
 	echoed   int            // the number of those credentials
@@ -61,8 +57,7 @@ func (m *masker) assignPlaceholder(s secret) string {
 		m.numbers = map[secret]int{}
 	}
 	if m.numbers[s] == 0 {
-		m.secrets = append(m.secrets, s)
-		m.numbers[s] = len(m.secrets)
+		m.numbers[s] = len(m.numbers) + 1
 		if len(s.value) >= minEcho && m.echoed < maxEchoes {
 			m.addEchoes(s.value)
 		}
@@ -111,30 +106,6 @@ func (m *masker) maskFields(fields capture.Fields) capture.Fields {
 		out[i].Value = m.replace(f.Value, findInField(f), m.assignPlaceholder)
 	}
 	return out
-}
-
-// restore replaces the placeholders in s and adds their values to used.
-func (m *masker) restore(s string, used map[secret]bool) (string, error) {
-	var out strings.Builder
-	done := 0
-	for _, match := range placeholderPattern.FindAllStringSubmatchIndex(s, -1) {
-		start, end := match[0], match[1]
-		n, _ := strconv.Atoi(s[match[2]:match[3]])
-		if n < 1 || n > len(m.secrets) {
-			return "", badEditf("%.40s is not a credential of this request", s[start:end]).WithHint("type the value instead")
-		}
-		found := m.secrets[n-1]
-		used[found] = true
-		if found.bare && strings.HasSuffix(s[done:start], `"`) && strings.HasPrefix(s[end:], `"`) {
-			start, end = start-1, end+1
-		}
-		out.WriteString(s[done:start] + found.value)
-		done = end
-		if out.Len() > 2*maxDecoded {
-			return "", badEditf("the edited request is too large")
-		}
-	}
-	return out.String() + s[done:], nil
 }
 
 // A maskedMessage is a message that may be shown.

@@ -66,7 +66,7 @@ func TestMaskEscapedRepetitions(t *testing.T) {
 	checkMasked(t, m.maskText(unmarker.Replace(text)), text)
 }
 
-// FuzzBody checks that masking is reversible and that no body makes a formatter panic.
+// FuzzBody checks that no body makes the masker or a formatter panic.
 func FuzzBody(f *testing.F) {
 	for _, text := range maskedTexts {
 		f.Add(unmarker.Replace(text))
@@ -75,10 +75,7 @@ func FuzzBody(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		var m masker
 		for range 2 { // the second pass also finds repetitions
-			masked := m.maskText(text)
-			if got, err := m.restore(masked, map[secret]bool{}); got != text || err != nil {
-				t.Fatalf("restore(%q) = %q, %v; want %q", masked, got, err, text)
-			}
+			m.maskText(text)
 		}
 		for _, kind := range []string{"application/grpc", "text/xml", "multipart/mixed; boundary=b"} {
 			m.formatBody(m.maskMessage(&capture.Message{Header: capture.Fields{{Name: "content-type", Value: kind}}, Body: []byte(text)}))

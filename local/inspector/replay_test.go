@@ -20,11 +20,9 @@ func TestReplayKeepsBytes(t *testing.T) {
 		"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\nSum: 1\r\n\r\n",
 	} {
 		id := f.add(request, "")
-		for _, edit := range []*Draft{nil, new(must(f.open().Draft(id)))} {
-			_, d := f.replay(id, edit)
-			if got := string(encodeHTTP1(must(f.open().read(d.ID, true)))); got != request {
-				t.Errorf("replayed %q as %q", request, got)
-			}
+		_, d := f.replay(id)
+		if got := string(encodeHTTP1(must(f.open().read(d.ID, true)))); got != request {
+			t.Errorf("replayed %q as %q", request, got)
 		}
 	}
 }
@@ -33,15 +31,12 @@ func TestReplayCredentials(t *testing.T) {
 	f := newFixture(t)
 	const body = "{\"n\":1,\r\n\"password\":\"hunter-c\",\n\"pin\":42}"
 	id := f.add(post("/a?token=hunter-a", "Authorization: Bearer hunter-b\r\nContent-Encoding: gzip\r\n", gzipped(body)), "")
-	edit := must(f.open().Draft(id))
-	edit.Method, edit.Target, edit.Body = "PUT", "/b"+edit.Target, strings.Replace(edit.Body, "1", "100", 1)
-	edit.Header = strings.Replace(edit.Header, "api", "elsewhere", 1)
-	r, d := f.replay(id, &edit)
-	got := fmt.Sprintln(r.Method, r.Host, r.RequestURI, r.Header["Authorization"], r.Header["Content-Encoding"], r.body)
-	if want := "PUT elsewhere /b/a?token=hunter-a [Bearer hunter-b] [] " + strings.Replace(body, "1", "100", 1) + "\n"; got != want {
+	r, d := f.replay(id)
+	got := fmt.Sprintln(r.RequestURI, r.Header["Authorization"], r.body)
+	if want := "/a?token=hunter-a [Bearer hunter-b] " + gzipped(body) + "\n"; got != want {
 		t.Errorf("received %q, want %q", got, want)
 	}
-	if shown := fmt.Sprint(edit, d, f.list(""), must(f.open().Curl(id, false)), string(must(f.open().HAREntry(d.ID)))); strings.Contains(shown, "hunter") {
+	if shown := fmt.Sprint(d, f.list(""), must(f.open().Curl(id, false)), string(must(f.open().HAREntry(d.ID)))); strings.Contains(shown, "hunter") {
 		t.Errorf("a credential is shown: %s", shown)
 	}
 }
@@ -56,7 +51,7 @@ func TestReplayHTTP2(t *testing.T) {
 	recorder.EndRequest(number)
 	id := formatID(f.run, number)
 	for range 2 { // the second time from the capture of real frames
-		r, d := f.replay(id, nil)
+		r, d := f.replay(id)
 		if got := fmt.Sprintln(r.Proto, r.Host, r.RequestURI, r.Header["Te"], r.Trailer); got != "HTTP/2.0 api /{a}?b [trailers] map[Sum:[1]]\n" || r.body != body {
 			t.Errorf("received %s with %d bytes", got, len(r.body))
 		}
@@ -66,36 +61,24 @@ func TestReplayHTTP2(t *testing.T) {
 
 func TestReplayRefusals(t *testing.T) {
 	f := newFixture(t)
-	refuse := func(reason string, id string, edit *Draft) {
+	refuse := func(reason string, id string) {
 		t.Helper()
-		if _, err := f.open().Replay(t.Context(), id, edit); !errtest.Is(err, reason) {
-			t.Errorf("replay with %+v: got %v, want %s", edit, err, reason)
+		if _, err := f.open().Replay(t.Context(), id); !errtest.Is(err, reason) {
+			t.Errorf("Replay() = %v, want %s", err, reason)
 		}
 	}
-	refuse("FAILED_PRECONDITION: body was truncated", f.add(post("/", "", strings.Repeat("a", capture.MaxBody+1)), ""), nil)
-	refuse("FAILED_PRECONDITION: headers were truncated", f.add(post("/", "A: "+strings.Repeat("a", capture.MaxHead)+"\r\n", ""), ""), nil)
-	refuse("FAILED_PRECONDITION: has not arrived in full", f.add(strings.TrimSuffix(post("/", "", "ab"), "b"), ""), nil)
+	refuse("FAILED_PRECONDITION: body was truncated", f.add(post("/", "", strings.Repeat("a", capture.MaxBody+1)), ""))
+	refuse("FAILED_PRECONDITION: headers were truncated", f.add(post("/", "A: "+strings.Repeat("a", capture.MaxHead)+"\r\n", ""), ""))
+	refuse("FAILED_PRECONDITION: has not arrived in full", f.add(strings.TrimSuffix(post("/", "", "ab"), "b"), ""))
 	id := f.add(post("/hang", "Cookie: a=hunter2\r\n", ""), "")
-	for _, edit := range []Draft{
-		{Method: "GET /", Target: "/"},
-		{Method: "GET", Target: "http://other/"},
-		{Method: "GET", Target: "/\r\nA:b"},
-		{Method: "GET", Target: "/", Header: "no colon"},
-		{Method: "GET", Target: "/", Header: "Cookie: a=*masked-2*"},
-		{Method: "GET", Target: "/*masked-1*"},
-		{Method: "GET", Target: "/", Header: "Cookie: a=*masked-1*\nShown: *masked-1*"},
-	} {
-		refuse("INVALID_ARGUMENT", id, &edit)
-	}
-	refuse("INVALID_ARGUMENT", f.add(post("/", "Content-Encoding: gzip\r\n", gzipped("pin=1")), ""), &Draft{Method: "POST", Target: "/", KeepBody: true})
 	for range maxReplays {
-		must(f.open().Replay(t.Context(), id, nil))
+		must(f.open().Replay(t.Context(), id))
 	}
-	refuse("RESOURCE_EXHAUSTED: replays are in progress", id, nil)
+	refuse("RESOURCE_EXHAUSTED: replays are in progress", id)
 	if err := f.open().Clear(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	refuse("NOT_FOUND: evicted", id, nil)
+	refuse("NOT_FOUND: evicted", id)
 	_ = os.Remove(f.origin.Address)
-	refuse("UNKNOWN", f.add(post("/", "", ""), ""), nil)
+	refuse("UNKNOWN", f.add(post("/", "", ""), ""))
 }

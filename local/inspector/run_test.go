@@ -28,12 +28,12 @@ func TestReplayCaught(t *testing.T) {
 	if notes := strings.Join(d.Response.Notes, " "); !d.Masked || !d.Failed() || !strings.Contains(notes, "application closed or reset") {
 		t.Errorf("caught request = %+v, want it masked and described as dropped", d)
 	}
-	if got, _ := f.replay(d.ID, nil); got.body != "item" || got.Header.Get("Authorization") != "Bearer hunter2" {
+	if got, _ := f.replay(d.ID); got.body != "item" || got.Header.Get("Authorization") != "Bearer hunter2" {
 		t.Errorf("the intercept's process got %+v", got)
 	}
 
 	f.stop()
-	if _, err := f.open().Replay(t.Context(), d.ID, nil); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts") {
+	if _, err := f.open().Replay(t.Context(), d.ID); !errtest.Is(err, "FAILED_PRECONDITION: nothing on this machine intercepts") {
 		t.Errorf("Replay() without an intercept = %v", err)
 	}
 	if curl := must(f.open().Curl(d.ID, false)); !strings.Contains(curl, "http://localhost:80/order") {
@@ -59,7 +59,7 @@ func TestCutCopyIsNotReplayed(t *testing.T) {
 	for want, d := range map[string]Detail{
 		"truncated at 1 MiB": f.catch(strings.Repeat("x", capture.MaxBody), 1, true), "had not sent all": f.catch("it", 0, false),
 	} {
-		_, err := f.open().Replay(t.Context(), d.ID, nil)
+		_, err := f.open().Replay(t.Context(), d.ID)
 		_, errTo := f.open().ReplayTo(t.Context(), d.ID, "unix:"+f.origin.Address)
 		if reason := "FAILED_PRECONDITION: " + want; !errtest.Is(err, reason) || !errtest.Is(errTo, reason) || !strings.Contains(d.Unreplayable, want) {
 			t.Errorf("replays = %v and %v, description = %q; want %q", err, errTo, d.Unreplayable, want)

@@ -38,8 +38,7 @@ type Process struct {
 
 // A replayRequest selects a request. It cannot name a destination.
 type replayRequest struct {
-	ID   string
-	Edit *Draft
+	ID string
 }
 
 // Config describes a process with intercepts.
@@ -123,10 +122,7 @@ func (s *server) replay(ctx context.Context, req replayRequest) (string, error) 
 	if err != nil {
 		return "", err
 	}
-	if err = checkReplayable(e); err == nil && req.Edit != nil {
-		err = applyDraft(e, *req.Edit)
-	}
-	if err != nil {
+	if err := checkReplayable(e); err != nil {
 		return "", err
 	}
 	origins := s.listOrigins()

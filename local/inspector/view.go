@@ -131,8 +131,6 @@ type Message struct {
 	// Content is the captured body without Codings, and Body its formatted beginning.
 	Content string
 	Body    []Section
-	// Tokens is set only if credentials are revealed.
-	Tokens []Token
 	// Notes describes the omissions.
 	Notes []string
 }
@@ -147,9 +145,6 @@ func describe(id string, e *capture.Exchange, reveal bool) Detail {
 		Response: r.describeMessage(e, &e.Response, response),
 	}
 	d.Masked = r.replaced
-	if reveal {
-		d.Request.Tokens, d.Response.Tokens = decodeTokens(r.target, r.maskedMessage), decodeTokens("", response)
-	}
 	if e.From.IsValid() {
 		d.From = e.From.String()
 	}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -47,32 +46,32 @@ func (r *run) pickClockError() time.Duration {
 	return pick(r, -day, -10*time.Minute, 3*time.Hour, 6*day, dueForRenewal)
 }
 
-// checkTime checks that the cluster dates a token's audit record by the real time plus offset.
+// checkTime checks that the cluster dates a new token by the real time plus offset.
 func (r *run) checkTime(ctx context.Context, offset time.Duration) error {
 	const tolerance = time.Minute
 	name := r.newName("guest")
 	if out := r.query(ctx, "token", "create", "--role", "client", "--name", name); out.code != 0 {
 		return errors.New(out.String())
 	}
-	var audit struct {
+	var tokens struct {
 		Items []struct {
-			Time            time.Time
-			Subject, Detail string
+			Name      string
+			CreatedAt time.Time
 		}
 	}
-	if err := r.query(ctx, "audit", "list", "--class", "security").decode(&audit); err != nil {
+	if err := r.query(ctx, "token", "list").decode(&tokens); err != nil {
 		return err
 	}
-	for _, record := range slices.Backward(audit.Items) {
-		if !strings.Contains(record.Subject+record.Detail, name) {
+	for _, token := range tokens.Items {
+		if token.Name != name {
 			continue
 		}
-		if off := time.Until(record.Time); (off - offset).Abs() > tolerance {
-			return fmt.Errorf("a new audit record is off by %s, want %s", off.Round(time.Second), offset)
+		if off := time.Until(token.CreatedAt); (off - offset).Abs() > tolerance {
+			return fmt.Errorf("a new token is off by %s, want %s", off.Round(time.Second), offset)
 		}
 		return nil
 	}
-	return fmt.Errorf("no audit record names the token of %s", name)
+	return fmt.Errorf("the token of %s is not listed", name)
 }
 
 // recoversTime waits until a corrected clock has left nothing behind.

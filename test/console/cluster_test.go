@@ -21,16 +21,11 @@ import (
 )
 
 func (f *fixture) testClusterPages(t *testing.T) {
-	f.MustRun(t, "policy", "set", "shop-team", "--namespaces", "shop", "--allow", "steal,observe", "--max-duration", "8h")
-	defer f.MustRun(t, "policy", "delete", "shop-team")
 	b := f.open(t, harness.OperatorContext, "")
 	for _, c := range []struct{ name, page, text string }{
 		{"overview", "cluster", "3 of 3"},
 		{"doctor", "doctor", "certificate"},
 		{"actors", "actors", "running"},
-		{"audit", "audit", "token.create"},
-		{"policies", "access", "steal observe"},
-		{"tokens", "access/tokens", viewerContext},
 		{"pods", "workloads/default/web/pods", harness.Workload + "-0"},
 		{"node", "nodes/node-1", harness.Workload},
 		{"node-actors", "nodes/node-1/actors", "forwarder"},
@@ -84,11 +79,9 @@ func (f *fixture) testIntercepts(t *testing.T) {
 	b.screenshot("confirm")
 	b.confirm()
 	b.await(`document.querySelectorAll("tbody tr").length === 2`)
-	for _, page := range []string{"actors", "audit?q=intercept"} {
-		b.follow(page)
-		b.awaitText("main", "reads (session ")
-		b.screenshot("names-" + page[:5])
-	}
+	b.follow("actors")
+	b.awaitText("main", "reads (session ")
+	b.screenshot("names-actors")
 }
 
 // sendRequests sends a light load until the test ends.

@@ -23,15 +23,14 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 type fixture struct {
 	*harness.Cluster
 	browser  context.Context
-	consoles int    // the number started
-	logDir   string // holds the logs of containers
+	consoles int // the number started
 }
 
 func TestConsole(t *testing.T) {
 	harness.Require(t, harness.NGINX, chromium)
 	f := &fixture{Cluster: harness.StartServers(t), browser: startBrowser(t)}
-	f.Modules, f.Debug, f.logDir = true, true, t.TempDir()
-	f.DebugSettings = map[string]any{"allowOperators": true, "containerLogs": f.logDir}
+	f.Modules, f.Debug = true, true
+	f.DebugSettings = map[string]any{"allowOperators": true}
 	f.StartAppAndNode(t)
 	f.addUser(t, debugContext, "debug")
 	f.addUser(t, viewerContext, "viewer")
@@ -44,8 +43,6 @@ func TestConsole(t *testing.T) {
 	t.Run("Roles", f.testRoles)
 	t.Run("Intercepts", f.testIntercepts)
 	t.Run("ClusterPages", f.testClusterPages)
-
-	t.Run("Debug", f.testDebug)
 
 	t.Run("Requests", f.testRequests)
 

@@ -191,23 +191,6 @@ func (b inspection) checkReplay() {
 	b.screenshot("requests")
 	b.wantNoSecret(eval[string](b.tab, "document.body.innerHTML"))
 
-	b.press("e")
-	b.await(`document.activeElement.id === "edit-target"`)
-	b.wantNoSecret(eval[string](b.tab, "document.body.innerHTML"))
-	edit := strings.NewReplacer(`"quantity":2`, "\n\"quantity\":300")
-	b.fill("[name=body]", edit.Replace(eval[string](b.tab, `document.querySelector("[name=body]").value`)))
-	b.fill("#edit-target", "http://elsewhere/")
-	b.click("#send")
-	b.awaitText(".toast", "always goes to the local process")
-	b.screenshot("requests-edit")
-	b.click(".toast button")
-	b.fill("#edit-target", "/api/orders?edited")
-	b.click("#send")
-	b.shop.wantOrder(b.t, "Bearer hunter2 "+edit.Replace(orderBody))
-	b.awaitText("#request pre", `"quantity": 300`)
-	b.click("#original")
-	b.awaitText("#request pre", `"quantity": 2`)
-
 	// The changed token makes the body differ from the one that is loaded next.
 	b.await(`(window.token = document.querySelector("#request pre span")).textContent = "changed"`)
 	b.follow("requests" + eval[string](b.tab, "location.search"))
@@ -257,10 +240,7 @@ func (b inspection) checkHostileRequests() {
 	for _, selector := range []string{"#requests", "#request li", "#request pre", "#response pre"} {
 		b.awaitText(selector, script)
 	}
-	injected := b.count("main :is(script, img)")
-	b.click("#edit")
-	b.awaitText("[name=body]", script)
-	if injected+b.count("main :is(script, img)") > 0 {
+	if b.count("main :is(script, img)") > 0 {
 		b.t.Error("captured markup became elements")
 	}
 

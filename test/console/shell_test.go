@@ -109,16 +109,21 @@ func (f *fixture) testKeyboard(t *testing.T) {
 
 // testUpdates checks that new content does not disturb the user.
 func (f *fixture) testUpdates(t *testing.T) {
-	b := f.open(t, harness.OperatorContext, "audit")
+	// One intercept is listed from the start, and another arrives while the user types.
+	last := f.StartIntercept(t, harness.InterceptOptions{Name: "z-last", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=z"}})
+	last.Await(t, waitTimeout, "active", 0)
+	defer last.Interrupt(t)
+	b := f.open(t, harness.OperatorContext, "intercepts")
 	b.do(chromedp.EmulateViewport(1440, 300))
 	// Without its form, the field holds input that the server has not seen.
 	b.await(`(search.setAttribute("form", "none"), true)`)
 	b.fill("#search", "unsent")
-	b.await(`(search.setSelectionRange(2, 4), scrollTo(0, 10), window.row = document.querySelector("tbody tr"), window.rowText = row.innerText)`)
-	f.MustRun(t, "token", "create", "--role", "viewer", "--name", "newcomer")
-	b.await(`document.querySelector("tbody tr") !== row`)
+	b.await(`(search.setSelectionRange(2, 4), scrollTo(0, 10), window.row = document.querySelector("tbody tr"))`)
+	first := f.StartIntercept(t, harness.InterceptOptions{Name: "a-first", LocalPort: harness.FreePort(t), Args: []string{"--http-header", "x-user=a"}})
+	defer first.Interrupt(t)
+	b.awaitText("tbody", "a-first")
 	b.await(`document.activeElement === search && search.value === "unsent" && search.selectionStart === 2 && search.selectionEnd === 4`)
-	b.await(`scrollY === 10 && row.isConnected && row.innerText === rowText`)
+	b.await(`scrollY === 10 && row.isConnected && row.innerText.includes("z-last")`)
 
 	b.await(`(search.blur(), getSelection().selectAllChildren(row), true)`)
 	b.awaitText("#live", "Paused for selection")
@@ -133,13 +138,13 @@ func (b *tab) follow(page string) {
 }
 
 func (f *fixture) testRoles(t *testing.T) {
-	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors audit access access/tokens logs map " +
-		"workloads workloads/default/web workloads/default/web/pods workloads/default/web/logs workloads/default/web/intercepts intercepts")
+	pages := strings.Fields("cluster nodes nodes/node-1 nodes/node-1/actors doctor actors map " +
+		"workloads workloads/default/web workloads/default/web/pods workloads/default/web/intercepts intercepts")
 	for context, denied := range map[string]string{
-		viewerContext:         "nodes/node-1/actors actors audit access/tokens logs workloads/default/web/logs",
-		harness.ClientContext: "nodes/node-1/actors actors audit access access/tokens logs workloads/default/web/logs",
-		debugContext: "cluster doctor actors audit access access/tokens intercepts " +
-			"workloads workloads/default/web/pods workloads/default/web/logs workloads/default/web/intercepts",
+		viewerContext:         "nodes/node-1/actors actors",
+		harness.ClientContext: "nodes/node-1/actors actors",
+		debugContext: "cluster doctor actors intercepts " +
+			"workloads workloads/default/web/pods workloads/default/web/intercepts",
 	} {
 		t.Run(context, func(t *testing.T) {
 			b := f.open(t, context, "")
@@ -151,7 +156,7 @@ func (f *fixture) testRoles(t *testing.T) {
 				} else {
 					b.await(`!document.querySelector("[data-problem], main form[method=post]:not(#catch-form)")`)
 				}
-				if page == "audit" && context == viewerContext {
+				if page == "actors" && context == viewerContext {
 					b.screenshot("denied")
 				}
 			}

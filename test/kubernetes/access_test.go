@@ -62,7 +62,7 @@ func TestTenantIsolation(t *testing.T) {
 	}
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
 	alice.wantDenied(t, "contains trivet itself", "workload", "list", "-n", kubetest.Namespace)
-	alice.wantDenied(t, "resourceNames: [operator]", "audit", "list")
+	alice.wantDenied(t, "resourceNames: [operator]", "token", "list")
 	alice.wantDenied(t, "resourceNames: [viewer]", "policy", "list")
 
 	// Groups belong to a login, not to a name.
@@ -71,7 +71,7 @@ func TestTenantIsolation(t *testing.T) {
 	alice.wantDenied(t, "missing RBAC rule", "workload", "list", "-n", b.name)
 
 	admin.mustTrivet(t, "identity", "deny", "k8s:"+alice.name, "--reason", "left the company")
-	newUser(t, alice.name, a.name, "system:masters").wantDenied(t, "left the company", "audit", "list")
+	newUser(t, alice.name, a.name, "system:masters").wantDenied(t, "left the company", "token", "list")
 }
 
 func TestRBACRevocation(t *testing.T) {
@@ -101,9 +101,9 @@ rules: [{apiGroups: [trivet.dev], resources: [workloads], resourceNames: [cart],
 	intercept := zoe.intercept(t, "cart", "-w", "cart", "-p", local.port+":80")
 	must(t, checkBody(t.Context(), url, "laptop"))
 	admin := newAdmin(t)
-	for _, args := range [][]string{{"intercept", "list", "-n", ns.name}, {"audit", "list"}} {
-		if out := admin.mustTrivet(t, args...); !strings.Contains(out, zoe.name) {
-			t.Errorf("%v does not name the user:\n%s", args, out)
+	for _, out := range []string{admin.mustTrivet(t, "intercept", "list", "-n", ns.name), auditLog(t)} {
+		if !strings.Contains(out, zoe.name) {
+			t.Errorf("the user is not named in:\n%s", out)
 		}
 	}
 	forward := harness.Launch(t, zoe.command(t, "sh", "-c", "exec trivet port-forward cart :8080 >&2"))
@@ -159,4 +159,16 @@ func awaitOutput(t *testing.T, p *harness.Process, text string) {
 		}
 		return nil
 	})
+}
+
+// auditLog returns the audit lines in the logs of the servers' current containers.
+func auditLog(t *testing.T) string {
+	t.Helper()
+	var out strings.Builder
+	for line := range strings.Lines(kubectl(t, "-n", kubetest.Namespace, "logs", "-l", serverSelector, "--tail=-1")) {
+		if strings.Contains(line, `"msg":"audit"`) {
+			out.WriteString(line)
+		}
+	}
+	return out.String()
 }

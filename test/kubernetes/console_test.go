@@ -72,20 +72,16 @@ func TestConsoleWithKubeconfig(t *testing.T) {
 	checkout := "workloads/" + shop.name + "/checkout"
 	bob.await(t, checkout+"/intercepts", "0 req/s")
 	bob.await(t, checkout+"/pods", "1 of 1 ready")
-	bob.await(t, checkout+"/logs", "pods/log") // trivet's role grants no logs
 	if page := bob.await(t, "workloads", "x-dev"); strings.Contains(page, "kube-system") {
 		t.Error("a developer sees another namespace")
 	}
 	bob.await(t, "intercepts", "No intercepts")
-	for _, page := range []string{"workloads/kube-system/coredns", "audit", "nodes/node-1/actors"} {
+	for _, page := range []string{"workloads/kube-system/coredns", "actors", "nodes/node-1/actors"} {
 		bob.await(t, page, "Access denied")
 	}
 
 	admin := newAdmin(t).openConsole(t)
-	admin.await(t, "audit?q="+shop.name, "intercept.create")
 	admin.await(t, "nodes/node-1/actors", "forwarder")
 	admin.await(t, checkout+"/pods", "<h2>Events</h2>")
-	if page := admin.await(t, checkout+"/logs", "logs-form"); strings.Contains(page, "data-problem") {
-		t.Errorf("an administrator cannot read the logs: %s", page)
-	}
+
 }

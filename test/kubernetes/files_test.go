@@ -96,7 +96,7 @@ func TestEnvironmentAndFiles(t *testing.T) {
 		}
 		return strings.Contains(r.Err, "verbs: [files]")
 	})
-	if audit := newAdmin(t).mustTrivet(t, "audit", "list"); !regexp.MustCompile(`workload.files.*` + ns.name).MatchString(audit) {
+	if audit := auditLog(t); !regexp.MustCompile(`workload.files.*` + ns.name).MatchString(audit) {
 		t.Errorf("the audit log lacks the access:\n%s", audit)
 	}
 }

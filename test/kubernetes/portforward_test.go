@@ -6,6 +6,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"trivet/internal/kube"
 	"trivet/test/kit/harness"
@@ -62,12 +63,13 @@ func TestPortForwardFailover(t *testing.T) {
 	})
 
 	t.Run("relay deleted", func(t *testing.T) {
+		mark := i.Mark()
 		finish := startDownload(t, url, "laptop")
-		tunnels := harness.JSON[struct{ Items []struct{ Route string } }](t, u.trivet(t, "intercept", "connections", "-o", "json")).Items
-		if len(tunnels) == 0 || !strings.HasPrefix(tunnels[0].Route, "relay traffic-manager-") {
-			t.Fatalf("tunnels = %+v, want a path through a relay", tunnels)
+		route := i.Await(t, time.Minute, "connection", mark).Route
+		if !strings.HasPrefix(route, "relay traffic-manager-") {
+			t.Fatalf("route = %q, want a relay", route)
 		}
-		pod, _, _ := strings.Cut(strings.TrimPrefix(tunnels[0].Route, "relay "), ".")
+		pod, _, _ := strings.Cut(strings.TrimPrefix(route, "relay "), ".")
 		kubectl(t, "-n", kubetest.Namespace, "delete", "pod", pod, "--now")
 		finish()
 		must(t, checkBody(t.Context(), url, "laptop"))

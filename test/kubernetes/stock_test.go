@@ -295,7 +295,7 @@ func TestStockClient(t *testing.T) {
 		if got, err := getThroughTunnel(ctx, c, readiness); err == nil {
 			t.Errorf("a client without a token reached kube-system: %q", got)
 		}
-		audit := newAdmin(t).mustTrivet(t, "audit", "list")
+		audit := auditLog(t)
 		for _, want := range []string{"compat:127.0.0.1:alice@laptop", "k8s:system:serviceaccount:stock:default"} {
 			if !strings.Contains(audit, want) {
 				t.Errorf("the audit log lacks %s:\n%s", want, audit)

@@ -33,8 +33,8 @@ func testDebugAccess(t *testing.T, c *harness.Cluster) {
 		checkTrace(t, env)
 	}
 	c.Trivet(t, harness.OperatorContext, read...).WantFailure(t, render.ExitDenied, "may not debug nodes", "--role debug")
-	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.debug") {
-		t.Errorf("access is missing from the audit log:\n%s%s", r.Out, r.Err)
+	if audit := c.AuditLog(t); !strings.Contains(audit, "node.debug") {
+		t.Errorf("access is missing from the audit log:\n%s", audit)
 	}
 }
 

@@ -160,6 +160,7 @@ func TestSlowNetwork(t *testing.T) {
 
 	const count, size = 8, 256 << 10
 	ctx, gate := harness.Deadline(t, 4*waitTimeout), make(chan struct{})
+	before := i.Mark()
 	transfers := harness.StartHeldTransfers(ctx, gate, count, size, c.V4, outbound)
 	if err := transfers.AwaitBytes(ctx, count*size/2); err != nil {
 		t.Fatal(err)
@@ -169,7 +170,7 @@ func TestSlowNetwork(t *testing.T) {
 			t.Errorf("a saturated link was mistaken for a dead one: %+v", e)
 		}
 	}
-	if err := c.Dev.Servers[interceptRelay(t, c)].Kill(); err != nil {
+	if err := c.Dev.Servers[interceptRelay(t, c, i, before)].Kill(); err != nil {
 		t.Fatal(err)
 	}
 	close(gate)
@@ -194,17 +195,17 @@ func startRemoteTunnels(t *testing.T, c *harness.Cluster) (*harness.Intercept, *
 	return i, harness.NewDownstream(c.CLINet, local)
 }
 
-// interceptRelay returns the index of the server that relays the intercept's open
-// connections.
-func interceptRelay(t *testing.T, c *harness.Cluster) int {
+// interceptRelay returns the index of the server that relays the intercept's first
+// connection at or after the event index from.
+func interceptRelay(t *testing.T, c *harness.Cluster, i *harness.Intercept, from int) int {
 	t.Helper()
-	items := harness.JSON[struct{ Items []struct{ Route string } }](t, c.Trivet(t, "", "intercept", "connections", "-o", "json")).Items
-	for i, address := range c.Dev.Addresses {
-		if len(items) > 0 && items[0].Route == "relay "+address {
-			return i
+	route := i.Await(t, waitTimeout, "connection", from).Route
+	for server, address := range c.Dev.Addresses {
+		if route == "relay "+address {
+			return server
 		}
 	}
-	t.Fatalf("intercept connections shows no relay: %v", items)
+	t.Fatalf("route = %q, want a relay", route)
 	return -1
 }
 
@@ -274,12 +275,13 @@ func testKillsDuringTransfers(t *testing.T, c *harness.Cluster) {
 	var hitInbound, hitOutbound bool
 	for victim, server := range c.Dev.Servers {
 		ctx, gate := harness.Deadline(t, 2*waitTimeout), make(chan struct{})
-		// intercept connections is slow, so find the relay before the data starts to flow.
+		// Find the relay before the data starts to flow.
+		before := i.Mark()
 		idle := harness.StartHeldTransfers(ctx, gate, 2, 2, c.V4, outbound)
 		if err := idle.AwaitStarted(ctx); err != nil {
 			t.Fatal(err)
 		}
-		inbound, mark := interceptRelay(t, c) == victim, i.Mark()
+		inbound, mark := interceptRelay(t, c, i, before) == victim, i.Mark()
 		carriers, err := c.Carriers(ctx)
 		if err != nil {
 			t.Fatal(err)

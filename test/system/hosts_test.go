@@ -292,15 +292,6 @@ func TestHosts(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	run("doctor", func(t *testing.T) {
-		const verdict = " -o jsonl | grep '\"check\":\"hosts\"'"
-		l.expect(t, "trivet doctor"+verdict, `"skipped"`, "doctor --hosts")
-		l.expect(t, "trivet doctor --hosts"+verdict, `"level":"ok"`)
-		// With a resolver that skips the hosts file, the mode does not work.
-		_ = l.check(asRoot, "echo 'hosts: dns' >/etc/nsswitch.conf")
-		l.expect(t, "trivet doctor --hosts"+verdict, `"critical"`, "lookup trivet-doctor")
-		_ = l.check(asRoot, "echo 'hosts: files' >/etc/nsswitch.conf")
-	})
 	run("no permission", func(t *testing.T) {
 		l.expect(t, "cp trivet other; SUDO_ASKPASS=/bin/false ./other run -w web -- touch started || ls started",
 			"sudo has failed", "seccomp=unconfined", "--docker", "--network proxy", "ls: cannot access")

@@ -126,7 +126,7 @@ func TestNodeDrain(t *testing.T) {
 	c.MustRun(t, "node", "undrain", harness.NodeName)
 	i.Await(t, waitTimeout, "active", from)
 	wantBackend(t, c, harness.Local)
-	if out := c.MustRun(t, "audit", "list").Out; !strings.Contains(out, "node.drain") || !strings.Contains(out, "node.undrain") {
+	if out := c.AuditLog(t); !strings.Contains(out, "node.drain") || !strings.Contains(out, "node.undrain") {
 		t.Errorf("audit log lacks the drain:\n%s", out)
 	}
 }

@@ -108,10 +108,6 @@ func testTables(t *testing.T, c *harness.Cluster) {
 		t.Errorf("watch of the module: exit %d, stderr %q; want a list of its tables", r.Code, r.Err)
 	}
 	m.undeploy(t, c)
-	wait.Until(t, "a purge of the module empties both tables", func() bool {
-		c.MustRun(t, "module", "purge", m.name)
-		return stored() == `{"calls":false,"counts":false}`
-	})
 }
 
 // TestModulesSurviveHungServer suspends each server in turn. Its connections stay

@@ -370,17 +370,7 @@ func wantNoSecrets(t *testing.T, c *harness.Cluster) {
 	operator("operator", "bundle", "--file", bundle, "--cpu-profile", "1s")
 	checkSupportBundle(t, c, bundle)
 
-	export := operator("audit", "export")
-	artifact{"audit log", "intercept.create", export}.check(t)
-	saved := filepath.Join(dir, "audit.jsonl")
-	if err := os.WriteFile(saved, export, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, out := range [][]byte{operator("audit", "verify", saved), operator("audit", "verify")} {
-		if !strings.Contains(string(out), "security") || !strings.Contains(string(out), "intact") {
-			t.Errorf("unexpected audit verify output: %s", out)
-		}
-	}
+	artifact{"audit log", "intercept.create", []byte(c.AuditLog(t))}.check(t)
 
 	snapshot := filepath.Join(dir, "state.tar")
 	operator("operator", "snapshot", "save", snapshot)

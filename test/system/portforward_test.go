@@ -201,8 +201,8 @@ func TestPortForwardAccess(t *testing.T) {
 	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, "no policy allows", "trivet policy set")
 	c.MustRun(t, "policy", "set", "dev", "--allow", "copy")
 	run(harness.Workload, ":80").WantFailure(t, render.ExitDenied, `does not allow "connect"`, "trivet policy allow dev connect")
-	audit := c.MustRun(t, "audit", "list").Out
-	if !strings.Contains(audit, "workload.port-forward ") || !strings.Contains(audit, "access.connect") {
+	audit := c.AuditLog(t)
+	if !strings.Contains(audit, "workload.port-forward") || !strings.Contains(audit, "access.connect") {
 		t.Errorf("accesses are missing from the audit log:\n%s", audit)
 	}
 }

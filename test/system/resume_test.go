@@ -14,16 +14,12 @@ import (
 	"trivet/test/kit/harness"
 )
 
-// countPaths returns the number of connections per path in "intercept connections".
-func countPaths(t *testing.T, c *harness.Cluster) map[string]int {
+// wantRoute checks the route of the first connection at or after the event index from.
+func wantRoute(t *testing.T, i *harness.Intercept, from int, want string) {
 	t.Helper()
-	r := c.Trivet(t, harness.ClientContext, "intercept", "connections", "-o", "json")
-	out := make(map[string]int)
-	for _, x := range harness.JSON[struct{ Items []struct{ Route string } }](t, r).Items {
-		kind, _, _ := strings.Cut(x.Route, " ")
-		out[kind]++
+	if e := i.Await(t, waitTimeout, "connection", from); !strings.HasPrefix(e.Route, want) {
+		t.Errorf("route = %q, want %s", e.Route, want)
 	}
-	return out
 }
 
 // TestConnectionsSurviveDirectPathLoss checks that open connections move to a
@@ -54,17 +50,14 @@ func TestConnectionsSurviveDirectPathLoss(t *testing.T) {
 		conns = append(conns, openConn(t, c.V4))
 	}
 	echoOnAll("directly")
-	if got := countPaths(t, c); got["direct"] != streams {
-		t.Errorf("paths: %v", got)
-	}
+	wantRoute(t, i, 0, "direct")
 	harness.BlockPort(t, c.DirectAddr)
 	echoOnAll("relayed")
-	if got := countPaths(t, c); got["relay"] != streams {
-		t.Errorf("paths after blocking the direct path: %v", got)
-	}
+	mark := i.Mark()
 	// New connections must not wait for the blocked path.
 	conns = append(conns, openConn(t, c.V6))
 	echoOnAll("once more")
+	wantRoute(t, i, mark, "relay")
 
 	harness.UnblockPort(t, c.DirectAddr)
 	c.AwaitDirect(t)

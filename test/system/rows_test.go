@@ -78,8 +78,8 @@ func TestModuleWatchAndQuery(t *testing.T) {
 	if r := c.Trivet(t, harness.OperatorContext, "module", "status", "exec-snoop"); r.Code != 0 || !strings.Contains(r.Out, harness.NodeName+"  running  ") || r.Err != "" {
 		t.Errorf("status: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := c.Trivet(t, harness.OperatorContext, "audit", "list"); !strings.Contains(r.Out, "node.rows") {
-		t.Errorf("access is missing from the audit log:\n%s%s", r.Out, r.Err)
+	if audit := c.AuditLog(t); !strings.Contains(audit, "node.rows") {
+		t.Errorf("access is missing from the audit log:\n%s", audit)
 	}
 	wantModuleMetrics(t, c)
 	// The witness is the host's, and its arguments are private.

@@ -150,7 +150,7 @@ func TestRun(t *testing.T) {
 		expect(t, "curl -s db.data", harness.Result{Code: 6, Err: "--namespaces data --allow connect"})
 		c.MustRun(t, "policy", "set", "dev", "--allow", "env")
 		expect(t, "echo started", harness.Result{Code: render.ExitDenied, Err: `does not allow "connect"`})
-		if audit := c.MustRun(t, "audit", "list", "-o", "json").Out; !strings.Contains(audit, "data/db") || !strings.Contains(audit, "OUTBOUND_NOT_ALLOWED") {
+		if audit := c.AuditLog(t); !strings.Contains(audit, "data/db") || !strings.Contains(audit, "OUTBOUND_NOT_ALLOWED") {
 			t.Errorf("connections are missing from the audit log:\n%s", audit)
 		}
 	})

@@ -224,13 +224,6 @@ func (f *sinkFixture) checkDeletion(t *testing.T) {
 	f.module.deploy(t, f.Cluster)
 	f.runWitness(t, 3)
 	f.awaitSQL(t, f.countWitnessSQL(), fmt.Sprint(exported+3))
-
-	if r := f.Trivet(t, harness.OperatorContext, "module", "purge", "exces"); r.Code == 0 || !strings.Contains(r.Err, "not found") {
-		t.Errorf("purge of an unknown module: exit %d, %s%s", r.Code, r.Out, r.Err)
-	}
-	f.MustRun(t, "module", "purge", "execs")
-	f.runs = 0
-	f.runWitness(t, 1)
 }
 
 func (f *sinkFixture) checkBacklogIsProtected(t *testing.T) {
@@ -238,13 +231,9 @@ func (f *sinkFixture) checkBacklogIsProtected(t *testing.T) {
 	f.runWitness(t, 2)
 	f.module.undeploy(t, f.Cluster)
 	f.awaitOutput(t, "rows await export", "module", "status", "execs")
-	for _, verb := range []string{"delete", "purge"} {
-		if r := f.Trivet(t, harness.OperatorContext, "module", verb, "execs"); r.Code == 0 || !strings.Contains(r.Err, "--force") {
-			t.Errorf("%s with a backlog: exit %d, %s%s", verb, r.Code, r.Out, r.Err)
-		}
-	}
-	if out := f.MustRun(t, "module", "purge", "execs", "--force", "-o", "jsonl").Out; !regexp.MustCompile(`"unexported":[1-9]`).MatchString(out) {
-		t.Errorf("purge --force reports no unexported rows: %s", out)
+	r := f.Trivet(t, harness.OperatorContext, "module", "delete", "execs")
+	if r.Code == 0 || !strings.Contains(r.Err, "--force") {
+		t.Errorf("delete with a backlog: exit %d, %s%s", r.Code, r.Out, r.Err)
 	}
 	f.module.deploy(t, f.Cluster)
 }

@@ -205,7 +205,7 @@ func TestLargeDatagrams(t *testing.T) {
 		}
 	}()
 	t.Cleanup(func() { echo.Close(); <-done })
-	c.Intercept(t, harness.InterceptOptions{Name: "both", LocalPort: harness.StartLocal(t).Port, Args: []string{
+	i := c.Intercept(t, harness.InterceptOptions{Name: "both", LocalPort: harness.StartLocal(t).Port, Args: []string{
 		"--port", fmt.Sprintf("%d:%s/UDP", echo.LocalAddr().(*net.UDPAddr).Port, harness.UDPPortName),
 	}})
 	// Each port becomes active separately.
@@ -241,7 +241,7 @@ func TestLargeDatagrams(t *testing.T) {
 		var once sync.Once
 		release := func() { once.Do(func() { close(hold) }) }
 		defer release()
-		testUDPPathChange(t, c, release)
+		testUDPPathChange(t, c, i, release)
 	})
 }
 
@@ -250,8 +250,9 @@ const heldRequest = "hold"
 
 // testUDPPathChange checks that the reply to a datagram sent on the direct path
 // arrives through a relay once that path is blocked.
-func testUDPPathChange(t *testing.T, c *harness.Cluster, release func()) {
+func testUDPPathChange(t *testing.T, c *harness.Cluster, i *harness.Intercept, release func()) {
 	c.AwaitDirect(t)
+	mark := i.Mark()
 	conn, err := c.DialUDP(harness.Deadline(t, waitTimeout), c.V4)
 	if err != nil {
 		t.Fatal(err)
@@ -259,17 +260,9 @@ func testUDPPathChange(t *testing.T, c *harness.Cluster, release func()) {
 	defer conn.Close()
 	errc := make(chan error, 1)
 	go func() { errc <- roundTrip(conn, []byte(heldRequest)) }()
-	for _, path := range []string{"direct", "relay"} {
-		wait.For(t, waitTimeout, "the flow's path is "+path, func() error {
-			if got := countPaths(t, c); got[path] != 1 {
-				return fmt.Errorf("paths: %v", got)
-			}
-			return nil
-		})
-		if path == "direct" {
-			harness.BlockPort(t, c.DirectAddr)
-		}
-	}
+	wantRoute(t, i, mark, "direct")
+	harness.BlockPort(t, c.DirectAddr)
+	i.Await(t, waitTimeout, "resumed", mark)
 	release()
 	if err := <-errc; err != nil {
 		t.Fatal(err)

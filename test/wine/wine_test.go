@@ -147,34 +147,16 @@ func (l laptop) logIn(t *testing.T) {
 }
 
 func (l laptop) testDoctor(t *testing.T) {
-	hosts, levels := l.ReadFile(t, winetest.HostsFile), map[string]string{}
 	// The cluster's findings, and so the exit code, depend on the machine's load.
-	r := l.Run(t, "trivet", "doctor", "--hosts", "-o", "json")
+	r, levels := l.Run(t, "trivet", "doctor", "-o", "json"), map[string]string{}
 	r.Code = 0
 	for _, f := range harness.JSON[struct {
-		Items []struct{ Kind, Check, Level, Message string }
+		Items []struct{ Kind, Check, Level string }
 	}](t, r).Items {
 		levels[f.Kind+" "+f.Check] = f.Level
-		// Wine has the rule of Linux, which refuses a port on all addresses if one of them has it.
-		if f.Check == "hosts" && f.Level != "ok" {
-			wantText(t, "the finding", f.Message, "local server on the port of a Service")
-		}
 	}
-	for _, check := range []string{"proxy", "processes", "socket", "volumes", "ports", "sql"} {
-		if levels["local "+check] != "ok" {
-			t.Errorf("the check %s did not pass", check)
-		}
-	}
-	if levels["local namespace"] != "skipped" || levels["context certificate"] != "ok" || levels["cluster leader"] != "ok" || t.Failed() {
+	if levels["context certificate"] != "ok" || levels["cluster leader"] != "ok" {
 		t.Errorf("findings:\n%s%s", r.Out, r.Err)
-	}
-	if got := l.ReadFile(t, winetest.HostsFile); got != hosts {
-		t.Errorf("doctor left the hosts file as %q", got)
-	}
-	for _, pattern := range []string{`C:\users\root\Temp\*`, `C:\users\root\.config\trivet\.check*`} {
-		if left, _ := filepath.Glob(l.Path(pattern)); len(left) > 0 {
-			t.Errorf("doctor left %s", left)
-		}
 	}
 }
 
@@ -335,8 +317,6 @@ func (l laptop) testSavedFiles(t *testing.T) {
 	l.WriteFile(t, "signing", redirected(l.ReadFile(t, "signing")))
 	l.MustRun(t, "trivet", "module", "build", "exec-snoop", "--file", "snoop.trivet")
 	l.MustRun(t, "trivet", "module", "sign", "snoop.trivet", "--key-file", "signing")
-	l.WriteFile(t, "audit.jsonl", redirected(l.MustRun(t, "trivet", "audit", "export")))
-	l.MustRun(t, "trivet", "audit", "verify", "audit.jsonl")
 }
 
 func (l laptop) testQuery(t *testing.T) {

@@ -147,9 +147,8 @@ type StreamStats struct {
 	Path string
 	// In and Out count payload bytes from and to the peer.
 	In, Out uint64
-	// Resumes counts changes of carrier, and Stalled is the total time without one.
+	// Resumes counts changes of carrier.
 	Resumes int
-	Stalled time.Duration
 }
 
 // Streams lists the open streams, oldest first.

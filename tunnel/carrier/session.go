@@ -302,9 +302,7 @@ func (s *session) attach(l *link, generation, offset uint64) (time.Duration, err
 	var longest time.Duration
 	for st := range s.streams {
 		if generation > 1 && st.err == nil {
-			stall := st.currentStallLocked()
-			longest = max(longest, stall)
-			st.stats.Stalled += stall
+			longest = max(longest, st.currentStallLocked())
 			st.stats.Resumes++
 			s.endpoint.resumed.Add(1)
 		}

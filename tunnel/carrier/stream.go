@@ -85,8 +85,6 @@ func (st *Stream) statsLocked() StreamStats {
 	stats := st.stats
 	if l := st.session.link; l != nil {
 		stats.Path = l.path
-	} else if !st.closed {
-		stats.Stalled += st.currentStallLocked()
 	}
 	return stats
 }

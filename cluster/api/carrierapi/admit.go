@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"trivet/cluster/api/telepresenceapi/dns"
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
@@ -24,7 +25,6 @@ import (
 	"trivet/internal/kube"
 	"trivet/internal/settings"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	commandv1 "trivet/proto/trivet/command/v1"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/tunnel/carrier"
 )
@@ -80,7 +80,7 @@ func (s *Service) admitDial(ctx context.Context, sub grants.Subject, g ticket.Po
 	n := s.cfg.Network()
 	anyOf, owned := s.pods.Requirements(n, from, to)
 	// Addresses share a subject by subnet, so that a scan does not flood the log.
-	record := &commandv1.RecordAudit{Action: "workload.connect", Subject: catalog.SubnetOf(to.Addr()).String(), Detail: fmt.Sprintf("to %s from %s", to, from)}
+	record := audit.Event{Action: "workload.connect", Subject: catalog.SubnetOf(to.Addr()).String(), Detail: fmt.Sprintf("to %s from %s", to, from)}
 	for _, w := range anyOf {
 		if owned || to.Addr().IsLoopback() {
 			record.Subject = w.String()
@@ -94,17 +94,17 @@ func (s *Service) admitDial(ctx context.Context, sub grants.Subject, g ticket.Po
 		if !owned && w == from {
 			resp.Destination = nil
 		}
-		s.cfg.Access.Audit(ctx, sub, record)
+		s.cfg.Access.Audit(sub, record)
 		return resp, nil
 	}
 	// The error is the same for a foreign pod and an unused address.
-	record.DenialReason = "OUTBOUND_NOT_ALLOWED"
-	s.cfg.Access.Audit(ctx, sub, record)
+	record.Outcome, record.Reason = audit.Denied, "OUTBOUND_NOT_ALLOWED"
+	s.cfg.Access.Audit(sub, record)
 	var cause string
 	if n.NoOutbound {
 		cause = ", because an operator has set noOutbound"
 	}
-	return nil, errs.New(codes.PermissionDenied, record.GetDenialReason(), "outbound connections to %s are not allowed%s", to, cause)
+	return nil, errs.New(codes.PermissionDenied, record.Reason, "outbound connections to %s are not allowed%s", to, cause)
 }
 
 // isStillRouted reports whether n allows an open connection.
@@ -167,7 +167,7 @@ func (s *Service) admitContainer(ctx context.Context, sub grants.Subject, g tick
 	excluded, _ := root.Config(settings.KeyExcludedEnvironment)
 	resp.ExcludedVariables = settings.Excluded(excluded.GetValue())
 	resp.WithheldVariables = root.PolicyFor(sub.Identity, g.Namespace, g.Workload).GetWithheldEnvironment()
-	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload." + carrier.VerbOf(stream), Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
+	s.cfg.Access.Audit(sub, audit.Event{Action: "workload." + carrier.VerbOf(stream), Subject: g.Namespace + "/" + g.Workload, Detail: "pod " + pod.GetName()})
 	return resp, nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
@@ -60,6 +61,7 @@ type Config struct {
 	HasLeader func() bool
 	// Stopping is closed when the server begins to shut down.
 	Stopping <-chan struct{}
+	Audit    *audit.Log
 }
 
 // Service implements trivet.carrier.v1.Carriers.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/catalog"
 	"trivet/fsm"
@@ -107,6 +108,6 @@ func (s *Service) revealDeclared(ctx context.Context, sub grants.Subject, d dest
 		})
 		out = append(out, c)
 	}
-	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{Action: "workload.env", Subject: w.GetNamespace() + "/" + w.GetName(), Detail: "from the specification"})
+	s.cfg.Access.Audit(sub, audit.Event{Action: "workload.env", Subject: w.GetNamespace() + "/" + w.GetName(), Detail: "from the specification"})
 	return out, nil
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
@@ -24,7 +25,6 @@ import (
 	"trivet/internal/auth/ticket"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 const (
@@ -165,8 +165,8 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
 		return err
 	}
-	record := &commandv1.RecordAudit{
-		Class: commandv1.AuditClass_AUDIT_CLASS_ACTION, Action: "workload.port-forward", Subject: subject, Detail: "ports " + strings.Join(ports, " "),
+	record := audit.Event{
+		Identity: caller, Action: "workload.port-forward", Subject: subject, Detail: "ports " + strings.Join(ports, " "),
 	}
 	sub := grants.Caller(ctx)
 	if err := s.cfg.Access.Require(ctx, sub, grants.Request{Namespace: w.GetNamespace(), Verb: grants.List}); err != nil {
@@ -181,9 +181,7 @@ func (s *Service) admitWatch(ctx context.Context, caller string, req *carrierv1.
 	if err := checkAny(ctx, s.cfg.Access.Require, sub, s.findDestination(w, nil).workload, listVerbs(req)); err != nil || len(ports) == 0 {
 		return err
 	}
-	if _, err := s.cfg.Core.Propose(ctx, caller, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
-		return err
-	}
+	s.cfg.Audit.Write(record)
 	return nil
 }
 

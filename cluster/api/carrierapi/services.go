@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/catalog"
@@ -17,7 +18,6 @@ import (
 	"trivet/internal/auth/view"
 	"trivet/internal/errs"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // maxPurpose is the maximum length of a purpose in bytes.
@@ -75,14 +75,14 @@ func (s *Service) auditedTickets(ctx context.Context, m minter, req *carrierv1.G
 		}
 		peers[i] = &carrierv1.Peer{Node: name, Identity: row.GetIdentity(), Ticket: m.mintTicket(ticket.Reach, name)}
 	}
-	record := &commandv1.RecordAudit{
-		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
+	record := audit.Event{
+		Identity: m.caller.String(), Action: service.action, Subject: strings.Join(nodes, " "), Detail: purpose,
 	}
 	if m.caller.Role == pki.RoleClient {
-		// Security records are exempt from the limits on writes.
-		s.cfg.Access.Audit(ctx, grants.Caller(ctx), record)
-	} else if _, err := s.cfg.Core.Propose(ctx, m.caller.String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}}); err != nil {
-		return nil, err
+		// Developers reach nodes with every "trivet top".
+		s.cfg.Audit.WriteRecurring(record)
+	} else {
+		s.cfg.Audit.Write(record)
 	}
 	resp := m.newResponse()
 	resp.Nodes, resp.ValidFor = peers, int64(ticket.RelayTTL)

@@ -7,33 +7,6 @@ import (
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
-// ToAuditRecord converts a stored audit record to its API form, which has the
-// same hash.
-func ToAuditRecord(row *commandv1.AuditRow) *operatorv1.AuditRecord {
-	return &operatorv1.AuditRecord{
-		Class:        operatorv1.AuditClass(row.GetClass()),
-		Number:       row.GetNumber(),
-		Revision:     row.GetRevision(),
-		Time:         row.GetTime(),
-		Identity:     row.GetIdentity(),
-		Action:       row.GetAction(),
-		Subject:      row.GetSubject(),
-		Code:         int32(row.GetCode()),
-		Reason:       row.GetReason(),
-		Detail:       row.GetDetail(),
-		PreviousHash: row.GetPreviousHash(),
-		Hash:         row.GetHash(),
-	}
-}
-
-// ToAuditHead converts a stored chain head to its API form.
-func ToAuditHead(h *commandv1.AuditHead) *operatorv1.AuditHead {
-	return &operatorv1.AuditHead{
-		Class: operatorv1.AuditClass(h.GetClass()), Number: h.GetNumber(), Hash: h.GetHash(), Oldest: h.GetOldest(),
-		Exported: h.GetExported(), Dropped: h.GetDropped(),
-	}
-}
-
 // ToLimits converts stored limits to their API form.
 func ToLimits(l *commandv1.Limits) *operatorv1.Limits {
 	return &operatorv1.Limits{

@@ -3,16 +3,12 @@
 package operatorapi
 
 import (
-	"bytes"
-	"maps"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"trivet/internal/auth/auditchain"
 	commandv1 "trivet/proto/trivet/command/v1"
-	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
 // populate sets every field of m to a distinct non-zero value, so that these tests
@@ -38,16 +34,6 @@ func populate[M proto.Message](m M) M {
 		}
 	}
 	return m
-}
-
-func TestAuditRecordKeepsHash(t *testing.T) {
-	row := populate(new(commandv1.AuditRow))
-	if got, want := auditchain.Hash(ToAuditRecord(row)), auditchain.Hash(row); !bytes.Equal(got, want) {
-		t.Errorf("hash of API record = %x, want %x", got, want)
-	}
-	if !maps.Equal(operatorv1.AuditClass_name, commandv1.AuditClass_name) {
-		t.Errorf("API audit classes = %v, want %v", operatorv1.AuditClass_name, commandv1.AuditClass_name)
-	}
 }
 
 func TestLimitsRoundTrip(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/backup/archive"
@@ -94,6 +95,7 @@ type Config struct {
 	// SupportFiles are sent by Collect, along with the status and profiles.
 	SupportFiles []support.File
 	Logger       *slog.Logger
+	Audit        *audit.Log
 }
 
 // Service implements operatorsvc.OperatorServer.

@@ -8,11 +8,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
-	commandv1 "trivet/proto/trivet/command/v1"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 
@@ -98,15 +98,7 @@ func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*opera
 	return out, nil
 }
 
-// recordAudit audits an action that is not itself a command. The action has already
-// happened, so a failure is logged rather than returned.
+// recordAudit audits an action that is not itself a command.
 func (s *Service) recordAudit(ctx context.Context, action, subject, detail string) {
-	_, err := s.cfg.Core.Propose(ctx, roles.Caller(ctx).String(), nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{
-		RecordAudit: &commandv1.RecordAudit{
-			Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,
-		},
-	}})
-	if err != nil {
-		s.cfg.Logger.Error("failed to write audit record", "action", action, "subject", subject, "err", err)
-	}
+	s.cfg.Audit.Write(audit.Event{Identity: roles.Caller(ctx).String(), Action: action, Subject: subject, Detail: detail})
 }

@@ -139,7 +139,7 @@ func (s *Service) admit(ctx context.Context, client, agent *commandv1.SessionRow
 	route, err := s.route(ctx, sub, client, to, func(session string) bool { return session == agent.GetId() })
 	if audit {
 		route.Agent, route.From = agent.GetId(), from
-		s.auditOutbound(ctx, sub, to, route, err)
+		s.auditOutbound(sub, to, route, err)
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 
 	"trivet/cluster/api/telepresenceapi/rendezvous"
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/egress"
 	"trivet/proto/telepresence/manager"
@@ -25,7 +26,7 @@ func (s *Service) admitMount(ctx context.Context, sub grants.Subject, agent *com
 	if err := s.cfg.Access.Require(ctx, sub, req); err != nil {
 		return err
 	}
-	s.cfg.Access.Audit(ctx, sub, &commandv1.RecordAudit{
+	s.cfg.Access.Audit(sub, audit.Event{
 		Action: "workload.files", Subject: req.Namespace + "/" + req.Workload, Detail: "pod " + agent.GetAgent().GetPodName(),
 	})
 	return nil

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/api/telepresenceapi/rendezvous"
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/egress"
 	"trivet/cluster/sessions"
@@ -43,7 +44,7 @@ func (s *Service) clientTunnel(ctx context.Context, stream managersvc.Manager_Tu
 	if mountAgent != nil {
 		return s.mountTunnel(ctx, stream, info, sub, mountAgent)
 	}
-	s.auditOutbound(ctx, sub, to, route, err)
+	s.auditOutbound(sub, to, route, err)
 	if err != nil {
 		return s.cfg.Outbound.Refuse(stream, err)
 	}
@@ -131,11 +132,11 @@ func (s *Service) route(ctx context.Context, sub grants.Subject, client *command
 }
 
 // auditOutbound records the outcome of route.
-func (s *Service) auditOutbound(ctx context.Context, sub grants.Subject, to netip.AddrPort, route egress.Route, err error) {
-	record := &commandv1.RecordAudit{Action: "workload.connect", Subject: to.Addr().String(), Detail: "to " + to.String()}
+func (s *Service) auditOutbound(sub grants.Subject, to netip.AddrPort, route egress.Route, err error) {
+	record := audit.Event{Action: "workload.connect", Subject: to.Addr().String(), Detail: "to " + to.String()}
 	switch {
 	case grants.IsDenied(err):
-		record.DenialReason = errs.Reason(err)
+		record.Outcome, record.Reason = audit.Denied, errs.Reason(err)
 	case err != nil:
 		return
 	case route.To.Namespace != "":
@@ -144,7 +145,7 @@ func (s *Service) auditOutbound(ctx context.Context, sub grants.Subject, to neti
 	if route.Agent != "" {
 		record.Detail += " from " + route.From.String()
 	}
-	s.cfg.Access.Audit(ctx, sub, record)
+	s.cfg.Access.Audit(sub, record)
 }
 
 // agentTunnel serves an agent's tunnel, which either answers a dial request or

@@ -131,8 +131,7 @@ func (w *world) apply(identity string, cmd *commandv1.Command) *commandv1.Result
 	defer w.mu.Unlock()
 	cmd.Version, cmd.Identity, cmd.Time = fsm.CommandVersion, identity, time.Now().UnixNano()
 	res, err := w.Apply(fsm.Position{Term: 1}, &commandv1.Entry{Commands: []*commandv1.Command{cmd}})
-	recordsDenial := cmd.GetRecordAudit().GetDenialReason() != ""
-	if err != nil || (res[0].GetCode() != commandv1.Code_CODE_OK && !recordsDenial) {
+	if err != nil || res[0].GetCode() != commandv1.Code_CODE_OK {
 		w.t.Errorf("apply %v: %v, %v", cmd, res, err)
 	}
 	return res[0]

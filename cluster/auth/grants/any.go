@@ -14,15 +14,11 @@ import (
 // allowedTTL is how long a request that RBAC allowed counts as proof of a grant.
 const allowedTTL = 10 * time.Second
 
-// Rate (per second) and burst at which callers without a grant are logged. They choose how often they call.
-const refusalLogRate, refusalLogBurst = 0.1, 10
-
 // noWait is a context for decisions that must not wait for the API server.
 var noWait = withoutWaiting(context.Background())
 
 // RequireAny returns an error if sub is a client without any grant. Such a caller must cause
-// no write, so the refusal goes to the server's log instead of the audit log. The error names
-// namespace, which may be empty.
+// no write. The denial is audited, and names namespace, which may be empty.
 func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace string) error {
 	// The other roles are grants themselves, as is the compat port for callers without a token.
 	tokenless := sub.Compat && sub.User == ""
@@ -34,9 +30,10 @@ func (a *Authorizer) RequireAny(ctx context.Context, sub Subject, namespace stri
 		return nil
 	}
 	// The API server may have authorizers other than RBAC, which can only be asked.
-	err := a.Check(ctx, sub, Request{Namespace: namespace, Verb: List})
-	if IsDenied(err) && a.refusalLogs.Allow() {
-		a.cfg.Logger.Info("caller has no grant; its requests are not audited", "identity", sub.Identity)
+	req := Request{Namespace: namespace, Verb: List}
+	err := a.Check(ctx, sub, req)
+	if IsDenied(err) {
+		a.auditDenial(sub, req, err)
 	}
 	return err
 }

@@ -4,22 +4,15 @@ package grants
 
 import (
 	"context"
-	"fmt"
 	"time"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/consensus/engine"
 	"trivet/internal/errs"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
-const (
-	// leaderTimeout keeps decisions available without a quorum.
-	leaderTimeout = 2 * time.Second
-	// auditInterval is the minimum time between records of the same recurring action.
-	auditInterval = 10 * time.Minute
-	// maxAudited bounds the actions remembered. Evicting one only repeats its record.
-	maxAudited = 8192
-)
+// leaderTimeout keeps decisions available without a quorum.
+const leaderTimeout = 2 * time.Second
 
 // Require is Check for a user's explicit request. It confirms a denial with the latest
 // policies and records it in the audit log.
@@ -30,7 +23,7 @@ func (a *Authorizer) Require(ctx context.Context, sub Subject, req Request) erro
 	a.catchUp(ctx)
 	err := a.Check(ctx, sub, req)
 	if IsDenied(err) {
-		a.Audit(ctx, sub, &commandv1.RecordAudit{Action: "access." + string(req.Verb), Subject: req.target(), DenialReason: errs.Reason(err)})
+		a.auditDenial(sub, req, err)
 	}
 	return err
 }
@@ -42,30 +35,14 @@ func (a *Authorizer) catchUp(ctx context.Context) {
 	_, _ = a.cfg.Core.Read(ctx, engine.Linearizable, 0) // without a leader, the local state decides
 }
 
-// Audit records an action of sub, unless this server recently recorded it with the same
-// subject and outcome. Without a quorum, the record goes to the server's log.
-func (a *Authorizer) Audit(ctx context.Context, sub Subject, record *commandv1.RecordAudit) {
-	record.Class, record.Subject = commandv1.AuditClass_AUDIT_CLASS_ACTION, fmt.Sprintf("%.512s", record.GetSubject())
-	key := auditKey{sub.Identity, record.GetAction(), record.GetSubject(), record.GetDenialReason()}
-	if !a.isDue(key) {
-		return
-	}
-	// The caller must not be able to suppress the record by canceling.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaderTimeout)
-	defer cancel()
-	_, err := a.cfg.Core.Propose(ctx, sub.Identity, nil, &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: record}})
-	if err != nil && !IsDenied(err) {
-		a.cfg.Logger.Warn("record is missing from the audit log", "identity", sub.Identity, "record", record, "err", err)
-	}
+// Audit logs an access of sub, unless this server has recently logged the same one.
+func (a *Authorizer) Audit(sub Subject, event audit.Event) {
+	event.Identity = sub.Identity
+	a.cfg.Audit.WriteRecurring(event)
 }
 
-// isDue reports whether key has not been recorded within auditInterval, and if so restarts it.
-func (a *Authorizer) isDue(key auditKey) bool {
-	if last, ok := a.audited.Get(key); ok && time.Since(last.(time.Time)) < auditInterval {
-		return false
-	}
-	a.audited.Add(key, time.Now())
-	return true
+func (a *Authorizer) auditDenial(sub Subject, req Request, err error) {
+	a.Audit(sub, audit.Event{
+		Action: "access." + string(req.Verb), Subject: req.target(), Outcome: audit.Denied, Reason: errs.Reason(err),
+	})
 }
-
-type auditKey struct{ identity, action, subject, denial string }

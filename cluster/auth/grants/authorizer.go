@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"k8s.io/utils/lru"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
@@ -26,6 +26,9 @@ import (
 
 // maxNameBytes is more than any valid name has.
 const maxNameBytes = 512
+
+// maxAllowed bounds the users whose last allowed request is remembered.
+const maxAllowed = 8192
 
 // Core is the part of the engine that this package uses.
 type Core interface {
@@ -54,6 +57,7 @@ type Config struct {
 	// AllowWithoutPolicies gives enrolled users every verb while no policy exists.
 	AllowWithoutPolicies bool
 	IsLeader             func() bool
+	Audit                *audit.Log
 	Logger               *slog.Logger
 }
 
@@ -61,10 +65,7 @@ type Config struct {
 // for concurrent use.
 type Authorizer struct {
 	cfg     Config
-	audited *lru.Cache // time of the last record by auditKey
 	allowed *lru.Cache // time at which RBAC last allowed a request, by kube.User
-
-	refusalLogs *rate.Limiter
 
 	mu       sync.Mutex
 	round    context.Context // done when access must be checked again; guarded by mu
@@ -75,8 +76,7 @@ type Authorizer struct {
 
 // New returns an Authorizer. The caller must call Run.
 func New(cfg Config) *Authorizer {
-	a := &Authorizer{cfg: cfg, audited: lru.New(maxAudited), allowed: lru.New(maxAudited), endRound: func() {}}
-	a.refusalLogs = rate.NewLimiter(refusalLogRate, refusalLogBurst)
+	a := &Authorizer{cfg: cfg, allowed: lru.New(maxAllowed), endRound: func() {}}
 	a.startRound()
 	return a
 }

@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/pki"
@@ -90,6 +91,7 @@ type Config struct {
 	// IsLeader reports whether this server is the leader.
 	IsLeader func() bool
 	Logger   *slog.Logger
+	Audit    *audit.Log
 }
 
 // An Authority issues certificates and manages tokens and keys.
@@ -99,8 +101,6 @@ type Authority struct {
 
 	// tokenRate limits enrollments with usable tokens, and sourceRate all others.
 	tokenRate, sourceRate *limit.Rate
-
-	renewals renewLimiter
 
 	mu       sync.Mutex
 	ca       *pki.CA // cached for caRow and caCreds; guarded by mu

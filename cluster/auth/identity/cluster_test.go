@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster"
+	"trivet/cluster/audit"
 	"trivet/cluster/listener/portmux"
 	"trivet/internal/auth/enroll"
 	"trivet/internal/auth/pki"
@@ -330,7 +331,7 @@ func TestRenewal(t *testing.T) {
 	}
 }
 
-func TestRenewalFloodIsRefused(t *testing.T) {
+func TestRenewalFloodIsAuditedOnce(t *testing.T) {
 	f := newFixture(t, 1, nil)
 	viewer := operatorsvc.NewEnrollmentClient(f.Conn(f.Servers[0], pki.RoleViewer, "vera"))
 	csr, _, err := pki.NewCSR()
@@ -342,7 +343,10 @@ func TestRenewalFloodIsRefused(t *testing.T) {
 	for range 30 {
 		f.wantReason("renew", renew(), "")
 	}
-	f.wantReason("renew beyond the limit", renew(), "RESOURCE_EXHAUSTED: renewals per")
+	renewals := slices.DeleteFunc(f.Audit(), func(e audit.Event) bool { return e.Action != "identity.renew" })
+	if len(renewals) != 1 {
+		t.Errorf("audit events = %+v, want one", renewals)
+	}
 }
 
 // After rotating the issuing CA and the seal key, every server uses the new keys,

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/auth/enroll"
@@ -152,23 +153,10 @@ func (a *Authority) Renew(ctx context.Context, caller pki.ID, previous *x509.Cer
 		return nil, err
 	}
 	if caller.Role.IsUser() {
-		if err := a.renewals.admit(caller, a.cfg.TTL(caller.Role), a.now()); err != nil {
-			return nil, err
-		}
-		if err := a.audit(ctx, caller.String(), "identity.renew", caller.String(), ""); err != nil {
-			return nil, err
-		}
+		// Renewing needs no grant, so the caller must not choose the number of lines.
+		a.cfg.Audit.WriteRecurring(audit.Event{Identity: caller.String(), Action: "identity.renew", Subject: caller.String()})
 	}
 	return a.issue(root, ca, caller, csr, previous)
-}
-
-// audit appends a security record to the audit log.
-func (a *Authority) audit(ctx context.Context, identity, action, subject, detail string) error {
-	cmd := &commandv1.Command{Op: &commandv1.Command_RecordAudit{RecordAudit: &commandv1.RecordAudit{
-		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: action, Subject: subject, Detail: detail,
-	}}}
-	_, err := a.cfg.Core.Propose(ctx, identity, nil, cmd)
-	return err
 }
 
 // issue signs csr and builds the response.

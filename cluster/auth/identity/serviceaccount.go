@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
@@ -28,9 +29,9 @@ func (a *Authority) enrollNode(ctx context.Context, req *operatorv1.EnrollReques
 	if err != nil {
 		return nil, err
 	}
-	if err := a.audit(ctx, id.String(), "identity.enroll", id.String(), "ServiceAccount token"); err != nil {
-		return nil, err
-	}
+	a.cfg.Audit.Write(audit.Event{
+		Identity: id.String(), Action: "identity.enroll", Subject: id.String(), Detail: "ServiceAccount token",
+	})
 	a.cfg.Logger.Info("enrolled identity", "identity", id.String())
 	return resp, nil
 }

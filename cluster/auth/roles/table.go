@@ -114,8 +114,6 @@ var table = map[string][]pki.Role{
 	opSvc + "GetRevocations":     anyone,
 	opSvc + "GetAuthority":       roles(pki.RoleOperator, pki.RoleViewer),
 	opSvc + "RotateAuthority":    roles(pki.RoleOperator),
-	opSvc + "MarkAuditExported":  roles(pki.RoleOperator),
-	opSvc + "ListAudit":          roles(pki.RoleOperator),
 	opSvc + "Collect":            roles(pki.RoleOperator),
 	opSvc + "Profile":            roles(pki.RoleOperator),
 	opSvc + "GetActors":          roles(pki.RoleOperator),

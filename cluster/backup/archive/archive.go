@@ -61,7 +61,7 @@ type Meta struct {
 // tables are counted in Meta.
 var tables = []fsm.Table{
 	fsm.TableSessions, fsm.TableIntercepts, fsm.TableNodes, fsm.TableWorkloads, fsm.TableIdentities, fsm.TableTokens,
-	fsm.TableConfig, fsm.TableServers, fsm.TableKeys, fsm.TablePolicies, fsm.TableAudit, fsm.TableDedupe,
+	fsm.TableConfig, fsm.TableServers, fsm.TableKeys, fsm.TablePolicies, fsm.TableDedupe,
 	fsm.TableBundles, fsm.TableModules, fsm.TableInstances, fsm.TableRollouts, fsm.TablePreflights,
 }
 

@@ -38,16 +38,8 @@ func (e *Engine) admit(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	if err != nil || !preview.Writes {
 		return preview.Result, err
 	}
-	rejected := preview.Result.GetCode() != commandv1.Code_CODE_OK
-	if e.cfg.RequireGrant != nil && needsGrant(cmd, rejected) {
-		err := e.cfg.RequireGrant(ctx, cmd.GetArriveClient().GetInfo().GetNamespace())
-		onlyAudits := rejected || cmd.GetRecordAudit() != nil
-		if onlyAudits && errs.Code(err) == codes.PermissionDenied {
-			return preview.Result, nil // RequireGrant has logged the caller
-		}
-		if err != nil {
-			return nil, err
-		}
+	if e.cfg.RequireGrant != nil && needsGrant(cmd) {
+		return nil, e.cfg.RequireGrant(ctx, cmd.GetArriveClient().GetInfo().GetNamespace())
 	}
 	return nil, nil
 }
@@ -87,29 +79,27 @@ func isRelease(cmd *commandv1.Command) bool {
 }
 
 // needsGrant reports whether only a caller with some grant may store cmd.
-func needsGrant(cmd *commandv1.Command, rejected bool) bool {
+func needsGrant(cmd *commandv1.Command) bool {
 	switch cmd.GetOp().(type) {
 	case *commandv1.Command_ConsumeToken:
-		return false // the token is the grant, and the use of a spent one is worth a record
+		return false // the token is the grant
 	case *commandv1.Command_ArriveAgent, *commandv1.Command_ReviewIntercept, *commandv1.Command_SetGeneration:
-		return rejected // a stock agent has its pod's ServiceAccount, which needs no binding
+		return false // a stock agent has its pod's ServiceAccount, which needs no binding
 	}
-	return rejected || !isRelease(cmd)
+	return !isRelease(cmd)
 }
 
 // isRepair reports whether cmd may use the reserve of a full disk: it withdraws access, frees
 // space, or keeps the servers and their operators going.
 func isRepair(cmd *commandv1.Command) bool {
-	switch op := cmd.GetOp().(type) {
+	switch cmd.GetOp().(type) {
 	case *commandv1.Command_PutIdentity, *commandv1.Command_RevokeToken, *commandv1.Command_PutPolicy, *commandv1.Command_DeletePolicy,
 		*commandv1.Command_PutKey, *commandv1.Command_DeleteKey, *commandv1.Command_SetLimits, *commandv1.Command_SetIntercept,
 		*commandv1.Command_RaiseEpoch, *commandv1.Command_PutServer, *commandv1.Command_RemoveServer, *commandv1.Command_CreateToken, *commandv1.Command_ConsumeToken,
 		*commandv1.Command_DeleteConfig, *commandv1.Command_UndeployModule, *commandv1.Command_DeleteModule,
 		*commandv1.Command_DrainNode, *commandv1.Command_CompleteDrain, *commandv1.Command_RemoveNode, *commandv1.Command_DropWorkload,
-		*commandv1.Command_PutNode, *commandv1.Command_MarkAuditExported:
+		*commandv1.Command_PutNode:
 		return true
-	case *commandv1.Command_RecordAudit:
-		return op.RecordAudit.GetClass() == commandv1.AuditClass_AUDIT_CLASS_SECURITY
 	}
 	return isRelease(cmd)
 }

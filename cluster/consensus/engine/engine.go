@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/audit"
 	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -66,6 +67,8 @@ type Config struct {
 	// RequireGrant, if set, returns an error if the caller of the RPC in ctx has no grant at
 	// all. namespace is the one that the caller asked for, or empty.
 	RequireGrant func(ctx context.Context, namespace string) error
+	// Audit receives the changes and denials among the commands that this server proposes.
+	Audit *audit.Log
 	// DiskFull, if set, reports that a commit would use the reserve of a full disk.
 	DiskFull func() bool
 	Logger   *slog.Logger

@@ -64,6 +64,7 @@ func (e *Engine) Propose(ctx context.Context, identity string, req *Request, cmd
 		cmd.RequestId = req.withDigest(digest) // lets admit recognize a retry
 	}
 	if res, err := e.admit(ctx, cmd); res != nil || err != nil {
+		e.auditUnstored(cmd, res)
 		return res, cmp.Or(err, resultError(res))
 	}
 	var w *writer
@@ -114,6 +115,7 @@ func (e *Engine) apply(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 		})
 	switch {
 	case err != nil && unknown:
+		e.auditUnknown(cmd)
 		return nil, unknownOutcome(err)
 	case err != nil && ctx.Err() != nil:
 		return nil, errs.New(errs.Code(err), reasonNoLeader, "the write was not sent because no leader was known: %w", err).
@@ -121,6 +123,7 @@ func (e *Engine) apply(ctx context.Context, cmd *commandv1.Command) (*commandv1.
 	case err != nil:
 		return nil, transportError(err)
 	}
+	e.auditCommitted(cmd, result)
 	last := result.GetRevision()
 	if e.Root().Revision() >= last {
 		return result, nil // always the case on the leader

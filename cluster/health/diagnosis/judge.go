@@ -76,7 +76,6 @@ func (f *facts) judge(client *Client) findings {
 	f.checkCoverage(&out)
 	f.checkModules(&out)
 	f.checkAuthority(&out)
-	f.checkAudit(&out)
 	return out
 }
 

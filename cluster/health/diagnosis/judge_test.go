@@ -31,7 +31,6 @@ type fixture struct {
 	intercept        commandv1.InterceptRow
 	instance         commandv1.InstanceRow
 	rollout          commandv1.RolloutRow
-	audit            commandv1.AuditHead
 	down             bool
 	denied           string // SPIFFE URI
 }
@@ -39,7 +38,7 @@ type fixture struct {
 func only[T any](v T) iter.Seq[T] { return slices.Values([]T{v}) }
 
 func (f *fixture) Meta() *commandv1.MetaRow {
-	return &commandv1.MetaRow{ClusterId: "test", Audit: []*commandv1.AuditHead{&f.audit}}
+	return &commandv1.MetaRow{ClusterId: "test"}
 }
 
 func (f *fixture) Modules(yield func(*commandv1.ModuleRow) bool) {
@@ -78,7 +77,6 @@ func newFixture(t *testing.T) *fixture {
 		key:       commandv1.KeyRow{Kind: identity.KindIssuing, Active: true, Public: issuer},
 		intercept: commandv1.InterceptRow{Identity: "ann", Spec: &commandv1.InterceptSpec{Name: "i"}},
 		instance:  commandv1.InstanceRow{Node: "n", State: deployer.ModuleInstanceState_SUCCEEDED},
-		audit:     commandv1.AuditHead{Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Oldest: 1},
 	}
 	f.facts = facts{now: now, root: f, rootPEM: ca.RootPEM(), settled: 5, connected: func(string) bool { return !f.down }}
 	for _, id := range []string{"s0", "s1", "s2"} {
@@ -208,9 +206,6 @@ func TestFindings(t *testing.T) {
 		"rollout paused":  {func(f *fixture) { f.rollout.State = commandv1.RolloutState_ROLLOUT_STATE_PAUSED }, "m rollout warning"},
 		"issuer expiring": {func(f *fixture) { f.now = f.now.Add(pki.IssuingTTL - 30*day) }, "cluster issuer warning"},
 		"root expiring":   {func(f *fixture) { f.now = f.now.Add(pki.RootTTL - day) }, "cluster issuer critical, cluster root critical"},
-		"audit flooded":   {func(f *fixture) { f.audit.Dropped = 2 }, "cluster audit critical"},
-		"actions dropped": {func(f *fixture) { f.audit.Class, f.audit.Dropped = commandv1.AuditClass_AUDIT_CLASS_ACTION, 2 }, "cluster audit warning"},
-		"audit exported":  {func(f *fixture) { f.audit.Dropped, f.audit.DroppedAtExport = 2, 2 }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

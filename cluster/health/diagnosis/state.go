@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"trivet/cluster/auth/identity"
-	"trivet/fsm"
 	"trivet/proto/tricorder/deployer"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
@@ -157,21 +156,4 @@ func parseCertificates(text []byte) (certs []*x509.Certificate) {
 		}
 	}
 	return certs
-}
-
-// checkAudit reports the records that were evicted unexported since the latest export.
-// Lifecycle records turn over too fast for an alarm.
-func (f *facts) checkAudit(out *findings) {
-	for _, head := range f.root.Meta().GetAudit() {
-		dropped := head.GetDropped() - head.GetDroppedAtExport()
-		if dropped == 0 || head.GetClass() == commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE {
-			continue
-		}
-		level := warning
-		if head.GetClass() == commandv1.AuditClass_AUDIT_CLASS_SECURITY {
-			level = critical
-		}
-		out.aboutCluster().add("audit", level, "save the log with `trivet audit export > FILE`, then export it more often or stop the source",
-			"%d %s records were evicted before their export", dropped, fsm.AuditClassName(head.GetClass()))
-	}
 }

@@ -9,7 +9,6 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/kubernetes/login"
 	"trivet/cluster/kubernetes/rbac"
-	"trivet/fsm"
 )
 
 // Login exports the logins and permission checks of Kubernetes users.
@@ -24,15 +23,6 @@ func Login(signer *login.Signer, reviewer *rbac.Reviewer) prometheus.Collector {
 func Access(a *grants.Authorizer) prometheus.Collector {
 	return collector(func(e emitter) {
 		e.counters("access_revocations_total", "Intercepts and streams ended by a change of access.", "kind", a.Revocations())
-	})
-}
-
-// Audit exports the losses of the audit log.
-func Audit(root func() *fsm.Root) prometheus.Collector {
-	return collector(func(e emitter) {
-		for _, head := range root().Meta().GetAudit() {
-			e.counters("audit_dropped_total", "Audit records evicted before their export.", "class", counts{fsm.AuditClassName(head.GetClass()): head.GetDropped()})
-		}
 	})
 }
 

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/grpc/codes"
 	authenticationv1 "k8s.io/api/authentication/v1"
 
+	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 // TTL is the lifetime of a certificate. It bounds how long a user's access outlasts a
@@ -26,31 +26,20 @@ const (
 	// Rate (per second) and burst of one user's logins. CI jobs may share a user.
 	loginRate  = 5
 	loginBurst = 200
-	// auditInterval keeps repeated logins from displacing other audit records.
-	auditInterval = time.Minute
-	auditTimeout  = time.Second
-	// maxUsers bounds the histories. The least recently used one is evicted.
+	// maxUsers bounds the limiters. The least recently used one is evicted.
 	maxUsers = 4096
 )
 
-// A history limits the logins of one user and their audit records.
-type history struct {
-	logins  *rate.Limiter
-	records map[pki.Role]*rate.Sometimes
-}
-
-func (s *Signer) historyOf(name string) *history {
+// limiterOf returns the limiter of one user's logins.
+func (s *Signer) limiterOf(name string) *rate.Limiter {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h, ok := s.users.Get(name); ok {
-		return h.(*history)
+	if l, ok := s.users.Get(name); ok {
+		return l.(*rate.Limiter)
 	}
-	h := &history{logins: rate.NewLimiter(loginRate, loginBurst), records: map[pki.Role]*rate.Sometimes{}}
-	for _, role := range pki.Roles() {
-		h.records[role] = &rate.Sometimes{Interval: auditInterval}
-	}
-	s.users.Add(name, h)
-	return h
+	l := rate.NewLimiter(loginRate, loginBurst)
+	s.users.Add(name, l)
+	return l
 }
 
 // issue returns the certificate chain for the creator of req.
@@ -61,8 +50,8 @@ func (s *Signer) issue(ctx context.Context, req *request) ([]byte, error) {
 			WithHint("check your credentials with `kubectl auth whoami`")
 	}
 	t := pki.Template{ID: pki.ID{Cluster: s.cfg.Cluster, Name: pki.KubernetesName(spec.Username)}, TTL: TTL, Attributes: string(user)}
-	h := s.historyOf(t.ID.Name)
-	if !h.logins.Allow() {
+	logins := s.limiterOf(t.ID.Name)
+	if !logins.Allow() {
 		return nil, errs.New(codes.ResourceExhausted, "ENROLL_RATE", "user %q exceeded %d logins per second", spec.Username, loginRate).
 			WithHint("try again shortly")
 	}
@@ -78,7 +67,11 @@ func (s *Signer) issue(ctx context.Context, req *request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.records[t.ID.Role].Do(func() { s.auditLogin(ctx, t.ID, req) })
+	// Logging in needs no grant, so the caller must not choose the number of lines.
+	s.cfg.Audit.WriteRecurring(audit.Event{
+		Identity: t.ID.String(), Action: "identity.login", Subject: t.ID.String(),
+		Detail: fmt.Sprintf("groups %.200s", strings.Join(spec.Groups, ",")),
+	})
 	return chain, nil
 }
 
@@ -113,22 +106,4 @@ func (s *Signer) chooseRole(ctx context.Context, req *request, user kube.User) (
 		}
 	}
 	return "", kube.RoleDenied(req.Spec.Username, string(suggested))
-}
-
-// auditLogin records a login. A failure does not prevent it: operators must be able to
-// inspect a cluster that has no quorum.
-func (s *Signer) auditLogin(ctx context.Context, id pki.ID, req *request) {
-	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
-	defer cancel()
-	record := &commandv1.RecordAudit{
-		Class: commandv1.AuditClass_AUDIT_CLASS_SECURITY, Action: "identity.login", Subject: id.String(),
-		Detail: fmt.Sprintf("groups %.200s", strings.Join(req.Spec.Groups, ",")),
-	}
-	if id.Role == pki.RoleClient {
-		// Every developer and CI job logs in, and must not displace security records.
-		record.Class = commandv1.AuditClass_AUDIT_CLASS_LIFECYCLE
-	}
-	if err := s.cfg.Audit(ctx, id.String(), userOf(req), record); err != nil {
-		s.cfg.Logger.Warn("login is missing from the audit log", "identity", id.String(), "err", err)
-	}
 }

@@ -1,7 +1,6 @@
 package login
 
 import (
-	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -10,15 +9,12 @@ import (
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
-	"trivet/internal/kube"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 func TestJobsOfOneUserLogInAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{
 			Issue: func(pki.Template, []byte) ([]byte, error) { return []byte("chain"), nil },
-			Audit: func(context.Context, string, kube.User, *commandv1.RecordAudit) error { return nil },
 		})
 		logIn := func(user string) error {
 			req := new(request)

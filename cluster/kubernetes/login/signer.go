@@ -19,10 +19,10 @@ import (
 	"k8s.io/client-go/util/workqueue"
 	"k8s.io/utils/lru"
 
+	"trivet/cluster/audit"
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
 	"trivet/internal/kube"
-	commandv1 "trivet/proto/trivet/command/v1"
 )
 
 const (
@@ -46,9 +46,8 @@ type Config struct {
 	// Check reports whether a user has an RBAC rule.
 	Check func(context.Context, kube.User, kube.Rule) (bool, error)
 	// Issue signs a PEM CSR and returns the PEM chain.
-	Issue func(t pki.Template, csr []byte) ([]byte, error)
-	// Audit appends a record to the audit log, unless user has no grant.
-	Audit    func(ctx context.Context, identity string, user kube.User, record *commandv1.RecordAudit) error
+	Issue    func(t pki.Template, csr []byte) ([]byte, error)
+	Audit    *audit.Log
 	IsLeader func() bool
 	Logger   *slog.Logger
 }

@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/rows/callgraph"
 	"trivet/test/kit/errtest"
 )
 
@@ -58,7 +57,7 @@ func TestTraceEvents(t *testing.T) {
 	})
 	defer stop()
 	stats, err := tr.Trace(t.Context(), Request{Tracer: "events", Functions: []string{"sched:sched_process_ex[ei]*"}}, func(line string) error {
-		if callgraph.LostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
+		if lostEvents(line) == 0 && !strings.Contains(line, ": sched_process_exec: ") && !strings.Contains(line, ": sched_process_exit: ") {
 			t.Errorf("line %q does not match the filter", line)
 		}
 		if strings.Contains(line, program) {
@@ -123,7 +122,7 @@ func TestLostEventsAreCounted(t *testing.T) {
 		for !stalled {
 			stalled = hasOverrun(t, tr)
 		}
-		if callgraph.LostEvents(line) > 0 {
+		if lostEvents(line) > 0 {
 			return errStop
 		}
 		return nil

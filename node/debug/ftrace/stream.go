@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"trivet/internal/actor"
-	"trivet/internal/rows/callgraph"
 )
 
 // readSize is the read buffer size. The kernel returns a page or two per read.
@@ -75,7 +74,7 @@ func (s *Session) Stream(ctx context.Context, emit func(line string) error) (sta
 		line = strings.TrimSuffix(line, "\n")
 		// A blank line is output, but the empty remainder before an error is not.
 		if line != "" || err == nil {
-			stats.Lost += callgraph.LostEvents(line)
+			stats.Lost += lostEvents(line)
 			if err := emit(line); err != nil {
 				return stats, err
 			}
@@ -160,4 +159,21 @@ func (r *drainingReader) Read(b []byte) (int, error) {
 		return 0, fmt.Errorf("drain trace buffer: %w", readErr)
 	}
 	return n, nil
+}
+
+// lostEvents parses the kernel's buffer overflow notice, "CPU:3 [LOST 17 EVENTS]".
+// It returns 1 for a notice without a count and 0 for any other line.
+func lostEvents(line string) int {
+	cpu, rest, ok := strings.Cut(line, " [LOST ")
+	if !ok || !strings.HasPrefix(cpu, "CPU:") {
+		return 0
+	}
+	number, _, _ := strings.Cut(rest, " ")
+	if n, err := strconv.Atoi(number); err == nil && n > 0 {
+		return n
+	}
+	if rest == "EVENTS]" {
+		return 1
+	}
+	return 0
 }

@@ -192,14 +192,6 @@ func TestRoles(t *testing.T) {
 	if _, err := f.dial(t, pki.RoleClient).Status(t.Context(), &rowv1.StatusRequest{Module: "m"}); errs.Code(err) != codes.PermissionDenied {
 		t.Errorf("Status as client: %v", err)
 	}
-	for _, role := range []pki.Role{pki.RoleDebug, pki.RoleClient} {
-		if _, err := f.dial(t, role).Purge(t.Context(), &rowv1.PurgeRequest{Module: "m"}); errs.Code(err) != codes.PermissionDenied {
-			t.Errorf("Purge as %s: %v", role, err)
-		}
-	}
-	if resp, err := f.api.Purge(t.Context(), &rowv1.PurgeRequest{Module: "m"}); err != nil || resp.GetRows() != 1 {
-		t.Errorf("Purge as operator = %v, %v; want one row", resp, err)
-	}
 }
 
 func TestMetricsSumAllRuns(t *testing.T) {

@@ -10,9 +10,7 @@ import (
 	"iter"
 	"log/slog"
 	"net"
-	"slices"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -47,8 +45,6 @@ const (
 	maxTypedValues = 4096
 	// maxLogged limits the logged part of a request, in characters.
 	maxLogged = 1000
-	// exportTimeout is how long a purge waits for the export.
-	exportTimeout = 2 * time.Second
 )
 
 // Readers lists the roles that may read rows; clients only as observers. It excludes
@@ -185,34 +181,4 @@ func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filt
 		return nil, err
 	}
 	return filter, filter.Check(columns.Merge(extra))
-}
-
-// Purge deletes the stored rows of a table, or of all tables of a module.
-// Unless forced, it lets the export finish first.
-func (s *Service) Purge(ctx context.Context, req *rowv1.PurgeRequest) (*rowv1.PurgeResponse, error) {
-	user := findPeer(ctx).ID
-	if user.Role != pki.RoleOperator {
-		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "purging rows requires the operator role"))
-	}
-	tables := slices.DeleteFunc(s.cfg.Store.Modules(), func(table string) bool { return !rowset.Selects(req.GetModule(), table) })
-	if !req.GetForce() {
-		ctx, cancel := context.WithTimeout(ctx, exportTimeout)
-		defer cancel()
-		for _, table := range tables {
-			if n := s.cfg.Store.AwaitExport(ctx, table); n > 0 {
-				return nil, errs.Status(errs.Errorf(codes.FailedPrecondition, "PostgreSQL has not received %d rows", n).
-					WithHint("follow the export with `trivet module status %s`, or pass --force to discard them", rowset.ModuleOf(table)))
-			}
-		}
-	}
-	s.cfg.Logger.Info("purging rows", "user", user.String(), "module", req.GetModule())
-	resp := new(rowv1.PurgeResponse)
-	for _, table := range tables {
-		rows, unexported, err := s.cfg.Store.Purge(table)
-		if err != nil {
-			return nil, errs.Status(err)
-		}
-		resp.Rows, resp.Unexported = resp.Rows+rows, resp.Unexported+unexported
-	}
-	return resp, nil
 }

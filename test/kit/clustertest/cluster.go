@@ -47,6 +47,7 @@ type Cluster struct {
 	Dir       string
 	Servers   []*Member
 	configure func(*cluster.Config)
+	audit     auditLog
 }
 
 // A Member is one server of a Cluster.
@@ -125,7 +126,7 @@ func (c *Cluster) config(m *Member, ln net.Listener) cluster.Config {
 	cfg := cluster.Config{
 		AllowWithoutPolicies: true,
 		Name:                 m.Name, DataDir: m.DataDir, Listener: ln, Listen: m.Address, Advertise: m.Address, Source: m.source,
-		Keyring: c.Keyring, Issuing: c.Issuing,
+		Keyring: c.Keyring, Issuing: c.Issuing, AuditLog: &c.audit,
 		Logger: slog.New(slog.NewTextHandler(testWriter{c.T}, &slog.HandlerOptions{Level: slog.LevelWarn})).With("server", m.Name),
 		// Longer Raft timeouts tolerate the race detector and parallel tests.
 		Multiplier: 2, DrainTimeout: time.Second, Version: "v0.0.0-test", Trust: modbundle.Trust{Unsigned: true},

@@ -27,9 +27,6 @@ type OperatorData struct {
 	Peers  []*operatorv1.Peer
 	// Findings is the result of Diagnose, which fails if there are none.
 	Findings []*operatorv1.Finding
-	// Audit and AuditHeads are sent by ListAudit, one record per message.
-	Audit      []*operatorv1.AuditRecord
-	AuditHeads []*operatorv1.AuditHead
 	// Limits is read by GetLimits and replaced by SetLimits.
 	Limits *operatorv1.Limits
 	// Policies is returned in this order by ListPolicies.

@@ -3,53 +3,13 @@ package fakemanager
 import (
 	"context"
 	"slices"
-	"strings"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"trivet/internal/errs"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
-
-func (o *operatorService) ListAudit(r *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
-	wanted := func(c operatorv1.AuditClass) bool {
-		return r.GetClass() == "" || strings.EqualFold("AUDIT_CLASS_"+r.GetClass(), c.String())
-	}
-	o.m.mu.Lock()
-	records, revision := o.m.Audit, o.m.Status.GetRevision()
-	last := &operatorv1.ListAuditResponse{Revision: revision}
-	for _, h := range o.m.AuditHeads {
-		if wanted(h.GetClass()) {
-			last.Heads = append(last.Heads, h)
-		}
-	}
-	o.m.mu.Unlock()
-	for _, rec := range records {
-		if !wanted(rec.GetClass()) || rec.GetNumber() <= r.GetAfter() {
-			continue
-		}
-		if err := stream.Send(&operatorv1.ListAuditResponse{Records: []*operatorv1.AuditRecord{rec}, Revision: revision}); err != nil {
-			return err
-		}
-	}
-	return stream.Send(last)
-}
-
-func (o *operatorService) MarkAuditExported(_ context.Context, r *operatorv1.MarkAuditExportedRequest) (*operatorv1.MarkAuditExportedResponse, error) {
-	o.m.mu.Lock()
-	defer o.m.mu.Unlock()
-	for _, seen := range r.GetHeads() {
-		for i, h := range o.m.AuditHeads {
-			if h.GetClass() == seen.GetClass() {
-				o.m.AuditHeads[i] = proto.CloneOf(h)
-				o.m.AuditHeads[i].Exported = seen.GetNumber()
-			}
-		}
-	}
-	return &operatorv1.MarkAuditExportedResponse{}, nil
-}
 
 func (o *operatorService) GetLimits(context.Context, *operatorv1.GetLimitsRequest) (*operatorv1.GetLimitsResponse, error) {
 	o.m.mu.Lock()

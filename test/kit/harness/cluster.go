@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -368,6 +369,24 @@ func (c *Cluster) TrafficPID(t testing.TB) int {
 		t.Fatal(err)
 	}
 	return pid
+}
+
+// AuditLog returns the audit lines in the logs of all servers.
+func (c *Cluster) AuditLog(t testing.TB) string {
+	t.Helper()
+	var out strings.Builder
+	for _, s := range c.Dev.Servers {
+		log, err := os.ReadFile(s.LogFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for line := range strings.Lines(string(log)) {
+			if strings.Contains(line, `"msg":"audit"`) {
+				out.WriteString(line)
+			}
+		}
+	}
+	return out.String()
 }
 
 // Restart starts a stopped server and waits until it is ready.

@@ -30,6 +30,7 @@ type Event struct {
 	Hint       string    `json:"hint"`
 	Reason     string    `json:"reason"`
 	From       string    `json:"from"`
+	Route      string    `json:"route"`
 	Connection uint64    `json:"connection"`
 	BytesIn    uint64    `json:"bytesIn"`
 	BytesOut   uint64    `json:"bytesOut"`

@@ -222,21 +222,6 @@ tests:
               summary: The node certificate is invalid or about to expire.
               runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
 
-  - interval: 1m
-    input_series:
-      - {series: 'trivet_raft_has_leader{job="t",instance="s1"}', values: 1x60}
-      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="audit",level="warning"}', values: _x20 2x40}
-      - {series: 'trivet_findings{job="t",instance="s1",kind="cluster",check="audit",level="skipped"}', values: 1x60}
-    alert_rule_test:
-      - {alertname: TrivetAuditRecordsEvicted, eval_time: 20m}
-      - alertname: TrivetAuditRecordsEvicted
-        eval_time: 21m
-        exp_alerts:
-          - exp_labels: {severity: warning, job: t, kind: cluster, check: audit, level: warning}
-            exp_annotations:
-              summary: Audit records were evicted before they were exported.
-              runbook_url: docs/guides/operate/runbook.md#audit-records-are-evicted
-
   - name: a partitioned server is ignored
     interval: 1m
     input_series:

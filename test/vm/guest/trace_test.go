@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -18,7 +19,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/internal/rows/callgraph"
 	"trivet/node/debug/ftrace"
 )
 
@@ -90,26 +90,20 @@ func TestCallGraph(t *testing.T) {
 		}
 	}
 	filters := readSetting(t, "set_ftrace_filter") + readSetting(t, "set_graph_function")
-	var graph callgraph.Graph
+	var graph strings.Builder
 	const lines = 1000
 	stats, err := tr.Trace(t.Context(), graphRequest("", lines), func(line string) error {
-		graph.Add(line)
+		graph.WriteString(line + "\n")
 		return nil
 	})
 	if err != nil || stats.Lines != lines {
 		t.Fatalf("Trace() = %+v, %v; want MaxLines lines", stats, err)
 	}
-	if len(graph.Calls) != 1 || graph.Calls[0].Name != "vfs_read" || graph.Calls[0].Count < 2 || graph.Calls[0].Time == 0 {
-		for _, c := range graph.Calls {
-			t.Errorf("%+v", c)
-		}
-	}
-	if !slices.ContainsFunc(graph.Calls[0].Calls, func(c *callgraph.Call) bool { return c.Name == "rw_verify_area" }) {
-		t.Errorf("callees of vfs_read = %+v, want rw_verify_area", graph.Calls[0].Calls)
-	}
-	profile, err := graph.Profile()
-	if err != nil || profile.Samples()[0].Kernel != "vfs_read" {
-		t.Errorf("Profile() = %+v, %v; want vfs_read first", profile, err)
+	// Two spaces follow the last column before an outermost call, and more before a callee.
+	outermost := regexp.MustCompile(`(?m)\|  ([\w.]+)[^|\n]*\(\)`).FindAllStringSubmatch(graph.String(), -1)
+	isStray := func(match []string) bool { return match[1] != "vfs_read" }
+	if len(outermost) < 2 || slices.ContainsFunc(outermost, isStray) || !strings.Contains(graph.String(), "rw_verify_area") {
+		t.Errorf("want only calls of vfs_read, with the callee rw_verify_area:\n%s", &graph)
 	}
 	if got := readSetting(t, "current_tracer"); got != "nop" {
 		t.Errorf("current_tracer = %s, want nop", got)

@@ -18,7 +18,7 @@ var commandSections = []section{
 	{"Developer Commands:", "connect exec intercept port-forward project requests run stop ui workload"},
 	{"Observability and Debugging Commands:", "debug doctor module profile status top"},
 	{"Setup Commands:", "context demo dev login"},
-	{"Access Control Commands:", "audit ca identity policy token"},
+	{"Access Control Commands:", "ca identity policy token"},
 	{"Cluster Management Commands:", "config node operator server"},
 }
 

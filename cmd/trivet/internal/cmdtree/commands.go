@@ -1,12 +1,9 @@
 package cmdtree
 
 import (
-	"context"
-
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/cmd/trivet/internal/cli/audit"
 	"trivet/cmd/trivet/internal/cli/ca"
 	"trivet/cmd/trivet/internal/cli/contexts"
 	"trivet/cmd/trivet/internal/cli/debug"
@@ -29,17 +26,14 @@ import (
 	"trivet/cmd/trivet/internal/cli/version"
 	"trivet/cmd/trivet/internal/cli/workload"
 	"trivet/cmd/trivet/internal/daemon"
-	"trivet/internal/render"
-	"trivet/local/selfcheck"
 )
 
 // Commands lists the portable commands, followed by those that need Linux.
 var Commands = append([]cli.Factory{
-	audit.NewCommand,
 	ca.NewCommand,
 	contexts.NewCommand,
 	debug.NewCommand,
-	doctor.WithLocalChecks(checkMachine),
+	doctor.NewCommand,
 	identity.NewCommand,
 	intercept.NewCommand,
 	intercept.NewProjectCommand,
@@ -66,13 +60,4 @@ var Commands = append([]cli.Factory{
 
 func newModuleCommand(a *cli.App) *cobra.Command {
 	return module.NewCommand(a, daemon.CheckModule)
-}
-
-// checkMachine keeps package doctor, which other commands import, independent of all that it checks.
-func checkMachine(ctx context.Context, a *cli.App, editHosts bool) []doctor.Finding {
-	dir, _ := a.StateDir() // a check reports its absence
-	cfg := selfcheck.Config{StateDir: dir, Getenv: a.Getenv, EditHosts: editHosts, Stderr: a.Err}
-	return render.Map(selfcheck.Run(ctx, cfg), func(r selfcheck.Result) doctor.Finding {
-		return doctor.Finding{Check: r.Check, Level: string(r.Level), Message: r.Message, Hint: r.Hint}
-	})
 }

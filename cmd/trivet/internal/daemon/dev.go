@@ -21,7 +21,6 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/ui"
-	"trivet/console"
 	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
@@ -292,8 +291,8 @@ func startConsole(ctx context.Context, app *cli.App, contextFile string) (stop f
 	ready, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		err := ui.Serve(ctx, dev, 0, func(s *console.Server) {
-			fmt.Fprintf(app.Out, "\nConsole: %s\n", s.NewLink(""))
+		err := ui.Serve(ctx, dev, func(link string) {
+			fmt.Fprintf(app.Out, "\nConsole: %s\n", link)
 			close(ready)
 		})
 		if err != nil && ctx.Err() == nil {

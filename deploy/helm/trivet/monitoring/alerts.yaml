@@ -134,11 +134,3 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.check }} is invalid or about to expire."
           runbook_url: docs/guides/operate/runbook.md#a-certificate-expires
-
-      - alert: TrivetAuditRecordsEvicted
-        expr: job:trivet_findings:max{check="audit", level=~"warning|critical"}
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Audit records were evicted before they were exported."
-          runbook_url: docs/guides/operate/runbook.md#audit-records-are-evicted

@@ -1,35 +1,14 @@
 package sqlite
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"time"
 
 	"trivet/internal/module/modbundle"
-	"trivet/internal/retry"
 	"trivet/proto/trivet/row/v1/rowset"
 )
-
-// exportPoll is how often AwaitExport checks the exporter's progress.
-const exportPoll = 20 * time.Millisecond
-
-// AwaitExport waits until the rows that a module has produced so far are exported or ctx
-// is done. It returns the number that remain, which is 0 if exporting is disabled.
-func (s *Store) AwaitExport(ctx context.Context, module string) (remaining uint64) {
-	t := s.table(module)
-	if t == nil {
-		return 0
-	}
-	t.flush()
-	end := Log{t}.Position().Next
-	for {
-		if remaining = t.countUnexported(end); remaining == 0 || retry.Sleep(ctx, exportPoll) != nil {
-			return remaining
-		}
-	}
-}
 
 // countUnexported returns the number of stored rows before the ID end that await export.
 func (t *table) countUnexported(end uint64) uint64 {

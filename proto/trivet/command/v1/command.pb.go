@@ -132,8 +132,6 @@ type Command struct {
 	//	*Command_PutPolicy
 	//	*Command_DeletePolicy
 	//	*Command_SetLimits
-	//	*Command_RecordAudit
-	//	*Command_MarkAuditExported
 	//	*Command_PutBundle
 	//	*Command_UndeployModule
 	//	*Command_DeleteModule
@@ -561,24 +559,6 @@ func (x *Command) GetSetLimits() *SetLimits {
 	return nil
 }
 
-func (x *Command) GetRecordAudit() *RecordAudit {
-	if x != nil {
-		if x, ok := x.Op.(*Command_RecordAudit); ok {
-			return x.RecordAudit
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetMarkAuditExported() *MarkAuditExported {
-	if x != nil {
-		if x, ok := x.Op.(*Command_MarkAuditExported); ok {
-			return x.MarkAuditExported
-		}
-	}
-	return nil
-}
-
 func (x *Command) GetPutBundle() *PutBundle {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutBundle); ok {
@@ -835,14 +815,6 @@ type Command_SetLimits struct {
 	SetLimits *SetLimits `protobuf:"bytes,85,opt,name=set_limits,json=setLimits,proto3,oneof"`
 }
 
-type Command_RecordAudit struct {
-	RecordAudit *RecordAudit `protobuf:"bytes,86,opt,name=record_audit,json=recordAudit,proto3,oneof"`
-}
-
-type Command_MarkAuditExported struct {
-	MarkAuditExported *MarkAuditExported `protobuf:"bytes,87,opt,name=mark_audit_exported,json=markAuditExported,proto3,oneof"`
-}
-
 type Command_PutBundle struct {
 	PutBundle *PutBundle `protobuf:"bytes,96,opt,name=put_bundle,json=putBundle,proto3,oneof"`
 }
@@ -962,10 +934,6 @@ func (*Command_PutPolicy) isCommand_Op() {}
 func (*Command_DeletePolicy) isCommand_Op() {}
 
 func (*Command_SetLimits) isCommand_Op() {}
-
-func (*Command_RecordAudit) isCommand_Op() {}
-
-func (*Command_MarkAuditExported) isCommand_Op() {}
 
 func (*Command_PutBundle) isCommand_Op() {}
 
@@ -3329,135 +3297,6 @@ func (x *SetLimits) GetIfLimits() *Limits {
 	return nil
 }
 
-// MarkAuditExported records that the audit log was saved outside the cluster.
-type MarkAuditExported struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The class, number, hash and dropped count of each exported chain.
-	Heads         []*AuditHead `protobuf:"bytes,1,rep,name=heads,proto3" json:"heads,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MarkAuditExported) Reset() {
-	*x = MarkAuditExported{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MarkAuditExported) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MarkAuditExported) ProtoMessage() {}
-
-func (x *MarkAuditExported) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MarkAuditExported.ProtoReflect.Descriptor instead.
-func (*MarkAuditExported) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
-}
-
-func (x *MarkAuditExported) GetHeads() []*AuditHead {
-	if x != nil {
-		return x.Heads
-	}
-	return nil
-}
-
-// RecordAudit audits an action that does not otherwise change the state, such
-// as saving a snapshot or issuing a certificate.
-type RecordAudit struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Class AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
-	// For example "snapshot.save".
-	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
-	// The object of the action.
-	Subject string `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
-	// Must not contain secrets.
-	Detail string `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"`
-	// If set, the action was denied for this reason. The command is rejected with
-	// it, and counts against the limit on recorded denials.
-	DenialReason  string `protobuf:"bytes,5,opt,name=denial_reason,json=denialReason,proto3" json:"denial_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RecordAudit) Reset() {
-	*x = RecordAudit{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RecordAudit) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RecordAudit) ProtoMessage() {}
-
-func (x *RecordAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RecordAudit.ProtoReflect.Descriptor instead.
-func (*RecordAudit) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *RecordAudit) GetClass() AuditClass {
-	if x != nil {
-		return x.Class
-	}
-	return AuditClass_AUDIT_CLASS_UNSPECIFIED
-}
-
-func (x *RecordAudit) GetAction() string {
-	if x != nil {
-		return x.Action
-	}
-	return ""
-}
-
-func (x *RecordAudit) GetSubject() string {
-	if x != nil {
-		return x.Subject
-	}
-	return ""
-}
-
-func (x *RecordAudit) GetDetail() string {
-	if x != nil {
-		return x.Detail
-	}
-	return ""
-}
-
-func (x *RecordAudit) GetDenialReason() string {
-	if x != nil {
-		return x.DenialReason
-	}
-	return ""
-}
-
 // UpgradeProbe is a no-op that only tests propose. It requires the newest
 // command version, so it exercises version gating during a rolling upgrade.
 type UpgradeProbe struct {
@@ -3468,7 +3307,7 @@ type UpgradeProbe struct {
 
 func (x *UpgradeProbe) Reset() {
 	*x = UpgradeProbe{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3319,7 @@ func (x *UpgradeProbe) String() string {
 func (*UpgradeProbe) ProtoMessage() {}
 
 func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3332,7 @@ func (x *UpgradeProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeProbe.ProtoReflect.Descriptor instead.
 func (*UpgradeProbe) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 // Result is the outcome of one command. A rejection is a result too, and is the
@@ -3509,6 +3348,8 @@ type Result struct {
 	Hint    string `protobuf:"bytes,5,opt,name=hint,proto3" json:"hint,omitempty"`
 	// Whether this is the stored result of an earlier attempt.
 	Repeated bool `protobuf:"varint,6,opt,name=repeated,proto3" json:"repeated,omitempty"`
+	// Set if the command belongs in the audit log.
+	Audit *AuditText `protobuf:"bytes,7,opt,name=audit,proto3" json:"audit,omitempty"`
 	// Types that are valid to be assigned to Row:
 	//
 	//	*Result_Session
@@ -3530,7 +3371,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3383,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3396,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{44}
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Result) GetRevision() uint64 {
@@ -3598,6 +3439,13 @@ func (x *Result) GetRepeated() bool {
 		return x.Repeated
 	}
 	return false
+}
+
+func (x *Result) GetAudit() *AuditText {
+	if x != nil {
+		return x.Audit
+	}
+	return nil
 }
 
 func (x *Result) GetRow() isResult_Row {
@@ -3791,6 +3639,69 @@ func (*Result_Module) isResult_Row() {}
 
 func (*Result_Rollout) isResult_Row() {}
 
+// AuditText describes a command for the audit log. It holds no secrets.
+type AuditText struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For example "policy.put".
+	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
+	// The object of the action.
+	Subject       string `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditText) Reset() {
+	*x = AuditText{}
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditText) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditText) ProtoMessage() {}
+
+func (x *AuditText) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_command_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditText.ProtoReflect.Descriptor instead.
+func (*AuditText) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_command_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *AuditText) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *AuditText) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *AuditText) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
 type ExpireSessions_Item struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	SessionId          string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3801,7 +3712,7 @@ type ExpireSessions_Item struct {
 
 func (x *ExpireSessions_Item) Reset() {
 	*x = ExpireSessions_Item{}
-	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3813,7 +3724,7 @@ func (x *ExpireSessions_Item) String() string {
 func (*ExpireSessions_Item) ProtoMessage() {}
 
 func (x *ExpireSessions_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_command_proto_msgTypes[45]
+	mi := &file_trivet_command_v1_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +3760,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"\x1ftrivet/command/v1/command.proto\x12\x11trivet.command.v1\x1a\x1ftrivet/command/v1/modules.proto\x1a\x1ctrivet/command/v1/rows.proto\x1a trivet/command/v1/sessions.proto\"?\n" +
 	"\x05Entry\x126\n" +
-	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\x8d\x1e\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1a.trivet.command.v1.CommandR\bcommands\"\xf0\x1c\n" +
 	"\aCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12;\n" +
 	"\n" +
@@ -3903,9 +3814,7 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"put_policy\x18S \x01(\v2\x1c.trivet.command.v1.PutPolicyH\x00R\tputPolicy\x12F\n" +
 	"\rdelete_policy\x18T \x01(\v2\x1f.trivet.command.v1.DeletePolicyH\x00R\fdeletePolicy\x12=\n" +
 	"\n" +
-	"set_limits\x18U \x01(\v2\x1c.trivet.command.v1.SetLimitsH\x00R\tsetLimits\x12C\n" +
-	"\frecord_audit\x18V \x01(\v2\x1e.trivet.command.v1.RecordAuditH\x00R\vrecordAudit\x12V\n" +
-	"\x13mark_audit_exported\x18W \x01(\v2$.trivet.command.v1.MarkAuditExportedH\x00R\x11markAuditExported\x12=\n" +
+	"set_limits\x18U \x01(\v2\x1c.trivet.command.v1.SetLimitsH\x00R\tsetLimits\x12=\n" +
 	"\n" +
 	"put_bundle\x18` \x01(\v2\x1c.trivet.command.v1.PutBundleH\x00R\tputBundle\x12L\n" +
 	"\x0fundeploy_module\x18c \x01(\v2!.trivet.command.v1.UndeployModuleH\x00R\x0eundeployModule\x12F\n" +
@@ -4098,23 +4007,16 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x13_if_modify_revision\"v\n" +
 	"\tSetLimits\x121\n" +
 	"\x06limits\x18\x01 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x126\n" +
-	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"G\n" +
-	"\x11MarkAuditExported\x122\n" +
-	"\x05heads\x18\x01 \x03(\v2\x1c.trivet.command.v1.AuditHeadR\x05heads\"\xb1\x01\n" +
-	"\vRecordAudit\x123\n" +
-	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
-	"\x06action\x18\x02 \x01(\tR\x06action\x12\x18\n" +
-	"\asubject\x18\x03 \x01(\tR\asubject\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail\x12#\n" +
-	"\rdenial_reason\x18\x05 \x01(\tR\fdenialReason\"\x0e\n" +
-	"\fUpgradeProbe\"\xdd\x06\n" +
+	"\tif_limits\x18\x02 \x01(\v2\x19.trivet.command.v1.LimitsR\bifLimits\"\x0e\n" +
+	"\fUpgradeProbe\"\x91\a\n" +
 	"\x06Result\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12+\n" +
 	"\x04code\x18\x02 \x01(\x0e2\x17.trivet.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
 	"\x04hint\x18\x05 \x01(\tR\x04hint\x12\x1a\n" +
-	"\brepeated\x18\x06 \x01(\bR\brepeated\x129\n" +
+	"\brepeated\x18\x06 \x01(\bR\brepeated\x122\n" +
+	"\x05audit\x18\a \x01(\v2\x1c.trivet.command.v1.AuditTextR\x05audit\x129\n" +
 	"\asession\x18\x10 \x01(\v2\x1d.trivet.command.v1.SessionRowH\x00R\asession\x12?\n" +
 	"\tintercept\x18\x11 \x01(\v2\x1f.trivet.command.v1.InterceptRowH\x00R\tintercept\x120\n" +
 	"\x04node\x18\x12 \x01(\v2\x1a.trivet.command.v1.NodeRowH\x00R\x04node\x12<\n" +
@@ -4127,7 +4029,11 @@ const file_trivet_command_v1_command_proto_rawDesc = "" +
 	"\x06bundle\x18\x19 \x01(\v2\x1c.trivet.command.v1.BundleRowH\x00R\x06bundle\x126\n" +
 	"\x06module\x18\x1a \x01(\v2\x1c.trivet.command.v1.ModuleRowH\x00R\x06module\x129\n" +
 	"\arollout\x18\x1b \x01(\v2\x1d.trivet.command.v1.RolloutRowH\x00R\arolloutB\x05\n" +
-	"\x03rowB*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
+	"\x03row\"U\n" +
+	"\tAuditText\x12\x16\n" +
+	"\x06action\x18\x01 \x01(\tR\x06action\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detailB*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
 
 var (
 	file_trivet_command_v1_command_proto_rawDescOnce sync.Once
@@ -4141,7 +4047,7 @@ func file_trivet_command_v1_command_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_command_proto_rawDescData
 }
 
-var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_trivet_command_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),               // 0: trivet.command.v1.Entry
 	(*Command)(nil),             // 1: trivet.command.v1.Command
@@ -4184,47 +4090,44 @@ var file_trivet_command_v1_command_proto_goTypes = []any{
 	(*PutPolicy)(nil),           // 38: trivet.command.v1.PutPolicy
 	(*DeletePolicy)(nil),        // 39: trivet.command.v1.DeletePolicy
 	(*SetLimits)(nil),           // 40: trivet.command.v1.SetLimits
-	(*MarkAuditExported)(nil),   // 41: trivet.command.v1.MarkAuditExported
-	(*RecordAudit)(nil),         // 42: trivet.command.v1.RecordAudit
-	(*UpgradeProbe)(nil),        // 43: trivet.command.v1.UpgradeProbe
-	(*Result)(nil),              // 44: trivet.command.v1.Result
-	(*ExpireSessions_Item)(nil), // 45: trivet.command.v1.ExpireSessions.Item
-	(*PutBundle)(nil),           // 46: trivet.command.v1.PutBundle
-	(*UndeployModule)(nil),      // 47: trivet.command.v1.UndeployModule
-	(*DeleteModule)(nil),        // 48: trivet.command.v1.DeleteModule
-	(*AssignInstances)(nil),     // 49: trivet.command.v1.AssignInstances
-	(*ReportInstance)(nil),      // 50: trivet.command.v1.ReportInstance
-	(*ResetInstances)(nil),      // 51: trivet.command.v1.ResetInstances
-	(*StartRollout)(nil),        // 52: trivet.command.v1.StartRollout
-	(*ControlRollout)(nil),      // 53: trivet.command.v1.ControlRollout
-	(*AdvanceRollout)(nil),      // 54: trivet.command.v1.AdvanceRollout
-	(*ReportPreflight)(nil),     // 55: trivet.command.v1.ReportPreflight
-	(*SetNodePresence)(nil),     // 56: trivet.command.v1.SetNodePresence
-	(*ServerRow)(nil),           // 57: trivet.command.v1.ServerRow
-	(*NodeScope)(nil),           // 58: trivet.command.v1.NodeScope
-	(*ClientInfo)(nil),          // 59: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),           // 60: trivet.command.v1.AgentInfo
-	(Generation)(0),             // 61: trivet.command.v1.Generation
-	(*InterceptSpec)(nil),       // 62: trivet.command.v1.InterceptSpec
-	(*Review)(nil),              // 63: trivet.command.v1.Review
-	(Disposition)(0),            // 64: trivet.command.v1.Disposition
-	(OwnerState)(0),             // 65: trivet.command.v1.OwnerState
-	(*NodeRow)(nil),             // 66: trivet.command.v1.NodeRow
-	(*WorkloadRow)(nil),         // 67: trivet.command.v1.WorkloadRow
-	(*Pod)(nil),                 // 68: trivet.command.v1.Pod
-	(*KeyRow)(nil),              // 69: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),           // 70: trivet.command.v1.PolicyRow
-	(*Limits)(nil),              // 71: trivet.command.v1.Limits
-	(*AuditHead)(nil),           // 72: trivet.command.v1.AuditHead
-	(AuditClass)(0),             // 73: trivet.command.v1.AuditClass
-	(Code)(0),                   // 74: trivet.command.v1.Code
-	(*SessionRow)(nil),          // 75: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),        // 76: trivet.command.v1.InterceptRow
-	(*ConfigRow)(nil),           // 77: trivet.command.v1.ConfigRow
-	(*TokenRow)(nil),            // 78: trivet.command.v1.TokenRow
-	(*BundleRow)(nil),           // 79: trivet.command.v1.BundleRow
-	(*ModuleRow)(nil),           // 80: trivet.command.v1.ModuleRow
-	(*RolloutRow)(nil),          // 81: trivet.command.v1.RolloutRow
+	(*UpgradeProbe)(nil),        // 41: trivet.command.v1.UpgradeProbe
+	(*Result)(nil),              // 42: trivet.command.v1.Result
+	(*AuditText)(nil),           // 43: trivet.command.v1.AuditText
+	(*ExpireSessions_Item)(nil), // 44: trivet.command.v1.ExpireSessions.Item
+	(*PutBundle)(nil),           // 45: trivet.command.v1.PutBundle
+	(*UndeployModule)(nil),      // 46: trivet.command.v1.UndeployModule
+	(*DeleteModule)(nil),        // 47: trivet.command.v1.DeleteModule
+	(*AssignInstances)(nil),     // 48: trivet.command.v1.AssignInstances
+	(*ReportInstance)(nil),      // 49: trivet.command.v1.ReportInstance
+	(*ResetInstances)(nil),      // 50: trivet.command.v1.ResetInstances
+	(*StartRollout)(nil),        // 51: trivet.command.v1.StartRollout
+	(*ControlRollout)(nil),      // 52: trivet.command.v1.ControlRollout
+	(*AdvanceRollout)(nil),      // 53: trivet.command.v1.AdvanceRollout
+	(*ReportPreflight)(nil),     // 54: trivet.command.v1.ReportPreflight
+	(*SetNodePresence)(nil),     // 55: trivet.command.v1.SetNodePresence
+	(*ServerRow)(nil),           // 56: trivet.command.v1.ServerRow
+	(*NodeScope)(nil),           // 57: trivet.command.v1.NodeScope
+	(*ClientInfo)(nil),          // 58: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),           // 59: trivet.command.v1.AgentInfo
+	(Generation)(0),             // 60: trivet.command.v1.Generation
+	(*InterceptSpec)(nil),       // 61: trivet.command.v1.InterceptSpec
+	(*Review)(nil),              // 62: trivet.command.v1.Review
+	(Disposition)(0),            // 63: trivet.command.v1.Disposition
+	(OwnerState)(0),             // 64: trivet.command.v1.OwnerState
+	(*NodeRow)(nil),             // 65: trivet.command.v1.NodeRow
+	(*WorkloadRow)(nil),         // 66: trivet.command.v1.WorkloadRow
+	(*Pod)(nil),                 // 67: trivet.command.v1.Pod
+	(*KeyRow)(nil),              // 68: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),           // 69: trivet.command.v1.PolicyRow
+	(*Limits)(nil),              // 70: trivet.command.v1.Limits
+	(Code)(0),                   // 71: trivet.command.v1.Code
+	(*SessionRow)(nil),          // 72: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),        // 73: trivet.command.v1.InterceptRow
+	(*ConfigRow)(nil),           // 74: trivet.command.v1.ConfigRow
+	(*TokenRow)(nil),            // 75: trivet.command.v1.TokenRow
+	(*BundleRow)(nil),           // 76: trivet.command.v1.BundleRow
+	(*ModuleRow)(nil),           // 77: trivet.command.v1.ModuleRow
+	(*RolloutRow)(nil),          // 78: trivet.command.v1.RolloutRow
 }
 var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.Entry.commands:type_name -> trivet.command.v1.Command
@@ -4265,61 +4168,58 @@ var file_trivet_command_v1_command_proto_depIdxs = []int32{
 	38, // 35: trivet.command.v1.Command.put_policy:type_name -> trivet.command.v1.PutPolicy
 	39, // 36: trivet.command.v1.Command.delete_policy:type_name -> trivet.command.v1.DeletePolicy
 	40, // 37: trivet.command.v1.Command.set_limits:type_name -> trivet.command.v1.SetLimits
-	42, // 38: trivet.command.v1.Command.record_audit:type_name -> trivet.command.v1.RecordAudit
-	41, // 39: trivet.command.v1.Command.mark_audit_exported:type_name -> trivet.command.v1.MarkAuditExported
-	46, // 40: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
-	47, // 41: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
-	48, // 42: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
-	49, // 43: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
-	50, // 44: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
-	51, // 45: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
-	52, // 46: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
-	53, // 47: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
-	54, // 48: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
-	55, // 49: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
-	56, // 50: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
-	43, // 51: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
-	57, // 52: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
-	58, // 53: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
-	59, // 54: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
-	60, // 55: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
-	45, // 56: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
-	61, // 57: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
-	62, // 58: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
-	63, // 59: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
-	64, // 60: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
-	65, // 61: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
-	66, // 62: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
-	28, // 63: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
-	67, // 64: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	67, // 65: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
-	68, // 66: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
-	69, // 67: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
-	36, // 68: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
-	69, // 69: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
-	70, // 70: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
-	71, // 71: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
-	71, // 72: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
-	72, // 73: trivet.command.v1.MarkAuditExported.heads:type_name -> trivet.command.v1.AuditHead
-	73, // 74: trivet.command.v1.RecordAudit.class:type_name -> trivet.command.v1.AuditClass
-	74, // 75: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
-	75, // 76: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
-	76, // 77: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
-	66, // 78: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
-	67, // 79: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
-	77, // 80: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
-	78, // 81: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
-	57, // 82: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
-	69, // 83: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
-	70, // 84: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
-	79, // 85: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
-	80, // 86: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
-	81, // 87: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	45, // 38: trivet.command.v1.Command.put_bundle:type_name -> trivet.command.v1.PutBundle
+	46, // 39: trivet.command.v1.Command.undeploy_module:type_name -> trivet.command.v1.UndeployModule
+	47, // 40: trivet.command.v1.Command.delete_module:type_name -> trivet.command.v1.DeleteModule
+	48, // 41: trivet.command.v1.Command.assign_instances:type_name -> trivet.command.v1.AssignInstances
+	49, // 42: trivet.command.v1.Command.report_instance:type_name -> trivet.command.v1.ReportInstance
+	50, // 43: trivet.command.v1.Command.reset_instances:type_name -> trivet.command.v1.ResetInstances
+	51, // 44: trivet.command.v1.Command.start_rollout:type_name -> trivet.command.v1.StartRollout
+	52, // 45: trivet.command.v1.Command.control_rollout:type_name -> trivet.command.v1.ControlRollout
+	53, // 46: trivet.command.v1.Command.advance_rollout:type_name -> trivet.command.v1.AdvanceRollout
+	54, // 47: trivet.command.v1.Command.report_preflight:type_name -> trivet.command.v1.ReportPreflight
+	55, // 48: trivet.command.v1.Command.set_node_presence:type_name -> trivet.command.v1.SetNodePresence
+	41, // 49: trivet.command.v1.Command.upgrade_probe:type_name -> trivet.command.v1.UpgradeProbe
+	56, // 50: trivet.command.v1.PutServer.server:type_name -> trivet.command.v1.ServerRow
+	57, // 51: trivet.command.v1.PutIdentity.scope:type_name -> trivet.command.v1.NodeScope
+	58, // 52: trivet.command.v1.ArriveClient.info:type_name -> trivet.command.v1.ClientInfo
+	59, // 53: trivet.command.v1.ArriveAgent.info:type_name -> trivet.command.v1.AgentInfo
+	44, // 54: trivet.command.v1.ExpireSessions.items:type_name -> trivet.command.v1.ExpireSessions.Item
+	60, // 55: trivet.command.v1.SetGeneration.generation:type_name -> trivet.command.v1.Generation
+	61, // 56: trivet.command.v1.CreateIntercept.spec:type_name -> trivet.command.v1.InterceptSpec
+	62, // 57: trivet.command.v1.ReviewIntercept.review:type_name -> trivet.command.v1.Review
+	63, // 58: trivet.command.v1.SetIntercept.disposition:type_name -> trivet.command.v1.Disposition
+	64, // 59: trivet.command.v1.SetIntercept.owner_state:type_name -> trivet.command.v1.OwnerState
+	65, // 60: trivet.command.v1.PutNode.node:type_name -> trivet.command.v1.NodeRow
+	28, // 61: trivet.command.v1.ReportWorkloads.workloads:type_name -> trivet.command.v1.WorkloadReport
+	66, // 62: trivet.command.v1.HoldWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	66, // 63: trivet.command.v1.SyncWorkload.workload:type_name -> trivet.command.v1.WorkloadRow
+	67, // 64: trivet.command.v1.WorkloadReport.pods:type_name -> trivet.command.v1.Pod
+	68, // 65: trivet.command.v1.PutKey.key:type_name -> trivet.command.v1.KeyRow
+	36, // 66: trivet.command.v1.PutKey.retirement:type_name -> trivet.command.v1.Retirement
+	68, // 67: trivet.command.v1.Retirement.seal_key:type_name -> trivet.command.v1.KeyRow
+	69, // 68: trivet.command.v1.PutPolicy.policy:type_name -> trivet.command.v1.PolicyRow
+	70, // 69: trivet.command.v1.SetLimits.limits:type_name -> trivet.command.v1.Limits
+	70, // 70: trivet.command.v1.SetLimits.if_limits:type_name -> trivet.command.v1.Limits
+	71, // 71: trivet.command.v1.Result.code:type_name -> trivet.command.v1.Code
+	43, // 72: trivet.command.v1.Result.audit:type_name -> trivet.command.v1.AuditText
+	72, // 73: trivet.command.v1.Result.session:type_name -> trivet.command.v1.SessionRow
+	73, // 74: trivet.command.v1.Result.intercept:type_name -> trivet.command.v1.InterceptRow
+	65, // 75: trivet.command.v1.Result.node:type_name -> trivet.command.v1.NodeRow
+	66, // 76: trivet.command.v1.Result.workload:type_name -> trivet.command.v1.WorkloadRow
+	74, // 77: trivet.command.v1.Result.config:type_name -> trivet.command.v1.ConfigRow
+	75, // 78: trivet.command.v1.Result.token:type_name -> trivet.command.v1.TokenRow
+	56, // 79: trivet.command.v1.Result.server:type_name -> trivet.command.v1.ServerRow
+	68, // 80: trivet.command.v1.Result.key:type_name -> trivet.command.v1.KeyRow
+	69, // 81: trivet.command.v1.Result.policy:type_name -> trivet.command.v1.PolicyRow
+	76, // 82: trivet.command.v1.Result.bundle:type_name -> trivet.command.v1.BundleRow
+	77, // 83: trivet.command.v1.Result.module:type_name -> trivet.command.v1.ModuleRow
+	78, // 84: trivet.command.v1.Result.rollout:type_name -> trivet.command.v1.RolloutRow
+	85, // [85:85] is the sub-list for method output_type
+	85, // [85:85] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_command_proto_init() }
@@ -4367,8 +4267,6 @@ func file_trivet_command_v1_command_proto_init() {
 		(*Command_PutPolicy)(nil),
 		(*Command_DeletePolicy)(nil),
 		(*Command_SetLimits)(nil),
-		(*Command_RecordAudit)(nil),
-		(*Command_MarkAuditExported)(nil),
 		(*Command_PutBundle)(nil),
 		(*Command_UndeployModule)(nil),
 		(*Command_DeleteModule)(nil),
@@ -4389,7 +4287,7 @@ func file_trivet_command_v1_command_proto_init() {
 	file_trivet_command_v1_command_proto_msgTypes[37].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[38].OneofWrappers = []any{}
 	file_trivet_command_v1_command_proto_msgTypes[39].OneofWrappers = []any{}
-	file_trivet_command_v1_command_proto_msgTypes[44].OneofWrappers = []any{
+	file_trivet_command_v1_command_proto_msgTypes[42].OneofWrappers = []any{
 		(*Result_Session)(nil),
 		(*Result_Intercept)(nil),
 		(*Result_Node)(nil),
@@ -4409,7 +4307,7 @@ func file_trivet_command_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_command_proto_rawDesc), len(file_trivet_command_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   46,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -364,62 +364,6 @@ func (WorkloadState) EnumDescriptor() ([]byte, []int) {
 	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
-// AuditClass selects an audit chain.
-type AuditClass int32
-
-const (
-	AuditClass_AUDIT_CLASS_UNSPECIFIED AuditClass = 0
-	// Keys, identities, tokens, membership and policies.
-	AuditClass_AUDIT_CLASS_SECURITY AuditClass = 1
-	// User actions.
-	AuditClass_AUDIT_CLASS_ACTION AuditClass = 2
-	// Arrivals and departures of sessions.
-	AuditClass_AUDIT_CLASS_LIFECYCLE AuditClass = 3
-)
-
-// Enum value maps for AuditClass.
-var (
-	AuditClass_name = map[int32]string{
-		0: "AUDIT_CLASS_UNSPECIFIED",
-		1: "AUDIT_CLASS_SECURITY",
-		2: "AUDIT_CLASS_ACTION",
-		3: "AUDIT_CLASS_LIFECYCLE",
-	}
-	AuditClass_value = map[string]int32{
-		"AUDIT_CLASS_UNSPECIFIED": 0,
-		"AUDIT_CLASS_SECURITY":    1,
-		"AUDIT_CLASS_ACTION":      2,
-		"AUDIT_CLASS_LIFECYCLE":   3,
-	}
-)
-
-func (x AuditClass) Enum() *AuditClass {
-	p := new(AuditClass)
-	*p = x
-	return p
-}
-
-func (x AuditClass) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (AuditClass) Descriptor() protoreflect.EnumDescriptor {
-	return file_trivet_command_v1_rows_proto_enumTypes[6].Descriptor()
-}
-
-func (AuditClass) Type() protoreflect.EnumType {
-	return &file_trivet_command_v1_rows_proto_enumTypes[6]
-}
-
-func (x AuditClass) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use AuditClass.Descriptor instead.
-func (AuditClass) EnumDescriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{6}
-}
-
 // SessionRow is a client or agent session.
 type SessionRow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2625,8 +2569,6 @@ type MetaRow struct {
 	// The time of the last command. It goes back only if the clock has stepped.
 	Time   int64   `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
 	Limits *Limits `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
-	// The head of each audit chain.
-	Audit []*AuditHead `protobuf:"bytes,6,rep,name=audit,proto3" json:"audit,omitempty"`
 	// Like time, but does not follow forward clock jumps. Idle writers expire by
 	// it.
 	SteadyTime int64 `protobuf:"varint,7,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
@@ -2701,13 +2643,6 @@ func (x *MetaRow) GetLimits() *Limits {
 	return nil
 }
 
-func (x *MetaRow) GetAudit() []*AuditHead {
-	if x != nil {
-		return x.Audit
-	}
-	return nil
-}
-
 func (x *MetaRow) GetSteadyTime() int64 {
 	if x != nil {
 		return x.SteadyTime
@@ -2718,105 +2653,6 @@ func (x *MetaRow) GetSteadyTime() int64 {
 func (x *MetaRow) GetClockOffset() int64 {
 	if x != nil {
 		return x.ClockOffset
-	}
-	return 0
-}
-
-// AuditHead is the head of an audit chain.
-type AuditHead struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Class AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
-	// The number of the newest record. Numbers start at 1.
-	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// The hash of the newest record.
-	Hash []byte `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	// The number of the oldest retained record.
-	Oldest uint64 `protobuf:"varint,4,opt,name=oldest,proto3" json:"oldest,omitempty"`
-	// The number of the newest exported record.
-	Exported uint64 `protobuf:"varint,5,opt,name=exported,proto3" json:"exported,omitempty"`
-	// The count of records that were evicted before their export.
-	Dropped uint64 `protobuf:"varint,6,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	// The value of dropped that the latest export saw.
-	DroppedAtExport uint64 `protobuf:"varint,7,opt,name=dropped_at_export,json=droppedAtExport,proto3" json:"dropped_at_export,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
-}
-
-func (x *AuditHead) Reset() {
-	*x = AuditHead{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AuditHead) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AuditHead) ProtoMessage() {}
-
-func (x *AuditHead) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AuditHead.ProtoReflect.Descriptor instead.
-func (*AuditHead) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *AuditHead) GetClass() AuditClass {
-	if x != nil {
-		return x.Class
-	}
-	return AuditClass_AUDIT_CLASS_UNSPECIFIED
-}
-
-func (x *AuditHead) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *AuditHead) GetHash() []byte {
-	if x != nil {
-		return x.Hash
-	}
-	return nil
-}
-
-func (x *AuditHead) GetOldest() uint64 {
-	if x != nil {
-		return x.Oldest
-	}
-	return 0
-}
-
-func (x *AuditHead) GetExported() uint64 {
-	if x != nil {
-		return x.Exported
-	}
-	return 0
-}
-
-func (x *AuditHead) GetDropped() uint64 {
-	if x != nil {
-		return x.Dropped
-	}
-	return 0
-}
-
-func (x *AuditHead) GetDroppedAtExport() uint64 {
-	if x != nil {
-		return x.DroppedAtExport
 	}
 	return 0
 }
@@ -2841,7 +2677,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +2689,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +2702,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Limits) GetSessionsPerIdentity() uint32 {
@@ -2967,7 +2803,7 @@ type KeyRow struct {
 
 func (x *KeyRow) Reset() {
 	*x = KeyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +2815,7 @@ func (x *KeyRow) String() string {
 func (*KeyRow) ProtoMessage() {}
 
 func (x *KeyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +2828,7 @@ func (x *KeyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRow.ProtoReflect.Descriptor instead.
 func (*KeyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KeyRow) GetId() string {
@@ -3112,7 +2948,7 @@ type PolicyRow struct {
 
 func (x *PolicyRow) Reset() {
 	*x = PolicyRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +2960,7 @@ func (x *PolicyRow) String() string {
 func (*PolicyRow) ProtoMessage() {}
 
 func (x *PolicyRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +2973,7 @@ func (x *PolicyRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyRow.ProtoReflect.Descriptor instead.
 func (*PolicyRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PolicyRow) GetName() string {
@@ -3266,160 +3102,6 @@ func (x *PolicyRow) GetAllowObserve() bool {
 	return false
 }
 
-// AuditRow is one record of a hash chain. The hash covers all other fields
-// except create_revision and modify_revision.
-type AuditRow struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Class  AuditClass             `protobuf:"varint,1,opt,name=class,proto3,enum=trivet.command.v1.AuditClass" json:"class,omitempty"`
-	Number uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// The revision of the audited command.
-	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	Time     int64  `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
-	// The caller's SPIFFE URI, or empty for the leader.
-	Identity string `protobuf:"bytes,5,opt,name=identity,proto3" json:"identity,omitempty"`
-	// For example "intercept.create".
-	Action  string `protobuf:"bytes,6,opt,name=action,proto3" json:"action,omitempty"`
-	Subject string `protobuf:"bytes,7,opt,name=subject,proto3" json:"subject,omitempty"`
-	// The code and reason come from the command's result.
-	Code           Code   `protobuf:"varint,8,opt,name=code,proto3,enum=trivet.command.v1.Code" json:"code,omitempty"`
-	Reason         string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
-	Detail         string `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
-	PreviousHash   []byte `protobuf:"bytes,11,opt,name=previous_hash,json=previousHash,proto3" json:"previous_hash,omitempty"`
-	Hash           []byte `protobuf:"bytes,12,opt,name=hash,proto3" json:"hash,omitempty"`
-	CreateRevision uint64 `protobuf:"varint,13,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
-	ModifyRevision uint64 `protobuf:"varint,14,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *AuditRow) Reset() {
-	*x = AuditRow{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AuditRow) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AuditRow) ProtoMessage() {}
-
-func (x *AuditRow) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AuditRow.ProtoReflect.Descriptor instead.
-func (*AuditRow) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *AuditRow) GetClass() AuditClass {
-	if x != nil {
-		return x.Class
-	}
-	return AuditClass_AUDIT_CLASS_UNSPECIFIED
-}
-
-func (x *AuditRow) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *AuditRow) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *AuditRow) GetTime() int64 {
-	if x != nil {
-		return x.Time
-	}
-	return 0
-}
-
-func (x *AuditRow) GetIdentity() string {
-	if x != nil {
-		return x.Identity
-	}
-	return ""
-}
-
-func (x *AuditRow) GetAction() string {
-	if x != nil {
-		return x.Action
-	}
-	return ""
-}
-
-func (x *AuditRow) GetSubject() string {
-	if x != nil {
-		return x.Subject
-	}
-	return ""
-}
-
-func (x *AuditRow) GetCode() Code {
-	if x != nil {
-		return x.Code
-	}
-	return Code_CODE_OK
-}
-
-func (x *AuditRow) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *AuditRow) GetDetail() string {
-	if x != nil {
-		return x.Detail
-	}
-	return ""
-}
-
-func (x *AuditRow) GetPreviousHash() []byte {
-	if x != nil {
-		return x.PreviousHash
-	}
-	return nil
-}
-
-func (x *AuditRow) GetHash() []byte {
-	if x != nil {
-		return x.Hash
-	}
-	return nil
-}
-
-func (x *AuditRow) GetCreateRevision() uint64 {
-	if x != nil {
-		return x.CreateRevision
-	}
-	return 0
-}
-
-func (x *AuditRow) GetModifyRevision() uint64 {
-	if x != nil {
-		return x.ModifyRevision
-	}
-	return 0
-}
-
 // SnapshotHeader is the first frame of a snapshot.
 type SnapshotHeader struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3437,7 +3119,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3449,7 +3131,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3462,7 +3144,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -3527,7 +3209,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3221,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3234,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotRecord) GetTable() uint32 {
@@ -3590,7 +3272,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3284,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3297,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -3655,7 +3337,7 @@ type SnapshotFrame struct {
 
 func (x *SnapshotFrame) Reset() {
 	*x = SnapshotFrame{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3349,7 @@ func (x *SnapshotFrame) String() string {
 func (*SnapshotFrame) ProtoMessage() {}
 
 func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3362,7 @@ func (x *SnapshotFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFrame.ProtoReflect.Descriptor instead.
 func (*SnapshotFrame) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotFrame) GetFrame() isSnapshotFrame_Frame {
@@ -3756,7 +3438,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3768,7 +3450,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_command_v1_rows_proto_msgTypes[30]
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3781,7 +3463,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeDrain) GetId() uint64 {
@@ -3810,6 +3492,86 @@ func (x *NodeDrain) GetForced() bool {
 		return x.Forced
 	}
 	return false
+}
+
+// RemovalRow records that an intercept was deleted, so that its owner can be
+// told why it ended. Only the most recent rows are kept.
+type RemovalRow struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	InterceptId string                 `protobuf:"bytes,1,opt,name=intercept_id,json=interceptId,proto3" json:"intercept_id,omitempty"`
+	// The SPIFFE URI of the user who deleted it. Empty if it ended otherwise.
+	Identity string `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
+	// The revision of the deletion.
+	Revision       uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateRevision uint64 `protobuf:"varint,4,opt,name=create_revision,json=createRevision,proto3" json:"create_revision,omitempty"`
+	ModifyRevision uint64 `protobuf:"varint,5,opt,name=modify_revision,json=modifyRevision,proto3" json:"modify_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RemovalRow) Reset() {
+	*x = RemovalRow{}
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovalRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovalRow) ProtoMessage() {}
+
+func (x *RemovalRow) ProtoReflect() protoreflect.Message {
+	mi := &file_trivet_command_v1_rows_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovalRow.ProtoReflect.Descriptor instead.
+func (*RemovalRow) Descriptor() ([]byte, []int) {
+	return file_trivet_command_v1_rows_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *RemovalRow) GetInterceptId() string {
+	if x != nil {
+		return x.InterceptId
+	}
+	return ""
+}
+
+func (x *RemovalRow) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *RemovalRow) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RemovalRow) GetCreateRevision() uint64 {
+	if x != nil {
+		return x.CreateRevision
+	}
+	return 0
+}
+
+func (x *RemovalRow) GetModifyRevision() uint64 {
+	if x != nil {
+		return x.ModifyRevision
+	}
+	return 0
 }
 
 var File_trivet_command_v1_rows_proto protoreflect.FileDescriptor
@@ -4063,7 +3825,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\fDedupeResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\xab\x02\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\xf7\x01\n" +
 	"\aMetaRow\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -4071,19 +3833,10 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"dedupe_key\x18\x02 \x01(\fR\tdedupeKey\x12#\n" +
 	"\rrestore_epoch\x18\x03 \x01(\x04R\frestoreEpoch\x12\x12\n" +
 	"\x04time\x18\x04 \x01(\x03R\x04time\x121\n" +
-	"\x06limits\x18\x05 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x122\n" +
-	"\x05audit\x18\x06 \x03(\v2\x1c.trivet.command.v1.AuditHeadR\x05audit\x12\x1f\n" +
+	"\x06limits\x18\x05 \x01(\v2\x19.trivet.command.v1.LimitsR\x06limits\x12\x1f\n" +
 	"\vsteady_time\x18\a \x01(\x03R\n" +
 	"steadyTime\x12!\n" +
-	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\xe6\x01\n" +
-	"\tAuditHead\x123\n" +
-	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04hash\x18\x03 \x01(\fR\x04hash\x12\x16\n" +
-	"\x06oldest\x18\x04 \x01(\x04R\x06oldest\x12\x1a\n" +
-	"\bexported\x18\x05 \x01(\x04R\bexported\x12\x18\n" +
-	"\adropped\x18\x06 \x01(\x04R\adropped\x12*\n" +
-	"\x11dropped_at_export\x18\a \x01(\x04R\x0fdroppedAtExport\"\x92\x03\n" +
+	"\fclock_offset\x18\f \x01(\x03R\vclockOffset\"\x92\x03\n" +
 	"\x06Limits\x122\n" +
 	"\x15sessions_per_identity\x18\x01 \x01(\rR\x13sessionsPerIdentity\x126\n" +
 	"\x17intercepts_per_identity\x18\x02 \x01(\rR\x15interceptsPerIdentity\x128\n" +
@@ -4139,23 +3892,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\tallow_env\x18\x10 \x01(\bR\ballowEnv\x12\x1f\n" +
 	"\vallow_files\x18\x11 \x01(\bR\n" +
 	"allowFiles\x12#\n" +
-	"\rallow_observe\x18\x12 \x01(\bR\fallowObserve\"\xbd\x03\n" +
-	"\bAuditRow\x123\n" +
-	"\x05class\x18\x01 \x01(\x0e2\x1d.trivet.command.v1.AuditClassR\x05class\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
-	"\x04time\x18\x04 \x01(\x03R\x04time\x12\x1a\n" +
-	"\bidentity\x18\x05 \x01(\tR\bidentity\x12\x16\n" +
-	"\x06action\x18\x06 \x01(\tR\x06action\x12\x18\n" +
-	"\asubject\x18\a \x01(\tR\asubject\x12+\n" +
-	"\x04code\x18\b \x01(\x0e2\x17.trivet.command.v1.CodeR\x04code\x12\x16\n" +
-	"\x06reason\x18\t \x01(\tR\x06reason\x12\x16\n" +
-	"\x06detail\x18\n" +
-	" \x01(\tR\x06detail\x12#\n" +
-	"\rprevious_hash\x18\v \x01(\fR\fpreviousHash\x12\x12\n" +
-	"\x04hash\x18\f \x01(\fR\x04hash\x12'\n" +
-	"\x0fcreate_revision\x18\r \x01(\x04R\x0ecreateRevision\x12'\n" +
-	"\x0fmodify_revision\x18\x0e \x01(\x04R\x0emodifyRevision\"\xdf\x01\n" +
+	"\rallow_observe\x18\x12 \x01(\bR\fallowObserve\"\xdf\x01\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -4181,7 +3918,14 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05grace\x18\x02 \x01(\x03R\x05grace\x12\x1a\n" +
 	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x16\n" +
-	"\x06forced\x18\x04 \x01(\bR\x06forced*\xef\x01\n" +
+	"\x06forced\x18\x04 \x01(\bR\x06forced\"\xb9\x01\n" +
+	"\n" +
+	"RemovalRow\x12!\n" +
+	"\fintercept_id\x18\x01 \x01(\tR\vinterceptId\x12\x1a\n" +
+	"\bidentity\x18\x02 \x01(\tR\bidentity\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12'\n" +
+	"\x0fcreate_revision\x18\x04 \x01(\x04R\x0ecreateRevision\x12'\n" +
+	"\x0fmodify_revision\x18\x05 \x01(\x04R\x0emodifyRevision*\xef\x01\n" +
 	"\x04Code\x12\v\n" +
 	"\aCODE_OK\x10\x00\x12\x19\n" +
 	"\x15CODE_INVALID_ARGUMENT\x10\x03\x12\x12\n" +
@@ -4218,13 +3962,7 @@ const file_trivet_command_v1_rows_proto_rawDesc = "" +
 	"\x1aWORKLOAD_STATE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18WORKLOAD_STATE_AVAILABLE\x10\x01\x12\x1e\n" +
 	"\x1aWORKLOAD_STATE_PROGRESSING\x10\x02\x12\x1a\n" +
-	"\x16WORKLOAD_STATE_FAILURE\x10\x03*v\n" +
-	"\n" +
-	"AuditClass\x12\x1b\n" +
-	"\x17AUDIT_CLASS_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14AUDIT_CLASS_SECURITY\x10\x01\x12\x16\n" +
-	"\x12AUDIT_CLASS_ACTION\x10\x02\x12\x19\n" +
-	"\x15AUDIT_CLASS_LIFECYCLE\x10\x03B*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
+	"\x16WORKLOAD_STATE_FAILURE\x10\x03B*Z(trivet/proto/trivet/command/v1;commandv1b\x06proto3"
 
 var (
 	file_trivet_command_v1_rows_proto_rawDescOnce sync.Once
@@ -4238,8 +3976,8 @@ func file_trivet_command_v1_rows_proto_rawDescGZIP() []byte {
 	return file_trivet_command_v1_rows_proto_rawDescData
 }
 
-var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_trivet_command_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_trivet_command_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(Code)(0),                  // 0: trivet.command.v1.Code
 	(SessionKind)(0),           // 1: trivet.command.v1.SessionKind
@@ -4247,94 +3985,88 @@ var file_trivet_command_v1_rows_proto_goTypes = []any{
 	(OwnerState)(0),            // 3: trivet.command.v1.OwnerState
 	(PodPhase)(0),              // 4: trivet.command.v1.PodPhase
 	(WorkloadState)(0),         // 5: trivet.command.v1.WorkloadState
-	(AuditClass)(0),            // 6: trivet.command.v1.AuditClass
-	(*SessionRow)(nil),         // 7: trivet.command.v1.SessionRow
-	(*InterceptRow)(nil),       // 8: trivet.command.v1.InterceptRow
-	(*NodeRow)(nil),            // 9: trivet.command.v1.NodeRow
-	(*HostedNamespace)(nil),    // 10: trivet.command.v1.HostedNamespace
-	(*StockAgent)(nil),         // 11: trivet.command.v1.StockAgent
-	(*Container)(nil),          // 12: trivet.command.v1.Container
-	(*ContainerPort)(nil),      // 13: trivet.command.v1.ContainerPort
-	(*Pod)(nil),                // 14: trivet.command.v1.Pod
-	(*WorkloadRow)(nil),        // 15: trivet.command.v1.WorkloadRow
-	(*KubernetesWorkload)(nil), // 16: trivet.command.v1.KubernetesWorkload
-	(*Route)(nil),              // 17: trivet.command.v1.Route
-	(*Service)(nil),            // 18: trivet.command.v1.Service
-	(*ServicePort)(nil),        // 19: trivet.command.v1.ServicePort
-	(*ConfigRow)(nil),          // 20: trivet.command.v1.ConfigRow
-	(*IdentityRow)(nil),        // 21: trivet.command.v1.IdentityRow
-	(*NodeScope)(nil),          // 22: trivet.command.v1.NodeScope
-	(*TokenRow)(nil),           // 23: trivet.command.v1.TokenRow
-	(*ServerRow)(nil),          // 24: trivet.command.v1.ServerRow
-	(*DedupeRow)(nil),          // 25: trivet.command.v1.DedupeRow
-	(*DedupeResult)(nil),       // 26: trivet.command.v1.DedupeResult
-	(*MetaRow)(nil),            // 27: trivet.command.v1.MetaRow
-	(*AuditHead)(nil),          // 28: trivet.command.v1.AuditHead
-	(*Limits)(nil),             // 29: trivet.command.v1.Limits
-	(*KeyRow)(nil),             // 30: trivet.command.v1.KeyRow
-	(*PolicyRow)(nil),          // 31: trivet.command.v1.PolicyRow
-	(*AuditRow)(nil),           // 32: trivet.command.v1.AuditRow
-	(*SnapshotHeader)(nil),     // 33: trivet.command.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),     // 34: trivet.command.v1.SnapshotRecord
-	(*SnapshotTrailer)(nil),    // 35: trivet.command.v1.SnapshotTrailer
-	(*SnapshotFrame)(nil),      // 36: trivet.command.v1.SnapshotFrame
-	(*NodeDrain)(nil),          // 37: trivet.command.v1.NodeDrain
-	nil,                        // 38: trivet.command.v1.InterceptRow.EnvironmentEntry
-	nil,                        // 39: trivet.command.v1.InterceptRow.MountsEntry
-	nil,                        // 40: trivet.command.v1.InterceptRow.HeadersEntry
-	nil,                        // 41: trivet.command.v1.InterceptRow.MetadataEntry
-	nil,                        // 42: trivet.command.v1.NodeRow.LabelsEntry
-	nil,                        // 43: trivet.command.v1.Container.EnvironmentEntry
-	(*ClientInfo)(nil),         // 44: trivet.command.v1.ClientInfo
-	(*AgentInfo)(nil),          // 45: trivet.command.v1.AgentInfo
-	(*InterceptSpec)(nil),      // 46: trivet.command.v1.InterceptSpec
-	(Disposition)(0),           // 47: trivet.command.v1.Disposition
-	(*PodReport)(nil),          // 48: trivet.command.v1.PodReport
+	(*SessionRow)(nil),         // 6: trivet.command.v1.SessionRow
+	(*InterceptRow)(nil),       // 7: trivet.command.v1.InterceptRow
+	(*NodeRow)(nil),            // 8: trivet.command.v1.NodeRow
+	(*HostedNamespace)(nil),    // 9: trivet.command.v1.HostedNamespace
+	(*StockAgent)(nil),         // 10: trivet.command.v1.StockAgent
+	(*Container)(nil),          // 11: trivet.command.v1.Container
+	(*ContainerPort)(nil),      // 12: trivet.command.v1.ContainerPort
+	(*Pod)(nil),                // 13: trivet.command.v1.Pod
+	(*WorkloadRow)(nil),        // 14: trivet.command.v1.WorkloadRow
+	(*KubernetesWorkload)(nil), // 15: trivet.command.v1.KubernetesWorkload
+	(*Route)(nil),              // 16: trivet.command.v1.Route
+	(*Service)(nil),            // 17: trivet.command.v1.Service
+	(*ServicePort)(nil),        // 18: trivet.command.v1.ServicePort
+	(*ConfigRow)(nil),          // 19: trivet.command.v1.ConfigRow
+	(*IdentityRow)(nil),        // 20: trivet.command.v1.IdentityRow
+	(*NodeScope)(nil),          // 21: trivet.command.v1.NodeScope
+	(*TokenRow)(nil),           // 22: trivet.command.v1.TokenRow
+	(*ServerRow)(nil),          // 23: trivet.command.v1.ServerRow
+	(*DedupeRow)(nil),          // 24: trivet.command.v1.DedupeRow
+	(*DedupeResult)(nil),       // 25: trivet.command.v1.DedupeResult
+	(*MetaRow)(nil),            // 26: trivet.command.v1.MetaRow
+	(*Limits)(nil),             // 27: trivet.command.v1.Limits
+	(*KeyRow)(nil),             // 28: trivet.command.v1.KeyRow
+	(*PolicyRow)(nil),          // 29: trivet.command.v1.PolicyRow
+	(*SnapshotHeader)(nil),     // 30: trivet.command.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),     // 31: trivet.command.v1.SnapshotRecord
+	(*SnapshotTrailer)(nil),    // 32: trivet.command.v1.SnapshotTrailer
+	(*SnapshotFrame)(nil),      // 33: trivet.command.v1.SnapshotFrame
+	(*NodeDrain)(nil),          // 34: trivet.command.v1.NodeDrain
+	(*RemovalRow)(nil),         // 35: trivet.command.v1.RemovalRow
+	nil,                        // 36: trivet.command.v1.InterceptRow.EnvironmentEntry
+	nil,                        // 37: trivet.command.v1.InterceptRow.MountsEntry
+	nil,                        // 38: trivet.command.v1.InterceptRow.HeadersEntry
+	nil,                        // 39: trivet.command.v1.InterceptRow.MetadataEntry
+	nil,                        // 40: trivet.command.v1.NodeRow.LabelsEntry
+	nil,                        // 41: trivet.command.v1.Container.EnvironmentEntry
+	(*ClientInfo)(nil),         // 42: trivet.command.v1.ClientInfo
+	(*AgentInfo)(nil),          // 43: trivet.command.v1.AgentInfo
+	(*InterceptSpec)(nil),      // 44: trivet.command.v1.InterceptSpec
+	(Disposition)(0),           // 45: trivet.command.v1.Disposition
+	(*PodReport)(nil),          // 46: trivet.command.v1.PodReport
 }
 var file_trivet_command_v1_rows_proto_depIdxs = []int32{
 	1,  // 0: trivet.command.v1.SessionRow.kind:type_name -> trivet.command.v1.SessionKind
-	44, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
-	45, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
+	42, // 1: trivet.command.v1.SessionRow.client:type_name -> trivet.command.v1.ClientInfo
+	43, // 2: trivet.command.v1.SessionRow.agent:type_name -> trivet.command.v1.AgentInfo
 	2,  // 3: trivet.command.v1.SessionRow.generation:type_name -> trivet.command.v1.Generation
-	46, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
-	47, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
+	44, // 4: trivet.command.v1.InterceptRow.spec:type_name -> trivet.command.v1.InterceptSpec
+	45, // 5: trivet.command.v1.InterceptRow.disposition:type_name -> trivet.command.v1.Disposition
 	3,  // 6: trivet.command.v1.InterceptRow.owner_state:type_name -> trivet.command.v1.OwnerState
-	38, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
-	39, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
-	40, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
-	41, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
-	48, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
-	42, // 12: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
-	37, // 13: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
-	11, // 14: trivet.command.v1.NodeRow.stock_agent:type_name -> trivet.command.v1.StockAgent
-	10, // 15: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
-	13, // 16: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
-	43, // 17: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
-	12, // 18: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
+	36, // 7: trivet.command.v1.InterceptRow.environment:type_name -> trivet.command.v1.InterceptRow.EnvironmentEntry
+	37, // 8: trivet.command.v1.InterceptRow.mounts:type_name -> trivet.command.v1.InterceptRow.MountsEntry
+	38, // 9: trivet.command.v1.InterceptRow.headers:type_name -> trivet.command.v1.InterceptRow.HeadersEntry
+	39, // 10: trivet.command.v1.InterceptRow.metadata:type_name -> trivet.command.v1.InterceptRow.MetadataEntry
+	46, // 11: trivet.command.v1.InterceptRow.pods:type_name -> trivet.command.v1.PodReport
+	40, // 12: trivet.command.v1.NodeRow.labels:type_name -> trivet.command.v1.NodeRow.LabelsEntry
+	34, // 13: trivet.command.v1.NodeRow.drain:type_name -> trivet.command.v1.NodeDrain
+	10, // 14: trivet.command.v1.NodeRow.stock_agent:type_name -> trivet.command.v1.StockAgent
+	9,  // 15: trivet.command.v1.NodeRow.hosted:type_name -> trivet.command.v1.HostedNamespace
+	12, // 16: trivet.command.v1.Container.ports:type_name -> trivet.command.v1.ContainerPort
+	41, // 17: trivet.command.v1.Container.environment:type_name -> trivet.command.v1.Container.EnvironmentEntry
+	11, // 18: trivet.command.v1.Pod.containers:type_name -> trivet.command.v1.Container
 	4,  // 19: trivet.command.v1.Pod.phase:type_name -> trivet.command.v1.PodPhase
-	14, // 20: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
-	16, // 21: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
+	13, // 20: trivet.command.v1.WorkloadRow.pods:type_name -> trivet.command.v1.Pod
+	15, // 21: trivet.command.v1.WorkloadRow.kubernetes:type_name -> trivet.command.v1.KubernetesWorkload
 	5,  // 22: trivet.command.v1.KubernetesWorkload.state:type_name -> trivet.command.v1.WorkloadState
-	12, // 23: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
-	18, // 24: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
-	19, // 25: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
-	17, // 26: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
-	22, // 27: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
-	26, // 28: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
-	29, // 29: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
-	28, // 30: trivet.command.v1.MetaRow.audit:type_name -> trivet.command.v1.AuditHead
-	6,  // 31: trivet.command.v1.AuditHead.class:type_name -> trivet.command.v1.AuditClass
-	6,  // 32: trivet.command.v1.AuditRow.class:type_name -> trivet.command.v1.AuditClass
-	0,  // 33: trivet.command.v1.AuditRow.code:type_name -> trivet.command.v1.Code
-	27, // 34: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
-	33, // 35: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
-	34, // 36: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
-	35, // 37: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
-	38, // [38:38] is the sub-list for method output_type
-	38, // [38:38] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	11, // 23: trivet.command.v1.KubernetesWorkload.containers:type_name -> trivet.command.v1.Container
+	17, // 24: trivet.command.v1.KubernetesWorkload.services:type_name -> trivet.command.v1.Service
+	18, // 25: trivet.command.v1.Service.ports:type_name -> trivet.command.v1.ServicePort
+	16, // 26: trivet.command.v1.Service.routes:type_name -> trivet.command.v1.Route
+	21, // 27: trivet.command.v1.IdentityRow.scope:type_name -> trivet.command.v1.NodeScope
+	25, // 28: trivet.command.v1.DedupeRow.results:type_name -> trivet.command.v1.DedupeResult
+	27, // 29: trivet.command.v1.MetaRow.limits:type_name -> trivet.command.v1.Limits
+	26, // 30: trivet.command.v1.SnapshotHeader.meta:type_name -> trivet.command.v1.MetaRow
+	30, // 31: trivet.command.v1.SnapshotFrame.header:type_name -> trivet.command.v1.SnapshotHeader
+	31, // 32: trivet.command.v1.SnapshotFrame.record:type_name -> trivet.command.v1.SnapshotRecord
+	32, // 33: trivet.command.v1.SnapshotFrame.trailer:type_name -> trivet.command.v1.SnapshotTrailer
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_trivet_command_v1_rows_proto_init() }
@@ -4343,7 +4075,7 @@ func file_trivet_command_v1_rows_proto_init() {
 		return
 	}
 	file_trivet_command_v1_sessions_proto_init()
-	file_trivet_command_v1_rows_proto_msgTypes[29].OneofWrappers = []any{
+	file_trivet_command_v1_rows_proto_msgTypes[27].OneofWrappers = []any{
 		(*SnapshotFrame_Header)(nil),
 		(*SnapshotFrame_Record)(nil),
 		(*SnapshotFrame_Trailer)(nil),
@@ -4353,8 +4085,8 @@ func file_trivet_command_v1_rows_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_command_v1_rows_proto_rawDesc), len(file_trivet_command_v1_rows_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   37,
+			NumEnums:      6,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

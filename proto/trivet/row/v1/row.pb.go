@@ -1516,116 +1516,6 @@ func (x *StatusResponse) GetProbedFiles() uint32 {
 	return 0
 }
 
-// PurgeRequest selects a module.
-type PurgeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The module name.
-	Module string `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
-	// Purge even if the export to PostgreSQL is behind.
-	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PurgeRequest) Reset() {
-	*x = PurgeRequest{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PurgeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PurgeRequest) ProtoMessage() {}
-
-func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
-func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *PurgeRequest) GetModule() string {
-	if x != nil {
-		return x.Module
-	}
-	return ""
-}
-
-func (x *PurgeRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-// PurgeResponse is the result of Purge.
-type PurgeResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of deleted rows.
-	Rows uint64 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
-	// The number of those that PostgreSQL had not confirmed.
-	Unexported    uint64 `protobuf:"varint,2,opt,name=unexported,proto3" json:"unexported,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PurgeResponse) Reset() {
-	*x = PurgeResponse{}
-	mi := &file_trivet_row_v1_row_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PurgeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PurgeResponse) ProtoMessage() {}
-
-func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_trivet_row_v1_row_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
-func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_trivet_row_v1_row_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *PurgeResponse) GetRows() uint64 {
-	if x != nil {
-		return x.Rows
-	}
-	return 0
-}
-
-func (x *PurgeResponse) GetUnexported() uint64 {
-	if x != nil {
-		return x.Unexported
-	}
-	return 0
-}
-
 var File_trivet_row_v1_row_proto protoreflect.FileDescriptor
 
 const file_trivet_row_v1_row_proto_rawDesc = "" +
@@ -1742,15 +1632,7 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\revents_failed\x18\x06 \x01(\x04R\feventsFailed\x12%\n" +
 	"\x0elosses_unknown\x18\a \x01(\bR\rlossesUnknown\x12\x12\n" +
 	"\x04rows\x18\b \x01(\x04R\x04rows\x12!\n" +
-	"\fprobed_files\x18\t \x01(\rR\vprobedFiles\"<\n" +
-	"\fPurgeRequest\x12\x16\n" +
-	"\x06module\x18\x01 \x01(\tR\x06module\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"C\n" +
-	"\rPurgeResponse\x12\x12\n" +
-	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x1e\n" +
-	"\n" +
-	"unexported\x18\x02 \x01(\x04R\n" +
-	"unexportedB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
+	"\fprobed_files\x18\t \x01(\rR\vprobedFilesB\"Z trivet/proto/trivet/row/v1;rowv1b\x06proto3"
 
 var (
 	file_trivet_row_v1_row_proto_rawDescOnce sync.Once
@@ -1764,7 +1646,7 @@ func file_trivet_row_v1_row_proto_rawDescGZIP() []byte {
 	return file_trivet_row_v1_row_proto_rawDescData
 }
 
-var file_trivet_row_v1_row_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_trivet_row_v1_row_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_trivet_row_v1_row_proto_goTypes = []any{
 	(*Column)(nil),                // 0: trivet.row.v1.Column
 	(*Row)(nil),                   // 1: trivet.row.v1.Row
@@ -1784,31 +1666,29 @@ var file_trivet_row_v1_row_proto_goTypes = []any{
 	(*Gap)(nil),                   // 15: trivet.row.v1.Gap
 	(*StatusRequest)(nil),         // 16: trivet.row.v1.StatusRequest
 	(*StatusResponse)(nil),        // 17: trivet.row.v1.StatusResponse
-	(*PurgeRequest)(nil),          // 18: trivet.row.v1.PurgeRequest
-	(*PurgeResponse)(nil),         // 19: trivet.row.v1.PurgeResponse
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
 }
 var file_trivet_row_v1_row_proto_depIdxs = []int32{
 	2,  // 0: trivet.row.v1.Row.values:type_name -> trivet.row.v1.Value
 	0,  // 1: trivet.row.v1.Block.columns:type_name -> trivet.row.v1.Column
 	1,  // 2: trivet.row.v1.Block.rows:type_name -> trivet.row.v1.Row
 	6,  // 3: trivet.row.v1.ModuleState.sinks:type_name -> trivet.row.v1.SinkState
-	20, // 4: trivet.row.v1.SinkState.lag:type_name -> google.protobuf.Duration
+	18, // 4: trivet.row.v1.SinkState.lag:type_name -> google.protobuf.Duration
 	4,  // 5: trivet.row.v1.WatchRequest.conditions:type_name -> trivet.row.v1.Condition
 	3,  // 6: trivet.row.v1.WatchResponse.block:type_name -> trivet.row.v1.Block
 	5,  // 7: trivet.row.v1.WatchResponse.state:type_name -> trivet.row.v1.ModuleState
 	11, // 8: trivet.row.v1.DescribeResponse.tables:type_name -> trivet.row.v1.Table
-	21, // 9: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
+	19, // 9: trivet.row.v1.DescribeResponse.time:type_name -> google.protobuf.Timestamp
 	0,  // 10: trivet.row.v1.Table.columns:type_name -> trivet.row.v1.Column
 	5,  // 11: trivet.row.v1.Table.state:type_name -> trivet.row.v1.ModuleState
-	21, // 12: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
+	19, // 12: trivet.row.v1.Table.start_time:type_name -> google.protobuf.Timestamp
 	4,  // 13: trivet.row.v1.ScanRequest.conditions:type_name -> trivet.row.v1.Condition
 	13, // 14: trivet.row.v1.ScanRequest.top:type_name -> trivet.row.v1.Top
 	3,  // 15: trivet.row.v1.ScanResponse.block:type_name -> trivet.row.v1.Block
 	15, // 16: trivet.row.v1.ScanResponse.gaps:type_name -> trivet.row.v1.Gap
-	21, // 17: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
-	21, // 18: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
+	19, // 17: trivet.row.v1.Gap.start_time:type_name -> google.protobuf.Timestamp
+	19, // 18: trivet.row.v1.Gap.end_time:type_name -> google.protobuf.Timestamp
 	5,  // 19: trivet.row.v1.StatusResponse.state:type_name -> trivet.row.v1.ModuleState
 	20, // [20:20] is the sub-list for method output_type
 	20, // [20:20] is the sub-list for method input_type
@@ -1840,7 +1720,7 @@ func file_trivet_row_v1_row_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_trivet_row_v1_row_proto_rawDesc), len(file_trivet_row_v1_row_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -182,10 +182,7 @@ func TestDebugTrace(t *testing.T) {
 			t.Errorf("%q: trace arguments (-want +got):\n%s", args, d)
 		}
 	}
-	out, stderr, code := fx.Run("debug", "trace", "--node-address", address, "--tracer", "function_graph", "--graph-function", "vfs_read", "--folded", "-")
-	if code != 0 || out != "vfs_read_[k] 2000\n" {
-		t.Errorf("exit %d, %s%s; want folded stacks", code, out, stderr)
-	}
+
 }
 
 func TestDebugKubeconfig(t *testing.T) {

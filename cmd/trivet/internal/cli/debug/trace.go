@@ -2,7 +2,6 @@ package debug
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -13,16 +12,11 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/internal/rows/callgraph"
-	"trivet/internal/rows/rowprint"
 	"trivet/internal/rpc/debugmd"
 	"trivet/internal/rpc/listing"
 	"trivet/proto/metropolis/debugapi"
 	"trivet/proto/metropolis/debugsvc"
 )
-
-// graphTracer is the only tracer whose output can become a profile.
-const graphTracer = "function_graph"
 
 // eventsOnly is the pseudo-tracer that enables trace events only.
 const eventsOnly = "events"
@@ -32,7 +26,6 @@ func newTraceCmd(t *debugTarget) *cobra.Command {
 	var events []string
 	var limit int
 	var duration time.Duration
-	var output rowprint.Options
 	cmd := &cobra.Command{
 		Use:   "trace",
 		Short: "Trace kernel functions and events on a node",
@@ -42,7 +35,7 @@ Streams ftrace output until interrupted, or until --for or --max-lines is
 reached.`,
 		Example: `  trivet debug trace --node node-1 --event sched:sched_process_exec --for 10s
   trivet debug trace --node node-1 --tracer function --function 'vfs_*' --max-lines 100
-  trivet debug trace --node node-1 --tracer function_graph --graph-function vfs_read --for 5s --pprof read.pb.gz`,
+  trivet debug trace --node node-1 --tracer function_graph --graph-function vfs_read --for 5s`,
 		Args: cli.NoArgs,
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
@@ -52,12 +45,6 @@ reached.`,
 				return render.Usagef("--function and --graph-function require --tracer").WithHint("use --tracer function or --tracer function_graph")
 			case req.Tracer == "" && len(events) == 0:
 				return render.Usagef("no function or event specified").WithHint("use --event or --tracer; see %q", cmd.CommandPath()+" --help")
-			}
-			if output.WantsProfile() && req.Tracer != graphTracer {
-				return render.Usagef("--pprof and --folded require a call graph").WithHint("use --tracer %s", graphTracer)
-			}
-			if err := output.CheckProfileFiles(t.a.Printer()); err != nil {
-				return err
 			}
 			return t.a.RequireStreamingFormat(cmd)
 		},
@@ -79,31 +66,18 @@ reached.`,
 			if err != nil {
 				return err
 			}
-			var calls callgraph.Graph
-			err = listing.ForEachMessage(stream, func(e *debugapi.TraceEvent) error {
-				if output.WantsProfile() {
-					calls.Add(e.GetRawLine())
-					return nil
-				}
+			return listing.ForEachMessage(stream, func(e *debugapi.TraceEvent) error {
 				return render.Object(t.a.Printer(), map[string]string{"line": e.GetRawLine()}, func(w io.Writer) error {
 					_, err := fmt.Fprintln(w, render.Clean(e.GetRawLine()))
 					return err
 				})
 			})
-			failed := err != nil && ctx.Err() == nil
-			if failed || !output.WantsProfile() {
-				return err
-			}
-			// Write the graph even after an interrupt.
-			profile, graphErr := calls.Profile()
-			return errors.Join(err, graphErr, output.SaveProfile(t.a.Printer(), profile))
 		}),
 	}
 	f := cmd.Flags()
 	f.StringVar(&req.Tracer, "tracer", "", "Kernel tracer `name`, such as function or function_graph")
 	f.StringArrayVar(&req.FunctionFilter, "function", nil, "Trace only functions that match this `pattern` (repeatable)")
 	f.StringArrayVar(&req.GraphFunctionFilter, "graph-function", nil, "Trace only this `function` and its callees (repeatable)")
-	output.AddProfileFlags(cmd.Flags())
 	f.StringArrayVar(&events, "event", nil, "Trace this `system:event` (repeatable)")
 	f.IntVar(&limit, "max-lines", 0, "Stop after `n` lines")
 	f.DurationVar(&duration, "for", 0, "Stop after this duration")

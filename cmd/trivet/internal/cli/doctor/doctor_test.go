@@ -1,13 +1,11 @@
 package doctor
 
 import (
-	"context"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
-	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/auth/pki"
 	"trivet/internal/auth/provision"
@@ -49,24 +47,6 @@ func TestUnavailableServers(t *testing.T) {
 	servers[0].Kill()
 	servers[1].Kill()
 	want(1, `"check":"address","level":"critical"`)
-}
-
-func TestLocalFindings(t *testing.T) {
-	fx := clitest.New(t, 1, WithLocalChecks(func(context.Context, *cli.App, bool) []Finding {
-		return []Finding{{Check: "namespace", Level: "skipped"}, {Check: "processes", Level: "critical", Hint: "allow it"}}
-	}))
-	clitest.Populate(fx)
-	if out, stderr, code := fx.Run("doctor"); code != 1 || !strings.Contains(stderr, "allow it") || strings.Contains(out, "namespace") {
-		t.Errorf("exit %d, want 1 and only the problem:\n%s%s", code, out, stderr)
-	}
-	// This machine is checked before it has a cluster.
-	delete(fx.Env, "TRIVET_CONFIG")
-	if out, stderr, code := fx.Run("doctor", "--all"); code != 3 || !strings.Contains(out, "namespace") {
-		t.Errorf("without a context: exit %d, want 3 and the findings:\n%s%s", code, out, stderr)
-	}
-	if _, stderr, code := fx.Run("doctor", "--hosts"); code != 1 || !strings.Contains(stderr, "Only this machine") {
-		t.Errorf("--hosts without a context: exit %d, want the verdict on this machine:\n%s", code, stderr)
-	}
 }
 
 func TestOwnCertificate(t *testing.T) {

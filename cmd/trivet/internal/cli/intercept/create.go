@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +19,9 @@ import (
 	"trivet/local/dockercmd"
 	"trivet/local/session"
 )
+
+// socketTimeout limits one exchange with an intercept process.
+const socketTimeout = 2 * time.Second
 
 const sessionUsage = "to join: trivet exec -- COMMAND; to stop: trivet stop"
 

@@ -56,6 +56,7 @@ type eventView struct {
 	Reason     string           `json:"reason,omitempty"`
 	Connection uint64           `json:"connection,omitempty"`
 	From       string           `json:"from,omitempty"`
+	Route      string           `json:"route,omitempty"`
 	Method     string           `json:"method,omitempty"`
 	Path       string           `json:"path,omitempty"`
 	Status     int              `json:"status,omitempty"`
@@ -187,7 +188,8 @@ func (r *reporter) event(e client.Event) {
 	}
 	v := eventView{
 		Event: e.Kind, Time: e.Time.UTC(), Intercept: e.Intercept, Server: e.Server, Address: e.Address,
-		Message: render.Clean(e.Message), Hint: e.Hint, Reason: errs.Reason(e.Err), Connection: e.ID, Count: e.Count, Missed: e.Missed,
+		Message: render.Clean(e.Message), Hint: e.Hint, Reason: errs.Reason(e.Err), Connection: e.ID, Route: e.Route,
+		Count: e.Count, Missed: e.Missed,
 	}
 	if e.From.IsValid() {
 		v.From = e.From.String()

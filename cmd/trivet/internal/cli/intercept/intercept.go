@@ -119,7 +119,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Use:   "intercept",
 		Short: "Redirect a workload's traffic to this machine",
 	})
-	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWatchCmd(a), newWhyCmd(a), newConnectionsCmd(a))
+	intercept.AddCommand(newCreateCmd(a), newListCmd(a), newGetCmd(a), newDeleteCmd(a), newWhyCmd(a))
 	return intercept
 }
 

@@ -286,21 +286,20 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 	records.Add(s.ID())
 	rt.report.onRenewed = func() { records.Add(s.ID()) }
 	if err := rt.serveLocalAPI(store, specs); err != nil {
-		rt.Warn(fmt.Errorf("'trivet requests', 'trivet ui' and 'trivet intercept connections' will not work with this intercept: %w", err))
+		rt.Warn(fmt.Errorf("'trivet requests' and 'trivet ui' will not work with this intercept: %w", err))
 	}
 	// The session closes first, so that its last requests are saved.
 	rt.Defer(func() { records.Release(rt.report.closeSession(s)) })
 	return nil
 }
 
-// serveLocalAPI offers the session's connections and requests to the user's other commands.
+// serveLocalAPI offers the session's requests to the user's other commands.
 func (rt *Runtime) serveLocalAPI(store *capture.Store, specs []client.InterceptSpec) error {
 	dir, err := rt.app.StateDir()
 	if err != nil {
 		return err
 	}
 	mux := http.NewServeMux()
-	serveConnections(mux, rt.Session)
 	stopInspector := inspector.Register(mux, inspector.Config{
 		StateDir: dir, Store: store, Origins: rt.Session.Origins, Warn: rt.Warn,
 		Intercepts: render.Map(specs, func(s client.InterceptSpec) string { return s.Name }),

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/console/modview"
 	modulev1 "trivet/proto/trivet/module/v1"
 )
 

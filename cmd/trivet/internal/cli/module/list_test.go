@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"trivet/console/modview"
+	"trivet/client/modview"
 	"trivet/internal/render"
 	modulev1 "trivet/proto/trivet/module/v1"
 )

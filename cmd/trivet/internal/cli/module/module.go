@@ -37,7 +37,7 @@ func NewCommand(a *cli.App, check CheckFunc) *cobra.Command {
 	cmd.AddCommand(newInitCmd(a), newBuiltinsCmd(a), newBuildCmd(a), newInspectCmd(a), newKeyCmd(a), newSignCmd(a), newVerifyCmd(a, check),
 		newPushCmd(a), newDeployCmd(a), newUndeployCmd(a), newListCmd(a),
 		newRollbackCmd(a), newPauseCmd(a), newResumeCmd(a), newAbortCmd(a),
-		newRetryCmd(a), newDeleteCmd(a), newPurgeCmd(a),
+		newRetryCmd(a), newDeleteCmd(a),
 		newWatchCmd(a), newQueryCmd(a), newProfileCmd(a), newHistogramCmd(a), newStatusCmd(a))
 	return cmd
 }

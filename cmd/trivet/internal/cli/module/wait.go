@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 	"trivet/internal/retry"
 	modulev1 "trivet/proto/trivet/module/v1"

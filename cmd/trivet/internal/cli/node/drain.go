@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/console/nodeview"
 	"trivet/internal/errs"
+	"trivet/internal/nodeview"
 	"trivet/internal/render"
 	"trivet/internal/retry"
 	"trivet/internal/rpc/listing"
@@ -75,7 +75,7 @@ func awaitDrain(q cli.Request, name string) (*operatorv1.NodeDrain, error) {
 		}
 		switch i := slices.IndexFunc(nodes, func(n *operatorv1.Node) bool { return n.GetName() == name }); {
 		case i < 0 || nodes[i].GetDrain() == nil:
-			return nil, errs.Errorf(codes.Aborted, "node %s was undrained or deleted meanwhile", name).WithHint("see `trivet audit list`")
+			return nil, errs.Errorf(codes.Aborted, "node %s was undrained or deleted meanwhile", name).WithHint("the servers' audit log names the user")
 		case nodes[i].GetDrain().GetComplete():
 			return nodes[i].GetDrain(), nil
 		case nodes[i].GetConnected():

@@ -5,7 +5,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/console/nodeview"
+	"trivet/internal/nodeview"
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
 	operatorv1 "trivet/proto/trivet/operator/v1"

@@ -14,14 +14,15 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"trivet/client/modview"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/console"
-	"trivet/console/flamegraph"
-	"trivet/console/modview"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/rows/flamegraph"
 	"trivet/internal/rows/rowprint"
 	"trivet/internal/rows/stackprof"
+	"trivet/local/browser"
+	"trivet/local/profiling"
 	profilev1 "trivet/proto/trivet/profile/v1"
 )
 
@@ -76,8 +77,8 @@ operator or debug role.`,
 	f.StringVar(&c.req.Pod, "pod", "", "Sample only the workload's pod with this `name`")
 	f.StringArrayVar(&c.nodes, "node", nil, "Sample only on this `node` (repeatable); without --workload, all its processes")
 	f.Uint32Var(&c.req.Pid, "pid", 0, "Sample only the node's process with this `ID`")
-	f.DurationVar(&c.duration, "for", modview.ProfileDuration, "Sample for this `duration`, up to 5m")
-	f.Uint32Var(&c.req.Hertz, "rate", modview.ProfileHertz, "Take this `number` of samples for each second of CPU time, up to 99")
+	f.DurationVar(&c.duration, "for", profiling.ProfileDuration, "Sample for this `duration`, up to 5m")
+	f.Uint32Var(&c.req.Hertz, "rate", profiling.ProfileHertz, "Take this `number` of samples for each second of CPU time, up to 99")
 	f.StringVar(&c.html, "html", "", "Write a flame graph to this `file`")
 	c.files.AddProfileFlags(f)
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
@@ -144,7 +145,7 @@ func (c *command) run(ctx context.Context) error {
 	return nil
 }
 
-func (c *command) record(ctx context.Context, out *render.Printer) (*modview.Recording, error) {
+func (c *command) record(ctx context.Context, out *render.Printer) (*profiling.Recording, error) {
 	selected, err := c.app.Context()
 	if err != nil {
 		return nil, err
@@ -165,10 +166,10 @@ func (c *command) record(ctx context.Context, out *render.Printer) (*modview.Rec
 	}
 	ctx, cancel = c.app.TimeoutOr(ctx, c.duration+modview.ScanTimeout+time.Minute)
 	defer cancel()
-	return modview.RecordProfile(ctx, modview.NewReader(pool, c.nodes, "trivet "+strings.Join(c.app.Args, " ")), &c.req)
+	return profiling.RecordProfile(ctx, modview.NewReader(pool, c.nodes, "trivet "+strings.Join(c.app.Args, " ")), &c.req)
 }
 
-func writeFunctions(out *render.Printer, r *modview.Recording) error {
+func writeFunctions(out *render.Printer, r *profiling.Recording) error {
 	functions := r.Functions
 	if len(functions) == 0 {
 		return nil
@@ -185,7 +186,7 @@ func writeFunctions(out *render.Printer, r *modview.Recording) error {
 }
 
 // save writes the files that the flags name, or else a temporary flame graph.
-func (c *command) save(out *render.Printer, r *modview.Recording) error {
+func (c *command) save(out *render.Printer, r *profiling.Recording) error {
 	named := c.html != "" || c.files.WantsProfile()
 	switch {
 	case r.Samples == 0 && named:
@@ -216,8 +217,8 @@ func (c *command) save(out *render.Printer, r *modview.Recording) error {
 	out.Notef("Flame graph: %s", f.Name())
 	if !named && out.Width > 0 {
 		// Without a browser, the user has the name of the file.
-		if browser, err := console.OpenCommand(f.Name(), c.app.Getenv); err == nil && browser.Start() == nil {
-			_ = browser.Process.Release()
+		if open, err := browser.OpenCommand(f.Name(), c.app.Getenv); err == nil && open.Start() == nil {
+			_ = open.Process.Release()
 		}
 	}
 	return nil

@@ -146,7 +146,7 @@ func newShowCmd(a *cli.App) *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().BoolVar(&reveal, "reveal", false, "Show credentials instead of placeholders, and decode JSON Web Tokens")
+	cmd.Flags().BoolVar(&reveal, "reveal", false, "Show credentials instead of placeholders")
 	cmd.Flags().BoolVar(&curl, "curl", false, "Print the request as a curl command")
 	return cmd
 }
@@ -216,7 +216,7 @@ func replay(ctx context.Context, a *cli.App, h *inspector.History, original, add
 	if address != "" {
 		return h.ReplayTo(ctx, original, address)
 	}
-	id, err := h.Replay(ctx, original, nil)
+	id, err := h.Replay(ctx, original)
 	if err != nil {
 		return d, err
 	}

@@ -2,7 +2,6 @@ package requests
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -100,21 +99,15 @@ type messageView struct {
 	Headers  []fieldView `json:"headers"`
 	Trailers []fieldView `json:"trailers,omitempty"`
 	// Size counts the body's bytes on the wire. Body and BodyBase64 are decompressed.
-	Size       uint64      `json:"size"`
-	Body       string      `json:"body,omitempty"`
-	BodyBase64 []byte      `json:"bodyBase64,omitempty"`
-	Tokens     []tokenView `json:"tokens,omitempty"`
-	Notes      []string    `json:"notes,omitempty"`
+	Size       uint64   `json:"size"`
+	Body       string   `json:"body,omitempty"`
+	BodyBase64 []byte   `json:"bodyBase64,omitempty"`
+	Notes      []string `json:"notes,omitempty"`
 }
 
 type fieldView struct {
 	Name  string `json:"name"`
 	Value string `json:"value"`
-}
-
-type tokenView struct {
-	Header json.RawMessage `json:"header"`
-	Claims json.RawMessage `json:"claims"`
 }
 
 func newDetailView(d inspector.Detail) detailView {
@@ -131,7 +124,6 @@ func newMessageView(m inspector.Message) messageView {
 	} else {
 		v.BodyBase64 = []byte(m.Content)
 	}
-	v.Tokens = render.Map(m.Tokens, func(t inspector.Token) tokenView { return tokenView{[]byte(t.Header), []byte(t.Claims)} })
 	return v
 }
 
@@ -191,13 +183,6 @@ func appendMessage(lines []string, m inspector.Message) []string {
 	if len(m.Trailer) > 0 {
 		addParagraph()
 		addFields(m.Trailer)
-	}
-	for _, t := range m.Tokens {
-		title := "JSON Web Token, not verified"
-		if !t.Expires.IsZero() {
-			title += ", valid until " + t.Expires.Local().Format(time.DateTime)
-		}
-		addParagraph(title+":", t.Header, t.Claims)
 	}
 	for _, note := range m.Notes {
 		addParagraph("(" + note + ")")

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"trivet/client/modview"
 	"trivet/client/rows/requeststats"
-	"trivet/console/modview"
 	"trivet/internal/render"
 )
 

@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"trivet/client/modview"
 	"trivet/client/rows/requeststats"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/console"
-	"trivet/console/modview"
 	"trivet/internal/retry"
 )
 

@@ -15,7 +15,6 @@ import (
 	"trivet/console"
 	"trivet/console/apppages"
 	"trivet/console/clusterpages"
-	"trivet/console/debugpages"
 	"trivet/console/modulepages"
 	"trivet/console/requestpages"
 	"trivet/internal/errs"
@@ -29,7 +28,6 @@ func newSections(a *cli.App) []console.Section {
 		clusterpages.New(a.Flags.Namespace),
 		requestpages.New(a.StateDir, func() (catch.Config, error) { return configureCatch(a) }),
 		modulepages.New(),
-		debugpages.New(),
 	}
 }
 
@@ -39,10 +37,10 @@ func configureCatch(a *cli.App) (catch.Config, error) {
 	return catch.Config{Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID()}, cmp.Or(contextErr, dirErr)
 }
 
-// Serve connects to the selected cluster and serves the console on a loopback port, or a
-// free one if port is 0, until ctx is done. It calls ready once the port is open.
-func Serve(ctx context.Context, a *cli.App, port int, ready func(*console.Server)) error {
-	return serve(ctx, a, console.Config{Port: port}, ready)
+// Serve connects to the selected cluster and serves the console on a free loopback port
+// until ctx is done. It calls ready with a login link once the port is open.
+func Serve(ctx context.Context, a *cli.App, ready func(link string)) error {
+	return serve(ctx, a, console.Config{}, func(s *console.Server) { ready(s.NewLink("")) })
 }
 
 // serve is like [Serve] with a configuration that only says where to listen.

@@ -21,7 +21,7 @@ func NewCommand(a *cli.App) *cobra.Command {
 		Short: "Open the web console",
 		Long: `Serve the web console on 127.0.0.1 until interrupted, and open it in a browser.
 
-The console shows a map of your services, their requests, logs and profiles,
+The console shows a map of your services, their requests and profiles,
 intercepts, modules and the cluster. It uses your credentials and can do only
 what your role allows.
 
@@ -32,14 +32,14 @@ has a button that prints a new link.`,
   trivet ui --no-open --port 7500   # for ssh -L 7500:127.0.0.1:7500`,
 		Args: cobra.MaximumNArgs(1),
 		ValidArgsFunction: cli.CompleteValues(
-			"map", "workloads", "intercepts", "requests", "modules", "sql", "logs", "traces", "cluster", "nodes", "doctor", "access", "audit", "actors",
+			"map", "workloads", "intercepts", "requests", "modules", "sql", "cluster", "nodes", "doctor", "actors",
 		),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			page, err := parsePage(args)
 			if err != nil {
 				return err
 			}
-			return Serve(cmd.Context(), a, int(port), func(s *console.Server) {
+			return serve(cmd.Context(), a, console.Config{Port: int(port)}, func(s *console.Server) {
 				printLink(a, s.NewLink(page))
 				a.Printer().Notef("The link works once, within %.0f minutes. Press Ctrl-C to stop the console.", console.LinkLifetime.Minutes())
 				if !noOpen {

@@ -50,8 +50,6 @@ const (
 	Operator_GetAuthority_FullMethodName       = "/trivet.operator.v1.Operator/GetAuthority"
 	Operator_GetRevocations_FullMethodName     = "/trivet.operator.v1.Operator/GetRevocations"
 	Operator_RotateAuthority_FullMethodName    = "/trivet.operator.v1.Operator/RotateAuthority"
-	Operator_ListAudit_FullMethodName          = "/trivet.operator.v1.Operator/ListAudit"
-	Operator_MarkAuditExported_FullMethodName  = "/trivet.operator.v1.Operator/MarkAuditExported"
 	Operator_Collect_FullMethodName            = "/trivet.operator.v1.Operator/Collect"
 	Operator_GetActors_FullMethodName          = "/trivet.operator.v1.Operator/GetActors"
 	Operator_Profile_FullMethodName            = "/trivet.operator.v1.Operator/Profile"
@@ -141,11 +139,6 @@ type OperatorClient interface {
 	// RotateAuthority activates a new issuing CA. An empty request rotates the
 	// seal key instead.
 	RotateAuthority(ctx context.Context, in *v1.RotateAuthorityRequest, opts ...grpc.CallOption) (*v1.RotateAuthorityResponse, error)
-	// ListAudit streams audit records and the chain heads needed to verify them.
-	ListAudit(ctx context.Context, in *v1.ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ListAuditResponse], error)
-	// MarkAuditExported records that audit records were saved elsewhere, so that
-	// their eviction raises no alarm. It also clears the alarm for earlier losses.
-	MarkAuditExported(ctx context.Context, in *v1.MarkAuditExportedRequest, opts ...grpc.CallOption) (*v1.MarkAuditExportedResponse, error)
 	// Collect streams the server's files for a support bundle.
 	Collect(ctx context.Context, in *v1.CollectRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.CollectResponse], error)
 	// GetActors returns the leader's actor supervision tree.
@@ -497,38 +490,9 @@ func (c *operatorClient) RotateAuthority(ctx context.Context, in *v1.RotateAutho
 	return out, nil
 }
 
-func (c *operatorClient) ListAudit(ctx context.Context, in *v1.ListAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ListAuditResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[3], Operator_ListAudit_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[v1.ListAuditRequest, v1.ListAuditResponse]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Operator_ListAuditClient = grpc.ServerStreamingClient[v1.ListAuditResponse]
-
-func (c *operatorClient) MarkAuditExported(ctx context.Context, in *v1.MarkAuditExportedRequest, opts ...grpc.CallOption) (*v1.MarkAuditExportedResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.MarkAuditExportedResponse)
-	err := c.cc.Invoke(ctx, Operator_MarkAuditExported_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *operatorClient) Collect(ctx context.Context, in *v1.CollectRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.CollectResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[4], Operator_Collect_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[3], Operator_Collect_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -557,7 +521,7 @@ func (c *operatorClient) GetActors(ctx context.Context, in *v1.GetActorsRequest,
 
 func (c *operatorClient) Profile(ctx context.Context, in *v1.ProfileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ProfileChunk], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[5], Operator_Profile_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[4], Operator_Profile_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -712,11 +676,6 @@ type OperatorServer interface {
 	// RotateAuthority activates a new issuing CA. An empty request rotates the
 	// seal key instead.
 	RotateAuthority(context.Context, *v1.RotateAuthorityRequest) (*v1.RotateAuthorityResponse, error)
-	// ListAudit streams audit records and the chain heads needed to verify them.
-	ListAudit(*v1.ListAuditRequest, grpc.ServerStreamingServer[v1.ListAuditResponse]) error
-	// MarkAuditExported records that audit records were saved elsewhere, so that
-	// their eviction raises no alarm. It also clears the alarm for earlier losses.
-	MarkAuditExported(context.Context, *v1.MarkAuditExportedRequest) (*v1.MarkAuditExportedResponse, error)
 	// Collect streams the server's files for a support bundle.
 	Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error
 	// GetActors returns the leader's actor supervision tree.
@@ -836,12 +795,6 @@ func (UnimplementedOperatorServer) GetRevocations(context.Context, *v1.GetRevoca
 }
 func (UnimplementedOperatorServer) RotateAuthority(context.Context, *v1.RotateAuthorityRequest) (*v1.RotateAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateAuthority not implemented")
-}
-func (UnimplementedOperatorServer) ListAudit(*v1.ListAuditRequest, grpc.ServerStreamingServer[v1.ListAuditResponse]) error {
-	return status.Error(codes.Unimplemented, "method ListAudit not implemented")
-}
-func (UnimplementedOperatorServer) MarkAuditExported(context.Context, *v1.MarkAuditExportedRequest) (*v1.MarkAuditExportedResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method MarkAuditExported not implemented")
 }
 func (UnimplementedOperatorServer) Collect(*v1.CollectRequest, grpc.ServerStreamingServer[v1.CollectResponse]) error {
 	return status.Error(codes.Unimplemented, "method Collect not implemented")
@@ -1406,35 +1359,6 @@ func _Operator_RotateAuthority_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Operator_ListAudit_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(v1.ListAuditRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(OperatorServer).ListAudit(m, &grpc.GenericServerStream[v1.ListAuditRequest, v1.ListAuditResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Operator_ListAuditServer = grpc.ServerStreamingServer[v1.ListAuditResponse]
-
-func _Operator_MarkAuditExported_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.MarkAuditExportedRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(OperatorServer).MarkAuditExported(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Operator_MarkAuditExported_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(OperatorServer).MarkAuditExported(ctx, req.(*v1.MarkAuditExportedRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Operator_Collect_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(v1.CollectRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1699,10 +1623,6 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Operator_RotateAuthority_Handler,
 		},
 		{
-			MethodName: "MarkAuditExported",
-			Handler:    _Operator_MarkAuditExported_Handler,
-		},
-		{
 			MethodName: "GetActors",
 			Handler:    _Operator_GetActors_Handler,
 		},
@@ -1746,11 +1666,6 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "RestoreSnapshot",
 			Handler:       _Operator_RestoreSnapshot_Handler,
 			ClientStreams: true,
-		},
-		{
-			StreamName:    "ListAudit",
-			Handler:       _Operator_ListAudit_Handler,
-			ServerStreams: true,
 		},
 		{
 			StreamName:    "Collect",

@@ -27,39 +27,34 @@ var File_trivet_row_v1_rowsvc_row_service_proto protoreflect.FileDescriptor
 
 const file_trivet_row_v1_rowsvc_row_service_proto_rawDesc = "" +
 	"\n" +
-	"&trivet/row/v1/rowsvc/row_service.proto\x12\rtrivet.row.v1\x1a\x17trivet/row/v1/row.proto2\xe7\x02\n" +
+	"&trivet/row/v1/rowsvc/row_service.proto\x12\rtrivet.row.v1\x1a\x17trivet/row/v1/row.proto2\xa3\x02\n" +
 	"\x04Rows\x12D\n" +
 	"\x05Watch\x12\x1b.trivet.row.v1.WatchRequest\x1a\x1c.trivet.row.v1.WatchResponse0\x01\x12K\n" +
 	"\bDescribe\x12\x1e.trivet.row.v1.DescribeRequest\x1a\x1f.trivet.row.v1.DescribeResponse\x12A\n" +
 	"\x04Scan\x12\x1a.trivet.row.v1.ScanRequest\x1a\x1b.trivet.row.v1.ScanResponse0\x01\x12E\n" +
-	"\x06Status\x12\x1c.trivet.row.v1.StatusRequest\x1a\x1d.trivet.row.v1.StatusResponse\x12B\n" +
-	"\x05Purge\x12\x1b.trivet.row.v1.PurgeRequest\x1a\x1c.trivet.row.v1.PurgeResponseB*Z(trivet/proto/trivet/row/v1/rowsvc;rowsvcb\x06proto3"
+	"\x06Status\x12\x1c.trivet.row.v1.StatusRequest\x1a\x1d.trivet.row.v1.StatusResponseB*Z(trivet/proto/trivet/row/v1/rowsvc;rowsvcb\x06proto3"
 
 var file_trivet_row_v1_rowsvc_row_service_proto_goTypes = []any{
 	(*v1.WatchRequest)(nil),     // 0: trivet.row.v1.WatchRequest
 	(*v1.DescribeRequest)(nil),  // 1: trivet.row.v1.DescribeRequest
 	(*v1.ScanRequest)(nil),      // 2: trivet.row.v1.ScanRequest
 	(*v1.StatusRequest)(nil),    // 3: trivet.row.v1.StatusRequest
-	(*v1.PurgeRequest)(nil),     // 4: trivet.row.v1.PurgeRequest
-	(*v1.WatchResponse)(nil),    // 5: trivet.row.v1.WatchResponse
-	(*v1.DescribeResponse)(nil), // 6: trivet.row.v1.DescribeResponse
-	(*v1.ScanResponse)(nil),     // 7: trivet.row.v1.ScanResponse
-	(*v1.StatusResponse)(nil),   // 8: trivet.row.v1.StatusResponse
-	(*v1.PurgeResponse)(nil),    // 9: trivet.row.v1.PurgeResponse
+	(*v1.WatchResponse)(nil),    // 4: trivet.row.v1.WatchResponse
+	(*v1.DescribeResponse)(nil), // 5: trivet.row.v1.DescribeResponse
+	(*v1.ScanResponse)(nil),     // 6: trivet.row.v1.ScanResponse
+	(*v1.StatusResponse)(nil),   // 7: trivet.row.v1.StatusResponse
 }
 var file_trivet_row_v1_rowsvc_row_service_proto_depIdxs = []int32{
 	0, // 0: trivet.row.v1.Rows.Watch:input_type -> trivet.row.v1.WatchRequest
 	1, // 1: trivet.row.v1.Rows.Describe:input_type -> trivet.row.v1.DescribeRequest
 	2, // 2: trivet.row.v1.Rows.Scan:input_type -> trivet.row.v1.ScanRequest
 	3, // 3: trivet.row.v1.Rows.Status:input_type -> trivet.row.v1.StatusRequest
-	4, // 4: trivet.row.v1.Rows.Purge:input_type -> trivet.row.v1.PurgeRequest
-	5, // 5: trivet.row.v1.Rows.Watch:output_type -> trivet.row.v1.WatchResponse
-	6, // 6: trivet.row.v1.Rows.Describe:output_type -> trivet.row.v1.DescribeResponse
-	7, // 7: trivet.row.v1.Rows.Scan:output_type -> trivet.row.v1.ScanResponse
-	8, // 8: trivet.row.v1.Rows.Status:output_type -> trivet.row.v1.StatusResponse
-	9, // 9: trivet.row.v1.Rows.Purge:output_type -> trivet.row.v1.PurgeResponse
-	5, // [5:10] is the sub-list for method output_type
-	0, // [0:5] is the sub-list for method input_type
+	4, // 4: trivet.row.v1.Rows.Watch:output_type -> trivet.row.v1.WatchResponse
+	5, // 5: trivet.row.v1.Rows.Describe:output_type -> trivet.row.v1.DescribeResponse
+	6, // 6: trivet.row.v1.Rows.Scan:output_type -> trivet.row.v1.ScanResponse
+	7, // 7: trivet.row.v1.Rows.Status:output_type -> trivet.row.v1.StatusResponse
+	4, // [4:8] is the sub-list for method output_type
+	0, // [0:4] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name

@@ -26,7 +26,6 @@ const (
 	Rows_Describe_FullMethodName = "/trivet.row.v1.Rows/Describe"
 	Rows_Scan_FullMethodName     = "/trivet.row.v1.Rows/Scan"
 	Rows_Status_FullMethodName   = "/trivet.row.v1.Rows/Status"
-	Rows_Purge_FullMethodName    = "/trivet.row.v1.Rows/Purge"
 )
 
 // RowsClient is the client API for Rows service.
@@ -55,8 +54,6 @@ type RowsClient interface {
 	// Status returns a module's state and counters. An unknown module is reported as
 	// not running, with zero counters. Observers may not call it.
 	Status(ctx context.Context, in *v1.StatusRequest, opts ...grpc.CallOption) (*v1.StatusResponse, error)
-	// Purge deletes a module's stored rows. It requires the operator role.
-	Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grpc.CallOption) (*v1.PurgeResponse, error)
 }
 
 type rowsClient struct {
@@ -125,16 +122,6 @@ func (c *rowsClient) Status(ctx context.Context, in *v1.StatusRequest, opts ...g
 	return out, nil
 }
 
-func (c *rowsClient) Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grpc.CallOption) (*v1.PurgeResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(v1.PurgeResponse)
-	err := c.cc.Invoke(ctx, Rows_Purge_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // RowsServer is the server API for Rows service.
 // All implementations must embed UnimplementedRowsServer
 // for forward compatibility.
@@ -161,8 +148,6 @@ type RowsServer interface {
 	// Status returns a module's state and counters. An unknown module is reported as
 	// not running, with zero counters. Observers may not call it.
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
-	// Purge deletes a module's stored rows. It requires the operator role.
-	Purge(context.Context, *v1.PurgeRequest) (*v1.PurgeResponse, error)
 	mustEmbedUnimplementedRowsServer()
 }
 
@@ -184,9 +169,6 @@ func (UnimplementedRowsServer) Scan(*v1.ScanRequest, grpc.ServerStreamingServer[
 }
 func (UnimplementedRowsServer) Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
-}
-func (UnimplementedRowsServer) Purge(context.Context, *v1.PurgeRequest) (*v1.PurgeResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedRowsServer) mustEmbedUnimplementedRowsServer() {}
 func (UnimplementedRowsServer) testEmbeddedByValue()              {}
@@ -267,24 +249,6 @@ func _Rows_Status_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Rows_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(v1.PurgeRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(RowsServer).Purge(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Rows_Purge_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(RowsServer).Purge(ctx, req.(*v1.PurgeRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Rows_ServiceDesc is the grpc.ServiceDesc for Rows service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -299,10 +263,6 @@ var Rows_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _Rows_Status_Handler,
-		},
-		{
-			MethodName: "Purge",
-			Handler:    _Rows_Purge_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

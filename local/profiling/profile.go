@@ -1,4 +1,6 @@
-package modview
+// Package profiling records a CPU profile on the nodes and merges the results, for both the CLI
+// and the console.
+package profiling
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package modview
+package profiling
 
 import (
 	"fmt"

@@ -1,0 +1,51 @@
+package fsm
+
+import commandv1 "trivet/proto/trivet/command/v1"
+
+// maxRemovals is the number of deleted intercepts that are remembered. A connected owner
+// asks at once; one that asks too late gets a less specific message.
+const maxRemovals = 256
+
+var removalKind = &kind[*commandv1.RemovalRow]{
+	id:     TableRemovals,
+	tag:    byte(TableRemovals),
+	newRow: func() *commandv1.RemovalRow { return new(commandv1.RemovalRow) },
+	key:    removalKey,
+	encode: func(e *encoder, row *commandv1.RemovalRow) { e.message(row.ProtoReflect()) },
+	stamp: func(row *commandv1.RemovalRow, create, modify uint64) {
+		row.CreateRevision, row.ModifyRevision = create, modify
+	},
+	revisions: func(row *commandv1.RemovalRow) (create, modify uint64) {
+		return row.GetCreateRevision(), row.GetModifyRevision()
+	},
+	silent: true,
+}
+
+// removalKey sorts the rows from the oldest to the newest.
+func removalKey(row *commandv1.RemovalRow) string {
+	return bigEndian(row.GetRevision()) + row.GetInterceptId()
+}
+
+// recordRemoval remembers that the command deletes an intercept.
+func (t *tx) recordRemoval(id string) {
+	row := &commandv1.RemovalRow{InterceptId: id, Revision: t.revision()}
+	if t.cmd.GetRemoveIntercept() != nil {
+		row.Identity = t.cmd.GetIdentity()
+	}
+	put(t, &t.work.removals, row)
+	if t.work.removals.rows.Len() > maxRemovals {
+		oldest, _, _ := t.work.removals.rows.Min()
+		drop(t, &t.work.removals, oldest)
+	}
+}
+
+// InterceptRemover returns the user who recently deleted an intercept, or "".
+func (r *Root) InterceptRemover(id string) (identity string) {
+	r.removals.ascend("", func(row *commandv1.RemovalRow) bool {
+		if row.GetInterceptId() == id {
+			identity = row.GetIdentity() // a name can be reused, so the newest row decides
+		}
+		return true
+	})
+	return identity
+}
