@@ -223,7 +223,7 @@ func (b inspection) checkExports() {
 	b.awaitText("#request", "Bearer *masked-1*")
 
 	b.fill("#search", "/api -is:replay")
-	b.awaitText(".pager", "of 6 (filtered from 10)")
+	b.awaitText(".pager", "of 6 (filtered from 9)")
 	text := eval[string](b.tab, `fetch(document.querySelector("#export").href).then(r => r.text())`)
 	b.wantNoSecret(text)
 	var har struct{ Log struct{ Entries []any } }
