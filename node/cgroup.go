@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"sync"
 	"time"
 
 	"trivet/internal/retry"
@@ -50,35 +49,54 @@ func (m *ModulesConfig) limit(tree *cgroup.Subtree) error {
 	return tree.Limit(m.limitsWithin(node))
 }
 
-// divideCgroup keeps the node's processes from sharing one fate until stop is called, which
-// must be after they have exited. The node runs even if that fails.
-func (c *Config) divideCgroup(logger *slog.Logger) (stop func()) {
-	const failed = "cannot divide the node's cgroup; a process that runs out of memory may end the others"
-	tree, err := cgroup.OpenSubtree()
-	if err != nil {
-		logger.Warn(failed, "err", err)
-		return func() {}
+// A cgroupDivision keeps the node's processes from sharing one fate. After a reload, several
+// daemons are in one cgroup, and only the node's owner may maintain or remove the division.
+type cgroupDivision struct {
+	tree    *cgroup.Subtree // nil if the cgroup is not divided
+	modules *ModulesConfig
+	logger  *slog.Logger
+	warned  bool
+}
+
+// divideCgroup divides the node's cgroup if that is its own. The node runs even if this fails.
+func (c *Config) divideCgroup(logger *slog.Logger) *cgroupDivision {
+	d := &cgroupDivision{modules: &c.Modules, logger: logger}
+	if !c.OwnCgroup {
+		return d
 	}
-	warned := false
-	apply := func() {
-		if err := c.Modules.limit(tree); err != nil && !warned {
-			warned = true
-			logger.Warn(failed, "err", err)
-		}
+	var err error
+	d.tree, err = cgroup.OpenSubtree()
+	if err == nil {
+		err = d.modules.limit(d.tree)
 	}
-	apply()
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for retry.Sleep(ctx, cgroupInterval) == nil {
-			apply()
-		}
-	})
-	return func() {
-		cancel()
-		wg.Wait()
-		tree.Remove()
-		tree.Close()
+	d.warnOnce(err)
+	return d
+}
+
+func (d *cgroupDivision) warnOnce(err error) {
+	if err != nil && !d.warned {
+		d.warned = true
+		d.logger.Warn("cannot divide the node's cgroup; a process that runs out of memory may end the others", "err", err)
+	}
+}
+
+// maintain sets the limits again and again until ctx is done.
+func (d *cgroupDivision) maintain(ctx context.Context) {
+	for d.tree != nil && retry.Sleep(ctx, cgroupInterval) == nil {
+		d.warnOnce(d.modules.limit(d.tree))
+	}
+}
+
+// remove undoes the division. The node's other processes must have exited.
+func (d *cgroupDivision) remove() {
+	if d.tree != nil {
+		d.tree.Remove()
+	}
+}
+
+func (d *cgroupDivision) close() {
+	if d.tree != nil {
+		d.tree.Close()
 	}
 }
 

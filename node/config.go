@@ -54,7 +54,7 @@ type Config struct {
 	Listen         string                 `json:"listen" doc:"Listen address for direct client connections. If empty, clients use relays."`
 	Advertise      string                 `json:"advertise" doc:"Address (host:port) that clients dial. Defaults to the local address on the route to the servers."`
 	Admin          string                 `json:"admin" doc:"Listen address for health checks and metrics. Empty disables them. It must be loopback, except in a pod. The bound address is written to admin.addr in stateDir."`
-	Steal          string                 `json:"steal" doc:"Backend that redirects connections: sk_lookup, nftables, proxy, or auto for the first that is supported."`
+	Steal          string                 `json:"steal" doc:"Backend that redirects connections: sk_lookup, proxy, or auto for sk_lookup where it is permitted."`
 	Compat         Compat                 `json:"compat" doc:"Unauthenticated listeners for stock Telepresence clients."`
 	Modules        ModulesConfig          `json:"modules,omitzero" doc:"Observability modules."`
 	Debug          debug.Settings         `json:"debug,omitzero" doc:"Logs, kernel traces, image loads and kubeconfigs."`
@@ -201,7 +201,7 @@ func (c *Config) Validate() error {
 		key, value string
 		allowed    []string
 	}{
-		{"steal", c.Steal, []string{supervisor.StealAuto, steal.NameSkLookup, steal.NameNFTables, steal.NameProxy}},
+		{"steal", c.Steal, []string{supervisor.StealAuto, steal.NameSkLookup, steal.NameProxy}},
 		{"log.level", c.Log.Level, loglevel.Names()},
 		{"log.format", c.Log.Format, []string{"text", "json"}},
 	} {

@@ -20,12 +20,11 @@
 //   - A stolen connection that falls back to the application loses no data. Once the
 //     client has accepted it, a tunnel that cannot resume resets it.
 //   - When Run returns, no traffic is stolen and all listeners are closed.
-//   - An in-place upgrade breaks neither established nor new connections.
+//   - An upgrade breaks neither established nor new connections.
 //
 // # Signals
 //
-// SIGHUP reloads the workloads file and the credentials. SIGUSR1 replaces the
-// traffic process. SIGUSR2 re-executes the binary, which also rereads the
-// configuration and replaces the traffic process. A replaced traffic process keeps
-// its established connections for up to Config.DrainTimeout.
+// SIGHUP reloads the workloads file and the credentials. SIGUSR2 starts the installed
+// binary, which rereads the configuration and takes over the node. The replaced traffic
+// process keeps its established connections for up to Config.DrainTimeout.
 package node

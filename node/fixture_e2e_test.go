@@ -20,7 +20,6 @@ import (
 	"trivet/internal/sys/netns"
 	"trivet/node/internal/cgrouptest"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/test/kit/needs"
 	"trivet/test/kit/netnstest"
@@ -53,7 +52,7 @@ func peerAddressApp(t *testing.T, pod *netnstest.Namespace) {
 // "app".
 func newPodFixture(t *testing.T) *fixture {
 	t.Helper()
-	return newPodFixtureWith(t, steal.NameSkLookup, greetingApp)
+	return newPodFixtureWith(t, greetingApp)
 }
 
 // greetingApp serves in pod's namespace from the test process.
@@ -66,14 +65,14 @@ func greetingApp(t *testing.T, pod *netnstest.Namespace) {
 	serveGreeting(t, ln, "app")
 }
 
-// newPodFixtureWith is like newPodFixture with the given backend and application.
-func newPodFixtureWith(t *testing.T, backend string, app func(*testing.T, *netnstest.Namespace)) *fixture {
+// newPodFixtureWith is like newPodFixture with the given application.
+func newPodFixtureWith(t *testing.T, app func(*testing.T, *netnstest.Namespace)) *fixture {
 	t.Helper()
-	needs.Kernel(t, map[string]func() error{steal.NameSkLookup: sklookup.Probe, steal.NameNFTables: nftables.Probe}[backend])
+	needs.Kernel(t, sklookup.Probe)
 	downstream, pod := netnstest.New(t), netnstest.New(t)
 	_, end := netnstest.Connect(t, downstream, pod)
 	app(t, pod)
-	r := newFixture(t, backend, fmt.Sprintf("ip: %s, netns: %s", end.V4, pod.Path), "")
+	r := newFixture(t, steal.NameSkLookup, fmt.Sprintf("ip: %s, netns: %s", end.V4, pod.Path), "")
 	r.netnsPath = pod.Path
 	r.dial = func(family int) (net.Conn, error) {
 		ip := end.V4

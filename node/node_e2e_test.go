@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"trivet/node/traffic/steal"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/wait"
 )
@@ -138,35 +137,26 @@ func TestRestartWithoutManagerFailsOpen(t *testing.T) {
 
 func TestSupervisorDeathFailsOpen(t *testing.T) {
 	t.Parallel()
-	for _, backend := range []string{steal.NameSkLookup, steal.NameNFTables} {
-		t.Run(backend, func(t *testing.T) {
-			t.Parallel()
-			r := newPodFixtureWith(t, backend, greetingApp)
-			r.serveLaptop()
-			killSupervisor := r.startSupervisor()
-			r.intercept()
-			r.expectGreeting(4, "laptop")
-			r.expectGreeting(6, "laptop")
-			pid := r.trafficPID()
-			from := time.Now()
-			killSupervisor()
-			if backend == steal.NameNFTables {
-				expectRecovery(r, from) // wait for the rules to expire
-			}
-			r.expectGreeting(4, "app")
-			r.expectGreeting(6, "app")
-			wait.Until(r.t, "the traffic process to exit", func() bool { return hasExited(pid) })
-			// A new node can start over the leftovers.
-			r.start()
-			r.awaitGreeting("laptop")
-		})
-	}
+	r := newPodFixture(t)
+	r.serveLaptop()
+	killSupervisor := r.startSupervisor()
+	r.intercept()
+	r.expectGreeting(4, "laptop")
+	r.expectGreeting(6, "laptop")
+	pid := r.trafficPID()
+	killSupervisor()
+	r.expectGreeting(4, "app")
+	r.expectGreeting(6, "app")
+	wait.Until(r.t, "the traffic process to exit", func() bool { return hasExited(pid) })
+	// A new node can start over the leftovers.
+	r.start()
+	r.awaitGreeting("laptop")
 }
 
 // No client accepts the stolen connections, so they fall back to the application.
 func TestFallbackPreservesSourceAddress(t *testing.T) {
 	t.Parallel()
-	r := newPodFixtureWith(t, steal.NameSkLookup, peerAddressApp)
+	r := newPodFixtureWith(t, peerAddressApp)
 	r.manager.OnTunnel(nil)
 	r.start()
 	r.intercept()

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"trivet/internal/sys/netns"
@@ -25,7 +24,7 @@ import (
 func TestApplicationAPI(t *testing.T) {
 	t.Parallel()
 	var pod *netnstest.Namespace
-	r := newPodFixtureWith(t, steal.NameSkLookup, func(_ *testing.T, ns *netnstest.Namespace) { pod = ns })
+	r := newPodFixtureWith(t, func(_ *testing.T, ns *netnstest.Namespace) { pod = ns })
 	editWorkloads := func(before, after string) {
 		path := filepath.Join(r.dir, "workloads.yaml")
 		text, err := os.ReadFile(path)
@@ -98,7 +97,7 @@ func TestApplicationAPI(t *testing.T) {
 	expect("during a restart", "127.0.0.1", "other", "true")
 	await("the intercept after a restart", "false")
 
-	r.replace(supervisor, syscall.SIGUSR2)
+	r.reload(supervisor)
 	await("the intercept after an upgrade", "false")
 
 	r.manager.SetIntercepts()

@@ -54,9 +54,11 @@ func Run(ctx context.Context, cfg *Config) error {
 			return err
 		}
 	}
-	if cfg.OwnCgroup {
-		defer cfg.divideCgroup(logger)()
+	if err := preflight(ctx, cfg, logger); err != nil {
+		return err
 	}
+	division := cfg.divideCgroup(logger)
+	defer division.close()
 	var auxiliary []supervisor.ChildSpec
 	if cfg.Modules.Enabled {
 		auxiliary = append(auxiliary, childSpec(modulesProcess, cfg.ModulesCommand, supervisor.AuxiliaryPolicy()))
@@ -76,13 +78,16 @@ func Run(ctx context.Context, cfg *Config) error {
 			OnTrafficDown: func() { resumeContainers(cfg, logger) },
 			OnTrafficSlow: func() bool { return containerd.Thaw(cfg.StateDir) },
 		},
-		Name:        cfg.Name,
-		Version:     cfg.Version,
-		Steal:       cfg.Steal,
-		Admin:       cfg.Admin,
-		Instance:    cfg.Instance,
-		Cleanup:     func() { resumeContainers(cfg, logger) },
-		Preflight:   func(ctx context.Context) error { return preflight(ctx, cfg, logger) },
+		Name:       cfg.Name,
+		Version:    cfg.Version,
+		Steal:      cfg.Steal,
+		Admin:      cfg.Admin,
+		Instance:   cfg.Instance,
+		WhileOwner: division.maintain,
+		Cleanup: func() {
+			resumeContainers(cfg, logger)
+			division.remove()
+		},
 		ForwardLogs: func() (*slog.Logger, func()) { return cfg.forwardLogs(logger, slog.LevelInfo, supervisorProcess) },
 	})
 }

@@ -5,23 +5,20 @@ package node_test
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
-	"trivet/node/traffic/steal"
 	"trivet/test/kit/wait"
 )
 
 // Upgrades must not affect tunneled, fallback or newly arriving connections.
 func TestUpgradesBreakNoConnection(t *testing.T) {
 	t.Parallel()
-	redirected := func(t *testing.T) *fixture { return newPodFixtureWith(t, steal.NameNFTables, greetingApp) }
-	for name, setup := range map[string]func(*testing.T) *fixture{"stolen": newPodFixture, "redirected": redirected, "proxied": newProxyFixture} {
+	for name, setup := range map[string]func(*testing.T) *fixture{"stolen": newPodFixture, "proxied": newProxyFixture} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const each = 15
@@ -53,9 +50,9 @@ func TestUpgradesBreakNoConnection(t *testing.T) {
 					time.Sleep(echoInterval)
 				}
 			})
-			for round, sig := range []syscall.Signal{syscall.SIGUSR2, syscall.SIGUSR1, syscall.SIGUSR2} {
+			for round := range 3 {
 				r.awaitProgress(all)
-				r.replace(sup, sig)
+				r.reload(sup)
 				seen := dials.Load()
 				wait.Until(r.t, "connections to the new process", func() bool { return dials.Load() > seen+2 || t.Failed() })
 				all = append(all, r.openStreams(each/3, "laptop")...)
@@ -64,9 +61,10 @@ func TestUpgradesBreakNoConnection(t *testing.T) {
 			r.awaitProgress(all)
 			close(stop)
 			dialer.Wait()
-			if _, metrics := r.admin("/metrics"); !strings.Contains(metrics, "trivet_node_traffic_retired 3") {
-				t.Error("metrics do not show 3 retired processes")
-			}
+			wait.Until(t, "the newest daemon to serve the admin listener", func() bool {
+				code, body := r.admin("/readyz")
+				return code == http.StatusOK && body == "ok\n"
+			})
 			for _, x := range all {
 				close(x.stop)
 			}

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -23,7 +24,7 @@ import (
 	"trivet/test/kit/wait"
 )
 
-// launch runs the node in a separate process, so that it can exec itself.
+// launch runs the node in a separate process, so that it can be reloaded.
 func (r *fixture) launch() *exec.Cmd {
 	r.t.Helper()
 	log, err := os.Create(filepath.Join(r.dir, "node.log"))
@@ -37,9 +38,11 @@ func (r *fixture) launch() *exec.Cmd {
 	}
 	r.t.Cleanup(func() {
 		defer log.Close()
-		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited already
-		if err := cmd.Wait(); err != nil {
-			r.t.Errorf("node exited with %v", err)
+		if cmd.ProcessState == nil { // otherwise the test has waited for it
+			_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited already
+			if err := cmd.Wait(); err != nil {
+				r.t.Errorf("node exited with %v", err)
+			}
 		}
 		if r.t.Failed() {
 			text, _ := os.ReadFile(log.Name())
@@ -49,11 +52,11 @@ func (r *fixture) launch() *exec.Cmd {
 	return cmd
 }
 
-// replace signals the supervisor and waits for a new active traffic process.
-func (r *fixture) replace(sup *exec.Cmd, sig syscall.Signal) {
+// reload signals the supervisor and waits for a new active traffic process.
+func (r *fixture) reload(sup *exec.Cmd) {
 	r.t.Helper()
 	pid := r.trafficPID()
-	if err := sup.Process.Signal(sig); err != nil {
+	if err := sup.Process.Signal(syscall.SIGUSR2); err != nil {
 		r.t.Fatal(err)
 	}
 	r.awaitTraffic(pid)
@@ -180,7 +183,7 @@ func TestRetiredProcessExitsWhenDrained(t *testing.T) {
 	r.intercept()
 	streams := r.openStreams(1, "laptop")
 	first := r.trafficPID()
-	r.replace(sup, syscall.SIGUSR2)
+	r.reload(sup)
 	r.awaitProgress(streams)
 	if hasExited(first) {
 		t.Fatal("retired process exited with a connection open")
@@ -192,7 +195,7 @@ func TestRetiredProcessExitsWhenDrained(t *testing.T) {
 	wait.Until(r.t, "the retired process to exit", func() bool { return hasExited(first) })
 }
 
-func TestFailedPreflightAbortsUpgrade(t *testing.T) {
+func TestFailedReloadKeepsNode(t *testing.T) {
 	t.Parallel()
 	r := newProxyFixture(t)
 	r.serveLaptop()
@@ -205,14 +208,16 @@ func TestFailedPreflightAbortsUpgrade(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	rejections := 0
 	expectRejection := func(reason string) {
 		t.Helper()
+		rejections++
 		if err := sup.Process.Signal(syscall.SIGUSR2); err != nil {
 			t.Fatal(err)
 		}
 		wait.Until(r.t, "a rejection mentioning "+reason, func() bool {
 			log, err := os.ReadFile(filepath.Join(r.dir, "node.log"))
-			return err == nil && strings.Contains(string(log), "upgrade failed") && strings.Contains(string(log), reason)
+			return err == nil && strings.Count(string(log), "upgrade failed") == rejections && strings.Contains(string(log), reason)
 		})
 		r.awaitProgress(streams)
 		if now := r.trafficPID(); now != pid {
@@ -228,13 +233,56 @@ func TestFailedPreflightAbortsUpgrade(t *testing.T) {
 		t.Fatalf("%v in %s", err, raw)
 	}
 	expectRejection("stateDir has changed")
+	if err := os.WriteFile(r.config, bytes.Replace(raw, []byte("steal: proxy"), []byte("steal: auto"), 1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	expectRejection("steal has changed")
 	if err := os.WriteFile(r.config, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.replace(sup, syscall.SIGUSR2)
+	r.reload(sup)
 	r.awaitProgress(streams)
 	close(streams[0].stop)
 	if err := <-streams[0].ended; err != nil {
 		t.Error(err)
 	}
+}
+
+// A service manager watches only the first process, which must share the fate of the daemon
+// that a reload has started.
+func TestReloadedNodeEndsAsOne(t *testing.T) {
+	t.Parallel()
+	for _, victim := range []string{"first", "successor"} {
+		t.Run(victim, func(t *testing.T) {
+			t.Parallel()
+			r := newProxyFixture(t)
+			sup := r.launch()
+			r.awaitGreeting("app")
+			r.reload(sup)
+			traffic := r.trafficPID()
+			if victim == "first" {
+				kill(t, sup.Process.Pid)
+			} else {
+				kill(t, parentOf(t, traffic))
+			}
+			if err := sup.Wait(); err == nil {
+				t.Error("the first process exited with status 0")
+			}
+			wait.Until(t, "the traffic process to exit", func() bool { return hasExited(traffic) })
+		})
+	}
+}
+
+func parentOf(t *testing.T, pid int) int {
+	t.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, rest, _ := strings.Cut(string(status), "\nPPid:")
+	parent, err := strconv.Atoi(strings.Fields(rest)[0])
+	if err != nil || parent <= 1 {
+		t.Fatalf("parent of %d = %d, %v", pid, parent, err)
+	}
+	return parent
 }

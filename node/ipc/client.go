@@ -75,7 +75,7 @@ func Connect(socket *os.File, metrics func(io.Writer) error) (*Client, Welcome, 
 }
 
 func handshake(c *conn) (Welcome, *os.File, error) {
-	if err := c.write(&message{Kind: kindHello, Hello: &hello{Version: Version}}, nil); err != nil {
+	if err := c.write(&message{Kind: kindHello}, nil); err != nil {
 		return Welcome{}, nil, err
 	}
 	_ = c.c.SetReadDeadline(time.Now().Add(welcomeTimeout))
@@ -88,8 +88,6 @@ func handshake(c *conn) (Welcome, *os.File, error) {
 		return Welcome{}, nil, err
 	case m.Kind != kindWelcome || m.Welcome == nil:
 		err = fmt.Errorf("handshake: got %q message, want welcome", m.Kind)
-	case m.Welcome.Version != Version:
-		err = fmt.Errorf("supervisor uses protocol version %d, want %d", m.Welcome.Version, Version)
 	case m.Welcome.SharedHeartbeat != (len(files) == 1):
 		err = fmt.Errorf("handshake: unexpected descriptor count %d", len(files))
 	}

@@ -108,19 +108,6 @@ func descriptor(f *os.File) (int, error) {
 	return n, err
 }
 
-// waitReadable blocks until a message or EOF is available, without consuming it.
-func (c *conn) waitReadable() error {
-	raw, err := c.c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var one [1]byte
-	return raw.Read(func(fd uintptr) bool {
-		_, _, err := unix.Recvfrom(int(fd), one[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
-		return !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR)
-	})
-}
-
 // read returns the next message and its files, which the caller must close. It
 // returns io.EOF once the peer has closed.
 func (c *conn) read() (*message, []*os.File, error) {

@@ -13,6 +13,5 @@
 //
 // Processes that are not parent and child meet in the state directory; see [Peer].
 //
-// After an upgrade the two ends may be different builds, provided that they have
-// the same [Version]. Server and Client are safe for concurrent use.
+// Parent and child are the same build, but peers may differ. Server and Client are safe for concurrent use.
 package ipc

@@ -39,7 +39,7 @@ func (nopHandler) Listen() (*os.File, error)           { return nil, nil }
 // request gets exactly one response.
 func FuzzPacket(f *testing.F) {
 	for _, s := range []string{
-		`{"kind":"hello","hello":{"version":1,"pid":7}}`, `{"kind":"hello"}`, `{"kind":"attach","id":3,"attach":{"uid":"u","net":{}}}`,
+		`{"kind":"hello"}`, `{"kind":"attach","id":3,"attach":{"uid":"u","net":{}}}`,
 		`{"kind":"attach"}`, `{"kind":"pass","id":5,"process":"p","first":"AA=="}`, `{"kind":"listen","id":6}`, `{"kind":"retired"}`,
 		`{"kind":"detach","id":4,"detach":"u"}`, `{"kind":"heartbeat"}`, `{"kind":"status","status":{"agents":2}}`,
 		`{"kind":"welcome","welcome":{"settings":{"a":1}}}`, `{`, `null`, `[]`,

@@ -124,7 +124,7 @@ func connectPair(t *testing.T, h *fakeSupervisor, metrics func(io.Writer) error)
 func TestWelcome(t *testing.T) {
 	t.Parallel()
 	want := ipc.Welcome{
-		Version: ipc.Version, BootID: "boot", Backend: "sk_lookup", AttachedPods: []string{"a", "b"},
+		BootID: "boot", Backend: "sk_lookup", AttachedPods: []string{"a", "b"},
 		SharedHeartbeat: true, Settings: json.RawMessage(`{"x":1}`),
 	}
 	_, _, got, beat := connectPair(t, &fakeSupervisor{welcome: want, shared: true}, nil)
@@ -204,7 +204,7 @@ func TestHeartbeatAndStatus(t *testing.T) {
 	t.Parallel()
 	h := &fakeSupervisor{}
 	_, client, _, _ := connectPair(t, h, nil)
-	if err := errors.Join(client.Heartbeat(), client.Heartbeat(), client.Status(ipc.Status{Connected: true, Agents: 3})); err != nil {
+	if err := errors.Join(client.Heartbeat(), client.Heartbeat(), client.Status(ipc.Status{Connected: true})); err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {
@@ -212,7 +212,7 @@ func TestHeartbeatAndStatus(t *testing.T) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.beats != 2 || len(h.statuses) != 1 || h.statuses[0] != (ipc.Status{Connected: true, Agents: 3}) {
+	if h.beats != 2 || len(h.statuses) != 1 || h.statuses[0] != (ipc.Status{Connected: true}) {
 		t.Errorf("got %d heartbeats and statuses %v, want 2 and one status", h.beats, h.statuses)
 	}
 }
@@ -287,31 +287,6 @@ func TestSupervisorExitFailsCalls(t *testing.T) {
 	client.Close()
 }
 
-func TestVersionMismatch(t *testing.T) {
-	t.Parallel()
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	peerFile := os.NewFile(uintptr(fds[1]), "supervisor")
-	defer peerFile.Close()
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		buf := make([]byte, 4096)
-		if _, err := unix.Read(fds[1], buf); err != nil {
-			t.Error(err)
-		}
-		if err := unix.Sendto(fds[1], []byte(`{"kind":"welcome","welcome":{"version":99,"settings":{}}}`), 0, nil); err != nil {
-			t.Error(err)
-		}
-	})
-	_, _, _, err = ipc.Connect(os.NewFile(uintptr(fds[0]), "traffic"), nil)
-	wg.Wait()
-	if err == nil || !strings.Contains(err.Error(), "protocol version 99") {
-		t.Errorf("unexpected error %v", err)
-	}
-}
-
 func TestHandoverMessages(t *testing.T) {
 	t.Parallel()
 	h := &fakeSupervisor{notified: make(chan struct{}, 16)}
@@ -366,39 +341,6 @@ func TestHandoverMessages(t *testing.T) {
 	if !h.retired {
 		t.Error("Retired was not called")
 	}
-}
-
-// A request sent while the server is paused is handled by its successor.
-func TestAdoptPausedServer(t *testing.T) {
-	t.Parallel()
-	h := &fakeSupervisor{}
-	server, client, _, _ := connectPair(t, h, nil)
-	server.Pause()
-	f, err := server.File()
-	if err != nil {
-		t.Fatal(err)
-	}
-	answered := make(chan error, 1)
-	go func() { answered <- client.Detach(t.Context(), "u") }()
-	next, err := ipc.AdoptServer(f)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer next.Close()
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan error, 1)
-	go func() { served <- next.Serve(ctx, h) }()
-	if err := <-answered; err != nil {
-		t.Error(err)
-	}
-	if _, err := next.Inspect(ctx); err != nil {
-		t.Errorf("Inspect() on adopted server: %v", err)
-	}
-	cancel()
-	if err := <-served; err != nil {
-		t.Error(err)
-	}
-	server.Resume()
 }
 
 // If it did, a hung sibling could get the caller killed for missing heartbeats.

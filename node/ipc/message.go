@@ -10,10 +10,6 @@ import (
 	"trivet/node/workload"
 )
 
-// Version is the protocol version. An in-place upgrade requires the same version in
-// both builds.
-const Version = 1
-
 // kind identifies the type of a message.
 type kind string
 
@@ -50,7 +46,6 @@ type message struct {
 	Kind kind `json:"kind"`
 	// ID matches a response to its request.
 	ID       uint64         `json:"id,omitempty"`
-	Hello    *hello         `json:"hello,omitempty"`
 	Welcome  *Welcome       `json:"welcome,omitempty"`
 	Attach   *AttachRequest `json:"attach,omitempty"`
 	Attached *Attached      `json:"attached,omitempty"`
@@ -62,15 +57,10 @@ type message struct {
 	Error string `json:"error,omitempty"`
 }
 
-type hello struct {
-	Version int `json:"version"`
-}
-
-// Welcome is the supervisor's handshake response. Only Version, Crashes and Settings are set
+// Welcome is the supervisor's handshake response. Only Crashes and Settings are set
 // for children other than the traffic process.
 type Welcome struct {
-	Version int `json:"version"`
-	// BootID changes when the node restarts, but not on an in-place upgrade.
+	// BootID changes when the node restarts, but not when another daemon takes it over.
 	BootID string `json:"bootId"`
 	// Backend names the default steal backend. Reason explains why it is not
 	// sk_lookup.
@@ -136,16 +126,12 @@ func SplitAttachments(all []string) (pods, listeners []string) {
 // descriptors: for the proxy backend, one listener per address.
 type Attached struct {
 	Backend string `json:"backend"`
-	// Table is the table name for the nftables backend.
-	Table string `json:"table,omitempty"`
 }
 
 // Status is the state of a traffic process.
 type Status struct {
 	// Connected reports whether the control stream to the manager is open.
 	Connected bool `json:"connected"`
-	// Agents is the number of pods with an agent.
-	Agents int `json:"agents"`
 	// Warning describes a problem that does not affect readiness, if any.
 	Warning string `json:"warning,omitempty"`
 }
@@ -159,7 +145,7 @@ type Process struct {
 	// State is starting, running, draining or restarting.
 	State string `json:"state"`
 	// Restarts counts the failures of processes with this name since the supervisor
-	// was started or upgraded. LastExit describes the latest.
+	// was started. LastExit describes the latest.
 	Restarts int    `json:"restarts"`
 	LastExit string `json:"lastExit,omitempty"`
 	// Snapshot is the result of the child's inspector, or JSON null if it has none.

@@ -42,7 +42,7 @@ type TrafficHandler interface {
 // Server is the supervisor's end of the connection to one child.
 type Server struct {
 	conn *conn
-	// handling is held while a message is read and handled.
+	// handling is held while a message is handled.
 	handling sync.Mutex
 	// collectors tracks the running calls of Handler.Processes.
 	collectors sync.WaitGroup
@@ -58,10 +58,7 @@ func (s *Server) Serve(ctx context.Context, h Handler) error {
 	stop := context.AfterFunc(ctx, func() { _ = s.conn.c.SetReadDeadline(time.Now()) })
 	defer stop()
 	for {
-		err := s.conn.waitReadable()
-		if err == nil {
-			err = s.handleNext(ctx, h)
-		}
+		err := s.handleNext(ctx, h)
 		switch {
 		case err == nil:
 		case errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed), ctx.Err() != nil:
@@ -73,8 +70,6 @@ func (s *Server) Serve(ctx context.Context, h Handler) error {
 }
 
 func (s *Server) handleNext(ctx context.Context, h Handler) error {
-	s.handling.Lock()
-	defer s.handling.Unlock()
 	m, files, err := s.conn.read()
 	if err != nil {
 		return err
@@ -88,11 +83,12 @@ func (s *Server) handleNext(ctx context.Context, h Handler) error {
 		return nil
 	}
 	defer closeAll(files)
+	s.handling.Lock()
+	defer s.handling.Unlock()
 	return s.handle(ctx, h, m)
 }
 
-// Pause waits for the current message to be handled. Later ones stay in the socket
-// until Resume, or for the Server that adopts it.
+// Pause waits for the current message to be handled. Later ones wait until Resume.
 func (s *Server) Pause() { s.handling.Lock() }
 
 // Resume undoes Pause.
@@ -179,34 +175,11 @@ func (s *Server) Withdraw() error { return s.conn.write(&message{Kind: kindWithd
 // Reregister triggers Events.Reregister in the child.
 func (s *Server) Reregister() error { return s.conn.write(&message{Kind: kindReregister}, nil) }
 
-// File returns a duplicate of the socket, for AdoptServer after an exec.
-func (s *Server) File() (*os.File, error) {
-	f, err := s.conn.c.File()
-	if err != nil {
-		return nil, fmt.Errorf("duplicate IPC socket: %w", err)
-	}
-	return f, nil
-}
-
-// AdoptServer returns a Server for a socket whose handshake is complete. It closes
-// f.
-func AdoptServer(f *os.File) (*Server, error) {
-	c, err := newConn(f)
-	if err != nil {
-		return nil, err
-	}
-	return &Server{conn: c, welcomed: true}, nil
-}
-
 func (s *Server) handleHello(h Handler, m *message) error {
-	if m.Hello == nil || m.Hello.Version != Version {
-		return fmt.Errorf("child does not use protocol version %d; restart the node", Version)
-	}
 	w, beat, err := h.Welcome()
 	if err != nil {
 		return fmt.Errorf("handshake: %w", err)
 	}
-	w.Version = Version
 	var files []*os.File
 	if beat != nil {
 		w.SharedHeartbeat = true

@@ -21,7 +21,7 @@ const (
 	crashLoop      = 3
 	crashProbation = 15 * time.Second
 
-	// maxSupervisorSilence is longer than the pause during an upgrade.
+	// maxSupervisorSilence allows for a supervisor that attaches many pods.
 	maxSupervisorSilence = 10 * time.Second
 
 	// A disk is nearly full below the same limits as a server's, and full below fullBytes.

@@ -4,68 +4,76 @@ package supervisor
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/common/expfmt"
 
 	"trivet/internal/limit"
+	"trivet/internal/retry"
 	"trivet/internal/sys/tcplisten"
 	"trivet/node/ipc"
 )
 
-// adminFile, in the state directory, holds the admin listener's address.
-const adminFile = "admin.addr"
+const (
+	// adminFile, in the state directory, holds the admin listener's address.
+	adminFile = "admin.addr"
+	// adminWait is how long a daemon waits after a reload for its predecessor to free that address.
+	adminWait = 5 * time.Second
+)
 
-// adminServer serves health checks and metrics over HTTP.
-type adminServer struct {
-	server *http.Server
-	ln     net.Listener
-	conns  *limit.Port
-	file   string
-	done   chan struct{}
-	// sharesFile is set if another instance may have overwritten file.
-	sharesFile bool
-}
-
-// disabledAdmin returns an adminServer without a listener.
-func disabledAdmin() *adminServer { return &adminServer{done: make(chan struct{})} }
-
-// openAdmin listens on the admin address, unless a listener was inherited.
-func (d *daemon) openAdmin() (*adminServer, error) {
-	cfg := d.cfg
-	a := disabledAdmin()
-	if cfg.Admin == "" {
-		return a, nil
+// startAdmin serves health checks and metrics, if they are enabled, until stop is called.
+func (d *daemon) startAdmin(ctx context.Context) (stop func(), err error) {
+	if d.cfg.Admin == "" {
+		return func() {}, nil
 	}
-	ln := d.admin
-	if ln == nil {
-		var err error
-		if ln, err = tcplisten.Listen(cfg.Admin); err != nil {
-			return nil, fmt.Errorf("open admin listener: %w", err)
-		}
+	ln, err := d.listenAdmin(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("open admin listener: %w", err)
 	}
-	a.ln, a.file = ln, filepath.Join(cfg.StateDir, adminFile)
-	a.sharesFile = cfg.Instance != ""
-	if err := os.WriteFile(a.file, []byte(ln.Addr().String()+"\n"), 0o644); err != nil {
+	address := ln.Addr().String()
+	if err := os.WriteFile(filepath.Join(d.cfg.StateDir, adminFile), []byte(address+"\n"), 0o644); err != nil {
 		d.logger.Warn("failed to record the admin address; the node runs without that file", "err", err)
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", d.serveReadiness)
 	mux.HandleFunc("GET /metrics", d.serveMetrics)
-	evicted := promauto.With(cfg.Registry).NewCounter(prometheus.CounterOpts{
+	evicted := promauto.With(d.cfg.Registry).NewCounter(prometheus.CounterOpts{
 		Name: "trivet_node_admin_evicted_total", Help: "Connections to the admin port closed to make room for newer ones.",
 	})
-	a.server, a.conns = limit.NewAdminServer(mux), limit.NewAdminPort(evicted.Inc)
-	return a, nil
+	server, done := limit.NewAdminServer(mux), make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := server.Serve(limit.NewAdminPort(evicted.Inc).Wrap(ln)); !errors.Is(err, http.ErrServerClosed) {
+			d.logger.Error("admin listener failed; health checks and metrics are unavailable", "err", err)
+		}
+	}()
+	d.logger.Info("admin server listening", "address", address)
+	return func() {
+		_ = server.Close() // Serve has logged a broken listener
+		<-done
+	}, nil
+}
+
+func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
+	ctx, cancel := context.WithTimeout(ctx, adminWait)
+	defer cancel()
+	for {
+		ln, err := tcplisten.Listen(d.cfg.Admin)
+		// Only a reload's predecessor is about to free the address.
+		if err == nil || d.parent == nil || retry.Sleep(ctx, adminWait/100) != nil {
+			return ln, err
+		}
+	}
 }
 
 func (d *daemon) serveReadiness(w http.ResponseWriter, _ *http.Request) {
@@ -103,28 +111,4 @@ func (d *daemon) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
 	_, _ = out.WriteTo(w) // the client has disconnected
-}
-
-// serve blocks until close is called or the listener fails.
-func (a *adminServer) serve(logger *slog.Logger) error {
-	if a.server == nil {
-		<-a.done
-		return nil
-	}
-	logger.Info("admin server listening", "address", a.ln.Addr().String())
-	if err := a.server.Serve(a.conns.Wrap(a.ln)); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve admin listener: %w", err)
-	}
-	return nil
-}
-
-func (a *adminServer) close() error {
-	close(a.done)
-	if a.server == nil {
-		return nil
-	}
-	if a.sharesFile {
-		return a.server.Close()
-	}
-	return errors.Join(a.server.Close(), os.RemoveAll(a.file))
 }

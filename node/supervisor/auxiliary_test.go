@@ -105,15 +105,15 @@ func TestHandoverSuspendsAuxiliary(t *testing.T) {
 	t.Parallel()
 	r := start(t, withAuxiliary, "beat")
 	old := r.awaitAuxiliary(0)
-	errExec := errors.New("exec failed")
-	err := r.sup.Handover(func(supervisor.State, []*os.File) error {
+	errGone := errors.New("the successor has exited")
+	err := r.sup.HandOver(func() error {
 		if pid := r.auxiliary().PID; pid != 0 {
-			t.Errorf("auxiliary process %d is running at exec", pid)
+			t.Errorf("auxiliary process %d is running during the transfer", pid)
 		}
-		return errExec
+		return errGone
 	})
-	if !errors.Is(err, errExec) {
-		t.Fatalf("Handover() = %v, want %v", err, errExec)
+	if !errors.Is(err, errGone) {
+		t.Fatalf("HandOver() = %v, want %v", err, errGone)
 	}
 	if got := r.awaitAuxiliary(old.PID).Restarts; got != 0 {
 		t.Errorf("Restarts = %d, want 0", got)

@@ -3,23 +3,21 @@
 package supervisor
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"hash/crc32"
-	"io/fs"
-	"log/slog"
 
+	"github.com/cilium/ebpf/features"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 )
 
-// StealAuto selects the best supported steal backend.
+// StealAuto selects sk_lookup if the node may use it, and otherwise the proxy backend.
 const StealAuto = "auto"
+
+// minKernel is Linux 5.10, encoded like the kernel's LINUX_VERSION_CODE.
+const minKernel = 5<<16 | 10<<8
 
 // Backend describes the steal backend that a node uses.
 type Backend struct {
@@ -27,69 +25,38 @@ type Backend struct {
 	Name string `json:"name"`
 	// Reason explains why it is not sk_lookup.
 	Reason string `json:"reason,omitempty"`
-	// TablePrefix prefixes the table names. It is set only for nftables.
-	TablePrefix string `json:"tablePrefix,omitempty"`
 }
 
-// chooseBackend returns the steal backend for mode and, unless that is sk_lookup,
-// the reason. It fails if mode names an unsupported backend.
-func chooseBackend(mode string) (backend, reason string, err error) {
-	probes := []struct {
-		backend, hint string
-		probe         func() error
-	}{
-		{steal.NameSkLookup, "run as root on Linux 5.9 or newer", sklookup.Probe},
-		{steal.NameNFTables, "run as root on a kernel with nftables redirect support", nftables.Probe},
+// chooseBackend returns the steal backend for mode, which is a backend's name or StealAuto.
+func chooseBackend(mode string) (Backend, error) {
+	if mode == steal.NameProxy {
+		return Backend{Name: mode, Reason: "configured to use " + mode}, nil
 	}
-	var reasons []error
-	for _, p := range probes {
-		if mode != StealAuto && mode != p.backend {
-			continue
+	// If the version cannot be read, the probe decides.
+	if version, err := features.LinuxVersionCode(); err == nil {
+		if err := checkKernel(version); err != nil {
+			return Backend{}, err
 		}
-		err := p.probe()
-		switch {
-		case err == nil:
-			return p.backend, fallbackReason(mode, reasons), nil
-		case !errors.Is(err, errors.ErrUnsupported):
-			return "", "", err
-		case mode == p.backend:
-			return "", "", errs.Errorf(codes.FailedPrecondition, "steal backend %s: %w", p.backend, err).
-				WithHint("%s, or set steal: auto and give the ports listen and app addresses", p.hint)
-		}
-		reasons = append(reasons, err)
 	}
-	return steal.NameProxy, fallbackReason(mode, reasons), nil
+	err := sklookup.Probe()
+	switch {
+	case err == nil:
+		return Backend{Name: steal.NameSkLookup}, nil
+	case !errors.Is(err, errors.ErrUnsupported):
+		return Backend{}, err
+	case mode == StealAuto:
+		return Backend{Name: steal.NameProxy, Reason: err.Error()}, nil
+	}
+	return Backend{}, errs.Errorf(codes.FailedPrecondition, "steal backend %s: %w", mode, err).
+		WithHint("run as root, or set steal: proxy and give the ports listen and app addresses")
 }
 
-// fallbackReason explains why sk_lookup is not in use, or returns "" if it is.
-func fallbackReason(mode string, reasons []error) string {
-	if mode != StealAuto {
-		if mode == steal.NameSkLookup {
-			return ""
-		}
-		return "configured to use " + mode
+// checkKernel returns an error if version is below minKernel.
+func checkKernel(version uint32) error {
+	if version >= minKernel {
+		return nil
 	}
-	if len(reasons) == 0 {
-		return ""
-	}
-	return errors.Join(reasons...).Error()
-}
-
-// tablePrefix returns the prefix of a node's nftables tables. It is stable across
-// restarts and differs between nodes on one machine.
-func tablePrefix(stateDir string) string {
-	return fmt.Sprintf("trivet-%08x-", crc32.ChecksumIEEE([]byte(stateDir)))
-}
-
-// removeStaleTables deletes tables left by a crash. They no longer redirect
-// anything, so a failure is not fatal.
-func removeStaleTables(ctx context.Context, tables string, logger *slog.Logger) {
-	switch n, err := nftables.Sweep(ctx, tables); {
-	case errors.Is(err, errors.ErrUnsupported), errors.Is(err, fs.ErrPermission):
-		// An earlier run could not have created tables either.
-	case err != nil:
-		logger.Warn("failed to remove stale nftables tables", "tables", tables+"*", "err", err)
-	case n > 0:
-		logger.Info("removed stale nftables tables", "tables", n)
-	}
+	return errs.Errorf(codes.FailedPrecondition, "the node needs Linux 5.10 or later, but this machine runs %d.%d",
+		version>>16, version>>8&0xff).
+		WithHint("upgrade the kernel, or set steal: proxy and give the ports listen and app addresses")
 }

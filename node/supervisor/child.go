@@ -50,6 +50,7 @@ type childState struct {
 	retired bool // no longer accepting
 }
 
+// startChild starts a process. The caller must run its monitor.
 func (sl *slot) startChild() (*child, error) {
 	server, socket, err := ipc.Pair()
 	if err != nil {
@@ -64,14 +65,12 @@ func (sl *slot) startChild() (*child, error) {
 		server.Close()
 		return nil, fmt.Errorf("start %s process: %w", sl.spec.Name, err)
 	}
-	return sl.newChild(uuid.NewString(), cmd.Process, server, cmd.Wait), nil
-}
-
-// newChild wraps a running process. The caller must start its monitor.
-func (sl *slot) newChild(id string, proc *os.Process, server *ipc.Server, wait func() error) *child {
-	c := &child{slot: sl, id: id, proc: proc, server: server, started: time.Now(), crashes: sl.crashes, exit: make(chan error, 1)}
-	go func() { c.exit <- cmp.Or(wait(), errors.New("exit status 0")) }()
-	return c
+	c := &child{
+		slot: sl, id: uuid.NewString(), proc: cmd.Process, server: server,
+		started: time.Now(), crashes: sl.crashes, exit: make(chan error, 1),
+	}
+	go func() { c.exit <- cmp.Or(cmd.Wait(), errors.New("exit status 0")) }()
+	return c, nil
 }
 
 func (c *child) snapshot() childState {

@@ -7,19 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"os/signal"
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"trivet/internal/errs"
-	"trivet/internal/sys/sdnotify"
-	"trivet/node/traffic/steal"
 )
 
 // DaemonConfig configures the supervisor process.
@@ -34,11 +28,11 @@ type DaemonConfig struct {
 	// Instance, if set, identifies this daemon among those that share StateDir during a
 	// rollout. It must stay the same across restarts.
 	Instance string
+	// WhileOwner runs while this daemon owns the node. Its context is canceled afterwards.
+	WhileOwner func(context.Context)
 	// Cleanup is called after the node has stopped without a successor, with StateDir
 	// still locked.
 	Cleanup func()
-	// Preflight validates the node's setup before a start or an upgrade.
-	Preflight func(context.Context) error
 	// ForwardLogs is called once StateDir exists. It returns the logger to use
 	// from then on and a function that closes it.
 	ForwardLogs func() (*slog.Logger, func())
@@ -48,153 +42,95 @@ type DaemonConfig struct {
 type daemon struct {
 	cfg    *DaemonConfig
 	logger *slog.Logger
-	lock   *os.File
-	// admin is nil if the admin listener is disabled.
-	admin net.Listener
-	// binary is the path to execute on upgrade.
-	binary string
-	// upgraded is set if this binary was started by an upgrade.
-	upgraded bool
-	// current is the latest Supervisor. It is nil until an instance has had one.
+	// parent is the pipe to the process whose reload started this daemon, or nil.
+	parent *os.File
+	// generation orders the daemons that have an instance ID.
+	generation int
+	// current is the latest Supervisor. It is nil until the daemon has had one.
 	current atomic.Pointer[Supervisor]
-	// standby is set while a newer instance owns the node.
+	// standby is set while a newer daemon owns the node.
 	standby atomic.Bool
+	// terms counts the running Supervisors, and stopTerms stops them all.
+	terms     sync.WaitGroup
+	termsCtx  context.Context
+	stopTerms context.CancelFunc
 }
 
-// Run runs the supervisor process until ctx is done. Depending on the environment,
-// it starts a node, continues one after an upgrade, or only performs an upgrade's
-// preflight.
-func Run(ctx context.Context, cfg *DaemonConfig) error {
-	from, err := readUpgradeHeader()
-	if err != nil {
-		return err
-	}
-	// After an upgrade, the preflight has already passed in a process of its own.
-	if from == nil || from.Preflight {
-		if err := cfg.Preflight(ctx); err != nil {
-			return err
-		}
-	}
-	if from != nil && from.Preflight {
-		if err := from.checkCompatible(cfg); err != nil {
-			return err
-		}
-		_, err := fmt.Println(preflightOK)
-		return err
-	}
+// Run runs the supervisor process until ctx is done. If a reload has started the process,
+// Run also returns once a later reload has replaced it and its connections have drained.
+func Run(ctx context.Context, cfg *DaemonConfig) (err error) {
 	d := &daemon{cfg: cfg}
-	if err := d.acquireState(from); err != nil {
+	defer func() {
+		if err != nil && d.parent != nil {
+			d.reportStatus(err.Error())
+		}
+	}()
+	if err := d.connectParent(); err != nil {
 		return err
 	}
-	defer d.lock.Close()
+	if err := os.MkdirAll(cfg.StateDir, 0o700); err != nil {
+		return fmt.Errorf("create state directory: %w", err)
+	}
 	logger, closeLog := cfg.ForwardLogs()
 	defer closeLog()
 	d.logger = logger
-	if cfg.Instance != "" {
-		// An instance first has to take the node over from its predecessor, if it has one.
-		return d.serve(ctx, d.runInstance)
+
+	signals := make(chan os.Signal, 4)
+	signal.Notify(signals, syscall.SIGHUP, syscall.SIGUSR2)
+	defer signal.Stop(signals)
+	ctx, cancel := context.WithCancel(ctx)
+	r := &reloader{daemon: d, self: &daemonProcess{done: make(chan struct{})}}
+	go func() {
+		defer close(r.self.done)
+		r.self.err = d.serve(ctx)
+	}()
+	err = r.handleSignals(ctx, signals)
+	cancel()
+	return errors.Join(err, r.wait())
+}
+
+// serve runs this process's Supervisors, and returns when all have stopped.
+func (d *daemon) serve(ctx context.Context) error {
+	d.termsCtx, d.stopTerms = context.WithCancel(context.WithoutCancel(ctx))
+	defer d.terms.Wait()
+	defer d.stopTerms()
+	if d.cfg.Instance != "" {
+		return d.runInstance(ctx)
 	}
-	sup, err := d.openSupervisor(ctx, from)
+	return d.runOnce(ctx)
+}
+
+// runOnce owns the node until ctx is done or a reload has replaced this daemon, and then
+// drains. It is for daemons without an instance ID, which never regain the node.
+func (d *daemon) runOnce(ctx context.Context) error {
+	start := d.startNode
+	if d.parent != nil {
+		start = func() (*term, error) { return d.claimNode(ctx) }
+	}
+	t, err := start()
 	if err != nil {
 		return err
 	}
-	logger.Info("node starting", "version", cfg.Version, "backend", sup.backend.Name, "upgraded", d.upgraded)
-	d.current.Store(sup)
-	defer cfg.Cleanup()
-	return d.serve(ctx, sup.Run)
+	stopAdmin, err := d.startAdmin(ctx)
+	if err != nil && d.parent != nil {
+		// Exiting now would leave the node without an owner.
+		d.logger.Error("continuing without admin listener", "err", err)
+		stopAdmin = func() {}
+	} else if err != nil {
+		d.stopNode(t)
+		return errors.Join(err, t.lock.Close())
+	}
+	err = d.ownNode(ctx, t)
+	stopAdmin() // a successor needs the address
+	defer context.AfterFunc(ctx, d.stopTerms)()
+	d.terms.Wait()
+	return err
 }
 
 // supervisorConfig returns the configuration for a new Supervisor. Each has its own
-// registry, since an instance can have several in turn.
+// registry, since a daemon can have several in turn.
 func (d *daemon) supervisorConfig() Config {
 	cfg := d.cfg.Config
 	cfg.Logger, cfg.Registry = d.logger, prometheus.NewRegistry()
 	return cfg
-}
-
-// openSupervisor restores the previous binary's Supervisor, or creates one if from is nil.
-func (d *daemon) openSupervisor(ctx context.Context, from *upgradeHeader) (*Supervisor, error) {
-	cfg := d.supervisorConfig()
-	if from != nil {
-		return Restore(cfg, from.Supervisor, from.files)
-	}
-	name, reason, err := chooseBackend(d.cfg.Steal)
-	if err != nil {
-		return nil, err
-	}
-	prefix := tablePrefix(cfg.StateDir)
-	removeStaleTables(ctx, prefix, d.logger)
-	backend := Backend{Name: name, Reason: reason}
-	if name == steal.NameNFTables {
-		backend.TablePrefix = prefix
-	}
-	return New(cfg, backend)
-}
-
-// reportStatus tells systemd the outcome of a start or an upgrade. The time makes each
-// report distinct for deploy/packages/reload-node, which waits for the next one.
-func (d *daemon) reportStatus(status string) {
-	sdnotify.Ready(d.logger, status+" ("+time.Now().Format(time.StampMilli)+")")
-}
-
-// serve calls run, and meanwhile runs the admin server and handles signals.
-func (d *daemon) serve(ctx context.Context, run func(context.Context) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stopped := make(chan error, 1)
-	admin, err := d.openAdmin()
-	if err != nil && d.upgraded {
-		// Exiting now would break the inherited connections.
-		d.logger.Error("continuing without admin listener", "err", err)
-		admin, err = disabledAdmin(), nil
-	}
-	if err != nil {
-		cancel() // run only releases its resources
-		return errors.Join(err, run(ctx))
-	}
-	d.admin = admin.ln
-	go func() { stopped <- run(ctx) }()
-	served := make(chan error, 1)
-	go func() { served <- admin.serve(d.logger) }()
-	signals := make(chan os.Signal, 4)
-	notify := func() { signal.Notify(signals, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2) }
-	notify()
-	defer signal.Stop(signals)
-	d.reportStatus("Running " + d.cfg.Version)
-	upgraded := make(chan error, 1)
-	upgrading := false
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	for {
-		select {
-		case s := <-signals:
-			switch sup := d.current.Load(); {
-			case sup == nil:
-				// This instance has never owned the node.
-			case s == syscall.SIGHUP:
-				d.logger.Info("reloading workloads and credentials")
-				sup.Signal(syscall.SIGHUP)
-			case s == syscall.SIGUSR1:
-				d.logger.Info("replacing the traffic process")
-				if err := sup.Replace(); err != nil {
-					d.logger.Error("failed to replace traffic process", "err", err)
-				}
-			case !upgrading:
-				upgrading = true
-				wg.Go(func() { upgraded <- d.upgrade(ctx, sup) })
-			}
-		case err := <-upgraded:
-			// A successful upgrade does not return.
-			upgrading = false
-			notify()
-			d.logger.Error("upgrade failed; keeping current binary", "err", err, "hint", errs.From(err).Hint)
-			d.reportStatus("Upgrade failed: " + err.Error())
-		case err := <-served:
-			// The listener failed. Exit instead of running without health checks.
-			cancel()
-			return errors.Join(err, <-stopped)
-		case err := <-stopped:
-			return errors.Join(err, admin.close(), <-served)
-		}
-	}
 }

@@ -12,21 +12,21 @@
 //   - A traffic process whose heartbeat is a second old is killed, unless it is only
 //     busy or waiting for a CPU. New connections reach the application, which is resumed
 //     if it was paused, until the process has recovered or its replacement is up.
-//   - After [Supervisor.Replace], the old traffic process stays active until the
-//     new one is ready, and then keeps its established connections.
-//   - Traffic processes and attachments survive an exec of the supervisor itself;
-//     see [Supervisor.Handover] and [Restore].
+//   - In an upgrade, the old traffic process stays active until the new one is ready,
+//     and then keeps its established connections.
 //   - A failing auxiliary process (modules, debug) affects no other process.
 //   - When Run returns, all children have exited and all pods are detached. If the
 //     supervisor is killed, the kernel stops stealing and the children exit.
 //
-// # Rollouts
+// # Upgrades
 //
-// A new container image cannot be executed in place, so several daemons, called
-// instances, may share a state directory. The owner holds its lock. A newer instance
+// Several daemons may share a state directory. The owner holds its lock. A newer daemon
 // starts a traffic process and, once that is ready, receives the lock and the
-// attachments over a socket. The older one drains and stands by until it is terminated;
-// it regains the node if the newer one exits first.
+// attachments over a socket. The older one then drains its connections.
+//
+// On Kubernetes each daemon is a pod, called an instance. An older instance stands by
+// until it is terminated, and regains the node if the newer one exits first. Elsewhere,
+// SIGUSR2 makes the node's first process start the newer daemon as its child.
 //
 // # Concurrency
 //

@@ -23,7 +23,7 @@ import (
 var errInUse = errors.New("in use by another node")
 
 // lockState locks the state directory until the file is closed. It does not use
-// fsutil.TryLock, because an upgrade must pass the descriptor across exec.
+// fsutil.TryLock, because a takeover passes the descriptor to another process.
 func lockState(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

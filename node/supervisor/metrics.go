@@ -38,12 +38,7 @@ func (sl *slot) registerMetrics(reg prometheus.Registerer) {
 }
 
 func (s *Supervisor) registerMetrics() {
-	auto := promauto.With(s.cfg.Registry)
-	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "trivet_node_traffic_retired",
-		Help: "Replaced traffic processes that are still draining connections.",
-	}, func() float64 { return float64(s.traffic.retiredCount()) })
-	auto.NewGaugeFunc(prometheus.GaugeOpts{
+	promauto.With(s.cfg.Registry).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "trivet_node_attachments",
 		Help: "Attached pods.",
 	}, func() float64 {

@@ -15,49 +15,50 @@ import (
 // claimMemory is how long after its last claim an instance is assumed to be waiting.
 const claimMemory = 4 * claimInterval
 
-// An owner is an instance during a term in which it holds the state directory's lock.
+// An owner is a daemon during a term in which it holds the state directory's lock.
 type owner struct {
-	*instance
+	*daemon
 	*term
 	terminating atomic.Bool
 	// claimedUntil is the time until which another instance is known to want the node.
 	claimedUntil atomic.Pointer[time.Time]
 }
 
-// ownNode serves the node until another instance takes over, or until ctx is done and
-// the node has been shut down.
-func (in *instance) ownNode(ctx context.Context, t *term) (handedOver bool, err error) {
+// ownNode serves the node until another daemon takes over, or until ctx is done and
+// the node has been shut down. After a takeover, the term drains in the background.
+func (d *daemon) ownNode(ctx context.Context, t *term) error {
 	defer t.lock.Close()
-	in.standby.Store(false)
-	ln, err := ipc.Listen(in.cfg.StateDir, ownerSocket)
+	d.standby.Store(false)
+	ln, err := ipc.Listen(d.cfg.StateDir, ownerSocket)
 	if err != nil {
-		t.stop()
-		return false, err
+		d.stopNode(t)
+		return err
 	}
-	o := &owner{instance: in, term: t}
+	d.reportStatus(statusRunning + d.cfg.Version)
+	o := &owner{daemon: d, term: t}
 	if t.inherited {
 		o.expectClaim(claimMemory) // from the predecessor
 	}
-	if !o.serve(ctx, ln) {
-		t.stop()
-		in.cfg.Cleanup()
-		return false, nil
+	if !o.serveClaims(ctx, ln) {
+		d.stopNode(t)
+		return nil
 	}
-	in.logger.Info("handed over the node; draining connections")
-	in.standby.Store(true)
-	in.terms.Go(func() {
-		_ = t.sup.awaitDrained(in.termsCtx)
+	d.logger.Info("handed over the node; draining connections")
+	d.standby.Store(true)
+	d.terms.Go(func() {
+		_ = t.sup.awaitDrained(d.termsCtx)
 		t.stop()
 	})
-	return true, nil
+	return nil
 }
 
-// serve answers claims until one succeeds or the shutdown that ctx starts is over.
-func (o *owner) serve(ctx context.Context, ln *ipc.Listener) (handedOver bool) {
+// serveClaims answers claims until one succeeds or the shutdown that ctx starts is over.
+func (o *owner) serveClaims(ctx context.Context, ln *ipc.Listener) (handedOver bool) {
 	owning, resign := context.WithCancel(context.WithoutCancel(ctx))
 	defer resign()
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { o.cfg.WhileOwner(owning) })
 	wg.Go(func() {
 		select {
 		case <-ctx.Done():
@@ -77,6 +78,9 @@ func (o *owner) serve(ctx context.Context, ln *ipc.Listener) (handedOver bool) {
 // shutDown stops stealing and drains, while giving other instances time to take over.
 // ctx is done when one has.
 func (o *owner) shutDown(ctx context.Context) {
+	if o.cfg.Instance == "" {
+		return // no successor comes, and the traffic process has a grace period of its own
+	}
 	o.terminating.Store(true)
 	o.awaitClaimant(ctx)
 	if ctx.Err() != nil {
@@ -111,15 +115,18 @@ func (o *owner) serveClaim(ctx context.Context, peer *ipc.Peer) bool {
 	if _, err := peer.Receive(ctx, &c); err != nil {
 		return false // only checking for an owner
 	}
+	if c.Reload != (o.cfg.Instance == "") {
+		return false // instances hand over only to instances, and other daemons only for a reload
+	}
 	o.expectClaim(prepareTimeout)
 	defer o.expectClaim(claimMemory)
-	if c.Generation <= o.generation && !o.terminating.Load() {
+	if !c.Reload && c.Generation <= o.generation && !o.terminating.Load() {
 		_ = peer.Send(ctx, offer{Wait: true}) // the claim will be repeated
 		return false
 	}
 	err := o.sendNode(ctx, peer)
 	if err != nil {
-		o.logger.Warn("another instance failed to take over; keeping the node", "err", err)
+		o.logger.Warn("another daemon failed to take over; keeping the node", "err", err)
 		o.sup.reregister()
 	}
 	return err == nil
@@ -133,7 +140,7 @@ func (o *owner) sendNode(ctx context.Context, peer *ipc.Peer) error {
 	if _, err := peer.Receive(ctx, new(struct{})); err != nil {
 		return err
 	}
-	return o.sup.handOver(func(pods []PodState, files fileList) error {
+	return o.sup.handOver(func(pods []podState, files fileList) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), successorWait)
 		defer cancel()
 		return peer.Send(ctx, transfer{Pods: pods, Lock: len(files)}, append(files, o.term.lock)...)
@@ -147,8 +154,6 @@ func (o *owner) sendOffer(ctx context.Context, peer *ipc.Peer) error {
 	if err != nil {
 		return err
 	}
-	for _, uid := range o.sup.pods.uids() {
-		state.Pods = append(state.Pods, PodState{UID: uid})
-	}
-	return peer.Send(ctx, offer{Header: o.header(), State: state}, files...)
+	h := header{Version: stateVersion, Name: o.cfg.Name, Steal: o.cfg.Steal}
+	return peer.Send(ctx, offer{Header: h, State: state}, files...)
 }

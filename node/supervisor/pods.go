@@ -6,17 +6,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
+	"maps"
 	"net"
 	"os"
-	"sort"
+	"slices"
 	"sync"
 
 	"trivet/internal/sys/netns"
 	"trivet/internal/sys/tcplisten"
 	"trivet/node/ipc"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 )
 
@@ -24,8 +23,6 @@ import (
 type podSet struct {
 	// beat is the shared heartbeat map. It is nil unless sk_lookup is in use.
 	beat *sklookup.Beat
-	// tablePrefix is empty unless nftables is in use.
-	tablePrefix string
 
 	mu          sync.Mutex
 	byUID       map[string]*pod // guarded by mu
@@ -35,7 +32,6 @@ type podSet struct {
 // pod is one pod's attachment. Exactly one field is set.
 type pod struct {
 	skLookup  *sklookup.Attachment
-	nft       *nftables.Attachment
 	listeners map[string]*net.TCPListener
 }
 
@@ -43,12 +39,7 @@ type pod struct {
 func (p *podSet) uids() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var out []string
-	for uid := range p.byUID {
-		out = append(out, uid)
-	}
-	sort.Strings(out)
-	return out
+	return slices.Sorted(maps.Keys(p.byUID))
 }
 
 // attach returns descriptors for a pod, reusing its attachment if that is still
@@ -65,12 +56,10 @@ func (p *podSet) attach(ctx context.Context, r ipc.AttachRequest) (ipc.Attached,
 	case p.beat != nil && r.Net.Known():
 		files, err := p.attachSkLookup(r)
 		return ipc.Attached{Backend: steal.NameSkLookup}, files, err
-	case p.tablePrefix != "" && r.Net.Known():
-		return p.attachNFTables(r)
 	case len(r.ProxyAddrs) > 0:
 		files, err := p.attachListeners(r.UID, r.ProxyAddrs, listen)
 		return ipc.Attached{Backend: steal.NameProxy}, files, err
-	case p.beat == nil && p.tablePrefix == "":
+	case p.beat == nil:
 		return ipc.Attached{}, nil, errors.New("this node supports only the proxy backend, " +
 			"and no port of the pod has a listen address")
 	}
@@ -87,11 +76,9 @@ func (p *podSet) attachSkLookup(r ipc.AttachRequest) ([]*os.File, error) {
 	defer ns.Close()
 	old := p.byUID[r.UID]
 	if old == nil || old.skLookup == nil || old.skLookup.Namespace() != ns.ID() {
-		if old != nil {
-			// The pod restarted in a new namespace.
-			if err := p.detachLocked(r.UID); err != nil {
-				return nil, err
-			}
+		// The pod may have restarted in a new namespace.
+		if err := p.detachLocked(r.UID); err != nil {
+			return nil, err
 		}
 		a, err := sklookup.Attach(ns, p.beat, steal.Options{AllowHost: r.Net.Host})
 		if err != nil {
@@ -104,31 +91,6 @@ func (p *podSet) attachSkLookup(r ipc.AttachRequest) ([]*os.File, error) {
 		return nil, err
 	}
 	return files.List(), nil
-}
-
-// attachNFTables requires p.mu.
-func (p *podSet) attachNFTables(r ipc.AttachRequest) (ipc.Attached, []*os.File, error) {
-	ns, err := r.Net.Open()
-	if err != nil {
-		return ipc.Attached{}, nil, err
-	}
-	defer ns.Close()
-	old := p.byUID[r.UID]
-	if old == nil || old.nft == nil || old.nft.Namespace() != ns.ID() {
-		if err := p.detachLocked(r.UID); err != nil {
-			return ipc.Attached{}, nil, err
-		}
-		// Pods can share a namespace, so each gets its own table.
-		table := fmt.Sprintf("%s%08x", p.tablePrefix, crc32.ChecksumIEEE([]byte(r.UID)))
-		a, err := nftables.Attach(ns, table, steal.Options{AllowHost: r.Net.Host})
-		if err != nil {
-			return ipc.Attached{}, nil, err
-		}
-		old = &pod{nft: a}
-		p.byUID[r.UID] = old
-	}
-	files, err := old.nft.Files()
-	return ipc.Attached{Backend: steal.NameNFTables, Table: old.nft.Table()}, files, err
 }
 
 // attachInside opens listeners in the pod's namespace. It requires p.mu.
@@ -216,14 +178,10 @@ func (p *podSet) disarm() error {
 	defer p.mu.Unlock()
 	var errs []error
 	for uid, att := range p.byUID {
-		var err error
-		switch {
-		case att.skLookup != nil:
-			err = att.skLookup.DisarmAll()
-		case att.nft != nil:
-			err = att.nft.DisarmAll()
+		if att.skLookup == nil {
+			continue // the proxy backend's keys are in the traffic process
 		}
-		if err != nil {
+		if err := att.skLookup.DisarmAll(); err != nil {
 			errs = append(errs, fmt.Errorf("disarm pod %s: %w", uid, err))
 		}
 	}
@@ -249,9 +207,6 @@ func (p *podSet) detachLocked(uid string) error {
 			p.closedStats = addStats(p.closedStats, st)
 		}
 		errs = append(errs, att.skLookup.Close())
-	}
-	if att.nft != nil {
-		errs = append(errs, att.nft.Close())
 	}
 	for _, ln := range att.listeners {
 		errs = append(errs, ln.Close())

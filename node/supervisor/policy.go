@@ -32,8 +32,8 @@ type Policy struct {
 	// RestartMin and RestartMax bound the restart backoff, which resets once a
 	// process has run for StableAfter.
 	RestartMin, RestartMax, StableAfter time.Duration
-	// DeathSignal, if nonzero, is sent by the kernel when the supervisor dies. It
-	// must be zero for a child that has to survive an exec of the supervisor.
+	// DeathSignal, if nonzero, is sent by the kernel when the supervisor dies. Other
+	// children stop when their socket closes.
 	DeathSignal syscall.Signal
 }
 

@@ -5,16 +5,20 @@ package supervisor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
 	"trivet/internal/retry"
 	"trivet/node/ipc"
 )
 
 const (
-	// ownerSocket is the socket of the instance that owns the node.
+	// ownerSocket is the socket of the daemon that owns the node.
 	ownerSocket = "owner"
 	// claimInterval is how often the other instances contact it.
 	claimInterval = 250 * time.Millisecond
@@ -29,37 +33,60 @@ const (
 	orphanTimeout = 15 * time.Second
 )
 
-// The messages of a takeover, in order. The instance that wants the node sends a claim
+// The messages of a takeover, in order. The daemon that wants the node sends a claim
 // and, once prepared, an empty object. The owner responds with an offer and a transfer.
 // It declines or aborts by closing the connection.
 type (
 	claim struct {
 		// Generation orders instances by their first start.
 		Generation int `json:"generation"`
+		// Reload is set by a daemon that a reload has started.
+		Reload bool `json:"reload,omitempty"`
 	}
 	offer struct {
 		// Wait is set, alone, if the owner is newer and is not terminating.
-		Wait   bool          `json:"wait,omitempty"`
-		Header upgradeHeader `json:"header"`
-		// State lists the pods without their descriptors, and no processes.
-		State State `json:"state"`
+		Wait   bool      `json:"wait,omitempty"`
+		Header header    `json:"header"`
+		State  nodeState `json:"state"`
 	}
 	transfer struct {
-		Pods []PodState `json:"pods"`
+		Pods []podState `json:"pods"`
 		// Lock is the index of the state directory's lock.
 		Lock int `json:"lock"`
 	}
 )
 
-// An instance is one of the daemons that share a state directory during a rollout.
-type instance struct {
-	*daemon
-	generation int
-	// terms counts the running Supervisors, and stopTerms stops them all.
-	terms     sync.WaitGroup
-	termsCtx  context.Context
-	stopTerms context.CancelFunc
+// stateVersion is the format version of the messages above, and of the descriptors that they
+// carry. A takeover requires the same version in both builds.
+const stateVersion = 1
+
+// A header holds what must be the same in two daemons for one to take over from the other.
+type header struct {
+	Version int    `json:"version"`
+	Name    string `json:"name"`
+	Steal   string `json:"steal"`
 }
+
+// checkCompatible returns an error if switching to this binary and cfg requires a restart.
+func (h header) checkCompatible(cfg *DaemonConfig) error {
+	switch {
+	case h.Version != stateVersion:
+		return needsRestart("the state's format has changed")
+	case h.Name != cfg.Name:
+		return needsRestart("name has changed")
+	case h.Steal != cfg.Steal:
+		return needsRestart("steal has changed")
+	}
+	return nil
+}
+
+func needsRestart(reason string) error {
+	return errs.New(codes.FailedPrecondition, "UPGRADE_NEEDS_RESTART", "cannot take over the running node: %s", reason).
+		WithHint("restart the node (on Kubernetes, delete its old pod); this closes its connections")
+}
+
+// errNotTaken reports an attempt to take over that has left the node with its owner.
+var errNotTaken = errors.New("did not take over the node")
 
 // A term is the life of one Supervisor. An instance that regains the node starts another.
 type term struct {
@@ -74,99 +101,110 @@ type term struct {
 // runInstance alternates between owning the node and standing by until ctx is done, and
 // then drains. It does not return earlier, because the kubelet would restart it.
 func (d *daemon) runInstance(ctx context.Context) error {
-	generation, err := registerInstance(ctx, d.cfg.StateDir, d.cfg.Instance)
+	stopAdmin, err := d.startAdmin(ctx)
+	if err != nil {
+		return err
+	}
+	defer stopAdmin()
+	d.generation, err = registerInstance(ctx, d.cfg.StateDir, d.cfg.Instance)
 	switch {
-	case err != nil && generation == 0:
+	case err != nil && d.generation == 0:
 		return err
 	case err != nil:
 		d.logger.Warn("failed to record this instance; if it restarts during a rollout, it may take the node back", "err", err)
 	}
-	in := &instance{daemon: d, generation: generation}
-	in.termsCtx, in.stopTerms = context.WithCancel(context.WithoutCancel(ctx))
-	defer in.terms.Wait()
-	defer in.stopTerms()
 	for ctx.Err() == nil {
-		t, err := in.acquireNode(ctx)
-		if err != nil {
-			return err
+		t, err := d.startNode()
+		if errors.Is(err, errInUse) {
+			t, err = d.claimNode(ctx)
 		}
-		if t == nil {
+		if errors.Is(err, errNotTaken) {
 			_ = retry.Sleep(ctx, claimInterval)
 			continue
 		}
-		if handedOver, err := in.ownNode(ctx, t); !handedOver {
+		if err != nil {
+			return err
+		}
+		if err := d.ownNode(ctx, t); err != nil {
 			return err
 		}
 	}
-	in.drain()
+	d.drain()
 	return nil
 }
 
-func (in *instance) startTerm(sup *Supervisor) *term {
-	ctx, cancel := context.WithCancel(in.termsCtx)
+func (d *daemon) startTerm(sup *Supervisor) *term {
+	ctx, cancel := context.WithCancel(d.termsCtx)
 	done := make(chan struct{})
-	in.terms.Go(func() {
+	d.terms.Go(func() {
 		defer close(done)
 		if err := sup.Run(ctx); err != nil {
-			in.logger.Error("failed to release node resources", "err", err)
+			d.logger.Error("failed to release node resources", "err", err)
 		}
 	})
-	in.current.Store(sup)
+	d.current.Store(sup)
 	return &term{sup: sup, stop: func() { cancel(); <-done }}
 }
 
-// acquireNode makes one attempt to become the owner. It returns nil and no error if the
-// attempt should be repeated.
-func (in *instance) acquireNode(ctx context.Context) (*term, error) {
-	lock, err := lockState(in.cfg.StateDir)
-	if errors.Is(err, errInUse) {
-		return in.claimNode(ctx)
-	}
+// startNode starts a node that has no owner. It fails with errInUse if there is one.
+func (d *daemon) startNode() (*term, error) {
+	lock, err := lockState(d.cfg.StateDir)
 	if err != nil {
 		return nil, err
 	}
-	sup, err := in.openSupervisor(ctx, nil)
+	backend, err := chooseBackend(d.cfg.Steal)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	in.logger.Info("node starting", "version", in.cfg.Version, "backend", sup.backend.Name)
-	t := in.startTerm(sup)
+	sup, err := New(d.supervisorConfig(), backend)
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	d.logger.Info("node starting", "version", d.cfg.Version, "backend", backend.Name)
+	t := d.startTerm(sup)
 	t.lock = lock
 	return t, nil
 }
 
-// claimNode is acquireNode for a node that has an owner.
-func (in *instance) claimNode(ctx context.Context) (*term, error) {
-	peer, err := ipc.Dial(in.cfg.StateDir, ownerSocket)
+// stopNode ends the owner's term when there is no successor.
+func (d *daemon) stopNode(t *term) {
+	t.stop()
+	d.cfg.Cleanup()
+}
+
+// claimNode makes one attempt to take the node over from its owner. After errNotTaken,
+// another attempt may succeed.
+func (d *daemon) claimNode(ctx context.Context) (*term, error) {
+	peer, err := ipc.Dial(d.cfg.StateDir, ownerSocket)
 	if err != nil {
-		return nil, nil // the owner is starting or exiting
+		return nil, fmt.Errorf("%w: its owner is starting or exiting: %w", errNotTaken, err)
 	}
 	defer peer.Close()
-	_ = peer.Send(ctx, claim{in.generation}) // Receive fails too
+	_ = peer.Send(ctx, claim{Generation: d.generation, Reload: d.parent != nil}) // Receive fails too
 	var o offer
 	files, err := peer.Receive(ctx, &o)
 	if err != nil || o.Wait {
-		if o.Wait && !in.standby.Swap(true) {
-			in.logger.Info("a newer instance owns the node; standing by")
+		if o.Wait && !d.standby.Swap(true) {
+			d.logger.Info("a newer instance owns the node; standing by")
 		}
-		return nil, nil
+		return nil, fmt.Errorf("%w: its owner declined", errNotTaken)
 	}
-	if err := o.Header.checkCompatible(in.cfg); err != nil {
+	if err := o.Header.checkCompatible(d.cfg); err != nil {
 		(*fileList)(&files).close()
 		return nil, err
 	}
-	sup, err := newSuccessor(in.supervisorConfig(), o.State, files)
+	sup, err := newSuccessor(d.supervisorConfig(), o.State, files)
 	if err != nil {
 		return nil, err
 	}
-	in.logger.Info("preparing to take over the node", "version", in.cfg.Version, "backend", sup.backend.Name)
-	t := in.startTerm(sup)
+	d.logger.Info("preparing to take over the node", "version", d.cfg.Version, "backend", sup.backend.Name)
+	t := d.startTerm(sup)
 	if err := t.receiveNode(ctx, peer); err != nil {
-		in.logger.Warn("takeover was aborted", "err", err)
+		d.logger.Warn("takeover was aborted", "err", err)
 		t.stop()
-		return nil, nil
+		return nil, fmt.Errorf("%w: the new traffic process could not reach the servers or the container runtime", errNotTaken)
 	}
-	in.logger.Info("took over the node")
+	d.logger.Info("took over the node")
 	return t, nil
 }
 
@@ -201,19 +239,19 @@ func (t *term) receiveNode(ctx context.Context, peer *ipc.Peer) error {
 
 // drain waits for the connections of earlier terms, unless the node stays without an
 // owner, as after an uninstall.
-func (in *instance) drain() {
+func (d *daemon) drain() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() {
-		defer in.stopTerms()
+		defer d.stopTerms()
 		for seen := time.Now(); time.Since(seen) < orphanTimeout && retry.Sleep(ctx, time.Second) == nil; {
-			if peer, err := ipc.Dial(in.cfg.StateDir, ownerSocket); err == nil {
+			if peer, err := ipc.Dial(d.cfg.StateDir, ownerSocket); err == nil {
 				_ = peer.Close()
 				seen = time.Now()
 			}
 		}
 	})
-	in.terms.Wait()
+	d.terms.Wait()
 }

@@ -20,8 +20,8 @@ import (
 	"trivet/node/ipc"
 )
 
-// A slot keeps one process of a ChildSpec active. During a handover, which only the
-// traffic slot performs, it also has a successor and retired processes.
+// A slot keeps one process of a ChildSpec active. The traffic slot has a successor
+// instead while it prepares to take over, and a retired process after it has handed over.
 type slot struct {
 	sup      *Supervisor
 	spec     ChildSpec
@@ -38,7 +38,6 @@ type slot struct {
 	restartTimer <-chan time.Time // non-nil while backing off
 	retireTimer  <-chan time.Time // non-nil while the active process is retiring
 	pidTimer     <-chan time.Time // non-nil while the PID file is missing
-	replacing    bool             // a successor is wanted
 	suspended    bool             // no process may start
 	preparing    bool             // the active process belongs to another supervisor
 	waiters      []func() bool    // called after each event until they return true
@@ -68,17 +67,18 @@ func (sl *slot) run(ctx context.Context) {
 	defer runtime.UnlockOSThread()
 	defer close(sl.done)
 	defer sl.stopAll()
-	for _, c := range sl.children { // adopted by Restore
-		go c.monitor()
-	}
 	for ctx.Err() == nil {
 		for _, c := range sl.allChildren() {
 			if state := c.snapshot(); state.exited {
 				sl.handleExit(c, state)
 			}
 		}
-		sl.advanceHandover()
-		if !sl.suspended && sl.successor == nil && sl.restartTimer == nil && (sl.active == nil || sl.replacing) {
+		if sl.active != nil && sl.active.snapshot().retired {
+			sl.logger.Info("child process retired; draining connections", "pid", sl.active.proc.Pid)
+			sl.setActive(nil)
+		}
+		vacant := sl.active == nil && sl.successor == nil
+		if vacant && !sl.suspended && sl.restartTimer == nil {
 			sl.launch()
 		}
 		sl.waiters = slices.DeleteFunc(sl.waiters, func(done func() bool) bool { return done() })
@@ -155,10 +155,11 @@ func (sl *slot) allChildren() []*child {
 	return slices.Clone(sl.children)
 }
 
-func (sl *slot) setRoles(active, successor *child) {
+func (sl *slot) setActive(c *child) {
+	sl.retireTimer = nil
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
-	sl.active, sl.successor = active, successor
+	sl.active, sl.successor = c, nil
 }
 
 func (sl *slot) removeChild(c *child) {
@@ -173,7 +174,7 @@ func (sl *slot) removeChild(c *child) {
 	}
 }
 
-// launch starts a process, as the successor if another one is active.
+// launch starts a process, as the successor while the slot is preparing.
 func (sl *slot) launch() {
 	c, err := sl.startChild()
 	if err != nil {
@@ -184,16 +185,15 @@ func (sl *slot) launch() {
 	sl.mu.Lock()
 	sl.children, sl.successor = append(sl.children, c), c
 	sl.mu.Unlock()
-	sl.logger.Info("child process started", "pid", c.proc.Pid, "successor", sl.active != nil || sl.preparing)
-	if sl.active == nil && !sl.preparing {
+	sl.logger.Info("child process started", "pid", c.proc.Pid, "successor", sl.preparing)
+	if !sl.preparing {
 		sl.activate(c)
 	}
 	go c.monitor()
 }
 
 func (sl *slot) activate(c *child) {
-	sl.setRoles(c, nil)
-	sl.replacing, sl.retireTimer = false, nil
+	sl.setActive(c)
 	if err := sl.recordPID(); err != nil {
 		sl.logger.Error("failed to write PID file; retrying", "err", err)
 	}
@@ -234,26 +234,16 @@ func (sl *slot) handleExit(c *child, state childState) {
 		sl.logger.Info("child process exited", "pid", c.proc.Pid, "status", state.err)
 		return
 	}
-	sl.retireTimer = nil
-	if sl.successor == nil {
-		if wasActive && !state.retired && sl == sl.sup.traffic {
-			sl.sup.failOpen()
-		}
-		sl.scheduleRestart(state.reason, state.err)
-		return
+	if wasActive && !state.retired && sl == sl.sup.traffic {
+		sl.sup.failOpen()
 	}
-	sl.recordFailure(state.reason, state.err)
-	sl.logger.Error("child process exited during handover", "reason", state.reason, "err", state.err)
+	sl.scheduleRestart(state.reason, state.err)
 }
 
 func (sl *slot) scheduleRestart(reason string, err error) {
-	sl.recordFailure(reason, err)
 	delay := sl.backoff.Next()
 	sl.logger.Error("child process failed; restarting", "reason", reason, "err", err, "delay", delay)
 	sl.restartTimer = time.After(delay)
-}
-
-func (sl *slot) recordFailure(reason string, err error) {
 	sl.restarts.WithLabelValues(reason).Inc()
 	sl.crashes = ipc.Crashes{Count: sl.crashes.Count + 1, LastExit: err.Error()}
 	sl.mu.Lock()

@@ -7,21 +7,14 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"time"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/ipc"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 )
 
-// StateVersion is the format version of State. An in-place upgrade requires the
-// same version in both builds.
-const StateVersion = 1
-
-// State is the supervisor state that survives an upgrade. It refers to descriptors by
-// their index in an accompanying list.
-type State struct {
+// nodeState is what a successor needs to prepare its traffic process. It refers to
+// descriptors by their index in an accompanying list.
+type nodeState struct {
 	BootID  string  `json:"bootId"`
 	Backend Backend `json:"backend"`
 	// Beat and Direct have at most one element.
@@ -30,29 +23,18 @@ type State struct {
 	Listen string `json:"listen,omitempty"`
 	// Netns is the network namespace of Direct.
 	Netns netns.ID `json:"netns,omitzero"`
-
-	Pods      []PodState     `json:"pods,omitempty"`
-	Processes []ProcessState `json:"processes,omitempty"`
+	// Pods are the UIDs of the attached pods.
+	Pods []string `json:"pods,omitempty"`
 }
 
-// PodState describes a pod attachment. Only the fields of one backend are set.
-type PodState struct {
+// podState describes a pod attachment. Only the field of one backend is set.
+type podState struct {
 	UID       string         `json:"uid"`
 	SkLookup  []int          `json:"skLookup,omitempty"`
 	Listeners map[string]int `json:"listeners,omitempty"`
-	NFTables  []int          `json:"nftables,omitempty"`
-	Table     string         `json:"table,omitempty"`
 }
 
-// ProcessState describes a running traffic process.
-type ProcessState struct {
-	PID    int    `json:"pid"`
-	Name   string `json:"name"`
-	Active bool   `json:"active,omitempty"`
-	Socket int    `json:"socket"`
-}
-
-// fileList holds the descriptors that a State refers to.
+// fileList holds the descriptors that a message refers to.
 type fileList []*os.File
 
 func (p *fileList) add(files ...*os.File) (indexes []int) {
@@ -79,75 +61,15 @@ func (p fileList) take(index int) (*os.File, error) {
 	return f, nil
 }
 
-// handoverRetryDelay is the pause before Handover checks the traffic slot again.
-const handoverRetryDelay = 50 * time.Millisecond
-
-// Handover stops the auxiliary processes, waits until a traffic process is active
-// and not retiring, and calls execute with the supervisor's state. execute should
-// exec the new binary; if it returns, supervision resumes. A successor that is not
-// ready yet is killed, since the upgrade may be the fix for it.
-func (s *Supervisor) Handover(execute func(State, []*os.File) error) error {
-	s.suspendAuxiliary(true)
-	defer s.suspendAuxiliary(false)
-	sl := s.traffic
-	for {
-		var busy bool
-		err := sl.call(func() error {
-			if busy = sl.active == nil || sl.retireTimer != nil; busy {
-				return nil
-			}
-			if sl.retiredCount() >= MaxRetired {
-				return errTooManyRetired
-			}
-			return s.exportState(func(state State, files []*os.File) error {
-				// Killed any earlier, its socket could close before it is duplicated.
-				if sl.successor != nil {
-					sl.successor.kill()
-				}
-				return execute(state, files)
-			})
-		})
-		if err != nil || !busy {
-			return err
-		}
-		time.Sleep(handoverRetryDelay)
-	}
-}
-
-// exportState calls execute while all IPC is paused, so that the state stays valid.
-func (s *Supervisor) exportState(execute func(State, []*os.File) error) error {
-	children := s.traffic.allChildren()
-	for _, c := range children {
-		c.server.Pause()
-		defer c.server.Resume()
-	}
-	var files fileList
-	defer files.close()
-	state, err := s.exportShared(&files)
-	if err != nil {
-		return err
-	}
-	for _, c := range children {
-		f, err := c.server.File()
-		if err != nil {
-			return err
-		}
-		state.Processes = append(state.Processes, ProcessState{PID: c.proc.Pid, Name: c.id, Active: c == s.traffic.active, Socket: files.add(f)[0]})
-	}
-	state.Pods, err = s.pods.export(&files)
-	if err != nil {
-		return err
-	}
-	return execute(state, files)
-}
-
 // exportShared returns the state that a new traffic process needs before it is active.
-func (s *Supervisor) exportShared(files *fileList) (State, error) {
-	state := State{BootID: s.bootID, Backend: s.backend, Listen: s.direct.address, Netns: currentNetns()}
+func (s *Supervisor) exportShared(files *fileList) (nodeState, error) {
+	state := nodeState{
+		BootID: s.bootID, Backend: s.backend, Listen: s.direct.address, Netns: currentNetns(), Pods: s.pods.uids(),
+	}
 	if s.pods.beat != nil {
 		f, err := s.pods.beat.File()
 		if err != nil {
-			return State{}, err
+			return nodeState{}, err
 		}
 		state.Beat = files.add(f)
 	}
@@ -172,25 +94,18 @@ func currentNetns() netns.ID {
 }
 
 // export describes the attachments and adds their descriptors to files.
-func (p *podSet) export(files *fileList) ([]PodState, error) {
+func (p *podSet) export(files *fileList) ([]podState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var out []PodState
+	var out []podState
 	for uid, att := range p.byUID {
-		state := PodState{UID: uid}
+		state := podState{UID: uid}
 		if att.skLookup != nil {
 			set, err := att.skLookup.Handover()
 			if err != nil {
 				return nil, err
 			}
 			state.SkLookup = files.add(set.List()...)
-		}
-		if att.nft != nil {
-			list, err := att.nft.Files()
-			if err != nil {
-				return nil, err
-			}
-			state.NFTables, state.Table = files.add(list...), att.nft.Table()
 		}
 		for address, ln := range att.listeners {
 			f, err := ln.File()
@@ -207,28 +122,11 @@ func (p *podSet) export(files *fileList) ([]PodState, error) {
 	return out, nil
 }
 
-// Restore rebuilds a Supervisor after an exec and takes ownership of list. Its Run
-// method first replaces the active traffic process with one from the new binary.
-// Attachments and processes that cannot be restored are logged and dropped.
-func Restore(cfg Config, state State, list []*os.File) (*Supervisor, error) {
-	files := fileList(list)
+// newSuccessor returns a Supervisor that prepares to take over from the one that
+// exported state. Its Run method starts only an inactive traffic process until
+// takeOver is called. newSuccessor takes ownership of files.
+func newSuccessor(cfg Config, state nodeState, files fileList) (*Supervisor, error) {
 	defer files.close()
-	s, err := restoreShared(cfg, state, files)
-	if err != nil {
-		return nil, err
-	}
-	s.restorePods(state.Pods, files)
-	for _, proc := range state.Processes {
-		if err := s.adoptChild(files, proc); err != nil {
-			cfg.Logger.Error("failed to adopt traffic process", "pid", proc.PID, "err", err)
-		}
-	}
-	s.traffic.replacing = true
-	return s, nil
-}
-
-// restoreShared returns a Supervisor with the result of exportShared.
-func restoreShared(cfg Config, state State, files fileList) (*Supervisor, error) {
 	s := newSupervisor(cfg, state.Backend, state.BootID)
 	if len(state.Beat) > 0 {
 		f, err := files.take(state.Beat[0])
@@ -245,11 +143,18 @@ func restoreShared(cfg Config, state State, files fileList) (*Supervisor, error)
 			cfg.Logger.Error("failed to restore client listener", "err", err)
 		}
 	}
+	s.traffic.preparing = true
+	for _, sl := range s.auxiliary {
+		sl.suspended = true
+	}
+	for _, uid := range state.Pods {
+		s.pods.byUID[uid] = &pod{} // lets the traffic process detach it if it is obsolete
+	}
 	return s, nil
 }
 
 // restorePods replaces the attachments, of which none may be open, with pods.
-func (s *Supervisor) restorePods(pods []PodState, files fileList) {
+func (s *Supervisor) restorePods(pods []podState, files fileList) {
 	s.pods.mu.Lock()
 	defer s.pods.mu.Unlock()
 	clear(s.pods.byUID)
@@ -292,15 +197,7 @@ func (p fileList) takeAll(indexes []int) (out []*os.File, err error) {
 	return out, nil
 }
 
-func (p fileList) takePod(state PodState) (*pod, error) {
-	if len(state.NFTables) > 0 {
-		list, err := p.takeAll(state.NFTables)
-		if err != nil {
-			return nil, err
-		}
-		r, err := nftables.Resume(list, state.Table)
-		return &pod{nft: r}, err
-	}
+func (p fileList) takePod(state podState) (*pod, error) {
 	if len(state.SkLookup) > 0 {
 		list, err := p.takeAll(state.SkLookup)
 		if err != nil {
@@ -329,34 +226,4 @@ func (d *directListener) adopt(files fileList, index int) (err error) {
 	defer d.mu.Unlock()
 	d.ln, err = files.takeListener(index)
 	return err
-}
-
-// adoptChild registers a traffic process that was started before the exec.
-func (s *Supervisor) adoptChild(files fileList, state ProcessState) error {
-	f, err := files.take(state.Socket)
-	if err != nil {
-		return err
-	}
-	server, err := ipc.AdoptServer(f)
-	if err != nil {
-		return err
-	}
-	proc, err := os.FindProcess(state.PID)
-	if err != nil {
-		return errors.Join(err, server.Close())
-	}
-	c := s.traffic.newChild(state.Name, proc, server, func() error {
-		state, err := proc.Wait()
-		if err == nil && !state.Success() {
-			err = errors.New(state.String())
-		}
-		return err
-	})
-	c.state.welcomed = true
-	c.Heartbeat() // its messages were not read during the exec
-	s.traffic.children = append(s.traffic.children, c)
-	if state.Active {
-		s.traffic.active = c
-	}
-	return nil
 }

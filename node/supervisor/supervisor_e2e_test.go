@@ -39,15 +39,10 @@ func TestRetiredProcessKeepsRunning(t *testing.T) {
 			r := start(t, func(c *options) { c.backend = backend }, "beat")
 			r.awaitReady()
 			first := r.pid()
-			for n := range 3 {
+			for range 3 {
 				before := r.pid()
-				if err := r.sup.Replace(); err != nil {
-					t.Fatal(err)
-				}
+				r.failHandOver()
 				r.awaitNewPID(before)
-				if got := r.retired(); got != float64(n+1) {
-					t.Errorf("%v processes are retired, want %d", got, n+1)
-				}
 			}
 			if pid, err := strconv.Atoi(strings.TrimSpace(first)); err != nil || syscall.Kill(pid, 0) != nil {
 				t.Errorf("retired process %s has exited: %v", first, err)

@@ -100,11 +100,11 @@ func runFakeChild(role string) error {
 		}
 	}
 	if role != "auxiliary" {
-		if err := client.Status(ipc.Status{Connected: true, Agents: len(welcome.AttachedPods)}); err != nil {
+		if err := client.Status(ipc.Status{Connected: true}); err != nil {
 			return err
 		}
 	}
-	if welcome.Successor && role != "unready" {
+	if welcome.Successor {
 		if err := client.Ready(); err != nil {
 			return err
 		}
@@ -222,12 +222,6 @@ func (r *fixture) pid() string {
 func (r *fixture) restarts(reason string) float64 {
 	r.t.Helper()
 	return r.metric("trivet_node_traffic_restarts_total", func(m *dto.Metric) bool { return m.GetLabel()[0].GetValue() == reason })
-}
-
-// retired returns the number of retired traffic processes.
-func (r *fixture) retired() float64 {
-	r.t.Helper()
-	return r.metric("trivet_node_traffic_retired", func(*dto.Metric) bool { return true })
 }
 
 func (r *fixture) metric(name string, match func(*dto.Metric) bool) float64 {
@@ -379,87 +373,32 @@ func TestSlowProcessIsNotKilled(t *testing.T) {
 	}
 }
 
-func TestFailedSuccessorLeavesActiveProcess(t *testing.T) {
-	t.Parallel()
-	r := start(t, nil, "beat", "crash", "crash", "beat")
-	r.awaitReady()
-	first := r.pid()
-	if err := r.sup.Replace(); err != nil {
-		t.Fatal(err)
-	}
-	wait.Until(r.t, "the failures", func() bool { return r.restarts("exit") == 2 })
-	r.awaitNewPID(first)
-	if got := r.retired(); got != 1 {
-		t.Errorf("retired processes = %v, want 1", got)
-	}
-}
-
-func TestReplacementTakesOverFromAProcessThatDies(t *testing.T) {
-	t.Parallel()
-	// The first process dies before the second is ready.
-	r := start(t, nil, "beat", "silent", "beat")
-	r.awaitReady()
-	first := r.pid()
-	pid, err := strconv.Atoi(strings.TrimSpace(first))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := r.sup.Replace(); err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	wait.Until(r.t, "another process", func() bool { p := r.pid(); return p != "" && p != first })
-}
-
-func TestTooManyReplacementsAreRefused(t *testing.T) {
-	t.Parallel()
-	r := start(t, nil, "beat")
-	r.awaitReady()
-	for range supervisor.MaxRetired {
-		before := r.pid()
-		if err := r.sup.Replace(); err != nil {
-			t.Fatal(err)
-		}
-		r.awaitNewPID(before)
-	}
-	if err := r.sup.Replace(); err == nil {
-		t.Error("Replace() succeeded beyond MaxRetired")
-	}
-}
-
-// An upgrade may be the fix for a successor that never becomes ready.
-func TestHandoverWithUnreadySuccessor(t *testing.T) {
-	t.Parallel()
-	r := start(t, nil, "beat", "unready", "beat")
-	r.awaitReady()
-	first := r.pid()
-	if err := r.sup.Replace(); err != nil {
-		t.Fatal(err)
-	}
-	errExec := errors.New("exec failed")
-	var state supervisor.State
-	err := r.sup.Handover(func(s supervisor.State, _ []*os.File) error {
-		state = s
-		return errExec
-	})
-	if !errors.Is(err, errExec) || len(state.Processes) != 2 {
-		t.Fatalf("Handover() = %v with %d processes, want the exec error and 2", err, len(state.Processes))
-	}
-	r.awaitNewPID(first) // the pending replacement still happens
-}
-
 func TestRetireTimeout(t *testing.T) {
 	t.Parallel()
 	r := start(t, func(c *options) { c.Traffic.Policy.RetireTimeout = 300 * time.Millisecond }, "never-retire", "beat")
 	r.awaitReady()
 	first := r.pid()
-	if err := r.sup.Replace(); err != nil {
-		t.Fatal(err)
-	}
+	r.failHandOver()
 	r.awaitNewPID(first)
-	if got := r.restarts("exit"); got != 1 {
-		t.Errorf("unexpected restart count %v", got)
+	if pid, err := strconv.Atoi(strings.TrimSpace(first)); err != nil || syscall.Kill(pid, 0) == nil {
+		t.Errorf("process %s did not retire, and is still running: %v", first, err)
+	}
+}
+
+// failHandOver retires the traffic process for a successor that then disappears.
+func (r *fixture) failHandOver() {
+	r.t.Helper()
+	errGone := errors.New("the successor has exited")
+	if err := r.sup.HandOver(func() error { return errGone }); !errors.Is(err, errGone) {
+		r.t.Fatalf("HandOver() = %v, want %v", err, errGone)
+	}
+}
+
+func TestOldKernelIsRefused(t *testing.T) {
+	if err := supervisor.CheckKernel(5<<16 | 9<<8 | 255); err == nil || !strings.Contains(err.Error(), "runs 5.9") {
+		t.Errorf("Linux 5.9.255: got %v, want a refusal that names it", err)
+	}
+	if err := supervisor.CheckKernel(5<<16 | 10<<8); err != nil {
+		t.Errorf("Linux 5.10: %v", err)
 	}
 }

@@ -5,29 +5,11 @@ package supervisor
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // This file has the steps by which a node moves between two running Supervisors.
-// Unlike in an exec, each keeps its own children.
-
-// newSuccessor returns a Supervisor that prepares to take over from the one that
-// exported state. Its Run method starts only an inactive traffic process until
-// takeOver is called. newSuccessor takes ownership of files.
-func newSuccessor(cfg Config, state State, files fileList) (*Supervisor, error) {
-	defer files.close()
-	s, err := restoreShared(cfg, state, files)
-	if err != nil {
-		return nil, err
-	}
-	s.traffic.preparing = true
-	for _, sl := range s.auxiliary {
-		sl.suspended = true
-	}
-	for _, p := range state.Pods {
-		s.pods.byUID[p.UID] = &pod{} // lets the traffic process detach it if it is obsolete
-	}
-	return s, nil
-}
+// Each keeps its own children.
 
 // awaitPrepared blocks until the traffic process knows the intercepts and is connected
 // to the manager and the container runtime.
@@ -42,11 +24,15 @@ func (s *Supervisor) awaitPrepared(ctx context.Context) error {
 }
 
 // takeOver adopts the predecessor's attachments and activates all children.
-func (s *Supervisor) takeOver(pods []PodState, files fileList) {
+func (s *Supervisor) takeOver(pods []podState, files fileList) {
 	_ = s.traffic.call(func() error { // a stopped Supervisor needs no attachments
 		s.bridgeHeartbeat()
 		s.restorePods(pods, files)
+		s.bridgeHeartbeat() // again, since many pods take a while
 		s.traffic.preparing = false
+		if s.traffic.successor != nil {
+			s.traffic.promoteSuccessor()
+		}
 		return nil
 	})
 	s.suspendAuxiliary(false)
@@ -55,7 +41,7 @@ func (s *Supervisor) takeOver(pods []PodState, files fileList) {
 // handOver stops the auxiliary processes, retires the traffic process and passes the
 // attachments to send. If that fails, supervision resumes. Otherwise s only looks after
 // its draining processes from then on.
-func (s *Supervisor) handOver(send func([]PodState, fileList) error) error {
+func (s *Supervisor) handOver(send func([]podState, fileList) error) error {
 	s.transferMu.Lock()
 	defer s.transferMu.Unlock()
 	s.suspendAuxiliary(true)
@@ -75,7 +61,7 @@ func (s *Supervisor) handOver(send func([]PodState, fileList) error) error {
 	return nil
 }
 
-func (s *Supervisor) sendPods(send func([]PodState, fileList) error) error {
+func (s *Supervisor) sendPods(send func([]podState, fileList) error) error {
 	s.bridgeHeartbeat()
 	var files fileList
 	defer files.close()
@@ -86,11 +72,50 @@ func (s *Supervisor) sendPods(send func([]PodState, fileList) error) error {
 	return send(pods, files)
 }
 
+// bridgeHeartbeat keeps connections queuing between two active traffic processes.
+func (s *Supervisor) bridgeHeartbeat() {
+	if s.pods.beat == nil {
+		return
+	}
+	if err := s.pods.beat.Write(); err != nil {
+		s.cfg.Logger.Error("failed to write heartbeat", "err", err)
+	}
+}
+
+// promoteSuccessor activates the process that was started while the slot was preparing.
+func (sl *slot) promoteSuccessor() {
+	c := sl.successor
+	// Pausing orders the promotion strictly before or after the child's handshake.
+	c.server.Pause()
+	defer c.server.Resume()
+	sl.logger.Info("activating successor", "pid", c.proc.Pid)
+	state := c.snapshot()
+	if !state.ready {
+		// The prepared process has died. Do not hold connections while its replacement starts.
+		if err := sl.sup.pods.disarm(); err != nil {
+			sl.logger.Error("failed to disarm pods", "err", err)
+		}
+	}
+	sl.activate(c)
+	if !state.welcomed {
+		return // the handshake will report it as active
+	}
+	if err := c.server.Activate(); err != nil {
+		sl.logger.Error("failed to activate successor; killing it", "err", err)
+		c.kill()
+	}
+}
+
 // retireTraffic returns once no traffic process is active, within the retire timeout.
 func (s *Supervisor) retireTraffic() error {
 	sl := s.traffic
-	sl.windDown(sl.retireActive)
-	return sl.await(context.Background(), func() bool { return sl.active == nil && sl.successor == nil })
+	sl.windDown(func() {
+		if err := sl.active.server.Retire(); err != nil {
+			sl.logger.Error("failed to send retire request", "err", err)
+		}
+		sl.retireTimer = time.After(sl.spec.Policy.RetireTimeout)
+	})
+	return sl.await(context.Background(), func() bool { return sl.active == nil })
 }
 
 // withdraw stops stealing and stops the auxiliary processes. The traffic process keeps
@@ -121,14 +146,11 @@ func (s *Supervisor) suspendAuxiliary(suspended bool) {
 	wg.Wait()
 }
 
-// windDown keeps the slot from starting or activating processes, and calls endActive
+// windDown keeps the slot from starting processes, and calls endActive
 // on its goroutine if one is active.
 func (sl *slot) windDown(endActive func()) {
 	_ = sl.call(func() error { // a stopped slot has no processes
 		sl.suspended = true
-		if sl.successor != nil {
-			sl.successor.kill()
-		}
 		if sl.active != nil {
 			endActive()
 		}
@@ -143,9 +165,6 @@ func (p *podSet) release() {
 	for _, att := range p.byUID {
 		if att.skLookup != nil {
 			att.skLookup.Release()
-		}
-		if att.nft != nil {
-			att.nft.Release()
 		}
 		for _, ln := range att.listeners {
 			_ = ln.Close()

@@ -16,7 +16,6 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/proxy"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
@@ -37,7 +36,7 @@ func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
 	return &podAttacher{supervisor: supervisor, successor: successor, tracked: map[*trackedBackend]struct{}{}}
 }
 
-// Beat sends a heartbeat to the backends that do not use the shared map.
+// Beat sends a heartbeat to the proxy backends, which do not use the shared map.
 func (a *podAttacher) Beat() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -65,14 +64,12 @@ func (a *podAttacher) sumProxyStats() steal.Stats {
 }
 
 func addProxyStats(sum *steal.Stats, b steal.Backend) {
-	if b.Name() == steal.NameProxy {
-		stats, _ := b.Stats() // never fails for this backend
-		sum.Overflow += stats.Overflow
-		sum.Refused += stats.Refused
-	}
+	stats, _ := b.Stats() // never fails for this backend
+	sum.Overflow += stats.Overflow
+	sum.Refused += stats.Refused
 }
 
-// A trackedBackend receives the attacher's heartbeats until it is closed.
+// A trackedBackend is a proxy backend that receives the attacher's heartbeats until it is closed.
 type trackedBackend struct {
 	steal.Backend
 	attacher *podAttacher
@@ -162,13 +159,6 @@ func proxyPorts(pod *workload.Pod) []workload.Port {
 // openBackend builds a backend and takes ownership of files.
 func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
 	name := attached.Backend
-	if name == steal.NameNFTables {
-		r, err := nftables.Adopt(files, attached.Table)
-		if err != nil {
-			return nil, err
-		}
-		return a.track(r)
-	}
 	if name == steal.NameSkLookup {
 		set, err := sklookup.FilesFrom(files)
 		if err != nil {

@@ -10,7 +10,6 @@ import (
 
 type overflowedProxy struct{ steal.Backend }
 
-func (overflowedProxy) Name() string                { return steal.NameProxy }
 func (overflowedProxy) Beat() error                 { return nil }
 func (overflowedProxy) Close() error                { return nil }
 func (overflowedProxy) Stats() (steal.Stats, error) { return steal.Stats{Overflow: 2, Refused: 3}, nil }

@@ -15,9 +15,6 @@ import (
 const (
 	// yieldTimeout bounds yielding all pods.
 	yieldTimeout = 4 * time.Second
-	// retireOverlap keeps a retired process renewing nftables leases until its successor
-	// has attached to the pods.
-	retireOverlap = time.Second
 	// drainedGrace replaces the shutdown grace period once connections have had theirs.
 	drainedGrace = time.Second
 	// syncTimeout is how long a connected process waits for its agents to learn their
@@ -117,7 +114,7 @@ func (p *process) waitSynced(ctx context.Context) bool {
 			case <-a.Done():
 				waiting = false
 			case <-timeout.C:
-				if p.status.isConnected() {
+				if p.connected.Load() {
 					p.cfg.Logger.Warn("serving before agent has synced", "pod", a.Pod().Name)
 					return true
 				}
@@ -168,7 +165,6 @@ func (p *process) retire(ctx context.Context, failed <-chan error) error {
 		p.cfg.Native.Retire()
 	}
 
-	_ = retry.Sleep(ctx, retireOverlap)
 	drainCtx, cancel := context.WithTimeout(ctx, p.cfg.Handover.DrainTimeout)
 	defer cancel()
 	drained := make(chan error, 1)

@@ -65,9 +65,6 @@ type listAgents struct{ reply actor.Reply[[]*agent.Agent] }
 // checkIdle asks whether only the agents of proxied pods remain.
 type checkIdle struct{ reply actor.Reply[bool] }
 
-// countReported reports that onCount has returned.
-type countReported struct{}
-
 // workerDone is returned by workers that have no result.
 type workerDone struct{}
 
@@ -79,7 +76,6 @@ func (shutdown) isReconcilerMsg()         {}
 func (yield) isReconcilerMsg()            {}
 func (listAgents) isReconcilerMsg()       {}
 func (checkIdle) isReconcilerMsg()        {}
-func (countReported) isReconcilerMsg()    {}
 func (workerDone) isReconcilerMsg()       {}
 
 type reconcilerConfig struct {
@@ -96,8 +92,6 @@ type reconcilerConfig struct {
 	// attached lists pods attached for an earlier process, which may no longer be
 	// needed.
 	attached []string
-	// onCount receives the number of agents. It may block.
-	onCount func(int)
 	// initial is the stored desired state.
 	initial *nodev1.DesiredState
 	logger  *slog.Logger
@@ -118,9 +112,6 @@ type reconciler struct {
 	closed  bool
 	// yielded is set once the pods have been given up.
 	yielded bool
-	// count is the last value passed to onCount, and counting is set during the call.
-	count    int
-	counting bool
 }
 
 type workloadKey struct{ namespace, name string }
@@ -167,9 +158,6 @@ func (r *reconciler) Handle(ctx *actor.Ctx[reconcilerMsg], m reconcilerMsg) erro
 		return nil
 	case checkIdle:
 		m.reply.Send(r.isIdle())
-	case countReported:
-		r.counting = false
-		r.reportCount(ctx)
 	case workerDone:
 	}
 	if r.yielded && !r.closed {
@@ -248,7 +236,6 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 			a.SetIntercepts(r.interceptsOf(a.Pod()))
 		}
 	}
-	r.reportCount(ctx)
 	if r.closed && len(r.agents) == 0 {
 		for _, w := range r.closing {
 			w.Send(struct{}{})
@@ -261,20 +248,6 @@ func (r *reconciler) reconcile(ctx *actor.Ctx[reconcilerMsg]) {
 func (r *reconciler) interceptsOf(pod *workload.Pod) []*nodev1.Intercept {
 	return slices.DeleteFunc(slices.Clone(r.intercepts[workloadKey{pod.Namespace, pod.Workload}]), func(in *nodev1.Intercept) bool {
 		return in.GetPodName() != "" && in.GetPodName() != pod.Name
-	})
-}
-
-// reportCount calls onCount in a worker if the number of agents has changed. One
-// call runs at a time, so that the last value wins.
-func (r *reconciler) reportCount(ctx *actor.Ctx[reconcilerMsg]) {
-	n := len(r.agents)
-	if r.counting || n == r.count {
-		return
-	}
-	r.count, r.counting = n, true
-	ctx.Go("report count", func(context.Context) reconcilerMsg {
-		r.cfg.onCount(n)
-		return countReported{}
 	})
 }
 

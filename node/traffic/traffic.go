@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -104,7 +105,7 @@ type process struct {
 	volumes    *volumes.Server
 	podAPI     *podapi.Server
 	reconciler actor.Ref[reconcilerMsg]
-	status     statusReporter
+	connected  atomic.Bool // the control stream is open
 	drains     control.DrainState
 	// activeCtx is canceled when the process retires.
 	activeCtx    context.Context
@@ -117,7 +118,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if cfg.ShutdownGrace == 0 {
 		cfg.ShutdownGrace = DefaultShutdownGrace
 	}
-	p := &process{cfg: cfg, status: statusReporter{send: cfg.Status, logger: cfg.Logger}}
+	p := &process{cfg: cfg}
 	p.activeCtx, p.cancelActive = context.WithCancel(context.Background())
 	defer p.cancelActive()
 	failed := make(chan error, 1)
@@ -202,7 +203,7 @@ func (p *process) spawn(monitor *heartbeat.Monitor) error {
 					}
 				},
 				isProxied: p.isProxied,
-				detach:    p.cfg.Detach, waitActive: p.cfg.Handover.waitActive, attached: attached, onCount: p.status.setAgents,
+				detach:    p.cfg.Detach, waitActive: p.cfg.Handover.waitActive, attached: attached,
 				initial: p.cfg.Fences.Last(), set: set, logger: p.cfg.Logger,
 			}}
 		},
@@ -297,7 +298,7 @@ func (p *process) watchDesiredState(ctx context.Context) {
 		Pool: p.cfg.Pool, Fences: p.cfg.Fences, Source: p.cfg.Source, Hello: p.cfg.Hello, Drain: &p.drains,
 		Logger: p.cfg.Logger, Metrics: p.cfg.ControlMetrics, Flush: p.flushAgents,
 		OnConnected: func(connected bool) {
-			p.status.setConnected(connected)
+			p.setConnected(connected)
 			if !connected {
 				_ = p.reconciler.Push(ctx, desiredChanged{desired: p.cfg.Fences.Last(), stored: true})
 			}
@@ -391,37 +392,11 @@ func (p *process) stop(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// A statusReporter sends the status whenever it changes.
-type statusReporter struct {
-	send   func(ipc.Status) error
-	logger *slog.Logger
-
-	mu      sync.Mutex
-	current ipc.Status // guarded by mu
-}
-
-func (b *statusReporter) setConnected(connected bool) {
-	b.update(func(s *ipc.Status) { s.Connected = connected })
-}
-
-func (b *statusReporter) isConnected() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.current.Connected
-}
-
-func (b *statusReporter) setAgents(n int) { b.update(func(s *ipc.Status) { s.Agents = n }) }
-
-func (b *statusReporter) update(change func(*ipc.Status)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	before := b.current
-	change(&b.current)
-	if b.current == before {
-		return
-	}
-	if err := b.send(b.current); err != nil {
-		b.logger.Warn("failed to send status to supervisor", "err", err)
+// setConnected records whether the control stream is open.
+func (p *process) setConnected(connected bool) {
+	p.connected.Store(connected)
+	if err := p.cfg.Status(ipc.Status{Connected: connected}); err != nil {
+		p.cfg.Logger.Warn("failed to send status to supervisor", "err", err)
 	}
 }
 

@@ -272,7 +272,7 @@ func TestAgentsFollowDesiredState(t *testing.T) {
 	})
 	r.manager.AssignAgents(wantedAgents("u0", "u1", "elsewhere")...)
 	r.awaitAgents("u0", "u1")
-	r.await("the status", func() bool { return r.status == ipc.Status{Connected: true, Agents: 2} })
+	r.await("the status", func() bool { return r.status == ipc.Status{Connected: true} })
 	r.manager.AssignAgents(wantedAgents("u1")...)
 	r.awaitAgents("u1")
 	r.await("the pod to be detached", func() bool { return slices.Contains(r.detached, "u0") })

@@ -109,13 +109,7 @@ func (l *lifecycle) startTrace(t *testing.T) (awaitRemoved func()) {
 	}
 }
 
-// awaitCleanNodes waits until trivet's pods are gone, and checks the nftables tables of
-// all network namespaces.
+// awaitCleanNodes waits until trivet's pods are gone.
 func awaitCleanNodes(t *testing.T) {
 	kubectl(t, "-n", kubetest.Namespace, "wait", "--for=delete", "pod", "-l", "app.kubernetes.io/name=trivet", "--timeout", timeout.String())
-	for _, node := range kubetest.Nodes {
-		if tables := run(t, node, "sh", "-c", "nft list tables; ip -all netns exec nft list tables || true"); strings.Contains(tables, "trivet") {
-			t.Errorf("nftables tables on %s:\n%s", node, tables)
-		}
-	}
 }

@@ -243,7 +243,7 @@ func (v *virtualNode) uninstall(t *testing.T) {
 	awaitBody(t, "http://"+v.shop.serviceAddress(t, "replaced", 80), "app")
 	awaitCleanNodes(t)
 	const script = `pgrep -l trivet; find /sys/fs/cgroup -name 'trivet*'; grep -rl 'frozen 1' --include cgroup.events /sys/fs/cgroup
-		nft list tables | grep trivet; find /sys/fs/bpf -name '*trivet*'; true`
+		find /sys/fs/bpf -name '*trivet*'; true`
 	if left := v.run(t, script); left != "" {
 		t.Errorf("left on the machine:\n%s", left)
 	}

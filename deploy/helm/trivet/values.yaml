@@ -67,8 +67,6 @@ node:
   containerdSocket: ""
   # The host directory for credentials, module bundles and rows.
   stateDir: /var/lib/trivet
-  # The backend that redirects connections: auto, sk_lookup or nftables.
-  steal: auto
   # How long a replaced pod keeps its open connections. It exits after the last one.
   # "helm upgrade --wait" waits for that too, so its timeout (5m by default) must be longer.
   drainSeconds: 180

@@ -159,8 +159,8 @@ func (d *driver) armPort(port forward.Port, watchErr error) error {
 	}
 	state := d.ports[port]
 	// The connections counted up to here were bypassed on purpose.
-	if state.mode != disarmed && errors.Is(d.recordPortPassed(port), errors.ErrUnsupported) {
-		d.reportPassed(port, 0)
+	if state.mode != disarmed {
+		d.recordPortPassed(port)
 	}
 	state.mode = armed
 	d.cfg.Metrics.armed.Inc()
@@ -202,21 +202,21 @@ func (d *driver) releasePort(port forward.Port, mode portMode) {
 // application since the last call.
 func (d *driver) recordPassed() {
 	for port := range d.ports {
-		_ = d.recordPortPassed(port) // the next reading catches up
+		d.recordPortPassed(port)
 	}
 }
 
-func (d *driver) recordPortPassed(port forward.Port) error {
+func (d *driver) recordPortPassed(port forward.Port) {
 	state := d.ports[port]
 	passed, err := d.countPassed(port)
+	// After an error, the next reading catches up.
 	if err == nil && passed != state.passed {
 		d.reportPassed(port, uint64(passed-state.passed))
 		state.passed = passed
 	}
-	return err
 }
 
-// reportPassed tells the owners of a port about count connections. 0 means an unknown number.
+// reportPassed tells the owners of a port about count connections.
 func (d *driver) reportPassed(port forward.Port, count uint64) {
 	cause := forward.BypassNodeStalled
 	switch d.ports[port].mode {

@@ -15,16 +15,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"trivet/internal/limit"
 	"trivet/node/traffic/forward"
-	"trivet/node/traffic/heartbeat"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
 	nodev1 "trivet/proto/trivet/node/v1"
@@ -77,22 +74,16 @@ type probedOptions struct {
 	intercepts []*nodev1.Intercept
 }
 
-// forEachBackend runs test with a new pod for each kernel backend.
-func forEachBackend(t *testing.T, o probedOptions, test func(*testing.T, *probedPod)) {
+// newProbedPod returns a pod that is attached with sk_lookup, and makes the test parallel.
+func newProbedPod(t *testing.T, o probedOptions) *probedPod {
 	t.Parallel()
-	for _, backend := range []string{steal.NameSkLookup, steal.NameNFTables} {
-		t.Run(backend, func(t *testing.T) { test(t, newProbedPod(t, backend, o)) })
-	}
-}
-
-func newProbedPod(t *testing.T, backend string, o probedOptions) *probedPod {
 	netnstest.Require(t)
 	if _, err := os.Stat("/sys/kernel/btf/vmlinux"); err != nil {
 		t.Skipf("the kernel has no BTF: %v", err)
 	}
 	p := &probedPod{node: netnstest.New(t), net: netnstest.New(t)}
 	_, p.end = netnstest.Connect(t, p.node, p.net)
-	p.backend = attachBackend(t, backend, p.net)
+	p.backend = attachBackend(t, p.net)
 	p.app = p.startNginx(t, appConfig, o.hostPID)
 	sidecar := p.startNginx(t, sidecarConfig, o.hostPID)
 	startProcess(t, exec.Command(aliasProgram(t, "sleep", "kubelet"), "infinity"))
@@ -129,7 +120,7 @@ func newContainer(name string, port uint16, cmd *exec.Cmd, probes []*nodev1.Prob
 }
 
 // attachBackend returns a backend whose heartbeat lasts until the test ends.
-func attachBackend(t *testing.T, name string, ns *netnstest.Namespace) (b steal.Backend) {
+func attachBackend(t *testing.T, ns *netnstest.Namespace) steal.Backend {
 	check := func(err error) {
 		t.Helper()
 		if errors.Is(err, errors.ErrUnsupported) {
@@ -138,33 +129,16 @@ func attachBackend(t *testing.T, name string, ns *netnstest.Namespace) (b steal.
 			t.Fatal(err)
 		}
 	}
-	if name == steal.NameSkLookup {
-		beat, err := sklookup.NewBeat()
-		check(err)
-		defer beat.Close()
-		attachment, err := sklookup.Attach(ns.NS, beat, steal.Options{StaleAfter: time.Hour})
-		check(err)
-		t.Cleanup(func() { _ = attachment.Close() })
-		files, err := attachment.Files()
-		check(err)
-		b, err = sklookup.Adopt(files)
-		check(errors.Join(err, beat.Write()))
-		return b
-	}
-	attachment, err := nftables.Attach(ns.NS, "probes-test", steal.Options{})
+	beat, err := sklookup.NewBeat()
+	check(err)
+	defer beat.Close()
+	attachment, err := sklookup.Attach(ns.NS, beat, steal.Options{StaleAfter: time.Hour})
 	check(err)
 	t.Cleanup(func() { _ = attachment.Close() })
 	files, err := attachment.Files()
 	check(err)
-	b, err = nftables.Adopt(files, attachment.Table())
-	check(err)
-	var beating sync.WaitGroup
-	beating.Go(func() {
-		for tick := time.Tick(heartbeat.Interval); t.Context().Err() == nil; <-tick {
-			_ = b.Beat() // fails once the agent has closed the backend
-		}
-	})
-	t.Cleanup(beating.Wait)
+	b, err := sklookup.Adopt(files)
+	check(errors.Join(err, beat.Write()))
 	return b
 }
 

@@ -34,55 +34,49 @@ func httpProbe(port int32, path string) []*nodev1.Probe {
 }
 
 func TestKubeletReachesApplication(t *testing.T) {
-	forEachBackend(t, probedOptions{app: httpProbe(8080, "/")}, func(t *testing.T, p *probedPod) {
-		p.activate(native)
-		inKernel := p.backend.Name() == steal.NameSkLookup
-		for _, url := range []string{"POD:8080/", "POD6:8080/"} {
-			before := p.countStolen()
-			p.expect("app", p.kubelet, url, "-A", "custom")
-			if inKernel && p.countStolen() != before {
-				t.Errorf("the probe of %s depended on the traffic process", url)
-			}
-			p.expect("laptop", p.curl, url, "-A", "kube-probe/1.34")
+	p := newProbedPod(t, probedOptions{app: httpProbe(8080, "/")})
+	p.activate(native)
+	for _, url := range []string{"POD:8080/", "POD6:8080/"} {
+		before := p.countStolen()
+		p.expect("app", p.kubelet, url, "-A", "custom")
+		if p.countStolen() != before {
+			t.Errorf("the probe of %s depended on the traffic process", url)
 		}
-		p.expect("laptop", p.exec, "localhost:8080/") // the pod has no exec probe
-		impostor := []string{"--net=" + p.node.Path, "unshare", "--pid", "--fork", aliasProgram(t, "curl", "kubelet")}
-		p.expect("laptop", impostor, "POD:8080/")
-		p.expect("app", append(p.exec[:4:4], aliasProgram(t, "curl", "pilot-agent")), "POD:8080/")
+		p.expect("laptop", p.curl, url, "-A", "kube-probe/1.34")
+	}
+	p.expect("laptop", p.exec, "localhost:8080/") // the pod has no exec probe
+	impostor := []string{"--net=" + p.node.Path, "unshare", "--pid", "--fork", aliasProgram(t, "curl", "kubelet")}
+	p.expect("laptop", impostor, "POD:8080/")
+	p.expect("app", append(p.exec[:4:4], aliasProgram(t, "curl", "pilot-agent")), "POD:8080/")
 
-		// Connection tracking also changes a source port that masqueraded traffic has used.
-		const snat = "add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c masquerade fully-random"
-		if out, err := exec.Command("nsenter", "--net="+p.node.Path, findProgram(t, "nft"), snat).CombinedOutput(); err != nil {
-			t.Fatalf("nft: %v\n%s", err, out)
-		}
-		p.expect("app", p.kubelet, "POD:8080/")
-		p.expect("laptop", p.curl, "POD:8080/")
+	// Connection tracking also changes a source port that masqueraded traffic has used.
+	const snat = "add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c masquerade fully-random"
+	if out, err := exec.Command("nsenter", "--net="+p.node.Path, findProgram(t, "nft"), snat).CombinedOutput(); err != nil {
+		t.Fatalf("nft: %v\n%s", err, out)
+	}
+	p.expect("app", p.kubelet, "POD:8080/")
+	p.expect("laptop", p.curl, "POD:8080/")
 
-		stopProcess(p.app)
-		p.expect(curlFailed, p.kubelet, "POD:8080/")
-		if inKernel {
-			p.expect(connRefused, p.kubelet, "POD6:8080/") // so a TCP probe fails too
-		}
-	})
+	stopProcess(p.app)
+	p.expect(curlFailed, p.kubelet, "POD:8080/")
+	p.expect(connRefused, p.kubelet, "POD6:8080/") // so a TCP probe fails too
 }
 
 func TestExecProbeReachesApplication(t *testing.T) {
-	forEachBackend(t, probedOptions{sidecar: execProbe()}, func(_ *testing.T, p *probedPod) {
-		p.activate(native)
-		for _, url := range []string{"127.0.0.1:8080/", "[::1]:8080/", "[::ffff:127.0.0.1]:8080/", "POD:8080/", "POD6:8080/"} {
-			p.expect("app", p.exec, url)
-		}
-		p.expect("laptop", p.curl, "POD:8000/")
-		p.expect("laptop", []string{"--net=" + p.net.Path, "curl"}, "localhost:8080/") // kubectl port-forward
-		p.awaitWarning("kubectl exec")
-		p.expect("app", p.exec, "127.0.0.1:8000/rewritten")
-		p.awaitWarning("coincide with an exec probe")
-	})
+	p := newProbedPod(t, probedOptions{sidecar: execProbe()})
+	p.activate(native)
+	for _, url := range []string{"127.0.0.1:8080/", "[::1]:8080/", "[::ffff:127.0.0.1]:8080/", "POD:8080/", "POD6:8080/"} {
+		p.expect("app", p.exec, url)
+	}
+	p.expect("laptop", p.curl, "POD:8000/")
+	p.expect("laptop", []string{"--net=" + p.net.Path, "curl"}, "localhost:8080/") // kubectl port-forward
+	p.awaitWarning("kubectl exec")
+	p.expect("app", p.exec, "127.0.0.1:8000/rewritten")
+	p.awaitWarning("coincide with an exec probe")
 }
 
 func TestUnrecognizableExecProbe(t *testing.T) {
-	t.Parallel()
-	p := newProbedPod(t, steal.NameSkLookup, probedOptions{sidecar: execProbe(), hostPID: true})
+	p := newProbedPod(t, probedOptions{sidecar: execProbe(), hostPID: true})
 	p.activate(native)
 	p.awaitWarning("connections from inside the pod are not intercepted")
 	p.expect("app", p.exec, "localhost:8080/")
@@ -93,28 +87,26 @@ func TestUnrecognizableExecProbe(t *testing.T) {
 func TestForwardedProbeReachesApplication(t *testing.T) {
 	o := probedOptions{app: httpProbe(8000, "/"), sidecar: httpProbe(8000, "anonymous?full=1")}
 	o.app[0].Headers = map[string]string{"user-agent": "checker (1)"}
-	forEachBackend(t, o, func(_ *testing.T, p *probedPod) {
-		p.activate(native)
-		for _, path := range []string{"/", "/v6", "/address", "/mesh", "/rewritten", "/pooled", "/pooled"} {
-			p.expect("laptop", p.curl, "POD:8000"+path)
-			p.expect("app", p.kubelet, "POD:8000"+path)
-		}
-		p.expect("app", p.kubelet, "POD:8000/rewritten", "-A", "checker (1)")
-		p.expect("app", p.kubelet, "POD:8000/anonymous?full=1")
-		p.awaitWarning("requests for /anonymous are not intercepted")
-		p.expect("laptop", p.curl, "POD:8000/anonymous", "-d", "body")
-		p.expect("laptop", p.curl, "POD:8080/anonymous")
+	p := newProbedPod(t, o)
+	p.activate(native)
+	for _, path := range []string{"/", "/v6", "/address", "/mesh", "/rewritten", "/pooled", "/pooled"} {
+		p.expect("laptop", p.curl, "POD:8000"+path)
+		p.expect("app", p.kubelet, "POD:8000"+path)
+	}
+	p.expect("app", p.kubelet, "POD:8000/rewritten", "-A", "checker (1)")
+	p.expect("app", p.kubelet, "POD:8000/anonymous?full=1")
+	p.awaitWarning("requests for /anonymous are not intercepted")
+	p.expect("laptop", p.curl, "POD:8000/anonymous", "-d", "body")
+	p.expect("laptop", p.curl, "POD:8080/anonymous")
 
-		// nginx stops using the servers of a group after they have reset a connection.
-		p.laptop.Close()
-		p.expect(curlFailed, p.curl, "POD:8000/both")
-		p.expect("app", p.kubelet, "POD:8000/both")
-	})
+	// nginx stops using the servers of a group after they have reset a connection.
+	p.laptop.Close()
+	p.expect(curlFailed, p.curl, "POD:8000/both")
+	p.expect("app", p.kubelet, "POD:8000/both")
 }
 
 func TestProbeUserAgent(t *testing.T) {
-	t.Parallel()
-	p := newProbedPod(t, steal.NameSkLookup, probedOptions{})
+	p := newProbedPod(t, probedOptions{})
 	p.activate(native)
 	p.expect("laptop", p.kubelet, "POD:8000/")
 	if n := p.metric("trivet_node_http_requests_total", "none"); n != 0 {
@@ -132,95 +124,88 @@ func newExhaustedMonitor() *limit.Monitor {
 }
 
 func TestOverloadedPodIsBypassedInKernel(t *testing.T) {
-	forEachBackend(t, probedOptions{app: httpProbe(8080, "/"), monitor: newExhaustedMonitor()}, func(_ *testing.T, p *probedPod) {
-		p.activate(native)
-		p.awaitWarning("nearly out of file descriptors")
-		for _, url := range []string{"POD:8080/", "POD:8000/"} {
-			p.expect("app", p.curl, url)
-			p.expect("app", p.kubelet, url)
-		}
-	})
+	p := newProbedPod(t, probedOptions{app: httpProbe(8080, "/"), monitor: newExhaustedMonitor()})
+	p.activate(native)
+	p.awaitWarning("nearly out of file descriptors")
+	for _, url := range []string{"POD:8080/", "POD:8000/"} {
+		p.expect("app", p.curl, url)
+		p.expect("app", p.kubelet, url)
+	}
 }
 
 // A paused application cannot take over, so the node must find the probes among the rest.
 func TestProbesPassConnectionLimit(t *testing.T) {
 	o := probedOptions{app: httpProbe(8080, "/"), monitor: newExhaustedMonitor(), replace: new(fakePauser).replace}
-	forEachBackend(t, o, func(t *testing.T, p *probedPod) {
-		p.activate(native, withReplace)
-		p.expect(curlFailed, p.curl, "POD:8080/")
-		p.expect(curlFailed, p.curl, "POD:8000/")
-		p.expect(answered, p.kubelet, "POD:8080/")
-		p.expect(answered, p.kubelet, "POD:8000/")
-		wait.Until(t, "a report of both dropped connections", func() bool { return p.client.missed.Load() == 2 })
-	})
+	p := newProbedPod(t, o)
+	p.activate(native, withReplace)
+	p.expect(curlFailed, p.curl, "POD:8080/")
+	p.expect(curlFailed, p.curl, "POD:8000/")
+	p.expect(answered, p.kubelet, "POD:8080/")
+	p.expect(answered, p.kubelet, "POD:8000/")
+	wait.Until(t, "a report of both dropped connections", func() bool { return p.client.missed.Load() == 2 })
 }
 
 func TestTLSFromMeshIsIntercepted(t *testing.T) {
-	forEachBackend(t, probedOptions{sidecar: httpProbe(8000, "/app-health/app/readyz")}, func(t *testing.T, p *probedPod) {
-		p.activate(native)
-		// The two servers differ in how they reject a TLS handshake.
-		for source, wantNginx := range map[string]bool{"127.0.0.6": false, "127.0.0.1": true} {
-			var conn net.Conn
-			if err := p.net.NS.Do(func() (err error) {
-				conn, err = net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(source)}, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.end.V4, 8080)))
-				return err
-			}); err != nil {
-				t.Fatal(err)
-			}
-			_, _ = io.WriteString(conn, "\x16\x03\x01 hello\r\n\r\n")
-			got, _ := io.ReadAll(conn)
-			conn.Close()
-			if len(got) == 0 || strings.Contains(string(got), "nginx") != wantNginx {
-				t.Errorf("connection from %s got %.60q; want it from the application: %v", source, got, wantNginx)
-			}
+	p := newProbedPod(t, probedOptions{sidecar: httpProbe(8000, "/app-health/app/readyz")})
+	p.activate(native)
+	// The two servers differ in how they reject a TLS handshake.
+	for source, wantNginx := range map[string]bool{"127.0.0.6": false, "127.0.0.1": true} {
+		var conn net.Conn
+		if err := p.net.NS.Do(func() (err error) {
+			conn, err = net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(source)}, net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.end.V4, 8080)))
+			return err
+		}); err != nil {
+			t.Fatal(err)
 		}
-	})
+		_, _ = io.WriteString(conn, "\x16\x03\x01 hello\r\n\r\n")
+		got, _ := io.ReadAll(conn)
+		conn.Close()
+		if len(got) == 0 || strings.Contains(string(got), "nginx") != wantNginx {
+			t.Errorf("connection from %s got %.60q; want it from the application: %v", source, got, wantNginx)
+		}
+	}
 }
 
 func TestPooledConnectionOfSidecarIsMoved(t *testing.T) {
-	forEachBackend(t, probedOptions{}, func(t *testing.T, p *probedPod) {
-		p.expect("app", p.curl, "POD:8000/pooled")
-		p.activate(native)
-		isMoved := func() bool { return p.fetch(p.curl, "POD:8000/pooled") == "laptop" }
-		wait.Until(t, "the sidecar's connection is moved", isMoved)
-	})
+	p := newProbedPod(t, probedOptions{})
+	p.expect("app", p.curl, "POD:8000/pooled")
+	p.activate(native)
+	isMoved := func() bool { return p.fetch(p.curl, "POD:8000/pooled") == "laptop" }
+	wait.Until(t, "the sidecar's connection is moved", isMoved)
 }
 
 func TestConnectionThatTheNodeSplicesIsMoved(t *testing.T) {
-	forEachBackend(t, probedOptions{}, func(t *testing.T, p *probedPod) {
-		p.activate(native, func(i *nodev1.Intercept) { i.Wiretap = true })
-		p.expect("app", p.curl, "POD:8000/pooled")
-		p.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "two", "echo", native))
-		isMoved := func() bool { return p.fetch(p.curl, "POD:8000/pooled") == "laptop" }
-		wait.Until(t, "the sidecar's connection is moved", isMoved)
-	})
+	p := newProbedPod(t, probedOptions{})
+	p.activate(native, func(i *nodev1.Intercept) { i.Wiretap = true })
+	p.expect("app", p.curl, "POD:8000/pooled")
+	p.manager.SetIntercepts(fakemanager.NewIntercept("client-1", "two", "echo", native))
+	isMoved := func() bool { return p.fetch(p.curl, "POD:8000/pooled") == "laptop" }
+	wait.Until(t, "the sidecar's connection is moved", isMoved)
 }
 
 func TestNodeAnswersProbesOfReplacedContainer(t *testing.T) {
 	o := probedOptions{app: httpProbe(8443, "/"), sidecar: httpProbe(8000, "/admin"), replace: new(fakePauser).replace}
-	forEachBackend(t, o, func(_ *testing.T, p *probedPod) {
-		p.expect("app", p.kubelet, "POD:8000/pooled")
-		p.activate(native, withReplace)
-		for _, url := range []string{"POD:8080/", "https://POD6:8443/", "POD:8000/pooled", "POD:8000/admin"} {
-			p.expect(answered, p.kubelet, url)
-		}
-		p.expect("sidecar", p.kubelet, "POD:8000/own")
-		p.expect("laptop", p.curl, "POD:8000/pooled")
-		p.expect(curlFailed, p.curl, "POD:8443/")
+	p := newProbedPod(t, o)
+	p.expect("app", p.kubelet, "POD:8000/pooled")
+	p.activate(native, withReplace)
+	for _, url := range []string{"POD:8080/", "https://POD6:8443/", "POD:8000/pooled", "POD:8000/admin"} {
+		p.expect(answered, p.kubelet, url)
+	}
+	p.expect("sidecar", p.kubelet, "POD:8000/own")
+	p.expect("laptop", p.curl, "POD:8000/pooled")
+	p.expect(curlFailed, p.curl, "POD:8443/")
 
-		p.client.setOffline(true)
-		p.awaitArmed(0)
-		p.expect("app", p.kubelet, "POD:8000/pooled")
-		p.expect(connRefused, p.kubelet, "POD:8443/")
-	})
+	p.client.setOffline(true)
+	p.awaitArmed(0)
+	p.expect("app", p.kubelet, "POD:8000/pooled")
+	p.expect(connRefused, p.kubelet, "POD:8443/")
 }
 
 func TestProbesQueuedDuringHandover(t *testing.T) {
-	t.Parallel()
 	activated := make(chan struct{})
 	intercept := fakemanager.NewIntercept("client-1", "one", "echo", native, withReplace)
 	intercept.State = active
-	p := newProbedPod(t, steal.NameSkLookup, probedOptions{
+	p := newProbedPod(t, probedOptions{
 		app: append(httpProbe(8080, "/"), httpProbe(8443, "/")...), replace: new(fakePauser).replace,
 		activated: activated, intercepts: []*nodev1.Intercept{intercept},
 	})
@@ -240,9 +225,8 @@ func TestProbesQueuedDuringHandover(t *testing.T) {
 }
 
 func TestReplaceFindsContainerOfUndeclaredPort(t *testing.T) {
-	t.Parallel()
 	pauser := new(fakePauser)
-	p := newProbedPod(t, steal.NameSkLookup, probedOptions{replace: pauser.replace})
+	p := newProbedPod(t, probedOptions{replace: pauser.replace})
 	p.activate(native, withReplace, func(i *nodev1.Intercept) { i.Container, i.DefaultContainer, i.Port = "", "sidecar", 7000 })
 	p.awaitWarning("neither declares the port nor listens")
 	p.activate(native, withReplace, func(i *nodev1.Intercept) { i.Container, i.DefaultContainer, i.Port = "", "sidecar", 8081 })
@@ -251,9 +235,8 @@ func TestReplaceFindsContainerOfUndeclaredPort(t *testing.T) {
 
 // The sidecar's pooled connection to the application stands for one to a broker.
 func TestReplaceResetsOnlyTheContainersOutboundConnections(t *testing.T) {
-	t.Parallel()
 	// With hostPID, nginx has no workers, which only a cgroup would tie to their container.
-	p := newProbedPod(t, steal.NameSkLookup, probedOptions{replace: new(fakePauser).replace, hostPID: true})
+	p := newProbedPod(t, probedOptions{replace: new(fakePauser).replace, hostPID: true})
 	p.expect("app", p.curl, "POD:8000/pooled")
 	// The node makes the connections of a local command.
 	ours, err := netns.Dial(t.Context(), p.net.NS, "tcp", "127.0.0.1:8080", nil)

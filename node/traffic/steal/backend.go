@@ -15,7 +15,6 @@ import (
 // Backend names, as used in the configuration and in status output.
 const (
 	NameSkLookup = "sk_lookup"
-	NameNFTables = "nftables"
 	NameProxy    = "proxy"
 )
 
@@ -23,7 +22,7 @@ const (
 // application. Heartbeats should be at least four times as frequent.
 const DefaultStaleAfter = 500 * time.Millisecond
 
-// Options configures the attachment of a kernel backend.
+// Options configures the attachment of the sk_lookup backend.
 type Options struct {
 	// StaleAfter is the heartbeat age at which sk_lookup stops stealing. Zero means
 	// DefaultStaleAfter.
@@ -47,8 +46,7 @@ type Backend interface {
 	// Arm or Disarm is called.
 	Bypass(Key) error
 	// Passed returns a wrapping count of the connections, or datagrams, that matched
-	// an armed or bypassed key but were not stolen. Disarm resets it. A backend that
-	// cannot count them returns errors.ErrUnsupported.
+	// an armed or bypassed key but were not stolen. Disarm resets it.
 	Passed(Key) (uint32, error)
 	// ArmedKeys returns the armed and bypassed keys in any order, including those of
 	// other processes.

@@ -4,8 +4,7 @@
 // without a restart or a sidecar. Its subpackages implement [Backend], in order of
 // preference:
 //
-//   - sklookup steers TCP and UDP with a BPF program (Linux 5.9 or later).
-//   - nftables redirects TCP with NAT rules.
+//   - sklookup steers TCP and UDP with a BPF program (Linux 5.10 or later).
 //   - proxy listens in front of the application and needs no privileges.
 //
 // A new connection or datagram is stolen if its destination matches an armed [Key]
@@ -14,7 +13,7 @@
 // stolen too, except the node's own. Established connections and pod-local datagrams
 // are not.
 //
-// The two kernel backends are split between processes. The supervisor owns an
+// The sk_lookup backend is split between processes. The supervisor owns an
 // Attachment and passes its descriptors to the traffic process, which adopts them
 // as a Backend. Queued connections and armed keys therefore survive a restart of
 // the traffic process.

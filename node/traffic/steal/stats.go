@@ -23,8 +23,6 @@ type Stats struct {
 	// Overrun counts stolen datagrams dropped from a full socket buffer. Only
 	// sklookup.Attachment sets it.
 	Overrun uint64
-	// Direct counts connections to the listener's own port that this process closed.
-	Direct uint64
 	// Overflow counts connections that the proxy passed through because its queue was
 	// full.
 	Overflow uint64

@@ -31,7 +31,6 @@ machine. It requires root.
 such as TRIVET_NODE_LOG_LEVEL override it. The daemon handles these signals:
 
   SIGHUP   Reload the workloads file and the credentials
-  SIGUSR1  Replace the traffic process
   SIGUSR2  Reload the binary and the configuration, keeping TCP connections
   SIGTERM  Return the traffic to the applications and exit`,
 		Args: cli.NoArgs,

@@ -87,7 +87,6 @@ serviceAccount:
 admin: 0.0.0.0:7411
 ownCgroup: true
 drainTimeout: {{ int .Values.node.drainSeconds }}s
-steal: {{ .Values.node.steal }}
 containerd:
   address: {{ quote .Values.node.containerdSocket }}
   namespaces: [k8s.io]

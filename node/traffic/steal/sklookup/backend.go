@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"sync/atomic"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -148,11 +147,7 @@ func (b *Backend) Datagrams() steal.Datagrams { return b.datagrams }
 func (b *Backend) Beat() error { return b.beat.Write() }
 
 // Stats implements steal.Backend.
-func (b *Backend) Stats() (steal.Stats, error) {
-	s, err := readStats(b.stats)
-	s.Direct = b.listener.direct.Load()
-	return s, err
-}
+func (b *Backend) Stats() (steal.Stats, error) { return readStats(b.stats) }
 
 // Yield implements steal.Backend. The next process accepts the queued connections.
 func (b *Backend) Yield() error {
@@ -198,7 +193,6 @@ type stolenListener struct {
 	// ownPort is the port that the listener is bound to.
 	ownPort uint16
 	armed   func(steal.Key) bool
-	direct  atomic.Uint64
 }
 
 // Accept returns the next stolen connection, or [steal.ErrNotStolen].
@@ -211,7 +205,6 @@ func (l *stolenListener) Accept() (net.Conn, error) {
 	if dst.Port() != l.ownPort || l.armed(steal.TCPKey(dst)) {
 		return c, nil
 	}
-	l.direct.Add(1)
 	_ = c.SetLinger(0) // a closed socket that lingers would keep memory
 	c.Close()
 	return nil, steal.ErrNotStolen

@@ -187,9 +187,6 @@ func TestConnectionsToTheListenerItselfAreReset(t *testing.T) {
 	if got := r.Responder(t, r.V4(8080)); got != "steal" {
 		t.Errorf("next connection: responder = %s, want steal", got)
 	}
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Direct }); n != 1 {
-		t.Errorf("%d direct connections counted, want 1", n)
-	}
 }
 
 func TestNamespaceWithoutIPv6(t *testing.T) {

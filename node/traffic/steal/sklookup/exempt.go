@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"syscall"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -24,7 +23,7 @@ type connection struct {
 const connectionSize = 36
 
 // exemptConn implements podns.ExemptFunc.
-func (b *Backend) exemptConn(_ syscall.RawConn, src, dst netip.AddrPort) (undo func(), err error) {
+func (b *Backend) exemptConn(src, dst netip.AddrPort) (undo func(), err error) {
 	now, err := monotonic()
 	if err != nil {
 		return nil, err

@@ -22,7 +22,7 @@ func Probe() error {
 	}
 	defer ns.Close()
 	if err := features.HaveProgramType(ebpf.SkLookup); err != nil {
-		return fmt.Errorf("probe: %w", podns.WrapUnsupported("sk_lookup programs (Linux 5.9)", err))
+		return fmt.Errorf("probe: %w", podns.WrapUnsupported("sk_lookup programs", err))
 	}
 	beat, err := NewBeat()
 	if err != nil {

@@ -27,9 +27,9 @@ const (
 	exhaustedTime = 100 * time.Millisecond
 )
 
-// An ExemptFunc keeps the connection that socket c is about to make from being stolen.
-// undo is called when the socket is closed.
-type ExemptFunc func(c syscall.RawConn, src, dst netip.AddrPort) (undo func(), err error)
+// An ExemptFunc keeps a connection that is about to be made from being stolen.
+// undo is called when the connection is closed.
+type ExemptFunc func(src, dst netip.AddrPort) (undo func(), err error)
 
 // DialApp implements steal.Backend.
 func (p *Pod) DialApp(ctx context.Context, dst, from netip.AddrPort) (steal.App, error) {
@@ -110,7 +110,7 @@ func (p *Pod) dialFromPort(ctx context.Context, port uint16, dst, from netip.Add
 		if err := bind(c, src); err != nil {
 			return err
 		}
-		unexempt, err := p.exempt(c, src, dst)
+		unexempt, err := p.exempt(src, dst)
 		if err != nil {
 			return err
 		}

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package podns contains the code shared by the steal backends that work inside a
-// pod's network namespace.
+// Package podns contains the parts of the sk_lookup backend that need only a pod's
+// network namespace and no BPF program.
 package podns
 
 import (
