@@ -14,7 +14,6 @@ import (
 	"testing"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/netnstest"

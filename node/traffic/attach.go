@@ -29,7 +29,7 @@ type podAttacher struct {
 
 	mu      sync.Mutex
 	tracked map[*trackedBackend]struct{} // guarded by mu
-	closed  steal.Stats                  // proxy counters of closed backends; guarded by mu
+	closed  proxy.Stats                  // proxy counters of closed backends; guarded by mu
 }
 
 func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
@@ -37,14 +37,12 @@ func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
 }
 
 // Beat sends a heartbeat to the proxy backends, which do not use the shared map.
-func (a *podAttacher) Beat() error {
+func (a *podAttacher) Beat() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var errs []error
 	for b := range a.tracked {
-		errs = append(errs, b.Beat())
+		b.Beat()
 	}
-	return errors.Join(errs...)
 }
 
 // registerMetrics exports the counters that only the proxy backend has.
@@ -53,7 +51,7 @@ func (a *podAttacher) registerMetrics(reg prometheus.Registerer) {
 	drops.Export(reg, "proxy_reset", func() uint64 { return a.sumProxyStats().Refused })
 }
 
-func (a *podAttacher) sumProxyStats() steal.Stats {
+func (a *podAttacher) sumProxyStats() proxy.Stats {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	sum := a.closed
@@ -63,29 +61,26 @@ func (a *podAttacher) sumProxyStats() steal.Stats {
 	return sum
 }
 
-func addProxyStats(sum *steal.Stats, b steal.Backend) {
-	stats, _ := b.Stats() // never fails for this backend
+func addProxyStats(sum *proxy.Stats, b *trackedBackend) {
+	stats := b.Stats()
 	sum.Overflow += stats.Overflow
 	sum.Refused += stats.Refused
 }
 
 // A trackedBackend is a proxy backend that receives the attacher's heartbeats until it is closed.
 type trackedBackend struct {
-	steal.Backend
+	*proxy.Backend
 	attacher *podAttacher
 }
 
 // track registers b for heartbeats.
-func (a *podAttacher) track(b steal.Backend) (steal.Backend, error) {
-	// Beat once now, or the backend would be stale until the next tick.
-	if err := b.Beat(); err != nil {
-		return nil, errors.Join(err, b.Close())
-	}
+func (a *podAttacher) track(b *proxy.Backend) steal.Backend {
+	b.Beat() // or the backend would be stale until the next tick
 	f := &trackedBackend{Backend: b, attacher: a}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.tracked[f] = struct{}{}
-	return f, nil
+	return f
 }
 
 // Close unregisters and closes the backend.
@@ -205,7 +200,7 @@ func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, file
 	if err != nil {
 		return fail(err)
 	}
-	return a.track(p)
+	return a.track(p), nil
 }
 
 func closeFiles(files []*os.File) {

@@ -3,26 +3,35 @@
 package traffic
 
 import (
+	"io"
+	"net"
+	"net/netip"
 	"testing"
 
-	"trivet/node/traffic/steal"
+	"trivet/node/traffic/steal/proxy"
+	"trivet/test/kit/tcptest"
 )
 
-type overflowedProxy struct{ steal.Backend }
-
-func (overflowedProxy) Beat() error                 { return nil }
-func (overflowedProxy) Close() error                { return nil }
-func (overflowedProxy) Stats() (steal.Stats, error) { return steal.Stats{Overflow: 2, Refused: 3}, nil }
-
 func TestProxyCountersOutliveBackend(t *testing.T) {
-	a := newPodAttacher(nil, false)
-	b, err := a.track(overflowedProxy{})
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
+	noApp := netip.MustParseAddrPort(tcptest.ReserveAddr(t))
+	p, err := proxy.New(proxy.Config{Routes: []proxy.Route{{Listener: ln, App: noApp}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := newPodAttacher(nil, false)
+	b := a.track(p)
+	// The reset can arrive before Dial returns.
+	if conn, err := net.Dial("tcp", ln.Addr().String()); err == nil {
+		_, _ = io.ReadAll(conn)
+		conn.Close()
+	}
 	for closes := range 3 {
-		if got := a.sumProxyStats(); got.Overflow != 2 || got.Refused != 3 {
-			t.Errorf("after %d closes: %+v, want 2 overflows and 3 refusals", closes, got)
+		if got := a.sumProxyStats(); got != (proxy.Stats{Refused: 1}) {
+			t.Errorf("after %d closes: %+v, want one refusal", closes, got)
 		}
 		_ = b.Close()
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"trivet/internal/actor"
-	"trivet/internal/retry"
 	"trivet/node/traffic/agent"
 )
 

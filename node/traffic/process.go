@@ -4,7 +4,6 @@ package traffic
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -174,7 +173,10 @@ func RunProcess(ctx context.Context, cfg ProcessConfig) error {
 		},
 		Source: sources, Pool: pool, Fences: fences, AttachedPods: welcome.AttachedPods,
 		Attach: attacher.Attach, Listen: attacher.Listen, Detach: attacher.Detach, Replace: sources.replace,
-		Beat:   func() error { return errors.Join(s.sendHeartbeat(), attacher.Beat()) },
+		Beat: func() error {
+			attacher.Beat()
+			return s.sendHeartbeat()
+		},
 		Status: status.setStatus, AgentPort: cfg.AgentPort, AgentNamespaces: cfg.AgentNamespaces,
 		Native: clients, Handover: handover, Meter: meter, Monitor: monitor,
 		PublishActors: func(system *actor.System) { actortree.Publish(cfg.Supervisor, system) },

@@ -179,7 +179,8 @@ func (r *fixture) attach(_ context.Context, pod *workload.Pod) (steal.Backend, e
 		return nil, err
 	}
 	r.update(func() { r.proxies[pod.UID] = p })
-	return p, p.Beat()
+	p.Beat()
+	return p, nil
 }
 
 func (r *fixture) detach(_ context.Context, uid string) error {
@@ -192,9 +193,7 @@ func (r *fixture) beat() error {
 	defer r.mu.Unlock()
 	r.beats++
 	for _, p := range r.proxies {
-		if err := p.Beat(); err != nil {
-			return err
-		}
+		p.Beat()
 	}
 	return nil
 }

@@ -161,11 +161,18 @@ func (n *node) killAll() error {
 		return nil
 	}
 	stopErr := n.Signal(syscall.SIGSTOP)
-	children, err := listChildren(n.PID())
+	return errors.Join(stopErr, killDescendants(n.PID()), n.Kill())
+}
+
+// killDescendants kills all processes below parent. After an upgrade, the node's daemon is one.
+func killDescendants(parent int) error {
+	children, err := listChildren(parent)
 	for _, child := range children {
-		_ = syscall.Kill(child.PID, syscall.SIGKILL) // it may have exited
+		_ = syscall.Kill(child.PID, syscall.SIGSTOP) // it may have exited
+		err = errors.Join(err, killDescendants(child.PID))
+		_ = syscall.Kill(child.PID, syscall.SIGKILL)
 	}
-	return errors.Join(stopErr, err, n.Kill())
+	return err
 }
 
 func listChildren(parent int) (children []procfs.ProcStat, err error) {

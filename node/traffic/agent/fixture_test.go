@@ -165,7 +165,8 @@ func (r *fixture) proxyAttacher(app string) attachFunc {
 		if err != nil {
 			return nil, err
 		}
-		return p, p.Beat()
+		p.Beat()
+		return p, nil
 	}
 }
 

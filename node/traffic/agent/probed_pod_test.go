@@ -52,12 +52,13 @@ server {
 // client whose local process responds with "laptop".
 type probedPod struct {
 	*fixture
-	client    *nativeClient
-	backend   steal.Backend
-	node, net *netnstest.Namespace
-	end       netnstest.End
-	app       *exec.Cmd
-	laptop    *httptest.Server
+	client     *nativeClient
+	backend    steal.Backend
+	attachment *sklookup.Attachment
+	node, net  *netnstest.Namespace
+	end        netnstest.End
+	app        *exec.Cmd
+	laptop     *httptest.Server
 	// kubelet, curl and exec are the commands that send a request as the kubelet, as another
 	// process on the node, and as an exec probe in the sidecar.
 	kubelet, curl, exec []string
@@ -83,7 +84,7 @@ func newProbedPod(t *testing.T, o probedOptions) *probedPod {
 	}
 	p := &probedPod{node: netnstest.New(t), net: netnstest.New(t)}
 	_, p.end = netnstest.Connect(t, p.node, p.net)
-	p.backend = attachBackend(t, p.net)
+	p.attachment, p.backend = attachBackend(t, p.net)
 	p.app = p.startNginx(t, appConfig, o.hostPID)
 	sidecar := p.startNginx(t, sidecarConfig, o.hostPID)
 	startProcess(t, exec.Command(aliasProgram(t, "sleep", "kubelet"), "infinity"))
@@ -120,7 +121,7 @@ func newContainer(name string, port uint16, cmd *exec.Cmd, probes []*nodev1.Prob
 }
 
 // attachBackend returns a backend whose heartbeat lasts until the test ends.
-func attachBackend(t *testing.T, ns *netnstest.Namespace) steal.Backend {
+func attachBackend(t *testing.T, ns *netnstest.Namespace) (*sklookup.Attachment, steal.Backend) {
 	check := func(err error) {
 		t.Helper()
 		if errors.Is(err, errors.ErrUnsupported) {
@@ -139,7 +140,7 @@ func attachBackend(t *testing.T, ns *netnstest.Namespace) steal.Backend {
 	check(err)
 	b, err := sklookup.Adopt(files)
 	check(errors.Join(err, beat.Write()))
-	return b
+	return attachment, b
 }
 
 func findProgram(t *testing.T, name string) string {
@@ -219,7 +220,7 @@ func (p *probedPod) awaitWarning(text string) {
 }
 
 func (p *probedPod) countStolen() uint64 {
-	stats, err := p.backend.Stats()
+	stats, err := p.attachment.Stats()
 	if err != nil {
 		p.t.Fatal(err)
 	}

@@ -72,7 +72,7 @@ func newUDPFixture(t *testing.T, forwarder forward.Config) *udpFixture {
 				return nil, err
 			}
 			r.listener.Store(w.Listener().Addr().(*net.TCPAddr))
-			return w, w.Beat()
+			return w, beat.Write()
 		}
 	}})
 	return r

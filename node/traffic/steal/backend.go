@@ -67,11 +67,6 @@ type Backend interface {
 
 	// Name returns one of the Name constants.
 	Name() string
-	// Beat records a heartbeat. While the heartbeat is stale, new connections go to
-	// the application.
-	Beat() error
-	// Stats returns the backend's counters.
-	Stats() (Stats, error)
 	// Yield stops accepting in this process without disarming, so that another
 	// process with the same descriptors can take over. Listener returns the
 	// connections already accepted and then net.ErrClosed.

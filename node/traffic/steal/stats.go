@@ -2,7 +2,7 @@
 
 package steal
 
-// Stats holds a backend's cumulative counters. The sk_lookup backend counts socket
+// Stats holds the cumulative counters of the sk_lookup backend. It counts socket
 // lookups: one per datagram, and usually one per connection.
 type Stats struct {
 	// Stolen counts traffic delivered to the backend.
@@ -20,13 +20,6 @@ type Stats struct {
 	AssignError uint64
 	// NotArmed counts TCP traffic that matched no key.
 	NotArmed uint64
-	// Overrun counts stolen datagrams dropped from a full socket buffer. Only
-	// sklookup.Attachment sets it.
+	// Overrun counts stolen datagrams dropped from a full socket buffer.
 	Overrun uint64
-	// Overflow counts connections that the proxy passed through because its queue was
-	// full.
-	Overflow uint64
-	// Refused counts connections that the proxy reset because of its limit or an
-	// unreachable application.
-	Refused uint64
 }

@@ -40,10 +40,11 @@ type Backend struct {
 	cfg      Config
 	listener *proxyListener
 	dialer   net.Dialer
-	counts   proxyCounts
 	started  time.Time
 	// lastBeat is the time of the last heartbeat in nanoseconds since started, or 0.
 	lastBeat atomic.Int64
+	// overflow and refused are the fields of Stats.
+	overflow, refused atomic.Uint64
 
 	// ctx is canceled by Close.
 	ctx    context.Context
@@ -63,8 +64,13 @@ type Backend struct {
 
 var _ steal.Backend = (*Backend)(nil)
 
-type proxyCounts struct {
-	stolen, stale, notArmed, overflow, refused atomic.Uint64
+// Stats holds a Backend's cumulative counters.
+type Stats struct {
+	// Overflow counts connections that were passed through because the queue was full.
+	Overflow uint64
+	// Refused counts connections that were reset because of Config.MaxConns or an
+	// unreachable application.
+	Refused uint64
 }
 
 // New starts a proxy. On success it takes ownership of the listeners in cfg.
@@ -222,20 +228,11 @@ func (p *Backend) dial(ctx context.Context, r Route) (net.Conn, error) {
 // Datagrams returns nil: this backend does not support UDP.
 func (p *Backend) Datagrams() steal.Datagrams { return nil }
 
-// Beat implements steal.Backend.
-func (p *Backend) Beat() error {
-	p.lastBeat.Store(max(1, int64(time.Since(p.started))))
-	return nil
-}
+// Beat records a heartbeat. While it is stale, new connections go to the application.
+func (p *Backend) Beat() { p.lastBeat.Store(max(1, int64(time.Since(p.started)))) }
 
-// Stats implements steal.Backend.
-func (p *Backend) Stats() (steal.Stats, error) {
-	return steal.Stats{
-		Stolen: p.counts.stolen.Load(), Stale: p.counts.stale.Load(),
-		NotArmed: p.counts.notArmed.Load(), Overflow: p.counts.overflow.Load(),
-		Refused: p.counts.refused.Load(),
-	}, nil
-}
+// Stats returns the counters.
+func (p *Backend) Stats() Stats { return Stats{Overflow: p.overflow.Load(), Refused: p.refused.Load()} }
 
 // Yield implements steal.Backend.
 func (p *Backend) Yield() error {
@@ -311,16 +308,11 @@ func (p *Backend) acceptLoop(r Route) {
 func (p *Backend) dispatch(conn *net.TCPConn, r Route) {
 	dst := r.original(conn.LocalAddr())
 	key := p.matchKey(dst)
-	switch {
-	case key == nil, key.bypassed.Load():
-		p.counts.notArmed.Add(1)
-	case !p.isBeating():
-		p.counts.stale.Add(1)
-	case p.listener.offer(proxied{conn, r, dst}):
-		p.counts.stolen.Add(1)
-		return
-	default:
-		p.counts.overflow.Add(1)
+	if key != nil && !key.bypassed.Load() && p.isBeating() {
+		if p.listener.offer(proxied{conn, r, dst}) {
+			return
+		}
+		p.overflow.Add(1)
 	}
 	if key != nil {
 		key.passed.Add(1)
@@ -353,7 +345,7 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 		return
 	}
 	if len(p.conns) >= p.cfg.MaxConns {
-		p.counts.refused.Add(1)
+		p.refused.Add(1)
 		tunnel.Reset(conn)
 		return
 	}
@@ -373,7 +365,7 @@ func (p *Backend) passThrough(conn *net.TCPConn, r Route) {
 		cancel()
 		if err != nil {
 			// A direct connection would have been refused too.
-			p.counts.refused.Add(1)
+			p.refused.Add(1)
 			tunnel.Reset(conn)
 			return
 		}

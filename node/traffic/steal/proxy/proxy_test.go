@@ -56,9 +56,7 @@ func newProxy(t *testing.T, change func(*Config)) (*Backend, netip.AddrPort) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
-	if err := p.Beat(); err != nil {
-		t.Fatal(err)
-	}
+	p.Beat()
 	return p, addrOf(proxyAddr)
 }
 
@@ -115,10 +113,6 @@ func TestProxyStealsArmedKeys(t *testing.T) {
 	want("app")
 	if got := stealtest.ReadName(t, kept); got != "app" {
 		t.Errorf("established connection: responder = %s, want app", got)
-	}
-	s, err := p.Stats()
-	if err != nil || s.Stolen != 2 || s.NotArmed != 5 {
-		t.Errorf("stats %+v (%v), want 2 stolen and 5 not armed", s, err)
 	}
 }
 
@@ -189,14 +183,9 @@ func TestProxyWithoutHeartbeatPassesToTheApp(t *testing.T) {
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
 		t.Errorf("before first heartbeat: responder = %s, want app", got)
 	}
-	if err := p.Beat(); err != nil {
-		t.Fatal(err)
-	}
+	p.Beat()
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "steal" {
 		t.Errorf("after heartbeat: responder = %s, want steal", got)
-	}
-	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Stale }); n != 1 {
-		t.Errorf("%d stale, want 1", n)
 	}
 }
 
@@ -206,9 +195,7 @@ func TestProxyHeartbeatExpires(t *testing.T) {
 		if p.isBeating() {
 			t.Error("heartbeat is fresh before the first Beat")
 		}
-		if err := p.Beat(); err != nil {
-			t.Fatal(err)
-		}
+		p.Beat()
 		time.Sleep(steal.DefaultStaleAfter)
 		if !p.isBeating() {
 			t.Errorf("stale after %v", steal.DefaultStaleAfter)
@@ -227,12 +214,12 @@ func TestProxyQueueIsBounded(t *testing.T) {
 	}
 	waiting := dialLoopback(t, proxyAddr)
 	wait.Until(t, "a stolen connection", func() bool {
-		return stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Stolen }) == 1
+		return len(p.listener.queue) == 1
 	})
 	if got := stealtest.ReadName(t, dialLoopback(t, proxyAddr)); got != "app" {
 		t.Errorf("queue full: responder = %s, want app", got)
 	}
-	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Overflow }); n != 1 {
+	if n := p.Stats().Overflow; n != 1 {
 		t.Errorf("%d overflowed, want 1", n)
 	}
 	// Closing the listener passes the queued connection through.
@@ -259,7 +246,7 @@ func TestProxyConnectionsAreBounded(t *testing.T) {
 	if name, err := tryResponderAt(proxyAddr); err == nil {
 		t.Errorf("%s responded beyond MaxConns", name)
 	}
-	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Refused }); n != 1 {
+	if n := p.Stats().Refused; n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 	first.Close()
@@ -330,7 +317,7 @@ func TestUnreachableAppResetsDownstream(t *testing.T) {
 	if name, err := tryResponderAt(proxyAddr); err == nil {
 		t.Errorf("unexpected responder %s", name)
 	}
-	if n := stealtest.Stat(t, p, func(s steal.Stats) uint64 { return s.Refused }); n != 1 {
+	if n := p.Stats().Refused; n != 1 {
 		t.Errorf("%d refused, want 1", n)
 	}
 }

@@ -29,7 +29,6 @@ type Attachment struct {
 	ports     keyTable
 	stats     *bpfMap
 	exempt    *bpfMap
-	beat      *Beat
 
 	mu   sync.Mutex
 	link link.Link // nil when closed; guarded by mu
@@ -64,10 +63,6 @@ func (a *Attachment) attach(ns *netns.Handle, beat *Beat, opts steal.Options) (e
 		return err
 	}
 	a.ns, err = netns.FromFile(f)
-	if err != nil {
-		return err
-	}
-	a.beat, err = beat.clone()
 	if err != nil {
 		return err
 	}
@@ -162,9 +157,6 @@ func (a *Attachment) closeRest() error {
 	errs := []error{a.ports.m.close(), a.stats.close(), a.exempt.close()}
 	if a.datagrams != nil {
 		errs = append(errs, a.datagrams.Close())
-	}
-	if a.beat != nil {
-		errs = append(errs, a.beat.Close())
 	}
 	if a.ns != nil {
 		errs = append(errs, a.ns.Close())

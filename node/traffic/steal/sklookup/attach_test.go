@@ -57,7 +57,7 @@ func TestCloseResetsQueuedConnections(t *testing.T) {
 	r := newBareFixture(t, steal.Options{StaleAfter: time.Hour})
 	w := r.adopt(t)
 	r.backend = w
-	if err := w.Beat(); err != nil {
+	if err := r.beat.Write(); err != nil {
 		t.Fatal(err)
 	}
 	r.arm(t, 8080)
@@ -106,7 +106,7 @@ func TestAttachRejectsHostNamespace(t *testing.T) {
 	}
 }
 
-// Simulates an exec of the supervisor, in which only the descriptors survive.
+// Simulates a change of supervisor, in which only the descriptors survive.
 func TestHandoverKeepsStealing(t *testing.T) {
 	r := newFixture(t)
 	r.StartApp(t, "tcp", ":8080", "app")
@@ -206,6 +206,7 @@ func TestNoDescriptorIsLeaked(t *testing.T) {
 			t.Fatal(err)
 		}
 		h.Link.Close()
+		h.Stats.Close()
 		w, err := Adopt(h.Files)
 		if err != nil {
 			t.Fatal(err)

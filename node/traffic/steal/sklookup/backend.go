@@ -24,8 +24,6 @@ type Backend struct {
 	listener  *stolenListener
 	datagrams *stolenDatagrams
 	ports     keyTable
-	beat      *Beat
-	stats     *bpfMap
 	exempt    *bpfMap
 	// v4only is set if the listener does not support IPv6.
 	v4only bool
@@ -69,17 +67,9 @@ func (b *Backend) adopt(f Files) (err error) {
 		return fmt.Errorf("armed keys: %w", err)
 	}
 	b.listener.armed = b.ports.has
-	b.beat, err = AdoptBeat(f.Beat)
-	if err != nil {
-		return err
-	}
 	b.exempt, err = adoptExempt(f.Exempt)
 	if err != nil {
 		return fmt.Errorf("exemptions: %w", err)
-	}
-	b.stats, err = adoptStats(f.Stats)
-	if err != nil {
-		return fmt.Errorf("statistics: %w", err)
 	}
 	return nil
 }
@@ -142,13 +132,6 @@ func (b *Backend) ArmedKeys() ([]steal.Key, error) { return b.ports.keys() }
 // Datagrams implements steal.Backend.
 func (b *Backend) Datagrams() steal.Datagrams { return b.datagrams }
 
-// Beat implements steal.Backend. One call covers all attachments that share the
-// heartbeat map.
-func (b *Backend) Beat() error { return b.beat.Write() }
-
-// Stats implements steal.Backend.
-func (b *Backend) Stats() (steal.Stats, error) { return readStats(b.stats) }
-
 // Yield implements steal.Backend. The next process accepts the queued connections.
 func (b *Backend) Yield() error {
 	err := b.listener.Close()
@@ -176,11 +159,7 @@ func (b *Backend) Close() error {
 	if b.datagrams != nil {
 		errs = append(errs, b.datagrams.Close())
 	}
-	errs = append(errs, b.ports.m.close(), b.stats.close(), b.exempt.close())
-	if b.beat != nil {
-		errs = append(errs, b.beat.Close())
-	}
-	errs = append(errs, b.CloseNamespace())
+	errs = append(errs, b.ports.m.close(), b.exempt.close(), b.CloseNamespace())
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("close sk_lookup backend: %w", err)
 	}

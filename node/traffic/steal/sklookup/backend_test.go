@@ -36,7 +36,7 @@ func TestStolenConnectionShowsBothAddresses(t *testing.T) {
 			t.Errorf("RemoteAddr() = %v, want %v", got.RemoteAddr(), conn.LocalAddr())
 		}
 	}
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Stolen }); n < 2 {
+	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Stolen }); n < 2 {
 		t.Errorf("%d stolen, want 2", n)
 	}
 }
@@ -64,7 +64,7 @@ func TestOnlyArmedPortsAreStolen(t *testing.T) {
 		}
 	}
 	both(8080, "app")
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.NotArmed }); n < 6 {
+	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.NotArmed }); n < 6 {
 		t.Errorf("%d not armed, want 6", n)
 	}
 }
@@ -200,7 +200,7 @@ func TestNamespaceWithoutIPv6(t *testing.T) {
 	t.Cleanup(func() { att.Close() })
 	r.att = att
 	r.backend = r.adopt(t)
-	if err := r.backend.Beat(); err != nil {
+	if err := r.beat.Write(); err != nil {
 		t.Fatal(err)
 	}
 	r.StartApp(t, "tcp4", ":8080", "app")
@@ -287,9 +287,9 @@ func TestCloseWhileInUse(t *testing.T) {
 	for range 4 {
 		wg.Go(func() {
 			for {
-				err := errors.Join(r.backend.Arm(steal.AnyAddress(80)[0]), r.backend.Disarm(steal.AnyAddress(80)[0]), r.backend.Beat())
+				err := errors.Join(r.backend.Arm(steal.AnyAddress(80)[0]), r.backend.Disarm(steal.AnyAddress(80)[0]), r.beat.Write())
 				if err == nil {
-					_, err = r.backend.Stats()
+					_, err = r.att.Stats()
 				}
 				if err != nil {
 					if !errors.Is(err, os.ErrClosed) {

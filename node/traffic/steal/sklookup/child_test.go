@@ -34,7 +34,12 @@ func (r *fixture) startChild(t *testing.T, mode string) *child {
 	c := &child{cmd: exec.Command("/proc/self/exe")}
 	c.cmd.Env = append(os.Environ(), stealtest.ModeEnv+"="+mode)
 	c.cmd.Stderr = os.Stderr
-	c.cmd.ExtraFiles = files.List()
+	beat, err := r.beat.File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer beat.Close()
+	c.cmd.ExtraFiles = append(files.List(), beat)
 	out, err := c.cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 func TestPodLocalConnections(t *testing.T) {
 	r := newFixture(t)
 	stealtest.CheckPodLocal(t, r.Network, r.backend)
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Exempt }); n < 5 {
+	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Exempt }); n < 5 {
 		t.Errorf("Stats.Exempt = %d, want at least 5", n)
 	}
 }

@@ -10,18 +10,18 @@ import (
 )
 
 // FileCount is the number of descriptors in Files.
-const FileCount = 7
+const FileCount = 5
 
 // Files holds the descriptors from which another process builds a Backend. They are
 // close-on-exec. The sockets must stay nonblocking, because that flag is shared
 // between processes.
 type Files struct {
-	Namespace, Listener, Datagrams, Ports, Beat, Stats, Exempt *os.File
+	Namespace, Listener, Datagrams, Ports, Exempt *os.File
 }
 
 // List returns the descriptors in their fixed order.
 func (f Files) List() []*os.File {
-	return []*os.File{f.Namespace, f.Listener, f.Datagrams, f.Ports, f.Beat, f.Stats, f.Exempt}
+	return []*os.File{f.Namespace, f.Listener, f.Datagrams, f.Ports, f.Exempt}
 }
 
 // FilesFrom is the inverse of Files.List.
@@ -29,27 +29,24 @@ func FilesFrom(list []*os.File) (Files, error) {
 	if len(list) != FileCount {
 		return Files{}, fmt.Errorf("sk_lookup backend needs %d descriptors, got %d", FileCount, len(list))
 	}
-	return Files{
-		Namespace: list[0], Listener: list[1], Datagrams: list[2], Ports: list[3], Beat: list[4], Stats: list[5],
-		Exempt: list[6],
-	}, nil
+	return Files{Namespace: list[0], Listener: list[1], Datagrams: list[2], Ports: list[3], Exempt: list[4]}, nil
 }
 
 // Close closes the descriptors that are set.
 func (f Files) Close() error { return podns.CloseFiles(f.List()) }
 
 // HandoverCount is the number of descriptors in Handover.
-const HandoverCount = FileCount + 1
+const HandoverCount = FileCount + 2
 
 // Handover holds all descriptors of an Attachment, for the next supervisor.
 // Link keeps the program attached, so it must not reach any other process.
 type Handover struct {
 	Files
-	Link *os.File
+	Stats, Link *os.File
 }
 
 // List returns the descriptors in their fixed order, those of Files first.
-func (h Handover) List() []*os.File { return append(h.Files.List(), h.Link) }
+func (h Handover) List() []*os.File { return append(h.Files.List(), h.Stats, h.Link) }
 
 // HandoverFrom is the inverse of Handover.List.
 func HandoverFrom(list []*os.File) (Handover, error) {
@@ -57,7 +54,7 @@ func HandoverFrom(list []*os.File) (Handover, error) {
 		return Handover{}, fmt.Errorf("sk_lookup backend needs %d descriptors, got %d", HandoverCount, len(list))
 	}
 	files, err := FilesFrom(list[:FileCount])
-	return Handover{Files: files, Link: list[FileCount]}, err
+	return Handover{Files: files, Stats: list[FileCount], Link: list[FileCount+1]}, err
 }
 
 // Close closes the descriptors that are set.

@@ -39,7 +39,7 @@ func newFixture(t testing.TB) *fixture {
 	t.Helper()
 	r := newBareFixture(t, steal.Options{StaleAfter: time.Hour})
 	r.backend = r.adopt(t)
-	if err := r.backend.Beat(); err != nil {
+	if err := r.beat.Write(); err != nil {
 		t.Fatal(err)
 	}
 	return r

@@ -54,12 +54,16 @@ func childMain(mode string) {
 	if err != nil {
 		die(err)
 	}
+	beat, err := AdoptBeat(os.NewFile(3+FileCount, "heartbeat"))
+	if err != nil {
+		die(err)
+	}
 	for _, k := range steal.AnyAddress(8080) {
 		if err := w.Arm(k); err != nil {
 			die(err)
 		}
 	}
-	if err := w.Beat(); err != nil {
+	if err := beat.Write(); err != nil {
 		die(err)
 	}
 	if mode == "serve" {
@@ -75,7 +79,7 @@ func childMain(mode string) {
 	}
 	fmt.Println("ready")
 	for range time.Tick(50 * time.Millisecond) {
-		if err := w.Beat(); err != nil {
+		if err := beat.Write(); err != nil {
 			die(err)
 		}
 	}

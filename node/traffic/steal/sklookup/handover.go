@@ -37,15 +37,7 @@ func (a *Attachment) Files() (f Files, err error) {
 	if err != nil {
 		return f, err
 	}
-	f.Beat, err = a.beat.File()
-	if err != nil {
-		return f, err
-	}
 	f.Exempt, err = a.exempt.file()
-	if err != nil {
-		return f, err
-	}
-	f.Stats, err = a.stats.file()
 	return f, err
 }
 
@@ -56,12 +48,16 @@ func (a *Attachment) Handover() (Handover, error) {
 	if err != nil {
 		return Handover{}, err
 	}
-	l, err := a.linkFile()
+	h := Handover{Files: files}
+	h.Stats, err = a.stats.file()
+	if err == nil {
+		h.Link, err = a.linkFile()
+	}
 	if err != nil {
-		files.Close()
+		h.Close()
 		return Handover{}, fmt.Errorf("hand over %v: %w", a.ns, err)
 	}
-	return Handover{Files: files, Link: l}, nil
+	return h, nil
 }
 
 // Release closes the descriptors without disarming, after another process has received
@@ -110,10 +106,6 @@ func (a *Attachment) resume(h Handover) (err error) {
 	}
 	a.datagrams = h.Datagrams
 	a.ports.m, err = adoptPorts(h.Ports)
-	if err != nil {
-		return err
-	}
-	a.beat, err = AdoptBeat(h.Beat)
 	if err != nil {
 		return err
 	}

@@ -69,16 +69,8 @@ func (b *Beat) Age() (age time.Duration, ok bool, err error) {
 // File returns a duplicate descriptor, which the caller must close.
 func (b *Beat) File() (*os.File, error) { return b.m.file() }
 
-// Close closes the descriptor. Attachments keep their own.
+// Close closes the descriptor. The attached programs keep the map alive.
 func (b *Beat) Close() error { return b.m.close() }
-
-func (b *Beat) clone() (*Beat, error) {
-	m, err := b.m.clone()
-	if err != nil {
-		return nil, fmt.Errorf("duplicate heartbeat: %w", err)
-	}
-	return &Beat{m: m}, nil
-}
 
 func (b *Beat) put(ns uint64) error {
 	err := b.m.with(func(m *ebpf.Map) error { return m.Put(uint32(0), ns) })

@@ -47,7 +47,7 @@ func TestHeartbeatAgeControlsStealing(t *testing.T) {
 			}
 		}
 	}
-	if n := stealtest.Stat(t, r.backend, func(s steal.Stats) uint64 { return s.Stale }); n < 5 {
+	if n := stealtest.Stat(t, r.att, func(s steal.Stats) uint64 { return s.Stale }); n < 5 {
 		t.Errorf("%d stale, want 5", n)
 	}
 }
@@ -58,7 +58,7 @@ func TestStaleHeartbeatFailsOpen(t *testing.T) {
 	r.StartApp(t, "tcp", ":8080", "app")
 	r.arm(t, 8080)
 	// Simulate a hang: one heartbeat and no Accept.
-	if err := r.backend.Beat(); err != nil {
+	if err := r.beat.Write(); err != nil {
 		t.Fatal(err)
 	}
 	r.ExpectAppSince(t, time.Now(), r.V4(8080))
@@ -109,7 +109,7 @@ func TestOneBeatServesAllAttachments(t *testing.T) {
 		r.arm(t, 8080)
 		stealtest.Serve(t, r.backend.Listener(), "steal")
 	}
-	if err := a.backend.Beat(); err != nil {
+	if err := a.beat.Write(); err != nil {
 		t.Fatal(err)
 	}
 	if got := b.Responder(t, b.V4(8080)); got != "steal" {

@@ -4,7 +4,6 @@ package stealtest
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net"
 	"net/netip"
@@ -17,13 +16,10 @@ import (
 )
 
 // CheckFallback checks that b can steal a connection to dst and forward it to a
-// server named "app".
+// server named "app". Like the other checks, it needs a fresh heartbeat.
 func CheckFallback(t *testing.T, b steal.Backend, dst netip.AddrPort, dial func() net.Conn) {
 	t.Helper()
 	if err := b.Arm(steal.TCPKey(dst)); err != nil {
-		t.Fatal(err)
-	}
-	if err := b.Beat(); err != nil {
 		t.Fatal(err)
 	}
 	downstream := dial()
@@ -62,13 +58,7 @@ func CheckSharedNamespace(t *testing.T, n *Network, a, b steal.Backend, closeA f
 		}
 		Serve(t, w.Listener(), name)
 	}
-	beat := func() {
-		if err := errors.Join(a.Beat(), b.Beat()); err != nil {
-			t.Fatal(err)
-		}
-	}
 	responders := func() []string {
-		beat()
 		return []string{n.Responder(t, n.V4(8080)), n.Responder(t, n.V6(9090))}
 	}
 	if got := responders(); !slices.Equal(got, []string{"steal 8080", "steal 9090"}) {
@@ -100,9 +90,6 @@ func CheckPodLocal(t *testing.T, n *Network, b steal.Backend) {
 		n.V4(8080), n.V6(8080), netip.MustParseAddrPort("127.0.0.1:8080"), netip.MustParseAddrPort("127.0.0.2:8080"),
 		netip.MustParseAddrPort("[::1]:8080"),
 	} {
-		if err := b.Beat(); err != nil {
-			t.Fatal(err)
-		}
 		if got := ReadName(t, DialIn(t, n.Pod.NS, dst)); got != "steal" {
 			t.Errorf("%v from the pod: responder = %s, want steal", dst, got)
 		}

@@ -155,10 +155,10 @@ func ReadName(t *testing.T, conn net.Conn) string {
 	return name
 }
 
-// Stat returns one counter of b.
-func Stat(t *testing.T, b steal.Backend, get func(steal.Stats) uint64) uint64 {
+// Stat returns one counter of an attachment.
+func Stat(t *testing.T, a interface{ Stats() (steal.Stats, error) }, get func(steal.Stats) uint64) uint64 {
 	t.Helper()
-	s, err := b.Stats()
+	s, err := a.Stats()
 	if err != nil {
 		t.Fatal(err)
 	}
