@@ -11,11 +11,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"trivet/internal/sys/netns"
-	"trivet/node/traffic/steal"
 	nodev1 "trivet/proto/trivet/node/v1"
 	"trivet/test/kit/fakemanager"
 	"trivet/test/kit/netnstest"
@@ -25,7 +23,7 @@ import (
 func TestApplicationAPI(t *testing.T) {
 	t.Parallel()
 	var pod *netnstest.Namespace
-	r := newPodFixtureWith(t, steal.NameSkLookup, func(_ *testing.T, ns *netnstest.Namespace) { pod = ns })
+	r := newPodFixtureWith(t, func(_ *testing.T, ns *netnstest.Namespace) { pod = ns })
 	editWorkloads := func(before, after string) {
 		path := filepath.Join(r.dir, "workloads.yaml")
 		text, err := os.ReadFile(path)
@@ -98,7 +96,7 @@ func TestApplicationAPI(t *testing.T) {
 	expect("during a restart", "127.0.0.1", "other", "true")
 	await("the intercept after a restart", "false")
 
-	r.replace(supervisor, syscall.SIGUSR2)
+	r.reload(supervisor)
 	await("the intercept after an upgrade", "false")
 
 	r.manager.SetIntercepts()

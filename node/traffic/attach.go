@@ -16,7 +16,6 @@ import (
 	"trivet/node/ipc"
 	"trivet/node/traffic/drops"
 	"trivet/node/traffic/steal"
-	"trivet/node/traffic/steal/nftables"
 	"trivet/node/traffic/steal/proxy"
 	"trivet/node/traffic/steal/sklookup"
 	"trivet/node/workload"
@@ -30,22 +29,20 @@ type podAttacher struct {
 
 	mu      sync.Mutex
 	tracked map[*trackedBackend]struct{} // guarded by mu
-	closed  steal.Stats                  // proxy counters of closed backends; guarded by mu
+	closed  proxy.Stats                  // proxy counters of closed backends; guarded by mu
 }
 
 func newPodAttacher(supervisor *ipc.Client, successor bool) *podAttacher {
 	return &podAttacher{supervisor: supervisor, successor: successor, tracked: map[*trackedBackend]struct{}{}}
 }
 
-// Beat sends a heartbeat to the backends that do not use the shared map.
-func (a *podAttacher) Beat() error {
+// Beat sends a heartbeat to the proxy backends, which do not use the shared map.
+func (a *podAttacher) Beat() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var errs []error
 	for b := range a.tracked {
-		errs = append(errs, b.Beat())
+		b.Beat()
 	}
-	return errors.Join(errs...)
 }
 
 // registerMetrics exports the counters that only the proxy backend has.
@@ -54,7 +51,7 @@ func (a *podAttacher) registerMetrics(reg prometheus.Registerer) {
 	drops.Export(reg, "proxy_reset", func() uint64 { return a.sumProxyStats().Refused })
 }
 
-func (a *podAttacher) sumProxyStats() steal.Stats {
+func (a *podAttacher) sumProxyStats() proxy.Stats {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	sum := a.closed
@@ -64,31 +61,26 @@ func (a *podAttacher) sumProxyStats() steal.Stats {
 	return sum
 }
 
-func addProxyStats(sum *steal.Stats, b steal.Backend) {
-	if b.Name() == steal.NameProxy {
-		stats, _ := b.Stats() // never fails for this backend
-		sum.Overflow += stats.Overflow
-		sum.Refused += stats.Refused
-	}
+func addProxyStats(sum *proxy.Stats, b *trackedBackend) {
+	stats := b.Stats()
+	sum.Overflow += stats.Overflow
+	sum.Refused += stats.Refused
 }
 
-// A trackedBackend receives the attacher's heartbeats until it is closed.
+// A trackedBackend is a proxy backend that receives the attacher's heartbeats until it is closed.
 type trackedBackend struct {
-	steal.Backend
+	*proxy.Backend
 	attacher *podAttacher
 }
 
 // track registers b for heartbeats.
-func (a *podAttacher) track(b steal.Backend) (steal.Backend, error) {
-	// Beat once now, or the backend would be stale until the next tick.
-	if err := b.Beat(); err != nil {
-		return nil, errors.Join(err, b.Close())
-	}
+func (a *podAttacher) track(b *proxy.Backend) steal.Backend {
+	b.Beat() // or the backend would be stale until the next tick
 	f := &trackedBackend{Backend: b, attacher: a}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.tracked[f] = struct{}{}
-	return f, nil
+	return f
 }
 
 // Close unregisters and closes the backend.
@@ -162,13 +154,6 @@ func proxyPorts(pod *workload.Pod) []workload.Port {
 // openBackend builds a backend and takes ownership of files.
 func (a *podAttacher) openBackend(attached ipc.Attached, pod *workload.Pod, proxied []workload.Port, files []*os.File) (steal.Backend, error) {
 	name := attached.Backend
-	if name == steal.NameNFTables {
-		r, err := nftables.Adopt(files, attached.Table)
-		if err != nil {
-			return nil, err
-		}
-		return a.track(r)
-	}
 	if name == steal.NameSkLookup {
 		set, err := sklookup.FilesFrom(files)
 		if err != nil {
@@ -215,7 +200,7 @@ func (a *podAttacher) openProxy(pod *workload.Pod, proxied []workload.Port, file
 	if err != nil {
 		return fail(err)
 	}
-	return a.track(p)
+	return a.track(p), nil
 }
 
 func closeFiles(files []*os.File) {
