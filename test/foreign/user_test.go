@@ -3,6 +3,7 @@
 package foreign
 
 import (
+	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"testing"
 
 	"trivet/internal/errs"
+	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/modinfer"
 	"trivet/node/module/ebpf"
 	"trivet/test/kit/needs"
@@ -24,14 +26,14 @@ var compileUser = sync.OnceValues(exec.Command("sh", "-c", `clang -O2 -g -target
 
 // traceUser runs testdata/user.c under one program of user.bpf.c, until there are n rows. It
 // returns them and the process ID.
-func traceUser(t *testing.T, program, function string, privileged bool, n uint64) (*Rows, int) {
+func traceUser(t *testing.T, program, function string, n uint64) (*Rows, int) {
 	t.Helper()
 	needs.Programs(t, "clang", "gcc")
 	app := filepath.Join(t.TempDir(), "app")
 	must(t, exec.Command("gcc", "-o", app, "testdata/user.c").Run())
 	object, err := compileUser()
 	must(t, err)
-	o := modinfer.Overrides{Programs: []string{program}, Targets: []string{app + ":" + function}, Privileged: privileged}
+	o := modinfer.Overrides{Programs: []string{program}, Targets: []string{app + ":" + function}}
 	if program == "left" {
 		o.Output = "events" // it also prints
 	}
@@ -54,7 +56,7 @@ func traceUser(t *testing.T, program, function string, privileged bool, n uint64
 
 func TestPrintk(t *testing.T) {
 	t.Parallel()
-	rows, pid := traceUser(t, "print", "leaf", false, 12)
+	rows, pid := traceUser(t, "print", "leaf", 12)
 	for message, n := range map[string]uint64{
 		"plain": 2, "stack 1 of 2": 1, "stack 2 of 2": 1, "many -1 ff one 4": 1, "many -1 ff two 4": 1,
 		"[invalid format] float %f": 2, "first 1": 1, "later 2": 1,
@@ -68,42 +70,53 @@ func TestPrintkBesideEvents(t *testing.T) {
 	needs.Programs(t, "clang")
 	object, err := compileUser()
 	must(t, err)
-	b, err := Resolve(object, modinfer.Overrides{Programs: []string{"left"}, Targets: []string{"./app:shop::Cart::operator=="}})
+	b, err := Resolve(object, modinfer.Overrides{Programs: []string{"left"}, Targets: []string{"./app:main.(*T).F"}})
 	must(t, err)
 	m := b.Manifest
 	if m.Events != "events" || len(m.Tables) != 1 || m.Tables[0].Name != "printk" {
 		t.Errorf("got events %q and tables %+v, want events and printk", m.Events, m.Tables)
 	}
-	if p := m.Programs[0]; !filepath.IsAbs(p.Binary) || p.Target != "shop::Cart::operator==" {
+	if p := m.Programs[0]; !filepath.IsAbs(p.Binary) || p.Target != "main.(*T).F" {
 		t.Errorf("got %+v, want an absolute path and the whole name", p)
 	}
 }
 
-func TestUSDT(t *testing.T) {
-	t.Parallel()
-	rows, _ := traceUser(t, "marker", "shop:order", false, 2)
-	rows.Check(t, "", Row{"message": "-3 in memory -7"}, 1, 1)
-	rows.Check(t, "", Row{"message": "4 again -7"}, 1, 1)
-}
-
-func TestStacksHaveTheDirectCaller(t *testing.T) {
-	for _, c := range []struct {
-		program, function string
-		want              []string
-	}{
-		{"entered", "leaf", []string{"main;first;leaf", "main;second;leaf"}},
-		{"entered", "framed", []string{"main;first;framed"}},
-		{"left", "leaf", []string{"main;first;leaf", "main;second;leaf"}},
-		{"left", "tail", []string{"main;first"}}, // its return address is replaced
-	} {
-		t.Run(c.program+" "+c.function, func(t *testing.T) {
+func TestUserStacks(t *testing.T) {
+	for _, program := range []string{"entered", "left"} {
+		t.Run(program, func(t *testing.T) {
 			t.Parallel()
-			rows, _ := traceUser(t, c.program, c.function, c.function == "tail", uint64(len(c.want)))
-			for _, want := range c.want {
-				stack := regexp.MustCompile(";" + want + "$")
-				rows.Check(t, "", Row{"frames": stack, "by_id": stack}, 1, 1)
+			rows, _ := traceUser(t, program, "leaf", 2)
+			stack := regexp.MustCompile(";main;(first;|second;)?leaf$")
+			rows.Check(t, "", Row{"frames": stack, "by_id": stack}, 2, 2)
+
+			object, err := compileUser()
+			must(t, err)
+			b, err := Resolve(object, modinfer.Overrides{Programs: []string{program}, Targets: []string{"app:leaf"}})
+			must(t, err)
+			if caveats := fmt.Sprint(b.Manifest.Caveats); !strings.Contains(caveats, "may lack the direct caller") {
+				t.Errorf("caveats = %s, want one about the direct caller", caveats)
 			}
 		})
+	}
+}
+
+func TestUSDTIsRefused(t *testing.T) {
+	t.Parallel()
+	// These declarations stand for libbpf's usdt.bpf.h.
+	object := compile(t, `struct { int (*type)[2]; } __bpf_usdt_specs __attribute__((weak, section(".maps")));
+		__attribute__((section("usdt"))) int p(void *c) { return 0; }`)
+	_, err := Resolve(object, modinfer.Overrides{})
+	if !errors.Is(err, bpfobject.ErrUSDT) || !strings.Contains(errs.From(err).Hint, "put a uprobe") {
+		t.Errorf("Resolve() = %v, want a refusal that suggests a uprobe", err)
+	}
+}
+
+func TestDemangledNameIsRefused(t *testing.T) {
+	t.Parallel()
+	object := compile(t, `int n; __attribute__((section("uprobe"))) int p(void *c) { return n++; }`)
+	_, err := Resolve(object, modinfer.Overrides{Targets: []string{"*:shop::parse"}})
+	if !strings.Contains(fmt.Sprint(err), "give the mangled name of shop::parse") {
+		t.Errorf("Resolve() = %v, want a request for the mangled name", err)
 	}
 }
 
@@ -111,7 +124,6 @@ func TestUnloadableObjectsNameTheFix(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ section, value, want string }{
 		{"uprobe/./server/main:f", "1", "--target [PROGRAM=]BINARY:FUNCTION"},
-		{"usdt", "1", "--target [PROGRAM=]BINARY:PROVIDER:NAME"},
 		{"raw_tp/sys_enter", "__builtin_memcmp(c, c + 99, n)", "with a loop"},
 	} {
 		source := fmt.Sprintf(`int n; __attribute__((section(%q))) int p(char *c) { return n += %s; }`, c.section, c.value)

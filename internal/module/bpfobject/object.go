@@ -48,6 +48,9 @@ func Embedded(data []byte) (objects [][]byte) {
 	}
 }
 
+// ErrUSDT is the error of [Parse] for an object that includes libbpf's usdt.bpf.h.
+var ErrUSDT = errors.New("the object uses USDT probes, which trivet does not support")
+
 // Parse decodes a little-endian eBPF object. In the result, bpf_printk writes to [PrintMap].
 func Parse(object []byte) (_ *ebpf.CollectionSpec, err error) {
 	defer recoverMalformed(&err)
@@ -55,16 +58,20 @@ func Parse(object []byte) (_ *ebpf.CollectionSpec, err error) {
 	if err != nil {
 		return nil, err
 	}
-	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(bindWeakMaps(f, object)))
-	if err == nil && spec.Types != nil {
+	// The library would fail on the weak maps of that header, without naming the cause.
+	symbols, _ := f.Symbols() // the library reports a malformed table
+	if slices.ContainsFunc(symbols, func(s elf.Symbol) bool { return s.Name == "__bpf_usdt_specs" }) {
+		return nil, ErrUSDT
+	}
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
+	if err != nil {
+		return nil, err
+	}
+	if spec.Types != nil {
 		unwrapKernelVersion(spec.Types)
-		makeHiddenStatic(f, spec)
-		provideCookieFlag(spec)
 	}
-	if err == nil {
-		redirectPrints(spec)
-	}
-	return spec, err
+	redirectPrints(spec)
+	return spec, nil
 }
 
 // unwrapKernelVersion removes a typedef such as __u32 from LINUX_KERNEL_VERSION, which

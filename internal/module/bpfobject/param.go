@@ -64,9 +64,6 @@ func SetParam(spec *ebpf.CollectionSpec, name, text string) error {
 		if v.Name != name {
 			continue
 		}
-		if _, ok := v.KernelSymbol(text); ok {
-			text = "1" // only a node knows the address
-		}
 		clear(v.Value)
 		if err := encodeValue(v.Value, v.Type, text); err != nil {
 			return fmt.Errorf("parameter %s: invalid value %q: %w", name, text, err)
@@ -77,13 +74,6 @@ func SetParam(spec *ebpf.CollectionSpec, name, text string) error {
 		return nil
 	}
 	return fmt.Errorf("unknown parameter %q; the module has %s", name, cmp.Or(strings.Join(names, ", "), "none"))
-}
-
-// KernelSymbol returns the symbol whose address a value such as "&jiffies" gives to v.
-func (v Variable) KernelSymbol(text string) (symbol string, ok bool) {
-	symbol, ok = strings.CutPrefix(text, "&")
-	_, integer := btf.UnderlyingType(v.Type).(*btf.Int)
-	return symbol, ok && integer && len(v.Value) == 8
 }
 
 func encodeValue(out []byte, t btf.Type, text string) error {

@@ -65,13 +65,19 @@ func redirectPrints(spec *ebpf.CollectionSpec) {
 				formats = append(append(formats, strings.TrimSuffix(format, "\n")...), 0)
 			}
 			body := slices.Concat(asm.Instructions{source}, call.collectArguments(count), emitPrint(prog.Type))
-			RedirectCall(prog, call.index, function, body)
+			redirectCall(prog, call.index, function, body)
 			hasProcess = hasProcess || slices.Contains(processTypes, prog.Type)
 			spec.Maps[PrintMap] = &ebpf.MapSpec{Name: PrintMap, Type: ebpf.RingBuf, MaxEntries: printMapSize, Value: describePrint(hasProcess)}
 		}
 	}
-	if formats != nil {
-		spec.Maps[formatsMap] = newConstants(formatsMap, formats)
+	if formats == nil {
+		return
+	}
+	// The verifier accepts a format only from a map that programs cannot change.
+	const readOnly = 1 << 7 // BPF_F_RDONLY_PROG
+	spec.Maps[formatsMap] = &ebpf.MapSpec{
+		Name: formatsMap, Type: ebpf.Array, KeySize: 4, ValueSize: uint32(len(formats)), MaxEntries: 1, Flags: readOnly,
+		Contents: []ebpf.MapKV{{Key: uint32(0), Value: formats}},
 	}
 }
 
@@ -124,7 +130,7 @@ func (c printCall) collectArguments(count int) (insns asm.Instructions) {
 	for i := range count {
 		insns = append(insns, asm.StoreMem(asm.RFP, int16(8*(i-count)), asm.R3+asm.Register(i), asm.DWord))
 	}
-	return slices.Concat(insns, LoadStackAddress(asm.R7, int32(-8*count)), asm.Instructions{size})
+	return append(insns, asm.Mov.Reg(asm.R7, asm.RFP), asm.Add.Imm(asm.R7, int32(-8*count)), size)
 }
 
 // processTypes lists the programs that run for the current task. Those of the network interrupt any.
@@ -136,7 +142,7 @@ var processTypes = []ebpf.ProgramType{
 func emitPrint(kind ebpf.ProgramType) asm.Instructions {
 	const event, whole, done = asm.R9, "whole", "done"
 	insns := asm.Instructions{
-		LoadMap(asm.R1, PrintMap), asm.Mov.Imm(asm.R2, printSize), asm.Mov.Imm(asm.R3, 0),
+		asm.LoadMapPtr(asm.R1, 0).WithReference(PrintMap), asm.Mov.Imm(asm.R2, printSize), asm.Mov.Imm(asm.R3, 0),
 		asm.FnRingbufReserve.Call(),
 		asm.JEq.Imm(asm.R0, 0, done),
 		asm.Mov.Reg(event, asm.R0),

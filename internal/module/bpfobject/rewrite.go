@@ -8,9 +8,9 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// RedirectCall makes instruction i of prog call a function instead of a helper, which moves no
+// redirectCall makes instruction i of prog call a function instead of a helper, which moves no
 // other instruction. It appends the function's body unless prog has it.
-func RedirectCall(prog *ebpf.ProgramSpec, i int, function string, body asm.Instructions) {
+func redirectCall(prog *ebpf.ProgramSpec, i int, function string, body asm.Instructions) {
 	call := asm.Call.Label(function)
 	call.Metadata = prog.Instructions[i].Metadata
 	prog.Instructions[i] = call.WithReference(function)
@@ -46,14 +46,4 @@ func resolveLabels(body asm.Instructions) {
 // CallsHelper reports whether ins calls the helper.
 func CallsHelper(ins asm.Instruction, helper asm.BuiltinFunc) bool {
 	return ins.IsBuiltinCall() && asm.BuiltinFunc(ins.Constant) == helper
-}
-
-// LoadMap returns an instruction that loads the named map.
-func LoadMap(dst asm.Register, name string) asm.Instruction {
-	return asm.LoadMapPtr(dst, 0).WithReference(name)
-}
-
-// LoadStackAddress returns instructions that load an address in the stack frame.
-func LoadStackAddress(dst asm.Register, offset int32) asm.Instructions {
-	return asm.Instructions{asm.Mov.Reg(dst, asm.RFP), asm.Add.Imm(dst, offset)}
 }

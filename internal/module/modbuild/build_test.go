@@ -138,23 +138,10 @@ func TestBuildErrors(t *testing.T) {
 	}
 }
 
-func TestGoStructs(t *testing.T) {
+func TestUncompiledGuestIsRefused(t *testing.T) {
 	t.Parallel()
-	dir := files{
-		"good.go": "package main\nimport \"fmt\"\nconst n = 3\ntype Row struct { OK bool; ParentPID int; _ byte; DNSName [n]byte; IPv4 uint32 }",
-		"bad.go":  "package main\ntype Row struct { Name string }",
-	}.write(t, t.TempDir())
-	row, _, err := readGoStructs(dir, []string{"good.go"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	got := fmt.Sprint(row.Size)
-	for _, m := range row.Members {
-		got += fmt.Sprintf(" %s@%d", m.Name, m.Offset.Bytes())
-	}
-	if want := "24 ok@0 parent_pid@8 dns_name@17 ipv4@20"; got != want {
-		t.Errorf("layout = %s, want %s", got, want)
-	}
-	_, _, err = readGoStructs(dir, []string{"bad.go"})
-	wantError(t, err, "Row.Name has the unsupported type string")
+	_, err := Build(t.Context(), initModule(t, "", files{"logic.go": "package main"}), Options{LocalOnly: true})
+	wantError(t, err, goBuildCommand)
+	_, err = Init(filepath.Join(t.TempDir(), "exits"), "go")
+	wantError(t, err, "shows guests in Go")
 }

@@ -124,7 +124,7 @@ func (b *builder) generateVmlinux(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	header, err := b.runTool(ctx, "generate vmlinux.h", nil, bpftool, "btf", "dump", "file", kernelBTF, "format", "c")
+	header, err := b.runTool(ctx, "generate vmlinux.h", bpftool, "btf", "dump", "file", kernelBTF, "format", "c")
 	if err != nil {
 		return err
 	}

@@ -18,8 +18,11 @@ import (
 	"trivet/internal/module/modbundle"
 )
 
-// Guest sources in a module directory.
-const cGuest, goGuest = "logic.c", "logic.go"
+// cGuest is the only guest source that trivet compiles.
+const cGuest = "logic.c"
+
+// goBuildCommand compiles a guest that is written in Go.
+const goBuildCommand = "GOOS=wasip1 GOARCH=wasm go build -buildmode=c-shared -o logic.wasm logic.go"
 
 // wasmHeader is the magic number and version of a WebAssembly binary.
 const wasmHeader = "\x00asm\x01\x00\x00\x00"
@@ -35,10 +38,6 @@ type guest struct {
 func (b *builder) compileGuest(ctx context.Context) (guest, error) {
 	path := filepath.Join(b.dir, modbundle.WasmFile)
 	switch {
-	case b.hasFile(cGuest) && b.hasFile(goGuest):
-		return guest{}, errs.Errorf(codes.InvalidArgument, "%s has both %s and %s", b.dir, cGuest, goGuest).WithHint("remove one")
-	case b.hasFile(goGuest):
-		return b.compileGoGuest(ctx)
 	case b.hasFile(cGuest):
 		path = filepath.Join(b.temp, modbundle.WasmFile)
 		// With the stack first, an overflow traps instead of overwriting variables.
@@ -47,7 +46,13 @@ func (b *builder) compileGuest(ctx context.Context) (guest, error) {
 		if err != nil {
 			return guest{}, err
 		}
-	case !b.hasFile(modbundle.WasmFile):
+	case b.hasFile(modbundle.WasmFile):
+		// The user has compiled the guest.
+	case b.hasFile("logic.go") || b.hasFile("logic.rs"):
+		// Without its guest, the module would yield other rows than its author means.
+		return guest{}, errs.Errorf(codes.InvalidArgument, "%s is missing, and trivet compiles only guests in C", path).
+			WithHint("compile the guest first; for Go, run `%s`", goBuildCommand)
+	default:
 		return guest{}, nil
 	}
 	g, err := readGuest(path)
@@ -124,7 +129,7 @@ func (g *guest) checkEvent(object []byte) error {
 		return err
 	}
 	for _, got := range g.event.Members {
-		i := slices.IndexFunc(sent.Members, func(m btf.Member) bool { return m.Name != "" && snakeCase(m.Name) == snakeCase(got.Name) })
+		i := slices.IndexFunc(sent.Members, func(m btf.Member) bool { return m.Name != "" && m.Name == got.Name })
 		if i < 0 {
 			i = slices.IndexFunc(sent.Members, func(m btf.Member) bool { return m.Offset == got.Offset })
 		}

@@ -17,15 +17,8 @@ import (
 //go:embed templates
 var templates embed.FS
 
-// guestFiles lists the additional files of a new module by guest language.
-var guestFiles = map[string][]string{
-	"":   nil,
-	"c":  {cGuest, "trivet_guest.h"},
-	"go": {goGuest, "trivet.go", "go.mod"},
-}
-
 // Init creates a working module in dir, whose last element is the module's name, and
-// returns the names of its files. guest is "c", "go" or empty. Init overwrites nothing.
+// returns the names of its files. guest is "c" or empty. Init overwrites nothing.
 func Init(dir, guest string) ([]string, error) {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
@@ -36,12 +29,15 @@ func Init(dir, guest string) ([]string, error) {
 		return nil, errs.Errorf(codes.InvalidArgument, "invalid module name %q", name).
 			WithHint("use up to 63 lowercase letters, digits and single dashes, as in slow-reads")
 	}
-	files, ok := guestFiles[guest]
-	if !ok {
+	files := []string{modbundle.ManifestFile, mainSource, "event.h", "trivet.h"}
+	switch guest {
+	case "":
+	case "c":
+		files = append(files, cGuest, "trivet_guest.h")
+	default:
 		return nil, errs.Errorf(codes.InvalidArgument, "no template for guest language %q", guest).
-			WithHint("use c or go; docs/guides/modules/writing.md shows a guest in Rust")
+			WithHint("use c; docs/guides/modules/writing.md shows guests in Go and Rust")
 	}
-	files = append([]string{modbundle.ManifestFile, mainSource, "event.h", "trivet.h"}, files...)
 	for _, file := range files {
 		if _, err := os.Lstat(filepath.Join(dir, file)); err == nil {
 			return nil, errs.Errorf(codes.AlreadyExists, "%s already exists", filepath.Join(dir, file)).WithHint("choose another name")

@@ -50,17 +50,15 @@ func (b *builder) runClang(ctx context.Context, source string, args ...string) (
 	if err != nil {
 		return nil, err
 	}
-	return b.runTool(ctx, "compile "+source, nil, clang, args...)
+	return b.runTool(ctx, "compile "+source, clang, args...)
 }
 
-// runTool runs a program in the source directory, with env added to its environment,
-// and returns its standard output. Diagnostics become a warning or, if the program
-// fails, the detail of the error.
-func (b *builder) runTool(ctx context.Context, action string, env []string, program string, args ...string) ([]byte, error) {
+// runTool runs a program in the source directory and returns its standard output.
+// Diagnostics become a warning or, if the program fails, the detail of the error.
+func (b *builder) runTool(ctx context.Context, action string, program string, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Stderr = b.dir, &stderr
-	cmd.Env = append(cmd.Environ(), env...)
 	out, err := cmd.Output()
 	diagnostics := strings.TrimSpace(strings.ReplaceAll(stderr.String(), b.temp+string(filepath.Separator), ""))
 	// clang reports unsupported operations, such as signed division, as crashes.
@@ -90,7 +88,7 @@ func diagnosticsOf(err error) string {
 func firstError(diagnostics string) string {
 	lines := strings.Split(diagnostics, "\n")
 	for _, line := range lines {
-		if strings.Contains(line, "error: ") || strings.HasPrefix(line, "Error at line") || strings.Contains(line, ".go:") {
+		if strings.Contains(line, "error: ") || strings.HasPrefix(line, "Error at line") {
 			return strings.NewReplacer("fatal error: ", "", "error: ", "").Replace(line)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,7 +14,7 @@ import (
 // Column describes a field of an event or of a polled entry.
 type Column struct {
 	Name string `json:"name"`
-	// Field is the path of the C field, such as "proc.pid", if it differs from Name, or [NoField].
+	// Field is the path of the C field, such as "proc.pid", if it differs from Name.
 	Field string `json:"field,omitempty"`
 	Type  Type   `json:"type,omitempty"`
 	// Offset is the position in bytes. If it is nil, the column follows the previous
@@ -38,9 +37,6 @@ type Column struct {
 	Names NameSource `json:"names,omitempty"`
 	// Flags means that the names are those of bits. Those that are set are joined with "|".
 	Flags bool `json:"flags,omitempty"`
-	// Match lists regular expressions for a text. The first that matches replaces it with its
-	// first group, or with the match. Without a match, the text is NULL.
-	Match []string `json:"match,omitempty"`
 	// NullIf is the integer that stands for an unknown value.
 	NullIf Literal `json:"nullIf,omitempty"`
 	// Length names the column that holds the number of valid bytes of an array.
@@ -56,11 +52,6 @@ type Column struct {
 	Histogram Scale `json:"histogram,omitempty"`
 	// Step multiplies the bounds of buckets, so it is the width of linear ones. The default is 1.
 	Step uint64 `json:"step,omitempty"`
-	// Bounds lists the bucket numbers of a [Fixed] histogram.
-	Bounds []uint64 `json:"bounds,omitempty"`
-	// SumKey is the number after the last bucket's. Its entry adds up the values instead of
-	// counting them, and fills the column sum.
-	SumKey uint64 `json:"sumKey,omitempty"`
 	// Private keeps the column of an observable module to the operator and debug roles.
 	Private bool `json:"private,omitempty"`
 	// Hidden omits the column from rows. Other columns can still refer to it.
@@ -77,10 +68,6 @@ const (
 	SignalNames   NameSource = "signal"
 	SyscallNames  NameSource = "syscall"
 	OpenFlagNames NameSource = "openFlags"
-	// DeviceNames names block devices by their number as user space encodes it, and
-	// InterfaceNames the node's network interfaces by their index.
-	DeviceNames    NameSource = "device"
-	InterfaceNames NameSource = "interface"
 	// KernelEnumPrefix is followed by the name of an enum. If the kernel has one that shares
 	// a name with [Column.Enum], it replaces that.
 	KernelEnumPrefix = "enum:"
@@ -88,14 +75,11 @@ const (
 
 func (s NameSource) isValid() bool {
 	enum, isEnum := strings.CutPrefix(string(s), KernelEnumPrefix)
-	return (isEnum && isIdentifier(enum)) || slices.Contains([]NameSource{ErrnoNames, SignalNames, SyscallNames, OpenFlagNames, DeviceNames, InterfaceNames}, s)
+	return (isEnum && isIdentifier(enum)) || slices.Contains([]NameSource{ErrnoNames, SignalNames, SyscallNames, OpenFlagNames}, s)
 }
 
 // HasNames reports whether c turns an integer into text.
 func (c Column) HasNames() bool { return len(c.Enum) > 0 || c.Names != "" }
-
-// NoField marks a column whose layout does not come from a C type.
-const NoField = "-"
 
 // RoleNone overrides an inferred role.
 const RoleNone rowset.Role = "none"
@@ -164,7 +148,7 @@ func (m *Manifest) Offsets() (offsets []int, size int) {
 
 // Schema returns the columns of the module's rows: the time, followed by the visible
 // columns in order. A histogram becomes the columns low, high and, for an array,
-// count. With a sum key, the last column is sum.
+// count.
 func (m *Manifest) Schema() rowset.Columns {
 	schema := rowset.Columns{{Name: rowset.ColumnTime, Type: rowset.Time, Observable: m.Observable}}
 	pid := m.PIDIndex()
@@ -194,11 +178,6 @@ func (m *Manifest) Schema() rowset.Columns {
 		}
 		for j := first; j < len(schema); j++ {
 			schema[j].Observable = m.Observable && !c.Private
-		}
-	}
-	for _, c := range m.Columns {
-		if c.SumKey != 0 && !c.Hidden {
-			schema = append(schema, rowset.Column{Name: "sum", Type: rowset.Uint, Role: rowset.RoleSum, Unit: c.Unit, Observable: m.Observable && !c.Private})
 		}
 	}
 	return schema
@@ -285,8 +264,6 @@ func (m *Manifest) validateColumns() error {
 		p.require(c.Role == "" || c.Role == rowset.RoleKey || schema.IndexRole(c.Role) == i, "columns: more than one has the role %s", c.Role)
 	}
 	p.require(schema.IndexRole(rowset.RoleLow) < 0 || schema.IndexRole(rowset.RoleCount) >= 0, "columns: a histogram key requires a column with the role count")
-	isCounter := func(c Column) bool { return c.Role == rowset.RoleCount && c.Aggregate == Counter && !c.Hidden }
-	p.require(schema.IndexRole(rowset.RoleSum) < 0 || slices.ContainsFunc(m.Columns, isCounter), "columns: sumKey requires a counter with the role count")
 	if len(p) == 0 && m.Framing != Variable {
 		// Offsets needs valid types, and records of variable length have no size to compare with.
 		offsets, size := m.Offsets()
@@ -323,14 +300,8 @@ func (c Column) validate() (p problems) {
 		p.require(false, "role %q: want pid, cgroup, count, peerAddress, peerPort or none", c.Role)
 	}
 	p.require(!c.HasNames() || integer, "enum requires an integer")
-	p.require(c.Names == "" || c.Names.isValid(), "names %q: want errno, signal, syscall, openFlags, device, interface or enum:NAME", c.Names)
+	p.require(c.Names == "" || c.Names.isValid(), "names %q: want errno, signal, syscall, openFlags or enum:NAME", c.Names)
 	p.require(!c.Flags || c.HasNames(), "flags requires enum or names")
-	p.require(len(c.Match) == 0 || (strings.HasPrefix(string(c.Type), "text") && len(strings.Join(c.Match, "|")) <= maxText),
-		"match: want at most %d bytes, on a text", maxText)
-	for _, pattern := range c.Match {
-		_, err := syntax.Parse(pattern[:min(len(pattern), maxText)], syntax.Perl)
-		p.require(err == nil, "match: %w", err)
-	}
 	for number := range c.Enum {
 		_, err := ParseInteger(number)
 		p.require(err == nil, "enum: %q is not an integer", number)

@@ -112,7 +112,7 @@ type Program struct {
 	// Attach is the attach type.
 	Attach Kind `json:"attach,omitempty"`
 	// Target depends on Attach: an event (GROUP/NAME for a tracepoint), kernel
-	// function, symbol, USDT marker (PROVIDER:NAME), network interface, iterator type or cgroup hook.
+	// function, symbol, network interface, iterator type or cgroup hook.
 	Target string `json:"target,omitempty"`
 	// Binary is the file that contains a uprobe's symbol, on the host and in each
 	// container: an absolute path, or names of programs and libraries separated by commas.
@@ -149,7 +149,6 @@ const (
 	Fexit         Kind = "fexit"
 	Uprobe        Kind = "uprobe"
 	Uretprobe     Kind = "uretprobe"
-	USDT          Kind = "usdt"
 	Perf          Kind = "perf"
 	Cgroup        Kind = "cgroup"
 	TCXIngress    Kind = "tcxIngress"
@@ -166,7 +165,7 @@ const (
 var requirements = map[Kind]struct{ target, binary, hertz, every, privileged bool }{
 	Tracepoint: {target: true}, RawTracepoint: {target: true}, BTFTracepoint: {target: true},
 	Kprobe: {target: true}, Kretprobe: {target: true}, Fentry: {target: true}, Fexit: {target: true},
-	Uprobe: {target: true, binary: true}, Uretprobe: {target: true, binary: true}, USDT: {target: true, binary: true},
+	Uprobe: {target: true, binary: true}, Uretprobe: {target: true, binary: true},
 	Ksyscall: {target: true}, Kretsyscall: {target: true}, Socket: {target: true}, LSM: {target: true, privileged: true},
 	Perf: {hertz: true}, Iterator: {target: true, every: true},
 	Cgroup:     {target: true, privileged: true},
@@ -290,6 +289,9 @@ func (p *Program) validate(privileged bool) error {
 		errs = append(errs, fmt.Errorf("invalid function name %q", p.Name))
 	}
 	check("target", need.target, p.Target != "", p.hasValidTarget())
+	if p.IsUprobe() && strings.Contains(p.Target, "::") {
+		errs = append(errs, fmt.Errorf("target: give the mangled name of %s, as nm prints it without -C", p.Target))
+	}
 	if _, err := path.Match(p.Target, ""); err != nil && p.IsNetwork() {
 		errs = append(errs, fmt.Errorf("target: %w", err))
 	}

@@ -65,11 +65,6 @@ type Poll struct {
 	Elements int `json:"elements,omitempty"`
 	// Every is the interval. The default is one second.
 	Every config.Duration `json:"every,omitempty"`
-	// PerCPU makes the value of each CPU an entry of its own. The number of the CPU follows
-	// the key, as a u32.
-	PerCPU bool `json:"perCPU,omitempty"`
-	// Keep prevents the removal of idle counters from a hash map that is half full.
-	Keep bool `json:"keep,omitempty"`
 	// Drain removes each entry of a hash map when it is read, so that a row tells of one interval.
 	Drain bool `json:"drain,omitempty"`
 }
@@ -122,7 +117,6 @@ func (m *Manifest) validateOutput() error {
 	p.require(m.Events == "" && m.Struct == "" && m.Framing == "" && !m.Sample, "poll: cannot be combined with events, struct, framing or sample")
 	p.require((m.Poll.Map == "") != (len(m.Poll.Variables) == 0), "poll: want either map or variables")
 	p.require(m.Poll.Elements == 0 || (m.Poll.Elements > 0 && m.Poll.Map == ""), "poll.elements: want a positive number, with variables")
-	p.require(!m.Poll.Drain || !m.Poll.Keep, "poll: drain cannot be combined with keep")
 	p.require(m.Poll.Interval() >= minPollInterval, "poll.every: must be at least %s", minPollInterval)
 	return errors.Join(p...)
 }

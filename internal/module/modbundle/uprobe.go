@@ -6,14 +6,12 @@ import (
 	"unicode"
 )
 
-// IsUprobe reports whether p attaches to a user-space function or USDT marker.
-func (p *Program) IsUprobe() bool {
-	return p.Attach == Uprobe || p.Attach == Uretprobe || p.Attach == USDT
-}
+// IsUprobe reports whether p attaches to a user-space function.
+func (p *Program) IsUprobe() bool { return p.Attach == Uprobe || p.Attach == Uretprobe }
 
 // Function splits a target of the form NAME or NAME+OFFSET.
 func (p *Program) Function() (name string, offset uint64) {
-	i := strings.LastIndex(p.Target, "+") // a name such as operator+ has its own
+	i := strings.LastIndex(p.Target, "+")
 	offset, err := strconv.ParseUint(p.Target[i+1:], 0, 64)
 	if i < 0 || err != nil {
 		return p.Target, 0
@@ -25,6 +23,6 @@ func (p *Program) hasValidTarget() bool {
 	if !p.IsUprobe() {
 		return isPathSafe(p.Target)
 	}
-	// Names of functions reach no file system, and are as varied as "<T as Trait>::f" and "F[...]".
+	// Names of functions reach no file system, and those of Go are as varied as "(*T).F[...]".
 	return len(p.Target) <= maxText && !strings.ContainsFunc(p.Target, func(r rune) bool { return !unicode.IsPrint(r) })
 }

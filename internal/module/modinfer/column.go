@@ -15,8 +15,6 @@ func (r *resolver) resolveColumns() error {
 	switch {
 	case r.m.WasmFunction != "":
 		return nil // the guest writes text, not a struct
-	case len(r.m.Columns) > 0 && !slices.ContainsFunc(r.m.Columns, func(c modbundle.Column) bool { return c.Field != modbundle.NoField }):
-		return nil // no column depends on a C type
 	case r.m.Poll == nil:
 		return r.resolveEventColumns()
 	case r.m.Poll.Map == "":

@@ -98,12 +98,12 @@ func (r *resolver) findBucket(l *leaf, nanoseconds uint64) (bucket int, ok bool)
 func (r *resolver) reportHistograms(leaves []leaf) {
 	for _, c := range r.m.Columns {
 		i := slices.IndexFunc(leaves, func(l leaf) bool { return l.Key == c.Key && l.Field == cmp.Or(c.Field, c.Name) })
-		switch weighted := i >= 0 && c.SumKey == 0 && isWeighted(leaves[i], leaves); {
+		switch weighted := i >= 0 && isWeighted(leaves[i], leaves); {
 		case c.IsHistogram() && weighted:
 			r.addCaveat("the programs add numbers other than 1 to the buckets of %s in %s, so its counts are not numbers of events", c.Name, r.m.Source())
 		case c.Histogram == modbundle.NoScale && weighted:
 			r.addCaveat("%s in %s is not shown as a histogram, because the programs add numbers other than 1 to its buckets; "+
-				"declare it in a manifest, or put ebpf_exporter's YAML beside the object", c.Name, r.m.Source())
+				"declare it in a manifest", c.Name, r.m.Source())
 		case c.Unit == modbundle.GuessedUnit:
 			r.addCaveat("the bounds of %s in %s are a guess (%s, step %d); set its histogram, step and unit in a manifest",
 				c.Name, r.m.Source(), c.Histogram, max(c.Step, 1))

@@ -23,17 +23,12 @@ type outputs struct{ events, counters, prints, others []string }
 
 func (o outputs) all() []string { return slices.Concat(o.events, o.counters, o.prints, o.others) }
 
-// isLoaderMap reports whether trivet fills the map or does without it.
-func isLoaderMap(name string) bool {
-	return name == gadget.SocketsMap || strings.HasPrefix(name, "__bpf_usdt_")
-}
-
 // reportUnfilledMaps warns about filters and settings that the object's own loader
 // would store in maps.
 func (r *resolver) reportUnfilledMaps() {
 	for _, name := range r.mapNames() {
 		if values := r.facts.Value(name); values != nil && len(values.Cells) == 0 && !r.facts.Updated[name] &&
-			len(r.spec.Maps[name].Contents) == 0 && r.spec.Maps[name].Type != ebpf.PerCPUArray && !r.usesHeader() && !isLoaderMap(name) {
+			len(r.spec.Maps[name].Contents) == 0 && r.spec.Maps[name].Type != ebpf.PerCPUArray && !r.usesHeader() && name != gadget.SocketsMap {
 			r.warnf("the programs read map %s, which stays empty because none of them writes to it", name)
 		}
 	}

@@ -20,7 +20,7 @@ var sectionKinds = map[string]modbundle.Kind{
 	"raw_tp": modbundle.RawTracepoint, "raw_tracepoint": modbundle.RawTracepoint,
 	"kprobe": modbundle.Kprobe, "kretprobe": modbundle.Kretprobe, "ksyscall": modbundle.Ksyscall, "kretsyscall": modbundle.Kretsyscall,
 	"fentry": modbundle.Fentry, "fexit": modbundle.Fexit, "uprobe": modbundle.Uprobe, "uretprobe": modbundle.Uretprobe,
-	"usdt": modbundle.USDT, "iter": modbundle.Iterator, "lsm": modbundle.LSM,
+	"iter": modbundle.Iterator, "lsm": modbundle.LSM,
 }
 
 // parseSection returns as much of a declaration as the program's section name gives.
@@ -77,16 +77,13 @@ func (r *resolver) resolvePrograms() error {
 		section := parseSection(p.Name, r.spec.Programs[p.Name])
 		p.Attach, p.Target = cmp.Or(p.Attach, section.Attach), cmp.Or(p.Target, section.Target)
 		switch p.Attach {
-		case modbundle.Uprobe, modbundle.Uretprobe, modbundle.USDT:
+		case modbundle.Uprobe, modbundle.Uretprobe:
 			p.Binary = cmp.Or(p.Binary, section.Binary)
 		case modbundle.Perf:
 			p.Target, p.Hertz = "", cmp.Or(p.Hertz, 99) // out of step with periodic work
 		case modbundle.Iterator:
 			p.Every = max(cmp.Or(int(r.Interval.Seconds()), p.Every), 1)
 		}
-	}
-	if r.fromExporter {
-		r.applyExporterSections()
 	}
 	r.convertKprobes()
 	if err := r.applyTargets(); err != nil {
@@ -184,7 +181,7 @@ func (r *resolver) applyTargets() error {
 	targets := make(map[string][]string)
 	for _, pair := range r.Targets {
 		name, target, ok := strings.Cut(pair, "=")
-		if !ok || strings.Contains(name, ":") { // as in app:operator==
+		if !ok {
 			name, target = "", pair
 		}
 		if !slices.ContainsFunc(r.m.Programs, func(p modbundle.Program) bool { return p.Name == name || (name == "" && lacksTarget(p)) }) {
@@ -390,8 +387,6 @@ func describeTarget(p modbundle.Program) string {
 	switch p.Attach {
 	case modbundle.Uprobe, modbundle.Uretprobe:
 		return "BINARY:FUNCTION"
-	case modbundle.USDT:
-		return "BINARY:PROVIDER:NAME"
 	case modbundle.XDP, modbundle.TCXIngress, modbundle.TCXEgress:
 		return "INTERFACE"
 	case modbundle.Tracepoint:

@@ -13,13 +13,13 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfflow"
 	"trivet/internal/module/bpfobject"
-	"trivet/internal/module/exporter"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
 )
@@ -32,7 +32,7 @@ const (
 
 // Overrides holds the command-line settings that replace those of the manifest.
 type Overrides struct {
-	// Manifest replaces the module's own module.yaml. It may be a configuration of ebpf_exporter.
+	// Manifest replaces the module's own module.yaml.
 	Manifest []byte
 	Params   map[string]modbundle.Literal
 	MapSizes map[string]uint32
@@ -117,17 +117,21 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	if o.Manifest == nil {
 		o.Manifest = b.Source
 	}
-	m, fromExporter := new(modbundle.Manifest), exporter.IsConfig(o.Manifest)
-	var err error
-	if !fromExporter {
-		if m, err = config.Parse[modbundle.Manifest](modbundle.ManifestFile, o.Manifest); err != nil {
-			return nil, err
-		}
+	if err := RefuseExporterConfig(o.Manifest); err != nil {
+		return nil, err
+	}
+	m, err := config.Parse[modbundle.Manifest](modbundle.ManifestFile, o.Manifest)
+	if err != nil {
+		return nil, err
 	}
 	// The eBPF target has the same struct layout on all architectures.
 	object := b.Objects[slices.Min(slices.Collect(maps.Keys(b.Objects)))]
-	r := &resolver{Options: o, m: m, caveats: &m.Caveats, object: object, fromExporter: fromExporter, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
+	r := &resolver{Options: o, m: m, caveats: &m.Caveats, object: object, hasGuest: b.Wasm != nil || m.WasmFunction != ""}
 	r.spec, err = bpfobject.Parse(object)
+	if errors.Is(err, bpfobject.ErrUSDT) {
+		return nil, errs.Errorf(codes.InvalidArgument, "%w", err).
+			WithHint("remove usdt.bpf.h from the source, and put a uprobe on a function near the marker")
+	}
 	if err != nil {
 		return nil, errs.Errorf(codes.InvalidArgument, "read eBPF object: %w", err).
 			WithHint("compile it with clang -O2 -g -target bpfel")
@@ -135,7 +139,7 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	r.variables = bpfobject.Variables(r.spec)
 	m.Name, m.Version = cmp.Or(m.Name, deriveName(o.Name)), cmp.Or(m.Version, "0.0.0")
 	m.Privileged = m.Privileged || o.Privileged
-	for _, step := range []func() error{r.readExporter, r.readGadget, r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
+	for _, step := range []func() error{r.readGadget, r.resolveParams, r.resolvePrograms, r.resolveTables, r.resolveMaps, r.checkPrograms} {
 		if err := step(); errs.Reason(err) == ReasonIncomplete {
 			return nil, &DraftError{&modbundle.Bundle{Manifest: m, Objects: b.Objects}, err}
 		} else if err != nil {
@@ -148,6 +152,18 @@ func infer(b *modbundle.Bundle, o Options) (*modbundle.Manifest, error) {
 	return m, nil
 }
 
+// RefuseExporterConfig returns an error if text is a configuration of Cloudflare's ebpf_exporter.
+// Such a file has a mapping under metrics or tracing, where a manifest has a list or nothing.
+func RefuseExporterConfig(text []byte) error {
+	var keys struct{ Metrics, Tracing yaml.Node }
+	_ = yaml.Unmarshal(text, &keys) // the caller reports a file that is not YAML
+	if keys.Metrics.Kind != yaml.MappingNode && keys.Tracing.Kind != yaml.MappingNode {
+		return nil
+	}
+	return errs.Errorf(codes.InvalidArgument, "trivet does not read the configuration of ebpf_exporter").
+		WithHint("name the object alone; to refine its columns, edit the output of `trivet module inspect` and pass it with --manifest")
+}
+
 type resolver struct {
 	Options
 	m         *modbundle.Manifest
@@ -156,11 +172,9 @@ type resolver struct {
 	variables []bpfobject.Variable
 	facts     *bpfflow.Facts
 	hasGuest  bool
-	// fromExporter means that Overrides.Manifest is a configuration of ebpf_exporter.
-	fromExporter bool
-	gadget       *gadget.Object // nil for other objects
-	metadata     gadget.Metadata
-	caveats      *[]string // of the module's manifest, which each table copies
+	gadget    *gadget.Object // nil for other objects
+	metadata  gadget.Metadata
+	caveats   *[]string // of the module's manifest, which each table copies
 }
 
 // addCaveat records a lasting limit of the module's rows.

@@ -184,10 +184,8 @@ func (r *resolver) resolveTable(p plan, found outputs) (modbundle.Output, error)
 	if err := t.setOutput(p.source, found); err != nil {
 		return t.m.Output, err
 	}
-	if t.fromExporter && len(t.m.Columns) > 0 {
-		t.markExporterGauge()
-	}
 	err := t.resolveColumns()
 	t.warnUncombined()
+	t.reportMissingCallers()
 	return t.m.Output, err
 }

@@ -47,8 +47,6 @@ type Histogram struct {
 	Bound rowset.Column
 	// Total is the sum of all counts.
 	Total uint64
-	// Sum is the total of the values, or NULL if the module does not record it.
-	Sum rowset.Value
 
 	id     string
 	counts map[Range]uint64
@@ -93,13 +91,9 @@ func (s *Set) Add(b rowset.Block) error {
 	}
 	low, high, count := b.Columns.IndexRole(rowset.RoleLow), b.Columns.IndexRole(rowset.RoleHigh), b.Columns.IndexRole(rowset.RoleCount)
 	id := fmt.Appendf(nil, "%#v%#v", keyColumns, b.Columns[low])
-	prefix, sumAt := len(id), b.Columns.IndexRole(rowset.RoleSum)
+	prefix := len(id)
 	for row := range b.Rows() {
-		var sum rowset.Value
-		if sumAt >= 0 {
-			sum = row[sumAt]
-		}
-		if row[count].Number == 0 && sum.Number == 0 {
+		if row[count].Number == 0 {
 			continue
 		}
 		if s.size > maxSize {
@@ -113,10 +107,6 @@ func (s *Set) Add(b rowset.Block) error {
 		if h == nil {
 			h = s.insert(string(id), keyColumns, b.Columns[low])
 			rowset.DecodeRow(bytes.Clone(id[prefix:]), h.Key)
-		}
-		if sum.Number > 0 {
-			h.Sum = rowset.Value{Number: h.Sum.Number + sum.Number, Valid: true}
-			continue
 		}
 		r := Range{row[low].Number, row[high].Number, !row[high].Valid}
 		if h.counts[r] == 0 {

@@ -61,22 +61,11 @@ func (p *Printer) printHistogram(h *histogram.Histogram) error {
 		}
 	}
 	buf = fmt.Appendf(buf, "total=%d", h.Total)
-	if h.Sum.Valid && h.Total > 0 {
-		buf = append(buf, "  mean="+formatMean(h)...)
-	}
 	buf = append(buf, '\n')
 	return writeOutput(p.out.Out, appendBars(buf, h, p.out.Width))
 }
 
-func formatMean(h *histogram.Histogram) string {
-	mean := float64(h.Sum.Number) / float64(h.Total)
-	if scale := timeUnits[h.Bound.Unit]; scale > 0 {
-		return formatDuration(time.Duration(mean*float64(scale)), true)
-	}
-	return strings.TrimSpace(fmt.Sprintf("%.4g %s", mean, render.Clean(h.Bound.Unit)))
-}
-
-// encodeHistogram returns one row with the key, unit, total, buckets and any sum of h.
+// encodeHistogram returns one row with the key, unit, total and buckets of h.
 func encodeHistogram(h *histogram.Histogram) rowset.Block {
 	var data []byte
 	for i, c := range h.KeyColumns {
@@ -95,9 +84,6 @@ func encodeHistogram(h *histogram.Histogram) rowset.Block {
 	data = rowset.AppendNumber(rowset.AppendBytes(data, unit), h.Total)
 	data = rowset.AppendBytes(data, "["+strings.Join(buckets, ",")+"]")
 	columns := rowset.Columns{{Name: "unit", Type: rowset.Text}, {Name: "total", Type: rowset.Uint}, {Name: "buckets", Type: rowset.JSON}}
-	if h.Sum.Valid {
-		data, columns = rowset.AppendNumber(data, h.Sum.Number), append(columns, rowset.Column{Name: "sum", Type: rowset.Uint})
-	}
 	return rowset.Block{Columns: slices.Concat(h.KeyColumns, columns), Len: 1, Data: data}
 }
 

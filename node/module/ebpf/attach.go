@@ -41,7 +41,7 @@ func setProgramType(prog *ebpf.ProgramSpec, decl modbundle.Program) error {
 		tracing(ebpf.AttachTraceFExit)
 	case modbundle.Iterator:
 		tracing(ebpf.AttachTraceIter)
-	case modbundle.Kprobe, modbundle.Kretprobe, modbundle.Ksyscall, modbundle.Kretsyscall, modbundle.Uprobe, modbundle.Uretprobe, modbundle.USDT:
+	case modbundle.Kprobe, modbundle.Kretprobe, modbundle.Ksyscall, modbundle.Kretsyscall, modbundle.Uprobe, modbundle.Uretprobe:
 		prog.Type = ebpf.Kprobe // the kernel runs uprobes as this type too
 	case modbundle.Perf:
 		prog.Type = ebpf.PerfEvent

@@ -18,7 +18,6 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
@@ -57,7 +56,7 @@ type Loader struct {
 func NewLoader() *Loader { return &Loader{types: btf.NewCache()} }
 
 // Load loads the bundle's programs into the kernel without attaching them. Errors
-// are of type [errs.Error].
+// are of type [trivet/internal/errs.Error].
 func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err := privilege.Check(); err != nil {
 		return nil, err
@@ -73,9 +72,7 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err == nil {
 		err = configure(spec, b.Manifest)
 	}
-	if errs.Reason(err) == ReasonSupport {
-		return nil, err
-	} else if err != nil {
+	if err != nil {
 		return nil, badBundle(err)
 	}
 	if err := l.checkPolicy(spec, b.Manifest); err != nil {
@@ -101,11 +98,7 @@ func configure(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		return errors.New("object does not support sampling; compile it with trivet.h")
 	}
 	for name, value := range m.Params {
-		text, err := resolveAddress(spec, name, string(value))
-		if err != nil {
-			return err
-		}
-		if err := bpfobject.SetParam(spec, name, text); err != nil {
+		if err := bpfobject.SetParam(spec, name, string(value)); err != nil {
 			return err
 		}
 	}
@@ -158,7 +151,6 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 		if err := setProgramType(prog, decl); err != nil {
 			return err
 		}
-		addDirectCallers(spec, prog, decl)
 		// The kernel removes such links together, and other uprobes one after another, at about
 		// 100 ms each. A tail call needs the same attach type at both ends.
 		if decl.IsUprobe() && !makesTailCalls(prog) && features.HaveBPFLinkUprobeMulti() == nil {

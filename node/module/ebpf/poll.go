@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -29,7 +28,6 @@ type Poller struct {
 	probe     *Probe
 	name      string
 	drain     bool
-	perCPU    bool
 	source    *ebpf.Map // nil for variables
 	variables []bpfobject.Variable
 	// previous holds the nonzero values of the last poll, so the map's size bounds it.
@@ -38,7 +36,7 @@ type Poller struct {
 }
 
 func newPoller(probe *Probe, m *modbundle.Manifest, spec *ebpf.CollectionSpec) (*Poller, error) {
-	p := &Poller{probe: probe, name: m.Poll.Map, perCPU: m.Poll.PerCPU, drain: m.Poll.Drain, previous: make(map[string][]byte)}
+	p := &Poller{probe: probe, name: m.Poll.Map, drain: m.Poll.Drain, previous: make(map[string][]byte)}
 	var err error
 	if m.Poll.Map != "" {
 		err = p.openMap(m.Poll.Map)
@@ -47,9 +45,6 @@ func newPoller(probe *Probe, m *modbundle.Manifest, spec *ebpf.CollectionSpec) (
 	}
 	if err != nil {
 		return nil, err
-	}
-	if p.perCPU {
-		p.Shape.KeySize += 4
 	}
 	offsets, _ := m.Offsets()
 	for i, c := range m.Columns {
@@ -207,14 +202,7 @@ func (p *Poller) report(key, value []byte, visit VisitFunc) {
 	if previous == nil {
 		previous = p.zero
 	}
-	if p.perCPU {
-		for cpu := range len(value) / p.Shape.Stride {
-			from, to := cpu*p.Shape.Stride, (cpu+1)*p.Shape.Stride
-			visit(binary.NativeEndian.AppendUint32(slices.Clip(key), uint32(cpu)), value[from:to], previous[from:to])
-		}
-	} else {
-		visit(key, value, previous)
-	}
+	visit(key, value, previous)
 	if bytes.Equal(value, p.zero) {
 		delete(p.previous, string(key))
 	} else {
@@ -255,7 +243,7 @@ func (p *Probe) LookupStack(stacks string, id int32) []byte {
 	if m == nil || id < 0 {
 		return nil
 	}
-	frames, err := p.lookupStack(m, id)
+	frames, err := m.LookupBytes(id)
 	if err != nil {
 		p.warnf("read stacks from map %s: %v", stacks, err)
 		return nil

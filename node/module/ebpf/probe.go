@@ -215,7 +215,7 @@ func (p *Probe) CheckTargets() error {
 
 func (p *Probe) attachNoop(h *hook) error {
 	switch h.Attach {
-	case modbundle.Uprobe, modbundle.Uretprobe, modbundle.USDT:
+	case modbundle.Uprobe, modbundle.Uretprobe:
 		_, err := p.passToHost(h) // during a check, the host only resolves the target
 		return err
 	case modbundle.LSM:

@@ -77,7 +77,7 @@ func explainLoadError(spec *ebpf.CollectionSpec, types *btf.Cache, err error) *e
 		case errors.Is(e, errMissingField), btf.CORERelocationMetadata(it.Ins) != nil && strings.Contains(message, "invalid func"):
 			message = fmt.Sprintf("%v: %s", errMissingField, relocationName(spec.Types, it.Ins))
 			hint = "guard the access with bpf_core_field_exists or its equivalent for types and enums"
-			if strings.HasPrefix(prog.SectionName, "u") { // uprobe, uretprobe or usdt
+			if strings.HasPrefix(prog.SectionName, "u") { // uprobe or uretprobe
 				message = fmt.Sprintf("it uses CO-RE for %s, but only the kernel's types are relocated and none matches", relocationName(spec.Types, it.Ins))
 				hint = "declare the types of the traced program without preserve_access_index; for a type of the kernel, " + hint
 			}

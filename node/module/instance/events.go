@@ -166,8 +166,7 @@ func (i *Instance) poll(o *output) error {
 	}
 	defer send()
 	o.rows.decoder.ReadClocks()
-	evict := o.entries.Disposable() && !o.Table.Poll.Keep
-	err := o.Poller.Poll(evict, func(key, current, previous []byte) {
+	err := o.Poller.Poll(o.entries.Disposable(), func(key, current, previous []byte) {
 		var n int
 		o.rows.block.Data, n = o.entries.AppendEntry(o.rows.block.Data, key, current, previous)
 		o.rows.block.Len += n

@@ -165,7 +165,6 @@ func (i *Instance) addOutput(source *ebpf.Output) *output {
 	decoder.Symbols, decoder.LookupStack = i.cfg.Symbols, i.probe.LookupStack
 	if m.Poll != nil {
 		o.entries = row.NewTable(decoder, shape)
-		o.entries.Warn = i.warn
 	}
 	_, size := m.Offsets()
 	o.rows = rowBuffer{decoder: decoder, size: size, block: rowset.Block{Columns: m.Schema()}, sink: func(b rowset.Block) { i.sendBlock(index, b) }}

@@ -185,9 +185,6 @@ func (d *Decoder) appendBytes(data []byte, f *field, record []byte) []byte {
 		} else if end := bytes.IndexByte(b, 0); end >= 0 {
 			b = b[:end]
 		}
-		if f.patterns != nil {
-			return f.appendMatch(data, b)
-		}
 		if f.kind == kindJSON && !json.Valid(b) {
 			return rowset.AppendNull(data)
 		}
@@ -236,15 +233,6 @@ func formatIPs(text, list []byte) []byte {
 		text = append(netip.AddrFrom16([16]byte(list)).Unmap().AppendTo(text), ' ')
 	}
 	return bytes.TrimSuffix(text, []byte(" "))
-}
-
-func (f *field) appendMatch(data, text []byte) []byte {
-	for _, pattern := range f.patterns {
-		if match := pattern.FindSubmatch(text); match != nil {
-			return rowset.AppendBytes(data, match[min(len(match)-1, 1)])
-		}
-	}
-	return rowset.AppendNull(data)
 }
 
 // appendIP accepts an address family or an IP version as family.

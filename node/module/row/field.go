@@ -5,7 +5,6 @@ package row
 import (
 	"encoding/binary"
 	"math/bits"
-	"regexp"
 	"strings"
 
 	"trivet/internal/module/modbundle"
@@ -59,8 +58,7 @@ type field struct {
 	scale uint64
 	names map[uint64]string
 	// masks lists the numbers that have names, for flags. Those with more bits come first.
-	masks    []uint64
-	patterns []*regexp.Regexp // from Column.Match
+	masks []uint64
 	// related holds the length of an array or the family of an address.
 	related *field
 	column  *modbundle.Column
@@ -90,9 +88,6 @@ func newField(c *modbundle.Column, offset int) field {
 	}
 	if c.NullIf != "" {
 		f.nullable, f.null = true, f.parse(string(c.NullIf))
-	}
-	for _, pattern := range c.Match {
-		f.patterns = append(f.patterns, regexp.MustCompile(pattern))
 	}
 	if c.HasNames() {
 		f.kind = kindEnum

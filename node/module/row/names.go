@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/bits"
-	"net"
-	"os"
 	"runtime"
 	"slices"
 	"strconv"
@@ -45,9 +43,6 @@ func (f *field) setNames() {
 // formatUnnamed appends a number that has no name of its own. Flags become the names of
 // their parts, followed by the remaining bits in hexadecimal.
 func (f *field) formatUnnamed(text []byte, n uint64) []byte {
-	if f.column.Names == modbundle.DeviceNames {
-		return fmt.Appendf(text, "%d:%d", unix.Major(n), unix.Minor(n))
-	}
 	if !f.column.Flags {
 		return f.format(text, n)
 	}
@@ -92,20 +87,6 @@ func lookupNames(c *modbundle.Column) map[int64]string {
 		}
 	case modbundle.OpenFlagNames:
 		return openFlags
-	case modbundle.DeviceNames:
-		partitions, _ := os.ReadFile("/proc/partitions") // without it, devices have numbers
-		for line := range strings.Lines(string(partitions)) {
-			var major, minor uint32
-			var blocks, name string
-			if _, err := fmt.Sscan(line, &major, &minor, &blocks, &name); err == nil {
-				names[int64(unix.Mkdev(major, minor))] = name
-			}
-		}
-	case modbundle.InterfaceNames:
-		interfaces, _ := net.Interfaces() // as for devices
-		for _, i := range interfaces {
-			names[int64(i.Index)] = i.Name
-		}
 	default:
 		return lookupKernelEnum(strings.TrimPrefix(string(c.Names), modbundle.KernelEnumPrefix), c.Enum)
 	}

@@ -4,7 +4,6 @@ package row
 
 import (
 	"bytes"
-	"fmt"
 	"math"
 	"slices"
 
@@ -25,14 +24,9 @@ type Shape struct {
 // A Table converts the entries of a polled map to rows. It is not safe for concurrent
 // use.
 type Table struct {
-	// Warn, if set, is told of each entry that is left out. Its messages repeat.
-	Warn func(message string)
-
 	decoder *Decoder
 	shape   Shape
 	buckets *field // the array of a histogram, or nil
-	// With a sum key, sumKey is the bucket number and count the value.
-	sumKey, count *field
 	// counts reports that the map has counters, so unchanged entries yield no rows.
 	counts bool
 	// The entry being converted.
@@ -45,12 +39,6 @@ func NewTable(d *Decoder, shape Shape) *Table {
 	for _, f := range d.visible {
 		if f.column.IsHistogram() && !f.column.Key {
 			t.buckets = f
-		}
-		if f.column.SumKey != 0 {
-			t.sumKey = f
-		}
-		if f.column.Role == rowset.RoleCount {
-			t.count = f
 		}
 		t.counts = t.counts || t.isCounter(f)
 	}
@@ -78,16 +66,6 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 	}
 	t.current, t.previous = current, previous
 	t.record = append(append(t.record[:0], key...), t.selectValue()...)
-	if n, ok := t.sumKey.read(t.record); ok {
-		if n > t.sumKey.column.SumKey {
-			t.warnOfStrayKey()
-			return data, 0
-		}
-		if n != t.sumKey.column.SumKey {
-			return rowset.AppendNumber(t.appendRow(data, 0, true), 0), 1
-		}
-		return rowset.AppendNumber(t.appendRow(data, 0, false), t.aggregate(t.count, 0)*max(t.sumKey.column.Step, 1)), 1
-	}
 	if t.buckets == nil {
 		return t.appendRow(data, 0, true), 1
 	}
@@ -102,13 +80,6 @@ func (t *Table) AppendEntry(data, key, current, previous []byte) (_ []byte, rows
 		return t.appendRow(data, 0, true), 1
 	}
 	return data, rows
-}
-
-func (t *Table) warnOfStrayKey() {
-	if t.Warn != nil {
-		t.Warn(fmt.Sprintf("a histogram does not match its program: entries above the key of its sum, %d, are left out, so counts and sums may be wrong; "+
-			"set bucket_max or bucket_keys (in a manifest, sumKey) to what the program uses", t.sumKey.column.SumKey))
-	}
 }
 
 func isZero(b []byte) bool { return len(bytes.TrimLeft(b, "\x00")) == 0 }
@@ -163,13 +134,7 @@ func (t *Table) appendRow(data []byte, bucket int, first bool) []byte {
 // appendBounds appends the inclusive bounds of a bucket. Programs put all larger
 // values in the last one, so it has no upper bound.
 func appendBounds(data []byte, c *modbundle.Column, bucket uint64, buckets int) []byte {
-	if c.SumKey != 0 && bucket == c.SumKey {
-		return rowset.AppendNull(rowset.AppendNull(data))
-	}
 	low, high := c.Bucket(bucket)
-	if c.SumKey != 0 && c.Histogram != modbundle.Fixed {
-		buckets = int(c.SumKey)
-	}
 	data = rowset.AppendNumber(data, low)
 	if bucket+1 == uint64(buckets) {
 		return rowset.AppendNull(data)

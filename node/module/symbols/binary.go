@@ -18,7 +18,7 @@ import (
 const (
 	// maxTableBytes limits each table that a [Binary] searches.
 	maxTableBytes = 256 << 20
-	// maxDefinitions limits the static functions, overloads and instances that may share a name.
+	// maxDefinitions limits the static functions that may share a name.
 	maxDefinitions = 32
 	// maxSpellings limits the places at which a string table holds the wanted names.
 	maxSpellings = 4096
@@ -84,8 +84,8 @@ type definition struct {
 
 // Find returns the distinct definitions of those names that the file has. It takes each
 // name from the first table that defines it: the exported symbols, the other symbols, which
-// may be in a debug file, or the function table of Go 1.18 or later, which survives stripping. A name may be that of a
-// symbol, or demangled as in a stack.
+// may be in a debug file, or the function table of Go 1.18 or later, which survives stripping.
+// Names of C++ and Rust must be mangled.
 func (b *Binary) Find(names ...string) (map[string][]Function, error) {
 	f, found := b.f, make(map[string][]Function)
 	for _, search := range []func(names []string, visit func(definition)){
@@ -189,10 +189,8 @@ func (f *elfFile) scanEntries(table extent, size uint64, visit func(index uint64
 // may store a name as the end of a longer one.
 func (f *elfFile) findStrings(table extent, names []string) map[uint32]string {
 	offsets := make(map[uint32]string)
-	mangled := mangledSearch{f: f}
 	f.scan(table, chunkSize, maxSymbol, func(at uint64, piece []byte) {
 		for _, name := range names {
-			mangled.find(piece, name, func(start int) { offsets[uint32(at)+uint32(start)] = name })
 			text := []byte(name + "\x00")
 			for start := 0; len(offsets) <= maxSpellings; start++ {
 				i := bytes.Index(piece[start:], text)

@@ -88,3 +88,9 @@ func cleanName(name string) string {
 	}
 	return strings.Clone(strings.ReplaceAll(name, ";", ","))
 }
+
+// IsFragment reports whether a symbol names code that the compiler has moved out of a function.
+// No call of the function starts there.
+func IsFragment(symbol string) bool {
+	return strings.Contains(symbol, ".cold") || strings.Contains(symbol, ".part.")
+}

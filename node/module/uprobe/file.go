@@ -20,7 +20,6 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
-	kernel "trivet/node/module/ebpf"
 	"trivet/node/module/symbols"
 )
 
@@ -136,7 +135,7 @@ func (f *file) awaited() bool {
 }
 
 // attach attaches the probes that were located, in order.
-func (f *file) attach(probes []*Probe, specs *specTable) {
+func (f *file) attach(probes []*Probe) {
 	probes = slices.DeleteFunc(slices.Clone(probes), func(p *Probe) bool {
 		_, located := f.results[p]
 		return !located
@@ -149,7 +148,7 @@ func (f *file) attach(probes []*Probe, specs *specTable) {
 	}
 	for _, p := range probes {
 		if f.results[p] == nil && p.Program != nil && (!allOrNone || failure == nil) {
-			f.results[p] = f.attachProbe(p, specs)
+			f.results[p] = f.attachProbe(p)
 			failure = cmp.Or(failure, f.results[p])
 		}
 	}
@@ -164,7 +163,7 @@ func (f *file) attach(probes []*Probe, specs *specTable) {
 
 var errInHeader = errors.New("the file claims that its ELF header is code")
 
-func (f *file) attachProbe(p *Probe, specs *specTable) error {
+func (f *file) attachProbe(p *Probe) error {
 	sites := f.sites[p]
 	// For the offset 0, cilium/ebpf would load all of the file's symbols, without a limit.
 	if slices.Contains(sites.offsets, 0) {
@@ -175,17 +174,11 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 		return err
 	}
 	attachMulti, attachPerf := executable.UprobeMulti, executable.Uprobe
-	cookies, semaphores := make([]uint64, len(sites.offsets)), make([]uint64, len(sites.offsets))
 	if sites.hijack {
 		attachMulti, attachPerf = executable.UretprobeMulti, executable.Uretprobe
-		cookies = slices.Repeat([]uint64{kernel.CookieReturned}, len(cookies))
-	}
-	copy(semaphores, sites.semaphores)
-	if err := specs.store(p.Program, sites.arguments, cookies); err != nil {
-		return err
 	}
 	// This needs Linux 6.6, and a program that was loaded for it.
-	options := &link.UprobeMultiOptions{Addresses: sites.offsets, Cookies: cookies, RefCtrOffsets: semaphores}
+	options := &link.UprobeMultiOptions{Addresses: sites.offsets}
 	l, err := attachMulti(nil, p.Program, options)
 	if err == nil {
 		f.links = append(f.links, l)
@@ -194,8 +187,8 @@ func (f *file) attachProbe(p *Probe, specs *specTable) error {
 	if !errors.Is(err, unix.EINVAL) && !errors.Is(err, link.ErrNotSupported) {
 		return err
 	}
-	for i, offset := range sites.offsets {
-		l, err := attachPerf(p.Symbol, p.Program, &link.UprobeOptions{Address: offset, Cookie: cookies[i], RefCtrOffset: semaphores[i]})
+	for _, offset := range sites.offsets {
+		l, err := attachPerf(p.Symbol, p.Program, &link.UprobeOptions{Address: offset})
 		if err != nil {
 			return err
 		}

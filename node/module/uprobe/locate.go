@@ -49,9 +49,6 @@ var plainFunctions = []string{
 // sites are the places in a file at which a program runs.
 type sites struct {
 	offsets []uint64
-	// For markers, these have an element for each offset.
-	semaphores []uint64
-	arguments  []argumentSpec
 	// hijack makes the kernel replace the return address there, and run the program when
 	// the function returns.
 	hijack bool
@@ -85,7 +82,7 @@ type debugOpener func(path string, use func(r io.ReaderAt, size int64))
 func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites, map[*Probe]error) {
 	var names []string
 	for _, p := range probes {
-		if _, isAddress := symbols.ParseAddress(p.Binary, p.Symbol); !isAddress && !p.USDT && !slices.Contains(names, p.Symbol) {
+		if _, isAddress := symbols.ParseAddress(p.Binary, p.Symbol); !isAddress && !slices.Contains(names, p.Symbol) {
 			names = append(names, p.Symbol)
 		}
 	}
@@ -115,8 +112,6 @@ func locate(r io.ReaderAt, debug debugOpener, probes []*Probe) (map[*Probe]sites
 		address, isAddress := symbols.ParseAddress(p.Binary, p.Symbol)
 		switch {
 		case err != nil:
-		case p.USDT:
-			found[p], results[p] = locateMarkers(r, b, p)
 		case isAddress:
 			found[p], results[p] = locateAddress(r, b, p, address)
 		default:

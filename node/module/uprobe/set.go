@@ -45,10 +45,8 @@ type Probe struct {
 	// Binary is an absolute path, or names separated by commas: those of programs and
 	// libraries, such as libssl, and [Running]. With Running, a file need not have the function.
 	Binary string
-	// Symbol is the name of a function, an address as in [symbols.ParseAddress] or, with USDT,
-	// the PROVIDER:NAME of a marker.
+	// Symbol is the name of a function, or an address as in [symbols.ParseAddress].
 	Symbol string
-	USDT   bool
 	// Offset is in bytes from the start of the function.
 	Offset uint64
 	// Return runs the program when the function returns. If possible it runs at each RET
@@ -65,7 +63,7 @@ type Probe struct {
 // NewProbe returns a probe without a program for a uprobe of the manifest.
 func NewProbe(m *modbundle.Manifest, decl modbundle.Program) *Probe {
 	p := &Probe{
-		Name: decl.Name, Binary: decl.Binary, USDT: decl.Attach == modbundle.USDT, Return: decl.Attach == modbundle.Uretprobe,
+		Name: decl.Name, Binary: decl.Binary, Return: decl.Attach == modbundle.Uretprobe,
 		Privileged: m.Privileged, Optional: decl.Optional,
 	}
 	p.Symbol, p.Offset = decl.Function()
@@ -91,7 +89,6 @@ type Set struct {
 	// changing serializes the comparison, attachment and removal of the files of one size,
 	// which alone can have the same inode. Unlike mu, it is held during I/O.
 	changing keyedLock[uint64]
-	specs    specTable
 	readers  chan struct{} // a semaphore of maxReaders
 
 	mu                sync.Mutex
@@ -311,7 +308,7 @@ func (s *Set) acquire(ctx context.Context, candidate *file) (f *file, err error)
 	if err := candidate.lease(); err != nil {
 		return nil, err
 	}
-	candidate.attach(probes, &s.specs)
+	candidate.attach(probes)
 	// Other containers must not count on probes that went to a private copy.
 	if err := candidate.checkUnchanged(); err != nil {
 		return nil, err
@@ -410,14 +407,12 @@ func (s *Set) checkHost() error {
 			if !n.host || p.probe.Optional || matchesRunning(p.probe.Binary) || s.attachedLocked(p.probe) {
 				continue
 			}
-			reason, hint := kernel.ReasonTarget, "list the file's functions with nm -C or nm -DC; if only containers have the function, set optional: true"
+			reason, hint := kernel.ReasonTarget, "list the file's functions with nm or nm -D, which print the mangled names that C++ and Rust need; if only containers have the function, set optional: true"
 			switch {
 			case errors.Is(p.err, errUnsafe):
 				reason, hint = kernel.ReasonSupport, "use a uprobe instead"
 			case errors.Is(p.err, errRisky):
 				reason, hint = kernel.ReasonSupport, "if the program does neither there, pass --privileged or set privileged: true in module.yaml"
-			case p.probe.USDT:
-				hint = "list the file's markers with readelf -n; if only containers have the marker, set optional: true"
 			}
 			return errs.New(codes.FailedPrecondition, reason, "attach %s to %w", p.probe.Name, p.describe()).WithHint("%s", hint)
 		}

@@ -40,7 +40,6 @@ func TestHostFiles(t *testing.T) {
 		{Probe{Binary: "libc", Symbol: "malloc", Offset: 1 << 20}, kernel.ReasonTarget, "outside"},
 		{Probe{Binary: "libc", Symbol: "qsort", Return: true}, "MODULE_NOT_SUPPORTED: attach", "needs a privileged module"},
 		{Probe{Binary: "libc", Symbol: "qsort", Return: true, Privileged: true}, "", ""},
-		{Probe{Binary: "libc", Symbol: "libc:nothing", USDT: true}, kernel.ReasonTarget, "USDT marker libc:nothing"},
 		{Probe{Binary: "true", Symbol: "main.Nothing"}, kernel.ReasonTarget, "Nothing"},
 		{Probe{Binary: "/dev/zero", Symbol: "main"}, kernel.ReasonTarget, "not a regular file"},
 		{Probe{Binary: self, Symbol: "main.main", Return: true}, "", ""},

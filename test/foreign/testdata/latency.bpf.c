@@ -4,7 +4,6 @@
 #include <bpf/bpf_helpers.h>
 
 const volatile __u32 thread;
-const volatile __u64 kaddr__stext;
 
 #define MAP(name, kind, key_type, value_type) \
 	struct {                              \
@@ -19,20 +18,11 @@ struct key {
 	__u64 bucket;
 };
 
-struct labels {
-	__u64 function;
-	__u32 address, interface;
-	char command[8];
-	__u16 error;
-};
-
 struct slots {
 	__u32 slots[12];
 };
 
 MAP(wait_seconds, BPF_MAP_TYPE_HASH, struct key, __u64);
-MAP(calls_total, BPF_MAP_TYPE_HASH, struct labels, __u64);
-MAP(cpu_total, BPF_MAP_TYPE_PERCPU_ARRAY, __u32, __u64);
 MAP(hists, BPF_MAP_TYPE_ARRAY, __u32, struct slots);
 
 static __always_inline __u64 floor_log2(__u32 v)
@@ -73,9 +63,7 @@ static __always_inline void add(void *map, void *key, __u64 n)
 /* The layout of ebpf_exporter: buckets 0 to 10 round up, and 11 has the sum. */
 ON_LATENCY(exported)
 {
-	struct labels labels = {};
 	struct key key = {};
-	__u32 zero = 0;
 
 	__builtin_memset(&key, 0, sizeof(key));
 	key.operation = 1;
@@ -85,15 +73,6 @@ ON_LATENCY(exported)
 	add(&wait_seconds, &key, 1);
 	key.bucket = 11;
 	add(&wait_seconds, &key, us);
-
-	__builtin_memset(&labels, 0, sizeof(labels));
-	labels.function = kaddr__stext;
-	labels.address = 0x0100000a;
-	labels.interface = 1;
-	__builtin_memcpy(labels.command, "job-12", 6);
-	labels.error = 2;
-	add(&calls_total, &labels, 1);
-	add(&cpu_total, &zero, 1);
 }
 
 static __always_inline void count(__u64 slot, __u32 n)

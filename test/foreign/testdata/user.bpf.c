@@ -4,7 +4,7 @@
 #include <linux/bpf.h>
 #include <linux/ptrace.h>
 #include <bpf/bpf_helpers.h>
-#include <bpf/usdt.bpf.h>
+#include <bpf/bpf_tracing.h>
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -29,13 +29,6 @@ int BPF_KPROBE(print, long n, const char *text)
 		bpf_printk("first %ld", n);
 	else
 		bpf_printk("later %ld", n);
-	return 0;
-}
-
-SEC("usdt")
-int BPF_USDT(marker, int n, const char *text, long constant)
-{
-	bpf_printk("%d %s %ld", n, text, constant);
 	return 0;
 }
 

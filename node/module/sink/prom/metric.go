@@ -29,9 +29,9 @@ type metric struct {
 	columns            rowset.Columns
 	labels             []int
 	// Column indexes, or -1.
-	value, count, low, high, sum int
-	perSecond                    float64   // see unitsPerSecond
-	bounds                       []float64 // nil for a counter
+	value, count, low, high int
+	perSecond               float64   // see unitsPerSecond
+	bounds                  []float64 // nil for a counter
 
 	series   map[string]*series // by label values, each followed by labelEnd
 	overflow *series
@@ -61,7 +61,7 @@ func newMetric(schema sink.Schema, d modbundle.Metric, limit int, budget *semaph
 	m := &metric{
 		name: "trivet_module_" + strings.ReplaceAll(prefix, "-", "_") + "_" + d.Name, columns: columns,
 		value: columns.Index(d.Value), count: columns.IndexRole(rowset.RoleCount),
-		low: columns.IndexRole(rowset.RoleLow), high: columns.IndexRole(rowset.RoleHigh), sum: columns.IndexRole(rowset.RoleSum),
+		low: columns.IndexRole(rowset.RoleLow), high: columns.IndexRole(rowset.RoleHigh),
 		series: make(map[string]*series), limit: limit, budget: budget,
 	}
 	if m.value >= 0 {
@@ -117,9 +117,6 @@ func (m *metric) observe(row []rowset.Value, now time.Time) bool {
 	}
 	scale := max(m.perSecond, 1)
 	amount := weight * value / scale
-	if m.sum >= 0 && m.value < 0 && m.bounds != nil {
-		amount = m.number(row, m.sum) / scale // exact, unlike the middle of the bucket
-	}
 	decreasesCounter := amount < 0 && m.bounds == nil
 	if math.IsNaN(amount) || math.IsInf(amount, 0) || weight < 0 || decreasesCounter {
 		return false
@@ -139,9 +136,8 @@ func (m *metric) bucketOf(row []rowset.Value) (typical, upper float64) {
 	if !row[m.high].Valid {
 		return low, math.Inf(1)
 	}
-	// Programs round times down to whole units. The bounds of a histogram with a sum key are
-	// those that it declares to Prometheus.
-	if m.perSecond > 0 && m.sum < 0 {
+	// Programs round times down to whole units.
+	if m.perSecond > 0 {
 		high++
 	}
 	return (low + high) / 2, high

@@ -138,7 +138,7 @@ func (t *table) Append(b rowset.Block) {
 	t.sweepLocked(now)
 	var used []int
 	for _, m := range t.metrics {
-		used = append(append(used, m.labels...), m.value, m.count, m.low, m.high, m.sum)
+		used = append(append(used, m.labels...), m.value, m.count, m.low, m.high)
 	}
 	for row := range b.Select(used...) {
 		ok := len(t.metrics) > 0

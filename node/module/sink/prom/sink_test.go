@@ -147,13 +147,3 @@ func TestUnusableMetricsAreReported(t *testing.T) {
 		}
 	}
 }
-
-// A histogram that rounds up has a row for its sum, as those of ebpf_exporter do.
-func TestHistogramWithSum(t *testing.T) {
-	columns := append(log2[:len(log2):len(log2)], rowset.Column{Name: "sum", Type: rowset.Uint, Role: rowset.RoleSum, Unit: "us"})
-	s := New(Settings{})
-	metrics := []modbundle.Metric{{Name: "wait_seconds", Type: "histogram", Buckets: []float64{256e-6, 512e-6}}}
-	s.Open(sink.Schema{Module: "disks_waits", Columns: columns, Metrics: metrics}).Append(block(columns, "a", 257, 512, 2, 0, "a", nil, nil, 0, 546))
-	scrape(t, s, `disks_wait_seconds_bucket{le="0.000256"} 0`, `disks_wait_seconds_bucket{le="0.000512"} 2`,
-		"disks_wait_seconds_count 2", "disks_wait_seconds_sum 0.000546")
-}

@@ -84,7 +84,7 @@ func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 		"x.bt":          {"BEGIN { exit() }", "is a bpftrace script"},
 		"notes.txt":     {"text", "is not a module; a module is an eBPF object"},
 		"module.yaml":   {"metrics: []", "pass a manifest with --manifest"},
-		"syscalls.yaml": {"metrics: {counters: []}", "syscalls.bpf.o is missing"},
+		"syscalls.yaml": {"metrics: {counters: []}", "configuration of ebpf_exporter; name the object alone"},
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {

@@ -29,9 +29,8 @@ func newInitCmd(a *cli.App) *cobra.Command {
 Writes a working, commented module and trivet's headers to the directory NAME.
 With --guest, it includes a WebAssembly guest that aggregates the events.
 
-Compiling it requires clang and libbpf's headers, plus lld for a C guest or Go
-1.24 for a Go guest.`,
-		Example: `  trivet module init exits --guest go
+Compiling it requires clang and libbpf's headers, plus lld for a guest.`,
+		Example: `  trivet module init exits --guest c
   sudo trivet module run ./exits`,
 		Args: cli.OneArg("a NAME"),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -49,6 +48,6 @@ Compiling it requires clang and libbpf's headers, plus lld for a C guest or Go
 			})
 		},
 	}
-	cmd.Flags().StringVar(&guest, "guest", "", "Add a guest in this `language`: c or go")
+	cmd.Flags().StringVar(&guest, "guest", "", "Add a guest in this `language`, which must be c")
 	return cmd
 }

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -19,7 +18,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
-	"trivet/internal/module/exporter"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbuild"
 	"trivet/internal/module/modbundle"
@@ -142,10 +140,6 @@ func isProgram(raw []byte) bool {
 }
 
 func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, error) {
-	name, err := l.pairWithExporter(name)
-	if err != nil {
-		return nil, err
-	}
 	info, err := os.Stat(name)
 	if err == nil {
 		l.options.Gadget = gadget.FindFiles(name)
@@ -183,49 +177,20 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 	case filepath.Ext(name) == ".bt":
 		return nil, errs.Errorf(codes.InvalidArgument, "%s is a bpftrace script, which only bpftrace can compile and run", name).
 			WithHint("write the probe in C, starting with `trivet module init NAME`; %s", acceptedInputs)
+	case filepath.Ext(name) == ".yaml" || filepath.Ext(name) == ".yml":
+		if err := modinfer.RefuseExporterConfig(raw); err != nil {
+			return nil, err
+		}
+		return nil, errs.Errorf(codes.InvalidArgument, "%s is not a module", name).
+			WithHint("name the object and pass a manifest with --manifest, or name the directory of a module.yaml or gadget.yaml")
 	case !modbundle.IsArchive(raw):
 		return nil, errs.Errorf(codes.InvalidArgument, "%s is not a module", name).WithHint("%s", acceptedInputs)
 	}
 	return l.reconfigure(modbundle.Open(raw))
 }
 
-const acceptedInputs = "a module is an eBPF object, a libbpf tool, a .bpf.c source, ebpf_exporter's YAML, a bundle, a directory, " +
+const acceptedInputs = "a module is an eBPF object, a libbpf tool, a .bpf.c source, a bundle, a directory, " +
 	"a Tricorder module.json, an OCI reference or layout, or the name of a built-in module"
-
-// pairWithExporter returns the object or source for name, which may be its configuration for
-// ebpf_exporter. That is NAME.yaml beside NAME.bpf.o, and serves as the default manifest.
-func (l *Loader) pairWithExporter(name string) (string, error) {
-	isYAML := filepath.Ext(name) == ".yaml" || filepath.Ext(name) == ".yml"
-	stem := strings.TrimSuffix(strings.TrimSuffix(name, filepath.Ext(name)), ".bpf")
-	path := stem + ".yaml"
-	if isYAML {
-		path = name
-	}
-	config, err := readBundle(path)
-	switch {
-	case err != nil:
-		return name, nil // the caller reports a missing argument
-	case !exporter.IsConfig(config) && isYAML:
-		return "", errs.Errorf(codes.InvalidArgument, "%s is not a module, nor a configuration of ebpf_exporter 2", name).
-			WithHint("name the object and pass a manifest with --manifest, or name the directory of a module.yaml or gadget.yaml; %s", acceptedInputs)
-	case !exporter.IsConfig(config):
-		return name, nil
-	}
-	programs := []string{stem + ".bpf.o", stem + ".bpf.c"}
-	if l.manifest == "" && (isYAML || slices.Contains(programs, name)) {
-		l.options.Overrides.Manifest = config
-	}
-	if !isYAML {
-		return name, nil
-	}
-	for _, program := range programs {
-		if _, err := os.Stat(program); err == nil {
-			return program, nil
-		}
-	}
-	return "", errs.New(codes.NotFound, "MODULE_NOT_FOUND", "%s is a configuration of ebpf_exporter, but its object %s is missing", name, programs[0]).
-		WithHint("compile the object, or name it and pass --manifest %s", errs.ShellQuote(name))
-}
 
 func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, err error) {
 	ctx, cancel := context.WithTimeout(ctx, uploadTimeout)

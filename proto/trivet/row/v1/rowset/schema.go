@@ -59,9 +59,6 @@ const (
 	// bound of the last bucket is NULL.
 	RoleLow  Role = "low"
 	RoleHigh Role = "high"
-	// RoleSum is the total of a histogram's values, in the unit of its bounds. It is in a row
-	// of its own, which has no bounds and a count of 0.
-	RoleSum Role = "sum"
 	// RoleKernelStack and RoleUserStack distinguish the stacks of a profile.
 	RoleKernelStack Role = "kernelStack"
 	RoleUserStack   Role = "userStack"
