@@ -24,8 +24,9 @@ const (
 	defaultModulesMemory = 2 << 30
 	// minProfilerMemory, in bytes, lets one worker of the profiler start on a small node.
 	minProfilerMemory = 256 << 20
-	// The modules may have baseTasks threads, and tasksPerModule for each one that may run.
-	baseTasks, tasksPerModule = 512, 16
+	// maxModuleThreads gives 16 threads to each of the 100 modules that a cluster may have, and
+	// the rest to the modules process and the profiler.
+	maxModuleThreads = 2048
 	// cgroupInterval is how often the limits are set again. The container runtime overwrites
 	// the container's settings when its CPUs or its size change.
 	cgroupInterval = 5 * time.Second
@@ -41,7 +42,7 @@ func (m *ModulesConfig) limitsWithin(node cgroup.Limits) cgroup.Limits {
 	memory = cmp.Or(int64(m.MaxMemoryMiB)<<20, memory)
 	return cgroup.Limits{
 		Memory: memory, CappedMemory: max(memory/2, minProfilerMemory),
-		Tasks: min(baseTasks+tasksPerModule*int64(m.Modules()), node.Tasks/2),
+		Tasks: min(maxModuleThreads, node.Tasks/2),
 	}
 }
 

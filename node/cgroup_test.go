@@ -14,9 +14,9 @@ func TestModuleLimits(t *testing.T) {
 		maxMiB     uint32
 		node, want cgroup.Limits
 	}{
-		{0, none, cgroup.Limits{Memory: 2 << 30, CappedMemory: 1 << 30, Tasks: 1024}},
+		{0, none, cgroup.Limits{Memory: 2 << 30, CappedMemory: 1 << 30, Tasks: 2048}},
 		{0, cgroup.Limits{Memory: 200 << 20, Tasks: 1000}, cgroup.Limits{Memory: 100 << 20, CappedMemory: minProfilerMemory, Tasks: 500}},
-		{8192, none, cgroup.Limits{Memory: 8 << 30, CappedMemory: 4 << 30, Tasks: 1024}},
+		{8192, none, cgroup.Limits{Memory: 8 << 30, CappedMemory: 4 << 30, Tasks: 2048}},
 	} {
 		if got := (&ModulesConfig{MaxMemoryMiB: c.maxMiB}).limitsWithin(c.node); got != c.want {
 			t.Errorf("limitsWithin(%v) with maxMemoryMiB %d = %v, want %v", c.node, c.maxMiB, got, c.want)

@@ -16,7 +16,6 @@ import (
 	"log/slog"
 	"net"
 	"os/exec"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -113,10 +112,9 @@ func Run(ctx context.Context, cfg Config) error {
 	defer stopPeers()
 	runner := &runner{workers: workers, pods: resolver, peers: peerNames, router: router, store: store, exiting: ctx.Done()}
 	agent, err := deploy.New(deploy.Config{
-		Agent:         &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Credentials().ID.Name},
-		Actors:        cfg.Actors,
-		Trusted:       trusted,
-		OverBudgetDir: filepath.Join(cfg.StateDir, "over-budget"),
+		Agent:   &deployer.Agent{Id: uuid.NewString(), NodeName: cfg.Certs.Credentials().ID.Name},
+		Actors:  cfg.Actors,
+		Trusted: trusted,
 		Fetch: func(ctx context.Context, digest modbundle.Digest) ([]byte, []byte, error) {
 			return fetchBundle(ctx, cfg.Pool, digest)
 		},

@@ -122,8 +122,6 @@ modules:
   # The largest CPU budget of a module, in percent of one CPU. 0 means two CPUs or a
   # tenth of the machine, whichever is more.
   maxCPUPercent: 0
-  # The number of modules that a node runs at once.
-  maxModules: 32
   # The public keys of trusted signers by name. If there are any, modules must be signed:
   # --set-file modules.trustedKeys.release=release.pub
   trustedKeys: {}

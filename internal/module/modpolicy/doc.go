@@ -4,4 +4,5 @@
 //
 // An unprivileged module may observe the system and write to its own maps. The rules
 // are allow-lists: a feature of a newer kernel needs privileges until it is listed.
+// They stop accidents; the authors of modules are trusted.
 package modpolicy

@@ -36,9 +36,6 @@ func TestCheckInstructions(t *testing.T) {
 	kfunc := func(name string, id int64) asm.Instruction {
 		return asm.Instruction{OpCode: asm.Call.Op(asm.ImmSource), Src: asm.PseudoKfuncCall, Constant: id}.WithReference(name)
 	}
-	write := func(r asm.Register) asm.Instruction { return asm.StoreMem(r, 128, asm.R9, asm.DWord) }
-	spill := func(r asm.Register) asm.Instruction { return asm.StoreMem(asm.R10, -8, r, asm.DWord) }
-	fill := func(base asm.Register) asm.Instruction { return asm.LoadMem(asm.R2, base, -8, asm.DWord) }
 	for name, c := range map[string]struct {
 		code asm.Instructions
 		want string
@@ -51,13 +48,6 @@ func TestCheckInstructions(t *testing.T) {
 		"harmless kfunc":  {asm.Instructions{kfunc("bpf_rdonly_cast", -1)}, ""},
 		"signal kfunc":    {asm.Instructions{kfunc("bpf_send_signal_task", -1)}, "bpf_send_signal_task"},
 		"disguised kfunc": {asm.Instructions{kfunc("bpf_rdonly_cast", 4711)}, "unnamed"},
-		"context":         {asm.Instructions{write(asm.R1)}, "registers"},
-		"copied context":  {asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1), asm.FnKtimeGetNs.Call(), write(asm.R6)}, "registers"},
-		"spilled context": {asm.Instructions{spill(asm.R1), fill(asm.R10), write(asm.R2)}, "registers"},
-		"aliased slot":    {asm.Instructions{spill(asm.R1), asm.Mov.Reg(asm.R3, asm.R10), fill(asm.R3), write(asm.R2)}, "registers"},
-		"subprogram":      {asm.Instructions{asm.Call.Label("f"), asm.Return(), write(asm.R1).WithSymbol("f")}, "registers"},
-		"loop":            {asm.Instructions{write(asm.R2).WithSymbol("top"), asm.Mov.Reg(asm.R2, asm.R1), asm.Ja.Label("top")}, "registers"},
-		"reused slot":     {asm.Instructions{spill(asm.R1), asm.FnMapLookupElem.Call(), spill(asm.R0), fill(asm.R10), write(asm.R2)}, ""},
 	} {
 		spec := &ebpf.CollectionSpec{Programs: map[string]*ebpf.ProgramSpec{"p": {Name: "p", Instructions: c.code}}}
 		m := &modbundle.Manifest{Programs: []modbundle.Program{{Name: "p", Attach: modbundle.Uprobe}}}
@@ -90,7 +80,7 @@ func TestCheckMaps(t *testing.T) {
 		"arena":                 {sized(ebpf.Arena, 0, 1<<20), 2, 0, false},
 		"overflow":              {sized(ebpf.PerCPUArray, math.MaxUint32, 1<<31), 2, 0, false},
 	} {
-		_, err := Limits{}.CheckMaps(map[string]*ebpf.MapSpec{"m": c.spec}, c.cpus, c.perf)
+		err := Limits{}.CheckMaps(map[string]*ebpf.MapSpec{"m": c.spec}, c.cpus, c.perf)
 		if (errs.Reason(err) != "RESOURCE_EXHAUSTED") != c.fits {
 			t.Errorf("%s: CheckMaps() = %v, want success: %t", name, err, c.fits)
 		}

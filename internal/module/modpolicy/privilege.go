@@ -55,12 +55,11 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		}
 		if prog := spec.Programs[decl.Name]; prog != nil {
 			poisonUnreachable(spec, decl.Name)
-			if err := checkCode(prog, decl.IsUprobe()); err != nil {
+			if err := checkCode(prog); err != nil {
 				return err
 			}
 		}
 	}
-	hasUprobes := slices.ContainsFunc(m.Programs, func(p modbundle.Program) bool { return p.IsUprobe() })
 	for _, name := range slices.Sorted(maps.Keys(spec.Maps)) {
 		if spec.Maps[name].Type == ebpf.StructOpsMap {
 			return privilegeError(name, "replaces kernel operations")
@@ -68,31 +67,26 @@ func CheckPrograms(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 	}
 	for _, name := range bpfobject.TailCallees(spec) {
 		poisonUnreachable(spec, name)
-		if err := checkTailCall(spec.Programs[name], hasUprobes); err != nil {
+		if err := checkTailCall(spec.Programs[name]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func checkTailCall(prog *ebpf.ProgramSpec, uprobe bool) error {
+func checkTailCall(prog *ebpf.ProgramSpec) error {
 	observingTracer := prog.Type == ebpf.Tracing && slices.Contains(observingAttachTypes, prog.AttachType)
 	if observingTracer || slices.Contains(observingTypes, prog.Type) {
-		return checkCode(prog, uprobe)
+		return checkCode(prog)
 	}
 	return privilegeError(prog.Name, "has type "+prog.Type.String())
 }
 
 // checkCode checks a program's instructions, which include its subprograms and callbacks.
-func checkCode(prog *ebpf.ProgramSpec, uprobe bool) error {
+func checkCode(prog *ebpf.ProgramSpec) error {
 	for i := range prog.Instructions {
 		if name := forbiddenCall(&prog.Instructions[i]); name != "" {
 			return privilegeError(prog.Name, "calls "+name+Position(prog.Instructions, i))
-		}
-	}
-	if uprobe {
-		if i := findContextWrite(prog.Instructions); i >= 0 {
-			return privilegeError(prog.Name, "may write to the registers of the traced process"+Position(prog.Instructions, i))
 		}
 	}
 	return nil

@@ -30,15 +30,12 @@ type (
 		ran bool // false if it failed to start
 		err error
 	}
-	// recordCleared reports that the module's over-budget record has been removed.
-	recordCleared struct{}
 )
 
-func (*request) isMessage()      {}
-func (prepared) isMessage()      {}
-func (started) isMessage()       {}
-func (exited) isMessage()        {}
-func (recordCleared) isMessage() {}
+func (*request) isMessage() {}
+func (prepared) isMessage() {}
+func (started) isMessage()  {}
+func (exited) isMessage()   {}
 
 // A version is a bundle that the manager has assigned.
 type version struct {
@@ -70,8 +67,6 @@ type moduleState struct {
 	next    *version             // is being prepared or started
 	// budgetErr is set if the bundle in applied exceeded its budget.
 	budgetErr error
-	// staleRecord is set from an undeploy until the over-budget record is removed.
-	staleRecord bool
 }
 
 // moduleActor drives one module toward its latest assignment. All blocking work
@@ -82,7 +77,6 @@ type moduleActor struct {
 
 	worker        *worker
 	cancelPrepare context.CancelFunc // non-nil once preparation of next has begun
-	clearing      bool               // the over-budget record is being removed
 	crashed       bool               // the actor is failing because its worker did
 }
 
@@ -103,8 +97,6 @@ func (m *moduleActor) Handle(c *actor.Ctx[message], msg message) error {
 		m.handlePrepared(c, msg)
 	case started:
 		m.handleStarted(c, msg)
-	case recordCleared:
-		m.staleRecord, m.clearing = false, false
 	case exited:
 		if err := m.handleExited(c, msg); err != nil {
 			m.crashed = true
@@ -148,7 +140,6 @@ func (m *moduleActor) handleRequest(req *request) {
 	switch {
 	case req.undeploy:
 		m.active, m.applied, m.budgetErr = nil, modbundle.Assignment{}, nil
-		m.staleRecord = true
 	case req.assignment.Before(m.applied):
 		req.report(errSuperseded)
 	case m.budgetErr != nil && req.assignment.Digest == m.applied.Digest:
@@ -221,12 +212,6 @@ func (m *moduleActor) handleExited(c *actor.Ctx[message], msg exited) error {
 	return nil
 }
 
-func (m *moduleActor) logRecordError(err error) {
-	if err != nil {
-		m.agent.cfg.Logger.Warn("failed to update the over-budget record", "module", m.id, "err", err)
-	}
-}
-
 func (m *moduleActor) clearNext() {
 	if m.cancelPrepare != nil {
 		m.cancelPrepare()
@@ -252,9 +237,6 @@ func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
 			m.worker.stopping = true
 			m.worker.cancel()
 		}
-	case m.staleRecord:
-		// No worker runs that could write the record again, and none may read it yet.
-		m.clearRecord(c)
 	case want != nil:
 		m.startWorker(c, want)
 	case m.next == nil:
@@ -265,18 +247,6 @@ func (m *moduleActor) reconcile(c *actor.Ctx[message]) {
 			c.StopSelf()
 		}
 	}
-}
-
-// clearRecord removes the over-budget record in the background.
-func (m *moduleActor) clearRecord(c *actor.Ctx[message]) {
-	if m.clearing {
-		return
-	}
-	m.clearing = true
-	c.Go("clear record", func(context.Context) message {
-		m.logRecordError(overBudget(m.agent.cfg.OverBudgetDir).clear(m.id))
-		return recordCleared{}
-	})
 }
 
 // prepareNext fetches the next version in the background. It also checks the bundle
@@ -302,21 +272,15 @@ func (m *moduleActor) startWorker(c *actor.Ctx[message], v *version) {
 	w := &worker{version: v, cancel: cancel}
 	m.worker = w
 	ready := make(chan struct{})
-	records, digest := overBudget(m.agent.cfg.OverBudgetDir), v.req.assignment.Digest
 	c.Go("run", func(context.Context) message {
 		defer cancel()
-		if err := records.check(m.id, digest); err != nil {
-			return exited{err: err}
-		}
 		running, err := m.agent.cfg.Start(ctx, v.bundle)
 		if err != nil {
 			return exited{err: err}
 		}
-		m.logRecordError(records.clear(m.id))
 		close(ready)
 		select {
 		case <-running.Done():
-			m.logRecordError(records.record(m.id, digest, running.Err()))
 			return exited{ran: true, err: running.Err()}
 		case <-ctx.Done():
 			return exited{ran: true, err: running.Stop()}

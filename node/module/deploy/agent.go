@@ -62,9 +62,6 @@ type Config struct {
 	Agent *deployer.Agent
 	// Actors is the system in which the module actors run.
 	Actors *actor.System
-	// OverBudgetDir records the bundles that exceeded their budget, so that a restart
-	// does not run them again.
-	OverBudgetDir string
 	// Fetch downloads a bundle and its signature. The Agent verifies both.
 	Fetch func(ctx context.Context, digest modbundle.Digest) (raw, signature []byte, err error)
 	// Trusted lists the signing keys. If it is empty, signatures are not checked.

@@ -337,9 +337,6 @@ func TestOverBudgetModuleStaysDetached(t *testing.T) {
 		f.Reconnect()
 		f.send("m", f.assign("v1"))
 		f.wantFailure(<-f.Responses, "m", "over budget")
-		f.Restart()
-		f.send("m", f.assign("v1"))
-		f.wantFailure(<-f.Responses, "m", "over budget")
 		f.wantStarts(1)
 
 		f.wantSuccess(f.Undeploy("m"), "m")

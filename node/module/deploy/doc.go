@@ -19,7 +19,8 @@
 // A worker crash fails the actor, which its supervisor restarts with backoff. The
 // manager receives FAILED, followed by SUCCEEDED once the module is running again.
 // Errors of the module itself are reported without a restart, and a version that
-// exceeded its budget is not started again until it is undeployed or replaced.
+// exceeded its budget is not started again until it is undeployed or replaced, or the
+// process restarts.
 //
 // A new version is fetched and checked while the old one runs. If it then fails to
 // start, the old version is started again.

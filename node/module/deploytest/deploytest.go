@@ -27,7 +27,6 @@ type Manager struct {
 	Actors *actor.System
 
 	t          testing.TB
-	cfg        deploy.Config
 	agent      *deploy.Agent
 	disconnect func()
 	revision   uint64
@@ -52,8 +51,6 @@ func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	if cfg.Fetch == nil {
 		cfg.Fetch = m.Fetch
 	}
-	cfg.OverBudgetDir = t.TempDir()
-	m.cfg = cfg
 	var err error
 	m.agent, err = deploy.New(cfg)
 	if err != nil {
@@ -68,20 +65,6 @@ func Connect(t testing.TB, cfg deploy.Config) *Manager {
 	})
 	m.Reconnect()
 	return m
-}
-
-// Restart replaces the agent with one that shares only its files.
-func (m *Manager) Restart() {
-	m.t.Helper()
-	m.disconnect()
-	m.disconnect = func() {}
-	m.agent.Close()
-	agent, err := deploy.New(m.cfg)
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	m.agent = agent
-	m.Reconnect()
 }
 
 // Reconnect replaces the stream and consumes the agent's first message.

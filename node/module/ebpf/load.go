@@ -28,8 +28,6 @@ import (
 // A Host is the process that keeps its privileges while a module runs. It receives
 // copies of descriptors.
 type Host interface {
-	// ReserveMaps counts the module's maps toward the limit of the node.
-	ReserveMaps(mib uint32) error
 	// ShareCounter passes the counter map for [OpenCounter].
 	ShareCounter(fd int) error
 	// Attach passes a uprobe or a network program for the host to attach until the result
@@ -125,11 +123,7 @@ func (l *Loader) checkPolicy(spec *ebpf.CollectionSpec, m *modbundle.Manifest) e
 			perfBytes += perfBufferSize(int(m.Maps[t.Events].Entries), cpus)
 		}
 	}
-	mib, err := l.Limits.CheckMaps(spec.Maps, cpus, perfBytes)
-	if err := cmp.Or(modpolicy.CheckPrograms(spec, m), err); err != nil || l.Host == nil {
-		return err
-	}
-	return l.Host.ReserveMaps(mib)
+	return cmp.Or(modpolicy.CheckPrograms(spec, m), l.Limits.CheckMaps(spec.Maps, cpus, perfBytes))
 }
 
 // selectPrograms replaces the programs of spec with a copy for each declaration, and

@@ -20,8 +20,6 @@ type Options struct {
 	Pages int
 	// Log receives the guest's log lines. Instances may call it concurrently.
 	Log func(line string)
-	// Cache optionally shares compiled code between programs.
-	Cache wazero.CompilationCache
 }
 
 // A Program is a compiled guest that can be instantiated repeatedly. It is safe for
@@ -42,9 +40,6 @@ func Compile(ctx context.Context, wasm []byte, o Options) (_ *Program, err error
 		return nil, err
 	}
 	config := wazero.NewRuntimeConfig().WithMemoryLimitPages(uint32(o.Pages))
-	if o.Cache != nil {
-		config = config.WithCompilationCache(o.Cache)
-	}
 	p := &Program{runtime: wazero.NewRuntimeWithConfig(ctx, config), pages: uint32(o.Pages), log: o.Log}
 	defer func() {
 		if err != nil {

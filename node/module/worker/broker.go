@@ -34,8 +34,6 @@ type broker struct {
 	checking bool
 	// warn receives the warnings about targets that remain at the end.
 	warn func(string)
-	// reserve implements [ebpf.Host.ReserveMaps].
-	reserve func(mib uint32) error
 
 	// These belong to serve.
 	pending   []*uprobe.Probe
@@ -98,8 +96,6 @@ func (b *broker) handle(ctx context.Context, body []byte, fd int) (*os.File, err
 		}
 	case opNetwork:
 		err = b.attachNetwork(b.manifest.Programs[req.Program], fd)
-	case opReserve:
-		err = b.reserve(req.MapMiB)
 	case opSeal:
 		err = b.seal(ctx)
 	case opDetach:
@@ -143,7 +139,7 @@ func (b *broker) permits(req call) bool {
 		return mayAttach && !b.checking && programs[req.Program].IsNetwork()
 	case opIterate:
 		return declared && programs[req.Program].IteratesNamespaces()
-	case opReserve, opSeal:
+	case opSeal:
 		return setup
 	case opOpen:
 		return slices.ContainsFunc(slices.Concat(b.schemas...), func(c rowset.Column) bool { return c.Type == rowset.Stack })

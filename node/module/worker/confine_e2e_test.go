@@ -60,13 +60,12 @@ func TestPolicy(t *testing.T) {
 		{module("callback", ""), unprivileged, signal},
 		{compilePolicy(t, "TAIL_CALL")("tail_call", ""), unprivileged, signal},
 		{module("kfunc", ""), unprivileged, "calls crash_kexec"},
-		{module("write_register, attach: uprobe, binary: libc, target: sync", ""), unprivileged, "registers"},
 		{module("record_pid, attach: uprobe, binary: libc, target: sync+1", ""), unprivileged, "offset"},
 		{module("subprogram", "privileged: true"), "", ""},
 		{module("record_pid", "maps: {seen: {entries: 60000000}}"), "RESOURCE_EXHAUSTED", "map seen"},
 		{module("record_pid", "budget: {cpu: 1000000}"), "RESOURCE_EXHAUSTED", "maxCPUPercent"},
 		{module("record_pid, attach: uretprobe, target: runtime.morestack_noctxt, binary: "+self, "privileged: true"), "MODULE_NOT_SUPPORTED: attach", "Go runtime"},
-		{module("unchecked", ""), ebpf.ReasonRejected, "policy.bpf.c:33 (`return *value + 1;`)"},
+		{module("unchecked", ""), ebpf.ReasonRejected, "policy.bpf.c:32 (`return *value + 1;`)"},
 		{module("weak_kfunc", "privileged: true"), ebpf.ReasonSupport, "kfunc no_such_kfunc at policy.bpf.c:26"},
 	} {
 		err := h.Check(t.Context(), c.bundle)
@@ -80,29 +79,6 @@ func TestPolicy(t *testing.T) {
 	warnings, err := h.Verify(t.Context(), module("record_pid, attach: uprobe, binary: /bin/missing, target: main", ""))
 	if err != nil || !strings.Contains(fmt.Sprint(warnings), "attached to no file") {
 		t.Errorf("Verify() with a missing binary = %q, %v; want a warning", warnings, err)
-	}
-}
-
-func TestMapsShareTheNodeLimit(t *testing.T) {
-	h, b := newHost(t, workerArg), compilePolicy(t)("record_pid", "")
-	h.cfg.Limits = modpolicy.Limits{MaxMapMiB: 2}
-	var other *Worker
-	for _, name := range []string{"a", "b", "c", "d"} {
-		other = h.newWorker(&modbundle.Manifest{Name: name}, msgRun, nil)
-		if err := errors.Join(h.admit(other), other.broker.reserve(2)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := h.Check(t.Context(), b); errs.Reason(err) != "RESOURCE_EXHAUSTED" || !strings.Contains(err.Error(), "node's limit is 8 MiB") {
-		t.Errorf("Check() on a full node = %v", err)
-	}
-	h.remove(other)
-	if err := h.Check(t.Context(), b); err != nil {
-		t.Errorf("Check() after a module has stopped = %v", err)
-	}
-	h.cfg.Memory = func() Memory { return Memory{LimitMiB: 8} }
-	if err := h.Check(t.Context(), b); !errtest.Is(err, "RESOURCE_EXHAUSTED: modules.maxMemoryMiB") {
-		t.Errorf("Check() with maps that would fill the modules' memory = %v", err)
 	}
 }
 
@@ -129,7 +105,7 @@ func TestOOMKillIsExplained(t *testing.T) {
 
 func TestConfinedUprobe(t *testing.T) {
 	h, module := newHost(t, workerArg), compilePolicy(t)
-	h.cfg.Limits = modpolicy.Limits{MaxModules: 1, MaxMapMiB: 2}
+	h.cfg.Limits = modpolicy.Limits{MaxMapMiB: 2}
 	t.Setenv("PGPASSWORD", "secret")
 	program := filepath.Join(t.TempDir(), "program")
 	cc := exec.Command("cc", "-x", "c", "-o", program, "-")
@@ -150,16 +126,14 @@ func TestConfinedUprobe(t *testing.T) {
 	if n, warnings := w.ProbedFiles(), w.Warnings(); n != 1 || len(warnings) > 0 {
 		t.Errorf("ProbedFiles() = %d with warnings %q, want 1", n, warnings)
 	}
-	other := module("record_pid", "")
-	other.Manifest.Name = "other"
 	for want, b := range map[string]*modbundle.Bundle{
-		"maxModules": other, "allowPrivileged": module("record_pid", "privileged: true"), "limit is 2 MiB": module("record_pid", "maps: {seen: {entries: 100000}}"),
+		"allowPrivileged": module("record_pid", "privileged: true"), "limit is 2 MiB": module("record_pid", "maps: {seen: {entries: 100000}}"),
 	} {
 		if err := h.Check(t.Context(), b); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("Check() = %v, want %q", err, want)
 		}
 	}
-	if err := errors.Join(exec.Command(program).Run(), w.Drain(), h.Check(t.Context(), other)); err != nil || rows != 100 || w.ProbedFiles() != 0 {
+	if err := errors.Join(exec.Command(program).Run(), w.Drain()); err != nil || rows != 100 || w.ProbedFiles() != 0 {
 		t.Errorf("after Drain: %v, %d rows, %d files; want 100 rows", err, rows, w.ProbedFiles())
 	}
 }

@@ -33,8 +33,6 @@ const noFD = -1
 type operation string
 
 const (
-	// opReserve requests memory for maps.
-	opReserve operation = "reserve"
 	// opCounter passes the counter map.
 	opCounter operation = "counter"
 	// opUprobe passes a uprobe program.
@@ -60,8 +58,6 @@ type call struct {
 	// Program is the index in the manifest, for opUprobe, opNetwork and opIterate.
 	Program int
 	File    symbols.Request
-	// MapMiB is the size for opReserve.
-	MapMiB uint32
 }
 
 // writePacket sends body and a copy of fd.
@@ -141,11 +137,6 @@ func (c *controlClient) openFile(r symbols.Request) (*os.File, error) {
 		return nil, err
 	}
 	return os.NewFile(uintptr(fd), string(r.Kind)), nil
-}
-
-// ReserveMaps implements ebpf.Host.
-func (c *controlClient) ReserveMaps(mib uint32) error {
-	return c.send(call{Op: opReserve, MapMiB: mib}, noFD)
 }
 
 // ShareCounter implements ebpf.Host.

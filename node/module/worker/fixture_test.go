@@ -11,15 +11,11 @@ import (
 	"go.uber.org/goleak"
 )
 
-// These arguments make the test binary act as a worker. With lowCPUArg, it has one
-// second of CPU time to start.
-const workerArg, lowCPUArg = "module", "hurried-module"
+// workerArg makes the test binary act as a worker.
+const workerArg = "module"
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && (os.Args[1] == workerArg || os.Args[1] == lowCPUArg) {
-		if os.Args[1] == lowCPUArg {
-			startCPUSeconds = 1
-		}
+	if len(os.Args) > 1 && os.Args[1] == workerArg {
 		if err := Run(context.Background(), os.NewFile(3, "host")); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)

@@ -12,11 +12,9 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"sync"
 	"syscall"
 	"time"
 
-	cilium "github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 
@@ -29,8 +27,7 @@ import (
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-// startTimeout limits the wall-clock time to start a module. It catches blocked
-// workers; startCPUSeconds catches busy ones.
+// startTimeout limits the time to start or check a module. A Go guest compiles for several seconds.
 const startTimeout = 2 * time.Minute
 
 // maxStarting limits concurrent starts and checks, which is when a worker needs the
@@ -68,9 +65,6 @@ type Host struct {
 	spawner  *spawn.Spawner
 	opener   symbols.Opener
 	starting chan struct{} // semaphore
-
-	mu      sync.Mutex
-	running map[*Worker]int // guarded by mu; MiB of maps
 }
 
 // New returns a Host. The caller must close it after all its workers have exited.
@@ -80,7 +74,7 @@ func New(cfg Config) *Host {
 	}
 	return &Host{
 		cfg: cfg, spawner: spawn.New(), opener: symbols.Opener{LocalPID: cfg.LocalPID},
-		starting: make(chan struct{}, maxStarting), running: make(map[*Worker]int),
+		starting: make(chan struct{}, maxStarting),
 	}
 }
 
@@ -113,6 +107,9 @@ func (h *Host) Start(ctx context.Context, b *modbundle.Bundle, sinks ...func(row
 
 // startModule starts a worker and waits until it is ready or has exited.
 func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messageKind, sinks []func(rowset.Block)) (*Worker, error) {
+	if err := h.cfg.Limits.Admit(b.Manifest); err != nil {
+		return nil, err
+	}
 	select {
 	case h.starting <- struct{}{}:
 		defer func() { <-h.starting }()
@@ -124,11 +121,7 @@ func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messag
 		return nil, err
 	}
 	w := h.newWorker(b.Manifest, kind, sinks)
-	if err := h.admit(w); err != nil {
-		return nil, err
-	}
 	if err := h.startProcess(w); err != nil {
-		h.remove(w)
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errs.Errorf(codes.DeadlineExceeded, "module did not start within %s", startTimeout))
@@ -136,7 +129,6 @@ func (h *Host) startModule(ctx context.Context, b *modbundle.Bundle, kind messag
 	defer context.AfterFunc(ctx, func() { w.kill(context.Cause(ctx)) })()
 	go func() {
 		defer close(w.done)
-		defer h.remove(w)
 		w.serve(ctx, request)
 	}()
 	select {
@@ -167,56 +159,11 @@ func (h *Host) newWorker(m *modbundle.Manifest, kind messageKind, sinks []func(r
 		w.broker.schemas = append(w.broker.schemas, table.Schema())
 	}
 	w.memory, w.oomKills = h.cfg.Memory, h.cfg.Memory().OOMKills
-	w.broker.reserve = func(mib uint32) error { return h.reserveMaps(w, int(mib)) }
 	w.stderr.output = h.cfg.Output
 	if h.cfg.Output == nil {
 		w.stderr.output = func(line string) { w.logger.Info("worker output", "line", line) }
 	}
 	return w
-}
-
-// admit applies the node's limits. A new version takes the place of the old one.
-func (h *Host) admit(w *Worker) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	m, others := w.broker.manifest, 0
-	for other := range h.running {
-		if other.broker.manifest.Name != m.Name {
-			others++
-		}
-	}
-	err := h.cfg.Limits.Admit(m, others)
-	if err == nil && !w.broker.checking {
-		h.running[w] = 0
-	}
-	return err
-}
-
-// reserveMaps applies the node's limit on map memory, which only the worker can estimate.
-func (h *Host) reserveMaps(w *Worker, mib int) error {
-	cpus, err := cilium.PossibleCPU()
-	if err != nil {
-		return err
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	total := mib
-	for other, used := range h.running {
-		if other.broker.manifest.Name != w.broker.manifest.Name {
-			total += used
-		}
-	}
-	err = h.cfg.Limits.CheckNodeMaps(total, cpus, h.cfg.Memory().LimitMiB)
-	if _, running := h.running[w]; running && err == nil {
-		h.running[w] = mib
-	}
-	return err
-}
-
-func (h *Host) remove(w *Worker) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.running, w)
 }
 
 // startProcess starts the process and connections of w.

@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"os/signal"
 	"runtime"
 	"runtime/debug"
 	"sync"
@@ -20,9 +19,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
-	"google.golang.org/grpc/codes"
 
-	"trivet/internal/errs"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/module/modpolicy"
 	"trivet/node/module/ebpf"
@@ -47,10 +44,6 @@ const (
 	// logRate and logBurst limit the guest's log lines per second.
 	logRate, logBurst = 1, 20
 )
-
-// startCPUSeconds limits the CPU time to load and start a module. Unlike a timeout,
-// it does not depend on machine load. Tests override it.
-var startCPUSeconds uint64 = 20
 
 // process is the child side of a worker.
 type process struct {
@@ -96,10 +89,6 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	if err != nil {
 		return fmt.Errorf("read host request: %w", err)
 	}
-	removeLimit, err := p.limitCPU()
-	if err != nil {
-		return err
-	}
 	b, err := modbundle.Open(raw)
 	if err != nil {
 		return err
@@ -123,7 +112,7 @@ func (p *process) handleRequest(ctx context.Context, reading *sync.WaitGroup) er
 	if err != nil {
 		return err
 	}
-	err = errors.Join(removeLimit(), header{Kind: msgReady, Counters: instance.Counters{LossUnknown: i.Counters().LossUnknown}}.write(p.host, newMessage()))
+	err = header{Kind: msgReady, Counters: instance.Counters{LossUnknown: i.Counters().LossUnknown}}.write(p.host, newMessage())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	reading.Go(func() {
@@ -227,26 +216,4 @@ func limitMemory() error {
 	return errors.Join(
 		unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: limit, Max: limit}),
 		os.WriteFile("/proc/self/oom_score_adj", []byte(oomScoreAdj), 0o644))
-}
-
-// limitCPU makes the process exit if it uses startCPUSeconds of CPU time before
-// removeLimit is called.
-func (p *process) limitCPU() (removeLimit func() error, err error) {
-	var before unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_CPU, &before); err != nil {
-		return nil, err
-	}
-	exceeded := make(chan os.Signal, 1)
-	signal.Notify(exceeded, unix.SIGXCPU)
-	go func() {
-		if _, ok := <-exceeded; ok {
-			_ = p.sendExit(errs.Errorf(codes.ResourceExhausted, "loading the module took more than %d s of CPU time", startCPUSeconds))
-			os.Exit(1)
-		}
-	}()
-	return func() error {
-		signal.Stop(exceeded)
-		close(exceeded)
-		return unix.Setrlimit(unix.RLIMIT_CPU, &before)
-	}, unix.Setrlimit(unix.RLIMIT_CPU, &unix.Rlimit{Cur: startCPUSeconds, Max: before.Max})
 }

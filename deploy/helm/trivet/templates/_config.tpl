@@ -116,7 +116,6 @@ modules:
   maxMemoryMiB: {{ int .Values.modules.maxMemoryMiB }}
   maxMapMiB: {{ int .Values.modules.maxMapMiB }}
   maxCPUPercent: {{ int .Values.modules.maxCPUPercent }}
-  maxModules: {{ int .Values.modules.maxModules }}
   allowUnsigned: {{ empty .Values.modules.trustedKeys }}
   trust: {{ include "trivet.trustedKeyFiles" . }}
 debug:

@@ -24,7 +24,6 @@ SEC("raw_tp") int subprogram(void *ctx) { return notify(0, 0, 0, 0); }
 SEC("raw_tp") int callback(void *ctx) { return bpf_for_each_map_elem(&seen, notify, 0, 0); }
 SEC("raw_tp") int kfunc(void *ctx) { crash_kexec(0); return 0; }
 SEC("raw_tp") int weak_kfunc(void *ctx) { no_such_kfunc(); return 0; }
-SEC("uprobe") int write_register(__u64 *ctx) { ctx[1] = 0; return 0; }
 
 static __noinline int read_unchecked(__u32 key)
 {
