@@ -95,3 +95,21 @@ func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 		}
 	}
 }
+
+func TestIgnoredExporterConfigIsReported(t *testing.T) {
+	t.Parallel()
+	for config, want := range map[string]bool{"metrics: {counters: []}": true, "name: calls": false} {
+		stem := filepath.Join(t.TempDir(), "calls")
+		for path, content := range map[string]string{stem + ".yaml": config, stem + ".bpf.o": ""} {
+			if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var warnings string
+		l := &Loader{options: modbuild.Options{Warn: func(text string) { warnings += text }}}
+		_, _, _ = l.Load(t.Context(), stem+".bpf.o") // the empty object fails after the warning
+		if strings.Contains(warnings, "calls.yaml of ebpf_exporter") != want {
+			t.Errorf("beside %q, the warnings are %q", config, warnings)
+		}
+	}
+}

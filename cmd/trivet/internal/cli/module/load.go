@@ -143,6 +143,7 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 	info, err := os.Stat(name)
 	if err == nil {
 		l.options.Gadget = gadget.FindFiles(name)
+		l.warnOfExporterConfig(name)
 	}
 	switch {
 	case modoci.IsArtifact(name):
@@ -191,6 +192,19 @@ func (l *Loader) read(ctx context.Context, name string) (*modbundle.Bundle, erro
 
 const acceptedInputs = "a module is an eBPF object, a libbpf tool, a .bpf.c source, a bundle, a directory, " +
 	"a Tricorder module.json, an OCI reference or layout, or the name of a built-in module"
+
+// warnOfExporterConfig says that ebpf_exporter's NAME.yaml beside NAME.bpf.o or NAME.bpf.c has no effect.
+func (l *Loader) warnOfExporterConfig(name string) {
+	stem, isProgram := strings.CutSuffix(strings.TrimSuffix(name, filepath.Ext(name)), ".bpf")
+	if !isProgram || l.options.Warn == nil {
+		return
+	}
+	config, _ := readBundle(stem + ".yaml") // most programs have none
+	if modinfer.RefuseExporterConfig(config) != nil {
+		l.options.Warn("ignoring " + stem + ".yaml of ebpf_exporter: keys and histograms are raw numbers, " +
+			"and the maps and addresses that it would fill in stay empty")
+	}
+}
 
 func (l *Loader) pull(ctx context.Context, name string) (_ *modbundle.Bundle, err error) {
 	ctx, cancel := context.WithTimeout(ctx, uploadTimeout)
