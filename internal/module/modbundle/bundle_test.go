@@ -156,20 +156,6 @@ wasmPages: 100000
 	}
 }
 
-func TestSamplingExcludesLossBudget(t *testing.T) {
-	m := &Manifest{
-		Name: "exits", Version: "1", Sample: true, Output: Output{Events: "events", Columns: []Column{{Name: "pid", Type: "u32"}}},
-		Programs: []Program{{Name: "on_exit", Attach: BTFTracepoint, Target: "sched_process_exit"}},
-	}
-	if err := m.Validate(); err != nil {
-		t.Error(err)
-	}
-	m.Budget.Lost = 1
-	if err := m.Validate(); err == nil || !strings.Contains(err.Error(), "budget.lost") {
-		t.Errorf("Validate() = %v, want an error about budget.lost", err)
-	}
-}
-
 func TestSignatures(t *testing.T) {
 	t.Parallel()
 	private, public, err := NewKey()

@@ -77,7 +77,7 @@ type Manifest struct {
 	// Sample makes an overloaded node sample events at random instead of dropping
 	// those that arrive while the ring buffer is full.
 	Sample bool `json:"sample,omitempty"`
-	// Budget sets the limits above which a node detaches the module.
+	// Budget sets the limit above which a node detaches the module.
 	Budget Budget `json:"budget,omitzero"`
 }
 
@@ -100,9 +100,6 @@ type Budget struct {
 	// in percent of one CPU. If it is zero, the node applies a default limit to the
 	// eBPF programs.
 	CPU int `json:"cpu,omitempty"`
-	// Lost limits the percentage of lost events. Zero means no limit. It cannot be
-	// combined with sampling.
-	Lost int `json:"lost,omitempty"`
 }
 
 // Program declares an eBPF program and its attach point.
@@ -238,12 +235,8 @@ func (m *Manifest) Validate() error {
 		}
 		seen[p.Name] = true
 	}
-	if b := m.Budget; b.CPU < 0 || b.Lost < 0 || b.Lost > 100 {
-		addError("budget: cpu (%d) must not be negative and lost (%d) must be between 0 and 100", b.CPU, b.Lost)
-	}
-	if m.Sample && m.Budget.Lost > 0 {
-		// Events skipped by sampling count as lost.
-		addError("sample: cannot be combined with budget.lost")
+	if m.Budget.CPU < 0 {
+		addError("budget: cpu (%d) must not be negative", m.Budget.CPU)
 	}
 	errs = append(errs, m.validateTables())
 	if m.WasmPages < 0 || m.WasmPages > MaxWasmPages {

@@ -48,9 +48,8 @@ func (i *Instance) budget() modbundle.Budget {
 
 // usage is a snapshot of an instance's cumulative costs.
 type usage struct {
-	time           time.Time
-	cpu            time.Duration
-	produced, lost uint64
+	time time.Time
+	cpu  time.Duration
 }
 
 func (i *Instance) readUsage() (usage, error) {
@@ -69,7 +68,7 @@ func (i *Instance) readUsage() (usage, error) {
 	if i.cfg.Bundle.Manifest.Decoder != "" {
 		cpu -= time.Duration(runs-min(runs, c.Produced-c.Dropped)) * skipAllowance
 	}
-	return usage{time: time.Now(), cpu: cpu, produced: c.Produced, lost: c.Dropped + c.Failed}, nil
+	return usage{time: time.Now(), cpu: cpu}, nil
 }
 
 // enforceBudget runs until ctx is done or the module exceeds its budget, and then
@@ -100,9 +99,6 @@ func (i *Instance) enforceBudget(ctx context.Context, start usage) (err error) {
 				return err
 			}
 		}
-		if err := checkLoss(budget, start, now); err != nil {
-			return err
-		}
 		if now.time.Sub(start.time) >= budgetWindow {
 			start = now
 		}
@@ -117,21 +113,6 @@ func checkCPU(budget modbundle.Budget, start, now usage) error {
 		return errs.New(codes.ResourceExhausted, ReasonBudget, "detached for exceeding its CPU budget: used %s in %s, limit is %d%% of a CPU over %s",
 			cpu.Round(time.Millisecond), elapsed.Round(time.Millisecond), limit, budgetWindow).
 			WithHint("do less work per event, or raise budget.cpu in module.yaml")
-	}
-	return nil
-}
-
-// checkLoss returns an error if the window is complete and its loss rate exceeds budget.
-func checkLoss(budget modbundle.Budget, start, now usage) error {
-	elapsed := now.time.Sub(start.time)
-	produced, lost := now.produced-start.produced, now.lost-start.lost
-	if budget.Lost == 0 || produced == 0 || elapsed < budgetWindow {
-		return nil
-	}
-	if percent := int(100 * lost / produced); percent > budget.Lost {
-		return errs.New(codes.ResourceExhausted, ReasonBudget, "detached for exceeding its loss budget: lost %d%% of its events in %s, limit is %d%%",
-			percent, elapsed.Round(time.Millisecond), budget.Lost).
-			WithHint("produce fewer events, or raise budget.lost in module.yaml")
 	}
 	return nil
 }

@@ -210,23 +210,21 @@ func TestStartRejectsWrongABI(t *testing.T) {
 func TestBudgets(t *testing.T) {
 	defer func(d time.Duration) { budgetWindow = d }(budgetWindow)
 	budgetWindow = 200 * time.Millisecond
-	for name, budget := range map[string]modbundle.Budget{"% of its events": {Lost: 1, CPU: unlimitedCPU}, "% of a CPU": {CPU: 1}} {
-		b := burstModule(t, "", "", "u32", "u32")
-		b.Manifest.Budget = budget
-		i := start(t, b, func(rowset.Block) {})
-		for over := false; !over; {
-			burst(t, "burst-6")
-			select {
-			case <-i.Done():
-				over = true
-			default:
-			}
+	b := burstModule(t, "", "", "u32", "u32")
+	b.Manifest.Budget = modbundle.Budget{CPU: 1}
+	i := start(t, b, func(rowset.Block) {})
+	for over := false; !over; {
+		burst(t, "burst-6")
+		select {
+		case <-i.Done():
+			over = true
+		default:
 		}
-		if err := i.Err(); errs.Reason(err) != ReasonBudget || !strings.Contains(err.Error(), name) {
-			t.Errorf("budget %+v: Err() = %v, want an over-budget error", budget, err)
-		}
-		checkCounters(t, i.Counters(), i.Counters().Rows)
 	}
+	if err := i.Err(); errs.Reason(err) != ReasonBudget || !strings.Contains(err.Error(), "% of a CPU") {
+		t.Errorf("Err() = %v, want an over-budget error", err)
+	}
+	checkCounters(t, i.Counters(), i.Counters().Rows)
 }
 
 // TestSampling checks that the sampling weight rises under overload.
