@@ -77,7 +77,7 @@ type Manifest struct {
 	// Sample makes an overloaded node sample events at random instead of dropping
 	// those that arrive while the ring buffer is full.
 	Sample bool `json:"sample,omitempty"`
-	// Budget sets the limits above which a node detaches the module.
+	// Budget sets the limit above which a node detaches the module.
 	Budget Budget `json:"budget,omitzero"`
 }
 
@@ -100,9 +100,6 @@ type Budget struct {
 	// in percent of one CPU. If it is zero, the node applies a default limit to the
 	// eBPF programs.
 	CPU int `json:"cpu,omitempty"`
-	// Lost limits the percentage of lost events. Zero means no limit. It cannot be
-	// combined with sampling.
-	Lost int `json:"lost,omitempty"`
 }
 
 // Program declares an eBPF program and its attach point.
@@ -112,7 +109,7 @@ type Program struct {
 	// Attach is the attach type.
 	Attach Kind `json:"attach,omitempty"`
 	// Target depends on Attach: an event (GROUP/NAME for a tracepoint), kernel
-	// function, symbol, USDT marker (PROVIDER:NAME), network interface, iterator type or cgroup hook.
+	// function, symbol, network interface, iterator type or cgroup hook.
 	Target string `json:"target,omitempty"`
 	// Binary is the file that contains a uprobe's symbol, on the host and in each
 	// container: an absolute path, or names of programs and libraries separated by commas.
@@ -149,7 +146,6 @@ const (
 	Fexit         Kind = "fexit"
 	Uprobe        Kind = "uprobe"
 	Uretprobe     Kind = "uretprobe"
-	USDT          Kind = "usdt"
 	Perf          Kind = "perf"
 	Cgroup        Kind = "cgroup"
 	TCXIngress    Kind = "tcxIngress"
@@ -166,7 +162,7 @@ const (
 var requirements = map[Kind]struct{ target, binary, hertz, every, privileged bool }{
 	Tracepoint: {target: true}, RawTracepoint: {target: true}, BTFTracepoint: {target: true},
 	Kprobe: {target: true}, Kretprobe: {target: true}, Fentry: {target: true}, Fexit: {target: true},
-	Uprobe: {target: true, binary: true}, Uretprobe: {target: true, binary: true}, USDT: {target: true, binary: true},
+	Uprobe: {target: true, binary: true}, Uretprobe: {target: true, binary: true},
 	Ksyscall: {target: true}, Kretsyscall: {target: true}, Socket: {target: true}, LSM: {target: true, privileged: true},
 	Perf: {hertz: true}, Iterator: {target: true, every: true},
 	Cgroup:     {target: true, privileged: true},
@@ -239,12 +235,8 @@ func (m *Manifest) Validate() error {
 		}
 		seen[p.Name] = true
 	}
-	if b := m.Budget; b.CPU < 0 || b.Lost < 0 || b.Lost > 100 {
-		addError("budget: cpu (%d) must not be negative and lost (%d) must be between 0 and 100", b.CPU, b.Lost)
-	}
-	if m.Sample && m.Budget.Lost > 0 {
-		// Events skipped by sampling count as lost.
-		addError("sample: cannot be combined with budget.lost")
+	if m.Budget.CPU < 0 {
+		addError("budget: cpu (%d) must not be negative", m.Budget.CPU)
 	}
 	errs = append(errs, m.validateTables())
 	if m.WasmPages < 0 || m.WasmPages > MaxWasmPages {
@@ -290,6 +282,9 @@ func (p *Program) validate(privileged bool) error {
 		errs = append(errs, fmt.Errorf("invalid function name %q", p.Name))
 	}
 	check("target", need.target, p.Target != "", p.hasValidTarget())
+	if p.IsUprobe() && strings.Contains(p.Target, "::") {
+		errs = append(errs, fmt.Errorf("target: give the mangled name of %s, as nm prints it without -C", p.Target))
+	}
 	if _, err := path.Match(p.Target, ""); err != nil && p.IsNetwork() {
 		errs = append(errs, fmt.Errorf("target: %w", err))
 	}

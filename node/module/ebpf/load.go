@@ -18,7 +18,6 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
-	"trivet/internal/errs"
 	"trivet/internal/module/bpfobject"
 	"trivet/internal/module/gadget"
 	"trivet/internal/module/modbundle"
@@ -29,8 +28,6 @@ import (
 // A Host is the process that keeps its privileges while a module runs. It receives
 // copies of descriptors.
 type Host interface {
-	// ReserveMaps counts the module's maps toward the limit of the node.
-	ReserveMaps(mib uint32) error
 	// ShareCounter passes the counter map for [OpenCounter].
 	ShareCounter(fd int) error
 	// Attach passes a uprobe or a network program for the host to attach until the result
@@ -57,7 +54,7 @@ type Loader struct {
 func NewLoader() *Loader { return &Loader{types: btf.NewCache()} }
 
 // Load loads the bundle's programs into the kernel without attaching them. Errors
-// are of type [errs.Error].
+// are of type [trivet/internal/errs.Error].
 func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err := privilege.Check(); err != nil {
 		return nil, err
@@ -73,9 +70,7 @@ func (l *Loader) Load(b *modbundle.Bundle) (*Probe, error) {
 	if err == nil {
 		err = configure(spec, b.Manifest)
 	}
-	if errs.Reason(err) == ReasonSupport {
-		return nil, err
-	} else if err != nil {
+	if err != nil {
 		return nil, badBundle(err)
 	}
 	if err := l.checkPolicy(spec, b.Manifest); err != nil {
@@ -101,11 +96,7 @@ func configure(spec *ebpf.CollectionSpec, m *modbundle.Manifest) error {
 		return errors.New("object does not support sampling; compile it with trivet.h")
 	}
 	for name, value := range m.Params {
-		text, err := resolveAddress(spec, name, string(value))
-		if err != nil {
-			return err
-		}
-		if err := bpfobject.SetParam(spec, name, text); err != nil {
+		if err := bpfobject.SetParam(spec, name, string(value)); err != nil {
 			return err
 		}
 	}
@@ -132,11 +123,7 @@ func (l *Loader) checkPolicy(spec *ebpf.CollectionSpec, m *modbundle.Manifest) e
 			perfBytes += perfBufferSize(int(m.Maps[t.Events].Entries), cpus)
 		}
 	}
-	mib, err := l.Limits.CheckMaps(spec.Maps, cpus, perfBytes)
-	if err := cmp.Or(modpolicy.CheckPrograms(spec, m), err); err != nil || l.Host == nil {
-		return err
-	}
-	return l.Host.ReserveMaps(mib)
+	return cmp.Or(modpolicy.CheckPrograms(spec, m), l.Limits.CheckMaps(spec.Maps, cpus, perfBytes))
 }
 
 // selectPrograms replaces the programs of spec with a copy for each declaration, and
@@ -158,7 +145,6 @@ func (p *Probe) selectPrograms(spec *ebpf.CollectionSpec) error {
 		if err := setProgramType(prog, decl); err != nil {
 			return err
 		}
-		addDirectCallers(spec, prog, decl)
 		// The kernel removes such links together, and other uprobes one after another, at about
 		// 100 ms each. A tail call needs the same attach type at both ends.
 		if decl.IsUprobe() && !makesTailCalls(prog) && features.HaveBPFLinkUprobeMulti() == nil {

@@ -84,7 +84,7 @@ func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 		"x.bt":          {"BEGIN { exit() }", "is a bpftrace script"},
 		"notes.txt":     {"text", "is not a module; a module is an eBPF object"},
 		"module.yaml":   {"metrics: []", "pass a manifest with --manifest"},
-		"syscalls.yaml": {"metrics: {counters: []}", "syscalls.bpf.o is missing"},
+		"syscalls.yaml": {"metrics: {counters: []}", "configuration of ebpf_exporter; name the object alone"},
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
@@ -92,6 +92,24 @@ func TestForeignInputsSayWhatIsAccepted(t *testing.T) {
 		}
 		if _, _, err := Load(t.Context(), path); err == nil || !strings.Contains(err.Error()+"; "+errs.From(err).Hint, c.want) {
 			t.Errorf("Load(%s) = %v, want %q", name, err, c.want)
+		}
+	}
+}
+
+func TestIgnoredExporterConfigIsReported(t *testing.T) {
+	t.Parallel()
+	for config, want := range map[string]bool{"metrics: {counters: []}": true, "name: calls": false} {
+		stem := filepath.Join(t.TempDir(), "calls")
+		for path, content := range map[string]string{stem + ".yaml": config, stem + ".bpf.o": ""} {
+			if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var warnings string
+		l := &Loader{options: modbuild.Options{Warn: func(text string) { warnings += text }}}
+		_, _, _ = l.Load(t.Context(), stem+".bpf.o") // the empty object fails after the warning
+		if strings.Contains(warnings, "calls.yaml of ebpf_exporter") != want {
+			t.Errorf("beside %q, the warnings are %q", config, warnings)
 		}
 	}
 }
