@@ -9,7 +9,7 @@
 // The operator and debug roles read all rows. A client reads those of the workloads on
 // which it has the verb observe, from the nodes of their namespaces. It fails with
 // PermissionDenied if a condition selects a namespace or a workload without that verb.
-// Its losses are reported as warnings without counts.
+// The counts of lost rows that it gets cover all namespaces.
 //
 // Rows arrive in blocks that have been validated:
 //

@@ -169,8 +169,7 @@ func (s *Snapshot) scanNode(ctx context.Context, n *node, req ScanRequest, out c
 	defer silence.Stop()
 	stream, err := n.api.Scan(ctx, &rowv1.ScanRequest{
 		Module: req.Module, Columns: req.Columns, Conditions: rowproto.EncodeConditions(req.Conditions),
-		FirstRow: previous.GetEndRow(), FirstToken: previous.GetEndToken(), EndRow: proto.Uint64(t.GetEndRow()),
-		EndToken: t.GetEndToken(), Top: req.Top, Packed: true, AllowMissing: true,
+		FirstRow: previous.GetEndRow(), EndRow: proto.Uint64(t.GetEndRow()), Top: req.Top, AllowMissing: true,
 	}, grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)

@@ -12,9 +12,6 @@ import (
 	rowv1 "trivet/proto/trivet/row/v1"
 )
 
-// maxCauses limits the kinds of gaps that are reported for one scan of a node.
-const maxCauses = 16
-
 // A warningLog is a set of warnings. The zero value is empty, and it is safe for
 // concurrent use.
 type warningLog struct {
@@ -57,9 +54,7 @@ func (l *warningLog) addState(node, module string, state *rowv1.ModuleState) {
 func (l *warningLog) addGaps(node, module string, gaps []*rowv1.Gap) {
 	byCause := make(map[string][]*rowv1.Gap)
 	for _, g := range gaps {
-		if len(byCause) < maxCauses || byCause[g.GetCause()] != nil {
-			byCause[g.GetCause()] = append(byCause[g.GetCause()], g)
-		}
+		byCause[g.GetCause()] = append(byCause[g.GetCause()], g)
 	}
 	for cause, gaps := range byCause {
 		subject := fmt.Sprint(cause, gaps[0].GetStartTime().AsTime(), len(gaps))

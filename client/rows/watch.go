@@ -286,7 +286,7 @@ func (w *watch) markActive(name string) {
 func (w *watch) recvResponses(ctx context.Context, n *node) error {
 	stream, err := n.api.Watch(ctx, &rowv1.WatchRequest{
 		Module: w.req.Module, Columns: w.req.Columns, Conditions: rowproto.EncodeConditions(w.req.Conditions),
-		Packed: true, AllowMissing: true,
+		AllowMissing: true,
 	}, grpc.MaxCallRecvMsgSize(maxMessage))
 	if err != nil {
 		return err

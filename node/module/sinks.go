@@ -63,8 +63,8 @@ func (s *SinkSettings) Validate(report func(key, format string, args ...any)) {
 	if s.Postgres.CAFile != "" && s.Postgres.URLFile == "" {
 		report("modules.postgres.urlFile", "required with caFile")
 	}
-	if n := s.Prometheus.MaxSeries; n < 0 || n > prom.NodeMaxSeries {
-		report("modules.prometheus.maxSeries", "must be between 1 and %d, got %d", prom.NodeMaxSeries, n)
+	if n := s.Prometheus.MaxSeries; n < 0 {
+		report("modules.prometheus.maxSeries", "must be positive, got %d", n)
 	}
 }
 

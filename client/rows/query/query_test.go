@@ -431,7 +431,7 @@ func (*faultyNode) Describe(context.Context, *rowv1.DescribeRequest) (*rowv1.Des
 }
 
 func (n *faultyNode) Scan(_ *rowv1.ScanRequest, out grpc.ServerStreamingServer[rowv1.ScanResponse]) error {
-	return out.Send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(*n.block.Load(), true)})
+	return out.Send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(*n.block.Load())})
 }
 
 func TestMalformedNode(t *testing.T) {

@@ -1,13 +1,10 @@
 package rowproto
 
 import (
-	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"trivet/internal/rows/rowfilter"
 	rowv1 "trivet/proto/trivet/row/v1"
@@ -51,63 +48,21 @@ func DecodeColumns(columns []*rowv1.Column) (rowset.Columns, error) {
 }
 
 // EncodeBlock returns the protobuf form of a valid block. It aliases b.Data.
-func EncodeBlock(b rowset.Block, packed bool) *rowv1.Block {
-	out := &rowv1.Block{Columns: EncodeColumns(b.Columns), Count: uint32(b.Len)}
-	if packed {
-		out.Packed = b.Data
-		return out
-	}
-	for row := range b.Rows() {
-		values := make([]*rowv1.Value, len(row))
-		for i, v := range row {
-			values[i] = encodeValue(b.Columns[i].Type, v)
-		}
-		out.Rows = append(out.Rows, &rowv1.Row{Values: values})
-	}
-	return out
+func EncodeBlock(b rowset.Block) *rowv1.Block {
+	return &rowv1.Block{Columns: EncodeColumns(b.Columns), Count: uint32(b.Len), Data: b.Data}
 }
 
-func encodeValue(t rowset.Type, v rowset.Value) *rowv1.Value {
-	out := new(rowv1.Value)
-	switch {
-	case !v.Valid:
-		// NULL has no kind.
-	case t == rowset.Uint:
-		out.Kind = &rowv1.Value_Unsigned{Unsigned: v.Number}
-	case t == rowset.Int:
-		out.Kind = &rowv1.Value_Signed{Signed: int64(v.Number)}
-	case t == rowset.Float:
-		out.Kind = &rowv1.Value_Number{Number: math.Float64frombits(v.Number)}
-	case t == rowset.Bool:
-		out.Kind = &rowv1.Value_Boolean{Boolean: v.Number != 0}
-	case t == rowset.Time:
-		out.Kind = &rowv1.Value_Time{Time: int64(v.Number)}
-	case t == rowset.Duration:
-		out.Kind = &rowv1.Value_Duration{Duration: int64(v.Number)}
-	case t == rowset.IP:
-		out.Kind = &rowv1.Value_Ip{Ip: fmt.Sprint(v.Any(t))}
-	case t == rowset.Bytes || !utf8.Valid(v.Bytes):
-		// A protobuf string must be valid UTF-8.
-		out.Kind = &rowv1.Value_Raw{Raw: v.Bytes}
-	default:
-		out.Kind = &rowv1.Value_Text{Text: string(v.Bytes)}
-	}
-	return out
-}
-
-// DecodeBlock validates and converts a packed block from a node. The result aliases
+// DecodeBlock validates and converts a block from a node. The result aliases
 // m. It is empty if m is nil.
 func DecodeBlock(m *rowv1.Block) (rowset.Block, error) {
 	columns, err := DecodeColumns(m.GetColumns())
 	switch {
 	case err != nil:
 		return rowset.Block{}, err
-	case len(m.GetRows()) > 0:
-		return rowset.Block{}, errors.New("rows are not packed")
 	case m.GetCount() > maxRows:
 		return rowset.Block{}, fmt.Errorf("%d rows exceed the limit of %d", m.GetCount(), maxRows)
 	}
-	b := rowset.Block{Columns: columns, Len: int(m.GetCount()), Data: m.GetPacked()}
+	b := rowset.Block{Columns: columns, Len: int(m.GetCount()), Data: m.GetData()}
 	return b, b.Validate()
 }
 

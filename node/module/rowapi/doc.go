@@ -11,9 +11,8 @@
 //
 // A caller with the client role is an observer. Each block is reduced to its view before
 // conditions or rankings see it: to the rows of its workloads, the columns that the module
-// declares observable, and the names of the peers that it observes too. Row IDs are
-// encrypted, and counts of lost rows and the text of warnings are withheld, because they
-// tell of other namespaces.
+// declares observable, and the names of the peers that it observes too. The text of
+// errors and warnings is withheld, because it may name other namespaces.
 //
 // # Cost
 //

@@ -5,7 +5,6 @@ package rowapi_test
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -34,7 +33,7 @@ func TestHeavyUseByOneIdentity(t *testing.T) {
 	ctx, endWatches := context.WithCancel(t.Context())
 	defer endWatches()
 	watch := func(ctx context.Context, i int) (rowsvc.Rows_WatchClient, error) {
-		stream, err := clients[i%len(clients)].Watch(ctx, &rowv1.WatchRequest{Module: "m", Packed: true})
+		stream, err := clients[i%len(clients)].Watch(ctx, &rowv1.WatchRequest{Module: "m"})
 		_, err = first(stream, err)
 		return stream, err
 	}
@@ -54,7 +53,7 @@ func TestHeavyUseByOneIdentity(t *testing.T) {
 	}
 	for i := range 4 * rowapi.MaxScans {
 		readers.Go(func() error {
-			stream, err := clients[i%len(clients)].Scan(t.Context(), &rowv1.ScanRequest{Module: "m", Packed: true})
+			stream, err := clients[i%len(clients)].Scan(t.Context(), &rowv1.ScanRequest{Module: "m"})
 			if err != nil {
 				return err
 			}
@@ -90,7 +89,7 @@ func receiveRows[R interface{ GetBlock() *rowv1.Block }](stream interface{ Recv(
 func TestStalledWatchSlowsOnlyItself(t *testing.T) {
 	f := newFixture(t)
 	m := f.Start("m", "data:bytes")
-	req := &rowv1.WatchRequest{Module: "m", Packed: true}
+	req := &rowv1.WatchRequest{Module: "m"}
 	stalled, prompt := f.watch(t, req), f.watch(t, req)
 	stalled()
 	prompt()
@@ -167,42 +166,4 @@ func TestScanWaitsForStalledClients(t *testing.T) {
 			t.Errorf("Scan() = %v after %d empty responses and %d with gaps, want both kinds", err, empty, withGaps)
 		}
 	})
-}
-
-func TestRequestsAreBounded(t *testing.T) {
-	f, _ := newObserved(t)
-	for want, req := range map[string]*rowv1.ScanRequest{
-		"more than 32000 values": {Conditions: where("namespace", "=", make([]string, 32_001)...)},
-		"unknown column":         {Columns: []string{strings.Repeat("x", 200_000)}},
-	} {
-		req.Module = "m"
-		if _, _, err := f.scan(t, req); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Scan() = %.200v, want %q", err, want)
-		}
-	}
-}
-
-func TestTypedRowsComeInSmallMessages(t *testing.T) {
-	f := newFixture(t)
-	m := f.Start("m", "n:uint")
-	const rows = 5000
-	for n := range rows {
-		m.Add(1, n)
-	}
-	stream, err := f.api.Scan(t.Context(), &rowv1.ScanRequest{Module: "m"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for n := uint64(0); n < rows; {
-		resp, err := stream.Recv()
-		if got := len(resp.GetBlock().GetRows()); err != nil || got > 2048 {
-			t.Fatalf("Recv() = %d rows, %v", got, err)
-		}
-		for _, row := range resp.GetBlock().GetRows() {
-			if got := row.GetValues()[1].GetUnsigned(); got != n {
-				t.Fatalf("row %d has the value %d", n, got)
-			}
-			n++
-		}
-	}
 }

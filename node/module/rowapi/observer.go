@@ -21,7 +21,6 @@ const (
 	textFailed     = "the cause is not shown" + askOperator
 	textUnreadable = "the stored rows cannot be read" + askOperator
 	textDegraded   = "some rows may be missing or incomplete" + askOperator
-	textLosing     = "rows are being lost, which may include yours: the node or this client cannot keep up"
 )
 
 // A HoldViewFunc returns what a client may observe. current returns the latest view until
@@ -32,8 +31,6 @@ type HoldViewFunc func(ctx context.Context, peer carrier.Peer, end func(cause er
 // observer stands for a caller who may read everything.
 type observer struct {
 	current func() *carrierv1.View
-	// ids is set for a scan.
-	ids idCipher
 
 	view    *carrierv1.View
 	visible map[string]bool // the verdicts of view, by namespace and workload
@@ -48,14 +45,14 @@ type layout struct {
 	input, output rowset.Columns
 	kept          []int
 
-	namespace, workload, id                  int
+	namespace, workload                      int
 	peerNamespace, peerWorkload, peerService int
 }
 
 func newLayout(columns rowset.Columns) layout {
 	l := layout{
 		input: columns, output: selectObservable(columns),
-		namespace: columns.Index(rowset.ColumnNamespace), workload: columns.Index(rowset.ColumnWorkload), id: columns.Index(idColumn.Name),
+		namespace: columns.Index(rowset.ColumnNamespace), workload: columns.Index(rowset.ColumnWorkload),
 		peerNamespace: columns.Index(rowset.ColumnPeerNamespace), peerWorkload: columns.Index(rowset.ColumnPeerWorkload),
 		peerService: columns.Index(rowset.ColumnPeerService),
 	}
@@ -126,9 +123,6 @@ func (o *observer) restrict(b rowset.Block) rowset.Block {
 		if l.peerNamespace >= 0 && !o.sees(row[l.peerNamespace], row[l.peerWorkload]) {
 			row[l.peerNamespace], row[l.peerWorkload], row[l.peerService] = rowset.Value{}, rowset.Value{}, rowset.Value{}
 		}
-		if l.id >= 0 {
-			row[l.id].Number = o.ids.encrypt(row[l.id].Number)
-		}
 		for _, i := range l.kept {
 			out.Data = rowset.AppendValue(out.Data, l.input[i].Type, row[i])
 		}
@@ -148,14 +142,18 @@ func (o *observer) sees(namespace, workload rowset.Value) bool {
 	return visible
 }
 
-// restrictState returns what the caller may know of a module's state. A module that is not
-// observable looks like an unknown one.
+// hides reports whether the module must look like an unknown one to the caller.
+func (c *call) hides(module string) bool {
+	return c.observer != nil && !c.cfg.Runs.isObservable(module)
+}
+
+// restrictState returns what the caller may know of a module's state.
 func (c *call) restrictState(module string, state *rowv1.ModuleState) *rowv1.ModuleState {
 	state = omitCounters(state)
 	if c.observer == nil {
 		return state
 	}
-	if !c.cfg.Runs.isObservable(module) {
+	if c.hides(module) {
 		return new(rowv1.ModuleState)
 	}
 	out := &rowv1.ModuleState{Running: state.GetRunning(), IgnoresTls: state.GetIgnoresTls()}

@@ -51,7 +51,7 @@ func addSamples(m *rowtest.Module) {
 
 var visibleSamples = []string{"1 shop web - - -", "2 shop - data cache redis", "3 data cache - - -"}
 
-// formatRows returns the rows of a packed block without their times.
+// formatRows returns the rows of a block without their times.
 func formatRows(t *testing.T, m *rowv1.Block) (lines []string) {
 	t.Helper()
 	b, err := rowproto.DecodeBlock(m)
@@ -72,7 +72,6 @@ func formatRows(t *testing.T, m *rowv1.Block) (lines []string) {
 
 func (f *fixture) scan(t *testing.T, req *rowv1.ScanRequest) (lines []string, gaps []*rowv1.Gap, _ error) {
 	t.Helper()
-	req.Packed = true
 	stream, err := f.api.Scan(t.Context(), req)
 	for err == nil {
 		var resp *rowv1.ScanResponse
@@ -103,7 +102,6 @@ func TestObserverScansOnlyItsView(t *testing.T) {
 		"no peer":           {&rowv1.ScanRequest{Columns: []string{"n"}, Conditions: where("peer_namespace", "is null")}, []string{"1", "3"}},
 		"a private column":  {&rowv1.ScanRequest{Conditions: where("secret", "=", "s"), AllowMissing: true}, nil},
 		"top":               {&rowv1.ScanRequest{Columns: []string{"n"}, Top: &rowv1.Top{Column: "n", Descending: true, Rows: 2}}, []string{"2", "3"}},
-		"plain bounds":      {&rowv1.ScanRequest{FirstRow: 3, EndRow: proto.Uint64(5)}, visibleSamples},
 	} {
 		test.req.Module = "m"
 		got, _, err := f.scan(t, test.req)
@@ -116,47 +114,28 @@ func TestObserverScansOnlyItsView(t *testing.T) {
 	}
 }
 
-func TestObserverCannotCountOtherRows(t *testing.T) {
+func TestObserverGetsCountsButNoDetails(t *testing.T) {
 	f, m := newObserved(t)
 	addSamples(m)
 	f.Store.RecordGap("m", sqlite.Gap{Cause: sqlite.CauseKernel, From: time.Now(), To: time.Now(), Rows: 1234})
 	m.Report(instance.Counters{}, "cannot probe /srv/bank/ledger")
-	describe := func() *rowv1.Table {
-		resp, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return resp.GetTables()[0]
+	resp, err := f.api.Describe(t.Context(), new(rowv1.DescribeRequest))
+	if err != nil {
+		t.Fatal(err)
 	}
-	table := describe()
-	if text := table.GetState().String(); table.GetEndRow() != 0 || strings.Contains(text, "bank") || len(table.GetState().GetWarnings()) != 1 {
-		t.Errorf("table = %v, want no end and a warning without details", table)
-	}
-	if slices.Equal(table.GetEndToken(), describe().GetEndToken()) {
-		t.Error("the token shows that the table has not grown")
+	state, end := resp.GetTables()[0].GetState(), resp.GetTables()[0].GetEndRow()
+	if strings.Contains(state.String(), "bank") || len(state.GetWarnings()) != 1 {
+		t.Errorf("state = %v, want a warning without details", state)
 	}
 	m.Add(1, 4, "s", "shop", "web", nil, nil, nil)
 
-	ids, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"trivet_row"}, EndToken: table.GetEndToken()})
-	if err != nil || len(ids) != 3 || len(gaps) == 0 || gaps[0].GetRows() != 0 {
-		t.Fatalf("got the IDs %v and the gaps %v, %v; want three, and a gap without a count", ids, gaps, err)
+	got, gaps, err := f.scan(t, &rowv1.ScanRequest{Module: "m", EndRow: &end})
+	if err != nil || !slices.Equal(got, visibleSamples) || len(gaps) == 0 || gaps[0].GetRows() != 1234 {
+		t.Errorf("rows before the end = %q with the gaps %v, %v; want the samples and a count", got, gaps, err)
 	}
-	for i, id := range ids {
-		got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Conditions: where("trivet_row", "=", id)})
-		if len(id) < 3 || err != nil || !slices.Equal(got, visibleSamples[i:i+1]) {
-			t.Errorf("the ID %s selects %q, %v; want an encrypted one that selects %q", id, got, err, visibleSamples[i])
-		}
-	}
-	if got, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstToken: table.GetEndToken()}); !slices.Equal(got, []string{"4"}) {
-		t.Errorf("rows after the token = %q, %v", got, err)
-	}
-	swapped := &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstToken: describe().GetEndToken(), EndToken: table.GetEndToken()}
-	if got, _, err := f.scan(t, swapped); len(got) > 0 || err != nil {
-		t.Errorf("rows between swapped tokens = %q, %v; want none, as if the table had not grown", got, err)
-	}
-	table.EndToken[15] ^= 1
-	if _, _, err := f.scan(t, &rowv1.ScanRequest{Module: "m", EndToken: table.GetEndToken()}); errs.Code(err) != codes.Aborted {
-		t.Errorf("scan with a forged token: %v", err)
+	got, _, err = f.scan(t, &rowv1.ScanRequest{Module: "m", Columns: []string{"n"}, FirstRow: end})
+	if !slices.Equal(got, []string{"4"}) {
+		t.Errorf("rows after the end = %q, %v", got, err)
 	}
 }
 
@@ -208,7 +187,7 @@ func TestModulesAreHiddenUnlessObservable(t *testing.T) {
 			t.Errorf("scan of %s: %v", module, err)
 		}
 	}
-	next := f.watch(t, &rowv1.WatchRequest{Module: "hidden", AllowMissing: true, Packed: true})
+	next := f.watch(t, &rowv1.WatchRequest{Module: "hidden", AllowMissing: true})
 	if state := next().GetState(); proto.Size(state) > 0 {
 		t.Errorf("state = %v, want that of an unknown module", state)
 	}
@@ -225,7 +204,7 @@ func TestModulesAreHiddenUnlessObservable(t *testing.T) {
 
 func TestObserverWatchFollowsItsView(t *testing.T) {
 	f, m := newObserved(t)
-	next := f.watch(t, &rowv1.WatchRequest{Module: "m", Packed: true})
+	next := f.watch(t, &rowv1.WatchRequest{Module: "m"})
 	next() // the watch has begun
 	wantRows := func(want ...string) {
 		t.Helper()
@@ -244,7 +223,7 @@ func TestObserverWatchFollowsItsView(t *testing.T) {
 	wantRows("90 bank ledger - - -")
 
 	m.Report(instance.Counters{Dropped: 5, Failed: 1})
-	if resp := next(); resp.GetEventsDropped()+resp.GetEventsFailed() > 0 || !strings.Contains(resp.GetState().String(), "being lost") {
-		t.Errorf("after a loss, got %v; want a warning without counts", resp)
+	if resp := next(); resp.GetEventsDropped() != 5 || resp.GetEventsFailed() != 1 {
+		t.Errorf("after a loss, got %v; want its counts", resp)
 	}
 }

@@ -7,11 +7,8 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"math"
 	"net"
-	"net/netip"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -20,7 +17,6 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/encoding/protojson"
 
 	"trivet/internal/auth/pki"
 	"trivet/internal/errs"
@@ -111,29 +107,9 @@ func first[T any](stream grpc.ServerStreamingClient[T], err error) (*T, error) {
 	return stream.Recv()
 }
 
-func TestGenericClientsGetTypedValues(t *testing.T) {
-	f := newFixture(t)
-	m := f.Start("m", "u:uint i:int f:float b:bool d:duration ip:ip s:text bad:text none:text")
-	next := f.watch(t, &rowv1.WatchRequest{Module: "m"})
-	if !next().GetState().GetRunning() || len(next().GetBlock().GetColumns()) != 10 {
-		t.Fatal("the watch did not begin with the state and the columns")
-	}
-	m.Add(1, uint64(math.MaxUint64), -1, 0.5, 1, 7, netip.IPv6Loopback(), "é", "\xff", nil)
-	scanned, err := first(f.api.Scan(t.Context(), &rowv1.ScanRequest{Module: "m"}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	const want = `{"values":[{"time":"1"},{"unsigned":"18446744073709551615"},{"signed":"-1"},{"number":0.5},{"boolean":true},{"duration":"7"},{"ip":"::1"},{"text":"é"},{"raw":"/w=="},{}]}`
-	for _, b := range []*rowv1.Block{next().GetBlock(), scanned.GetBlock()} {
-		if got := strings.Join(strings.Fields(protojson.Format(b.GetRows()[0])), ""); got != want {
-			t.Errorf("row = %s, want %s", got, want)
-		}
-	}
-}
-
 func TestWatchReportsStateAndLosses(t *testing.T) {
 	f := newFixture(t)
-	next := f.watch(t, &rowv1.WatchRequest{Module: "m", AllowMissing: true, Packed: true})
+	next := f.watch(t, &rowv1.WatchRequest{Module: "m", AllowMissing: true})
 	if state := next().GetState(); state == nil || state.GetRunning() {
 		t.Fatalf("state = %v, want not running", state)
 	}
@@ -160,12 +136,11 @@ func TestWatchReportsStateAndLosses(t *testing.T) {
 func TestInvalidRequests(t *testing.T) {
 	f := newFixture(t)
 	f.Start("m", "pid:uint")
-	valid := []*rowv1.Condition{{Column: "pid", Operator: "is null"}}
 	for req, want := range map[*rowv1.ScanRequest]codes.Code{
+		{Module: "m", Columns: []string{strings.Repeat("x", 200_000)}}: codes.InvalidArgument,
 		{Module: "none"}:                         codes.NotFound,
 		{Module: "m", Columns: []string{"none"}}: codes.InvalidArgument,
 		{Module: "m", Conditions: []*rowv1.Condition{{Column: "pid", Operator: "<"}}}: codes.InvalidArgument,
-		{Module: "m", Conditions: slices.Repeat(valid, 65)}:                           codes.InvalidArgument,
 		{Module: strings.Repeat("m", 300<<10)}:                                        codes.ResourceExhausted,
 	} {
 		_, scanErr := first(f.api.Scan(t.Context(), req))

@@ -110,7 +110,6 @@ func (s *scan) run(ctx context.Context) error {
 		if _, err := s.mergeSchemas(s.req.GetModule()); err != nil {
 			return err
 		}
-		s.observer.ids = s.newIDCipher(s.req.GetModule())
 	}
 	filter, err := s.newFilter(s.req, idColumn)
 	if err != nil {
@@ -128,9 +127,9 @@ func (s *scan) run(ctx context.Context) error {
 	s.namespaces = rowfilter.New(slices.DeleteFunc(slices.Clone(conditions), func(c rowset.Condition) bool {
 		return namespaceColumns.Index(c.Column) < 0
 	}), nil)
-	s.bounds.FirstRow, s.bounds.EndRow, err = s.findRange()
-	if err != nil {
-		return err
+	s.bounds.FirstRow, s.bounds.EndRow = s.req.GetFirstRow(), math.MaxInt64
+	if s.req.EndRow != nil {
+		s.bounds.EndRow = min(s.bounds.EndRow, s.req.GetEndRow())
 	}
 	// Gaps are sent twice: a client may stop early, and rows may expire meanwhile.
 	if err := s.sendGaps(); err != nil {
@@ -148,25 +147,6 @@ func (s *scan) run(ctx context.Context) error {
 		return err
 	}
 	return s.sendGaps()
-}
-
-// findRange returns the IDs that the request selects: from first up to, but not including, end.
-func (s *scan) findRange() (first, end uint64, err error) {
-	end = math.MaxInt64
-	if s.observer == nil {
-		if s.req.EndRow != nil {
-			end = min(end, s.req.GetEndRow())
-		}
-		return s.req.GetFirstRow(), end, nil
-	}
-	if token := s.req.GetFirstToken(); len(token) > 0 {
-		first, err = s.observer.ids.openEnd(token)
-	}
-	if token := s.req.GetEndToken(); len(token) > 0 && err == nil {
-		end, err = s.observer.ids.openEnd(token)
-	}
-	// An error for swapped tokens would show that the table has grown between them.
-	return min(first, end), end, err
 }
 
 // readRows visits the non-empty blocks that the filter selects from the store.
@@ -227,12 +207,7 @@ func (s *scan) flush() error {
 		return nil
 	}
 	s.pending, s.sentAt = rowset.Block{}, time.Now()
-	for block := range encodeBlock(b, s.req.GetPacked()) {
-		if err := s.send(&rowv1.ScanResponse{Block: block}); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(b)})
 }
 
 func (s *scan) sendGaps() error {
@@ -243,9 +218,6 @@ func (s *scan) sendGaps() error {
 	}
 	resp, causes := new(rowv1.ScanResponse), describeCauses(gaps)
 	for _, g := range gaps {
-		if s.observer != nil {
-			g.Rows = 0 // the count may cover other workloads
-		}
 		resp.Gaps = append(resp.Gaps, &rowv1.Gap{Cause: causes[g.Cause], Rows: g.Rows, StartTime: timestamppb.New(g.From), EndTime: timestamppb.New(g.To)})
 	}
 	return s.send(resp)

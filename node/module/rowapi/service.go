@@ -4,10 +4,8 @@ package rowapi
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"net"
 	"slices"
@@ -41,10 +39,8 @@ const (
 	maxScans, maxWatches, maxProfiles = 64, 128, 16
 	// maxCalls is for one connection. It exceeds the others, because gRPC would wait without a message.
 	maxCalls = 2 * maxWatches
-	// Limits on one request.
-	maxRequestBytes, maxConditions, maxValues = 256 << 10, 64, 32_000
-	// maxTypedValues limits a response that is not packed, in which a value takes about 100 bytes.
-	maxTypedValues = 4096
+	// maxRequestBytes limits one request.
+	maxRequestBytes = 256 << 10
 	// maxLogged limits the logged part of a request, in characters.
 	maxLogged = 1000
 	// exportTimeout is how long a purge waits for the export.
@@ -75,14 +71,13 @@ type Service struct {
 	// These semaphores have an element for each running call.
 	scans, watches, profiles chan struct{}
 
-	secret      string // of the ciphers for row IDs
 	activeScans sync.WaitGroup
 }
 
 // New returns a Service. Call Serve to accept connections.
 func New(cfg Config) *Service {
 	return &Service{
-		cfg: cfg, secret: rand.Text(),
+		cfg:      cfg,
 		scans:    make(chan struct{}, maxScans),
 		watches:  make(chan struct{}, maxWatches),
 		profiles: make(chan struct{}, maxProfiles),
@@ -142,40 +137,9 @@ type selection interface {
 	GetAllowMissing() bool
 }
 
-func countValues(req selection) (n int) {
-	for _, c := range req.GetConditions() {
-		n += len(c.GetValues())
-	}
-	return n
-}
-
-// encodeBlock yields the messages for b, of which there is at least one.
-func encodeBlock(b rowset.Block, packed bool) iter.Seq[*rowv1.Block] {
-	return func(yield func(*rowv1.Block) bool) {
-		rest, rows := b, max(1, maxTypedValues/max(1, len(b.Columns)))
-		for !packed && rest.Len > rows {
-			part, size := rowset.Block{Columns: b.Columns, Len: rows, Data: rest.Data}, 0
-			for _, encoded := range part.Rows() {
-				size += len(encoded)
-			}
-			part.Data, rest.Data, rest.Len = rest.Data[:size], rest.Data[size:], rest.Len-rows
-			if !yield(rowproto.EncodeBlock(part, false)) {
-				return
-			}
-		}
-		yield(rowproto.EncodeBlock(rest, packed))
-	}
-}
-
 // newFilter validates a request and returns its filter. The request may also name
 // the extra columns.
 func (c *call) newFilter(req selection, extra ...rowset.Column) (*rowfilter.Filter, error) {
-	if len(req.GetConditions()) > maxConditions {
-		return nil, errs.Errorf(codes.InvalidArgument, "request has more than %d conditions", maxConditions)
-	}
-	if countValues(req) > maxValues {
-		return nil, errs.Errorf(codes.InvalidArgument, "request has more than %d values in its conditions", maxValues)
-	}
 	filter := rowfilter.New(rowproto.DecodeConditions(req.GetConditions()), req.GetColumns())
 	if req.GetAllowMissing() {
 		return filter, nil

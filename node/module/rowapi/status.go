@@ -22,7 +22,7 @@ import (
 // Status returns the state and counters of a module.
 func (s *Service) Status(ctx context.Context, req *rowv1.StatusRequest) (*rowv1.StatusResponse, error) {
 	if findPeer(ctx).ID.Role == pki.RoleClient {
-		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "counters cover all namespaces, so they require the operator or debug role"))
+		return nil, errs.Status(errs.New(codes.PermissionDenied, "ROLE_NOT_ALLOWED", "a module's status may name other namespaces, so it requires the operator or debug role"))
 	}
 	return s.readStatus(req.GetModule()), nil
 }
@@ -103,21 +103,12 @@ func (s *Service) Describe(ctx context.Context, _ *rowv1.DescribeRequest) (*rowv
 		if start := s.cfg.Store.Start(module); !start.IsZero() {
 			table.StartTime = timestamppb.New(start)
 		}
-		if c.observer != nil {
-			c.restrictTable(table)
+		if c.observer != nil && table.GetError() != "" {
+			table.Error = textUnreadable
 		}
 		resp.Tables = append(resp.Tables, table)
 	}
 	return resp, nil
-}
-
-// restrictTable adapts the description of an observable table to an observer.
-func (c *call) restrictTable(t *rowv1.Table) {
-	ids := c.newIDCipher(t.GetModule())
-	t.EndRow, t.EndToken = 0, ids.sealEnd(t.GetEndRow())
-	if t.GetError() != "" {
-		t.Error = textUnreadable
-	}
 }
 
 // mergeSchemas returns the caller's columns of all stored versions of a module, newest first.
@@ -130,7 +121,7 @@ func (c *call) mergeSchemas(module string) (rowset.Columns, error) {
 		schemas = slices.DeleteFunc(schemas, func(columns rowset.Columns) bool { return columns == nil })
 	}
 	// An error would tell an observer that a hidden module exists.
-	mayExist := err != nil && (c.observer == nil || c.cfg.Runs.isObservable(module))
+	mayExist := err != nil && !c.hides(module)
 	if len(schemas) == 0 && !mayExist {
 		err = errs.New(codes.NotFound, "MODULE_NOT_FOUND", "module %q not found on this node", module)
 	}

@@ -49,9 +49,6 @@ func (s *scan) selectTop(ctx context.Context, top *rowv1.Top) error {
 	s.top = make([]uint64, len(best))
 	for i, r := range best {
 		s.top[i] = r[2]
-		if s.observer != nil {
-			s.top[i] = s.observer.ids.decrypt(r[2])
-		}
 	}
 	slices.Sort(s.top)
 	if len(s.top) > 0 {

@@ -11,16 +11,13 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
+	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-const (
-	// statusInterval is how often a watch polls the module's state and counters.
-	statusInterval = time.Second
-	// lossNotice is how long after a loss an observer's state has a warning.
-	lossNotice = 10 * time.Second
-)
+// statusInterval is how often a watch polls the module's state and counters.
+const statusInterval = time.Second
 
 // Watch streams a module's rows as they are produced.
 func (s *Service) Watch(req *rowv1.WatchRequest, out grpc.ServerStreamingServer[rowv1.WatchResponse]) error {
@@ -51,8 +48,6 @@ type watch struct {
 	send   func(*rowv1.WatchResponse) error
 	// reported is the status that the client last received.
 	reported *rowv1.StatusResponse
-	// lostAt is the time of the latest loss that an observer was not given a count of.
-	lostAt time.Time
 }
 
 func (w *watch) run(ctx context.Context) error {
@@ -87,11 +82,8 @@ func (w *watch) sendStatus() error {
 		EventsDropped: now.GetEventsDropped() - min(old.GetEventsDropped(), now.GetEventsDropped()),
 		EventsFailed:  now.GetEventsFailed() - min(old.GetEventsFailed(), now.GetEventsFailed()),
 	}
-	if w.observer != nil && proto.Size(resp) > 0 {
-		resp, w.lostAt = new(rowv1.WatchResponse), time.Now()
-	}
-	if now.GetState().GetRunning() && time.Since(w.lostAt) < lossNotice {
-		now.State.Warnings = append(now.State.Warnings, textLosing)
+	if w.hides(w.req.GetModule()) {
+		resp.Reset()
 	}
 	if !proto.Equal(old.GetState(), now.GetState()) {
 		resp.State = now.GetState()
@@ -103,9 +95,7 @@ func (w *watch) sendStatus() error {
 }
 
 func (w *watch) sendBlocks(blocks []rowset.Block, missed uint64) error {
-	if missed > 0 && w.observer != nil {
-		w.lostAt = time.Now()
-	} else if missed > 0 {
+	if missed > 0 && !w.hides(w.req.GetModule()) {
 		if err := w.send(&rowv1.WatchResponse{Missed: missed}); err != nil {
 			return err
 		}
@@ -129,10 +119,5 @@ func (w *watch) sendRows(b rowset.Block) error {
 	if err != nil || (selected.Len == 0 && !announcesColumns) {
 		return err
 	}
-	for block := range encodeBlock(selected, w.req.GetPacked()) {
-		if err := w.send(&rowv1.WatchResponse{Block: block}); err != nil {
-			return err
-		}
-	}
-	return nil
+	return w.send(&rowv1.WatchResponse{Block: rowproto.EncodeBlock(selected)})
 }

@@ -24,54 +24,27 @@ func Recycle(blocks []rowset.Block) {
 	}
 }
 
-// A Queue is a bounded buffer of one module's blocks. Its last quarter is a reserve, of which
-// a namespace may take only as much as it leaves free. It is not safe for concurrent use.
+// A Queue is a bounded buffer of one module's blocks. It is not safe for concurrent use.
 type Queue struct {
 	// Limit is the capacity in bytes.
 	Limit int
 
 	size   int
 	blocks []rowset.Block
-	// reserved has the bytes that each namespace has taken from the reserve.
-	reserved map[string]int
 }
 
-// Put copies b into the queue, or else reports that the caller must offer its parts to
-// [Queue.PutPart]. An empty block always fits.
+// Put copies b into the queue and reports whether it fit. An empty block always fits.
 func (q *Queue) Put(b rowset.Block) bool {
-	crowded := q.size+len(b.Data) > q.Limit-q.Limit/4
-	if crowded && b.Len > 0 {
+	if q.size+len(b.Data) > q.Limit {
 		return false
 	}
-	q.add(b)
-	return true
-}
-
-// PutPart copies p into the queue and reports whether it fit.
-func (q *Queue) PutPart(p Part) bool {
-	needed := len(p.Data)
-	if p.Columns.Index(rowset.ColumnNamespace) >= 0 {
-		needed += q.reserved[p.Namespace] + len(p.Data)
-	}
-	if q.size+needed > q.Limit {
-		return false
-	}
-	if q.reserved == nil {
-		q.reserved = make(map[string]int)
-	}
-	q.reserved[p.Namespace] += len(p.Data)
-	q.add(p.Block)
-	return true
-}
-
-func (q *Queue) add(b rowset.Block) {
 	q.size += len(b.Data)
 	if n := len(q.blocks); n > 0 {
 		last := &q.blocks[n-1]
 		fits := len(last.Data)+len(b.Data) <= BlockBytes && slices.Equal(last.Columns, b.Columns)
 		if last.Len == 0 || fits {
 			last.Columns, last.Len, last.Data = b.Columns, last.Len+b.Len, append(last.Data, b.Data...)
-			return
+			return true
 		}
 	}
 	var data []byte
@@ -80,6 +53,7 @@ func (q *Queue) add(b rowset.Block) {
 	}
 	b.Data = append(data, b.Data...)
 	q.blocks = append(q.blocks, b)
+	return true
 }
 
 // Size returns the number of queued bytes.
@@ -88,6 +62,6 @@ func (q *Queue) Size() int { return q.size }
 // Drain removes and returns all blocks, oldest first.
 func (q *Queue) Drain() []rowset.Block {
 	blocks := q.blocks
-	q.blocks, q.size, q.reserved = nil, 0, nil
+	q.blocks, q.size = nil, 0
 	return blocks
 }

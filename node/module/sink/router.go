@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -67,24 +66,18 @@ func (r *Router) Open(schema Schema) Table {
 
 // A fanout is the Table of a Router.
 type fanout struct {
-	router   *Router
-	schema   Schema
-	tables   []Table
-	splitter Splitter
+	router *Router
+	schema Schema
+	tables []Table
 }
 
 func (f *fanout) publish(b rowset.Block) {
 	f.router.mu.RLock()
 	defer f.router.mu.RUnlock()
-	var parts []Part // shared, so that a stalled subscription adds no work for each row
 	for _, s := range f.router.subscriptions {
-		if s.module != f.schema.Module || s.put(b) {
-			continue
+		if s.module == f.schema.Module {
+			s.put(b)
 		}
-		if parts == nil {
-			parts = f.splitter.Split(b, time.Time{})
-		}
-		s.putParts(parts)
 	}
 }
 
@@ -134,25 +127,12 @@ func (r *Router) Subscribe(module string) *Subscription {
 	return s
 }
 
-func (s *Subscription) put(b rowset.Block) bool {
+func (s *Subscription) put(b rowset.Block) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.notify()
-	return s.queue.Put(b)
-}
-
-func (s *Subscription) putParts(parts []Part) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.notify()
-	for _, p := range parts {
-		if !s.queue.PutPart(p) {
-			s.missed += uint64(p.Len)
-		}
+	if !s.queue.Put(b) {
+		s.missed += uint64(b.Len)
 	}
-}
-
-func (s *Subscription) notify() {
 	select {
 	case s.ready <- struct{}{}:
 	default:

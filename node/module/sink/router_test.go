@@ -1,8 +1,6 @@
 package sink
 
 import (
-	"bytes"
-	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -47,28 +45,4 @@ func TestSubscription(t *testing.T) {
 	slow.Close()
 	table.Append(nulls(v2, 1))
 	wantDrain(slow, 0)
-}
-
-func TestFloodLeavesRoomInSubscription(t *testing.T) {
-	r := NewRouter()
-	s := r.Subscribe("m")
-	columns := rowset.Columns{{Name: "time", Type: rowset.Time}, {Name: "namespace", Type: rowset.Text}}
-	row := func(namespace string) []byte { return rowset.AppendBytes(rowset.AppendNull(nil), namespace) }
-	flood := bytes.Repeat(row("flood"), 500)
-	b := rowset.Block{Columns: columns, Len: 1001, Data: slices.Concat(flood, row("quiet"), flood)}
-	table, blocks := r.Open(Schema{Module: "m", Columns: columns}), 2*subscriptionBytes/len(b.Data)
-	for range blocks {
-		table.Append(b)
-	}
-	queued, missed := s.Drain()
-	counts, size := make(map[string]int), 0
-	for _, b := range queued {
-		size += len(b.Data)
-		for row := range b.Rows() {
-			counts[string(row[1].Bytes)]++
-		}
-	}
-	if counts["quiet"] != blocks || counts["flood"]+int(missed) != 1000*blocks || size > subscriptionBytes {
-		t.Errorf("got the rows %v in %d bytes and missed %d, want all %d quiet ones", counts, size, missed, blocks)
-	}
 }

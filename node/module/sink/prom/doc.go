@@ -2,6 +2,6 @@
 // histograms.
 //
 // Label values come from traced processes, so they are escaped and cut, and each
-// metric has a budget of time series. Rows beyond it are added to an overflow series,
+// metric has a limit of time series. Rows beyond it are added to an overflow series,
 // which keeps totals right. Idle series expire.
 package prom

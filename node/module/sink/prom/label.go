@@ -1,7 +1,6 @@
 package prom
 
 import (
-	"bytes"
 	"encoding/hex"
 	"math"
 	"net/netip"
@@ -50,9 +49,4 @@ func appendLabel(dst []byte, t rowset.Type, v rowset.Value) []byte {
 		limit--
 	}
 	return append(dst[:limit], "…"...)
-}
-
-// escapedLen returns the length of labels in the text format.
-func escapedLen(labels []byte) int {
-	return len(labels) + bytes.Count(labels, []byte(`\`)) + bytes.Count(labels, []byte(`"`)) + bytes.Count(labels, []byte("\n"))
 }

@@ -8,19 +8,13 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/semaphore"
 
 	"trivet/internal/module/modbundle"
 	"trivet/node/module/sink"
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-const (
-	overflowLabel = "trivet_overflow"
-	// lineBytes is the part of a scrape that one time series may take. Longer lines
-	// count as several.
-	lineBytes = 256
-)
+const overflowLabel = "trivet_overflow"
 
 // A metric aggregates rows. It is not safe for concurrent use.
 type metric struct {
@@ -36,20 +30,19 @@ type metric struct {
 	series   map[string]*series // by label values, each followed by labelEnd
 	overflow *series
 	key      []byte // scratch space
-	// limit and used count time series, which also draw on the node's budget.
-	limit, used int
-	budget      *semaphore.Weighted
+	// maxSeries limits the entries of series.
+	maxSeries int
 }
 
 // A series holds the value for one set of labels.
 type series struct {
 	sum     float64
 	buckets []uint64 // not cumulative; the last one is unbounded
-	cost    int
 	updated time.Time
 }
 
-func newMetric(schema sink.Schema, d modbundle.Metric, limit int, budget *semaphore.Weighted) (*metric, error) {
+// newMetric returns a metric that exports at most limit time series, counting every bucket.
+func newMetric(schema sink.Schema, d modbundle.Metric, limit int) (*metric, error) {
 	columns := schema.Columns
 	if err := d.Validate(columns); err != nil {
 		return nil, err
@@ -62,7 +55,7 @@ func newMetric(schema sink.Schema, d modbundle.Metric, limit int, budget *semaph
 		name: "trivet_module_" + strings.ReplaceAll(prefix, "-", "_") + "_" + d.Name, columns: columns,
 		value: columns.Index(d.Value), count: columns.IndexRole(rowset.RoleCount),
 		low: columns.IndexRole(rowset.RoleLow), high: columns.IndexRole(rowset.RoleHigh), sum: columns.IndexRole(rowset.RoleSum),
-		series: make(map[string]*series), limit: limit, budget: budget,
+		series: make(map[string]*series), maxSeries: limit,
 	}
 	if m.value >= 0 {
 		m.perSecond = unitsPerSecond(columns[m.value])
@@ -76,6 +69,7 @@ func newMetric(schema sink.Schema, d modbundle.Metric, limit int, budget *semaph
 		if len(m.bounds) == 0 {
 			m.bounds = defaultBounds(m.perSecond)
 		}
+		m.maxSeries /= len(m.bounds) + 3 // with +Inf, _sum and _count
 	}
 	for _, label := range d.Labels {
 		m.labels = append(m.labels, columns.Index(label))
@@ -84,7 +78,7 @@ func newMetric(schema sink.Schema, d modbundle.Metric, limit int, budget *semaph
 	m.desc = prometheus.NewDesc(m.name, help, d.Labels, nil)
 	m.overflowDesc = prometheus.NewDesc(m.name, help, nil, prometheus.Labels{overflowLabel: "true"})
 	if len(m.labels) == 0 {
-		m.series[""] = m.newSeries(0) // starts at zero, so that rate() sees the first row
+		m.series[""] = m.newSeries() // starts at zero, so that rate() sees the first row
 	}
 	return m, m.desc.Err()
 }
@@ -161,31 +155,25 @@ func (m *metric) number(row []rowset.Value, i int) float64 {
 func (m *metric) find(row []rowset.Value) *series {
 	// The key is the final text, because different values can yield the same label.
 	m.key = m.key[:0]
-	line := len(m.name) + len(`_bucket{le="4.294967295e+09"} 4294967295`)
 	for _, i := range m.labels {
 		m.key = append(appendLabel(m.key, m.columns[i].Type, row[i]), labelEnd...)
-		line += len(m.columns[i].Name) + len(`=""`)
 	}
 	if s := m.series[string(m.key)]; s != nil {
 		return s
 	}
-	cost := 1 + (line+escapedLen(m.key))/lineBytes
-	if m.bounds != nil {
-		cost *= len(m.bounds) + 3 // with +Inf, _sum and _count
-	}
-	if m.used+cost <= m.limit && m.budget.TryAcquire(int64(cost)) {
-		s := m.newSeries(cost)
-		m.series[string(m.key)], m.used = s, m.used+cost
+	if len(m.series) < m.maxSeries {
+		s := m.newSeries()
+		m.series[string(m.key)] = s
 		return s
 	}
 	if m.overflow == nil {
-		m.overflow = m.newSeries(0)
+		m.overflow = m.newSeries()
 	}
 	return m.overflow
 }
 
-func (m *metric) newSeries(cost int) *series {
-	return &series{buckets: make([]uint64, len(m.bounds)+1), cost: cost}
+func (m *metric) newSeries() *series {
+	return &series{buckets: make([]uint64, len(m.bounds)+1)}
 }
 
 // expire removes the labeled series that have been idle since cutoff.
@@ -193,8 +181,6 @@ func (m *metric) expire(cutoff time.Time) {
 	for key, s := range m.series {
 		if key != "" && s.updated.Before(cutoff) {
 			delete(m.series, key)
-			m.used -= s.cost
-			m.budget.Release(int64(s.cost))
 		}
 	}
 	if m.overflow != nil && m.overflow.updated.Before(cutoff) {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/semaphore"
 
 	"trivet/node/module/sink"
 	"trivet/proto/trivet/row/v1/rowset"
@@ -22,9 +21,6 @@ const Name = "prometheus"
 const (
 	// DefaultMaxSeries is the default for [Settings.MaxSeries].
 	DefaultMaxSeries = 4000
-	// NodeMaxSeries limits the time series of all modules, and thus a scrape to about
-	// 10 MiB.
-	NodeMaxSeries = 40_000
 	// A series without rows for seriesTTL is removed, within sweepInterval.
 	seriesTTL, sweepInterval = time.Hour, time.Minute
 )
@@ -38,7 +34,6 @@ type Settings struct {
 // A Sink is a [sink.Sink] and a [prometheus.Collector] for the running modules.
 type Sink struct {
 	maxSeries int
-	budget    *semaphore.Weighted // of the node, in time series
 
 	mu     sync.Mutex
 	tables map[string]*table // guarded by mu; by module
@@ -48,8 +43,8 @@ type Sink struct {
 // New returns a Sink.
 func New(settings Settings) *Sink {
 	return &Sink{
-		maxSeries: cmp.Or(settings.MaxSeries, DefaultMaxSeries), budget: semaphore.NewWeighted(NodeMaxSeries),
-		tables: make(map[string]*table), owners: make(map[string]*table),
+		maxSeries: cmp.Or(settings.MaxSeries, DefaultMaxSeries),
+		tables:    make(map[string]*table), owners: make(map[string]*table),
 	}
 }
 
@@ -67,7 +62,7 @@ func (s *Sink) Open(schema sink.Schema) sink.Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range declared {
-		m, err := newMetric(schema, d, s.maxSeries/len(declared), s.budget)
+		m, err := newMetric(schema, d, s.maxSeries/len(declared))
 		if err == nil {
 			err = s.reserveNamesLocked(t, m.sampleNames())
 		}
@@ -157,15 +152,9 @@ func (t *table) Close() {
 	s := t.sink
 	isThis := func(_ string, other *table) bool { return other == t }
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	maps.DeleteFunc(s.tables, isThis)
 	maps.DeleteFunc(s.owners, isThis)
-	s.mu.Unlock()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, m := range t.metrics {
-		s.budget.Release(int64(m.used))
-	}
-	t.metrics = nil
 }
 
 func (t *table) sweepLocked(now time.Time) {

@@ -120,10 +120,6 @@ func TestOverflowAndExpiry(t *testing.T) {
 		if got := scrape(t, s, `flood_rows_total{workload="new"} 1`); strings.Count(got, "{") != 1 || s.Status()["flood"].Err != nil {
 			t.Errorf("idle series remain:\n%s", got)
 		}
-		flood.Close()
-		if !s.budget.TryAcquire(NodeMaxSeries) {
-			t.Error("the node's budget was not returned")
-		}
 	})
 }
 

@@ -30,8 +30,9 @@ CREATE TABLE state (id INTEGER PRIMARY KEY, document TEXT NOT NULL);
 CREATE TABLE blocks (
 	first INTEGER PRIMARY KEY, count INTEGER NOT NULL,
 	earliest INTEGER NOT NULL, latest INTEGER NOT NULL, written INTEGER NOT NULL,
-	checksum INTEGER NOT NULL, contents BLOB NOT NULL, data BLOB NOT NULL
+	checksum INTEGER NOT NULL, namespace TEXT NOT NULL, data BLOB NOT NULL
 );
+CREATE INDEX blocks_by_namespace ON blocks (namespace);
 COMMIT`
 
 // A database is the file of one module. It is not safe for concurrent use.
@@ -148,7 +149,8 @@ func (db *database) commit(s *state, removed, added []storedBlock) (err error) {
 	}
 	for _, b := range added {
 		numbers := []int64{int64(b.first), int64(b.count), b.earliest, b.latest, b.written, int64(b.checksum)}
-		if err := db.exec("INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", numbers, b.contents, b.data); err != nil {
+		const insert = "INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?, CAST(? AS TEXT), ?)"
+		if err := db.exec(insert, numbers, []byte(b.namespace), b.data); err != nil {
 			return err
 		}
 	}
@@ -207,17 +209,37 @@ func (db *database) readBlocks(from uint64, load *Range, visit func(storedBlock)
 		since, until := load.bounds()
 		wanted = fmt.Sprintf("latest >= %d AND earliest <= %d", since, until)
 	}
-	sql := fmt.Sprintf(`SELECT first, count, earliest, latest, written, checksum, length(data), CASE WHEN %s THEN data END, contents
-		FROM blocks WHERE first >= %d ORDER BY first`, wanted, from)
+	sql := fmt.Sprintf(selectSQL, wanted, fmt.Sprint("first >= ", from))
 	return db.withStatement(sql, func(stmt *sqlite3.Stmt) error {
-		for more := true; more && stmt.Step(); {
-			more = visit(storedBlock{
-				first: uint64(stmt.ColumnInt64(0)), count: uint64(stmt.ColumnInt64(1)),
-				earliest: stmt.ColumnInt64(2), latest: stmt.ColumnInt64(3), written: stmt.ColumnInt64(4),
-				checksum: uint32(stmt.ColumnInt64(5)), size: stmt.ColumnInt64(6), data: stmt.ColumnBlob(7, nil),
-				contents: stmt.ColumnBlob(8, nil),
-			})
-		}
+		visitBlocks(stmt, visit)
 		return nil
 	})
+}
+
+// readNamespace is like readBlocks for all blocks of one namespace. It loads no data.
+func (db *database) readNamespace(namespace string, visit func(storedBlock) bool) error {
+	return db.withStatement(fmt.Sprintf(selectSQL, "false", "namespace = ?"), func(stmt *sqlite3.Stmt) error {
+		if err := stmt.BindText(1, namespace); err != nil {
+			return err
+		}
+		visitBlocks(stmt, visit)
+		return nil
+	})
+}
+
+// selectSQL takes the condition for loading a block's data, and the one for selecting the block.
+const selectSQL = `
+SELECT first, count, earliest, latest, written, checksum, length(data), CASE WHEN %s THEN data END, namespace
+FROM blocks WHERE %s ORDER BY first`
+
+// visitBlocks visits the results of selectSQL until visit returns false.
+func visitBlocks(stmt *sqlite3.Stmt, visit func(storedBlock) bool) {
+	for more := true; more && stmt.Step(); {
+		more = visit(storedBlock{
+			first: uint64(stmt.ColumnInt64(0)), count: uint64(stmt.ColumnInt64(1)),
+			earliest: stmt.ColumnInt64(2), latest: stmt.ColumnInt64(3), written: stmt.ColumnInt64(4),
+			checksum: uint32(stmt.ColumnInt64(5)), size: stmt.ColumnInt64(6), data: stmt.ColumnBlob(7, nil),
+			namespace: stmt.ColumnText(8),
+		})
+	}
 }

@@ -6,12 +6,11 @@
 // with the schema versions and the gaps. Readers copy a few blocks at a time and
 // hold no lock while they process them.
 //
-// # Fairness
+// # Eviction
 //
-// Within each block, the rows are grouped by namespace, and the block lists those groups.
-// While the store is too large, the namespace that holds the most loses its oldest groups.
-// What each namespace holds is added up from the lists only then, so it costs a store with
-// room nothing and needs no saving.
+// While the store is too large, the namespace that holds the most loses its oldest blocks.
+// One busy pod would otherwise erase the past of all others within the hour. Namespaces with
+// few rows share their blocks, and those blocks count as one more namespace.
 //
 // # Row IDs
 //

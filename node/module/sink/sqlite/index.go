@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/google/uuid"
@@ -28,6 +29,8 @@ type Position struct {
 type index struct {
 	Position
 	Versions []version `json:"versions"` // oldest first
+	// Bytes is the space that the blocks of each namespace take. It is replaced, never modified.
+	Bytes map[string]int64 `json:"bytes"`
 }
 
 // A version gives the columns of the rows from First to the next version.
@@ -50,15 +53,23 @@ func (x *index) add(b rowset.Block) (first uint64) {
 	return first
 }
 
-// count updates the numbers of rows for a replacement of blocks.
+// count updates the numbers of rows and bytes for a replacement of blocks.
 func (x *index) count(removed, added []storedBlock) {
+	bytes := make(map[string]int64, len(x.Bytes))
+	maps.Copy(bytes, x.Bytes)
+	x.Bytes = bytes
 	for _, b := range added {
+		bytes[b.namespace] += b.size + blockOverhead
 		x.Rows += b.count
 		if b.first >= x.Exported {
 			x.Unexported += b.count
 		}
 	}
 	for _, b := range removed {
+		bytes[b.namespace] -= b.size + blockOverhead
+		if bytes[b.namespace] <= 0 {
+			delete(bytes, b.namespace)
+		}
 		x.Rows -= min(b.count, x.Rows) // b may be damaged
 		if b.first >= x.Exported {
 			x.Unexported -= min(b.count, x.Unexported)

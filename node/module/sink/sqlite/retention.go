@@ -1,7 +1,6 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -14,8 +13,6 @@ const (
 	expiryInterval = 30 * time.Second
 	// trimBytes limits the data that one transaction deletes, to keep it short.
 	trimBytes = 1 << 20
-	// maxVictims does the same for the blocks that an eviction may have to compress again.
-	maxVictims = 64
 )
 
 // pruneLoop enforces the limits until ctx is done.
@@ -38,7 +35,7 @@ func (s *Store) pruneLoop(ctx context.Context) {
 }
 
 // evict deletes rows while the store is too large: the oldest that the largest namespace has in
-// its largest table. A namespace within an equal share of the limit therefore never loses rows.
+// its largest table.
 func (s *Store) evict(ctx context.Context) {
 	for tables := s.allTables(); ctx.Err() == nil; {
 		excess := -s.opts.Bytes
@@ -49,7 +46,7 @@ func (s *Store) evict(ctx context.Context) {
 		if excess <= 0 {
 			return
 		}
-		namespace, t, held := findLargest(ctx, tables)
+		namespace, t, held := findLargest(tables)
 		if t == nil {
 			return
 		}
@@ -63,143 +60,49 @@ func (s *Store) evict(ctx context.Context) {
 
 // findLargest returns the namespace that holds the most bytes, the table that has most of them,
 // and their number there. The table is nil if there are no rows.
-func findLargest(ctx context.Context, tables []*table) (namespace string, largest *table, held int64) {
-	totals, usages := make(map[string]int64), make([]map[string]holding, len(tables))
+func findLargest(tables []*table) (namespace string, largest *table, held int64) {
+	totals, indexes := make(map[string]int64), make([]index, len(tables))
 	for i, t := range tables {
-		usages[i] = t.measure(ctx)
-		for name, h := range usages[i] {
-			totals[name] += h.bytes
+		indexes[i], _ = t.snapshot()
+		for name, bytes := range indexes[i].Bytes {
+			totals[name] += bytes
 			if totals[name] > totals[namespace] {
 				namespace = name
 			}
 		}
 	}
 	for i, t := range tables {
-		if bytes := usages[i][namespace].bytes; bytes > held {
+		if bytes := indexes[i].Bytes[namespace]; bytes > held {
 			largest, held = t, bytes
 		}
 	}
 	return namespace, largest, held
 }
 
-// A usage adds up the blocks of a table before the row ID end, by namespace.
-type usage struct {
-	end      uint64
-	holdings map[string]holding
-}
-
-// A holding is what one namespace has in a table. None of it precedes the row ID from.
-type holding struct {
-	bytes int64
-	from  uint64
-}
-
-// add adds b if sign is 1, and subtracts it if sign is -1.
-func (u *usage) add(b storedBlock, sign int64) {
-	if b.first >= u.end {
-		return
-	}
-	if u.holdings == nil {
-		u.holdings = make(map[string]holding)
-	}
-	for _, s := range b.divideSize() {
-		h := cmp.Or(u.holdings[s.namespace], holding{from: b.first})
-		h.bytes += sign * int64(s.size)
-		if h.bytes > 0 {
-			u.holdings[s.namespace] = h
-		} else {
-			delete(u.holdings, s.namespace)
-		}
-	}
-}
-
-func (u *usage) apply(e edit) {
-	for _, b := range e.added {
-		u.add(b, 1)
-	}
-	for _, b := range e.removed {
-		u.add(b, -1)
-	}
-}
-
-// measure returns what each namespace has in t, as far as t can be read.
-func (t *table) measure(ctx context.Context) (holdings map[string]holding) {
-	for more := true; more && ctx.Err() == nil; {
-		t.io.Lock()
-		blocks := 0
-		err := t.access(func() error {
-			return t.db.readBlocks(t.usage.end, nil, func(b storedBlock) bool {
-				t.usage.end = max(b.first+1, min(b.first+b.count, t.index.Next)) // b.count is not verified
-				t.usage.add(b, 1)
-				blocks++
-				return blocks < pageBlocks
-			})
-		})
-		holdings, more = maps.Clone(t.usage.holdings), err == nil && blocks == pageBlocks
-		t.io.Unlock()
-	}
-	return holdings
-}
-
-// evict deletes about the given number of bytes of a namespace's oldest rows, or fewer if they
-// are far apart. Repeated calls delete them all.
+// evict deletes a namespace's oldest blocks: at least one, and about the given number of bytes.
 func (t *table) evict(namespace string, bytes int64) error {
 	t.io.Lock()
 	defer t.io.Unlock()
 	return t.access(func() error {
 		var victims []storedBlock
-		visited, next := 0, t.usage.holdings[namespace].from
-		err := t.db.readBlocks(next, nil, func(b storedBlock) bool {
-			shares := b.divideSize()
-			if i := indexShare(shares, namespace); i >= 0 {
-				victims, bytes = append(victims, b), bytes-int64(shares[i].size)
-			}
-			visited, next = visited+1, b.first+1
-			enough := len(victims) == maxVictims || (len(victims) > 0 && bytes <= 0)
-			return !enough && visited < pageBlocks
+		var lost history
+		left := bytes
+		err := t.db.readNamespace(namespace, func(b storedBlock) bool {
+			victims, left = append(victims, b), left-b.size-blockOverhead
+			lost.add(b.gap(CauseEvicted))
+			return left > 0 && len(victims) < pageBlocks
 		})
-		if err == nil && len(victims) > 0 {
-			err = t.deleteShares(victims, namespace)
-		}
 		if err != nil {
 			return err
 		}
-		if h, ok := t.usage.holdings[namespace]; ok && visited > 0 {
-			t.usage.holdings[namespace] = holding{h.bytes, next}
-		} else {
-			delete(t.usage.holdings, namespace)
+		x := t.index
+		if len(victims) == 0 {
+			// The blocks have just expired, or a damaged one has falsified the sum.
+			x.Bytes = maps.Clone(x.Bytes)
+			delete(x.Bytes, namespace)
 		}
-		return nil
+		return t.commit(x, edit{removed: victims, gaps: lost.Gaps})
 	})
-}
-
-func indexShare(shares []share, namespace string) int {
-	return slices.IndexFunc(shares, func(s share) bool { return s.namespace == namespace })
-}
-
-// deleteShares deletes the rows of a namespace from blocks that have some. t.io must be held.
-func (t *table) deleteShares(blocks []storedBlock, namespace string) error {
-	e := edit{removed: blocks}
-	var lost history
-	for _, b := range blocks {
-		shares := b.shares()
-		i, gap := indexShare(shares, namespace), b.gap(CauseEvicted)
-		gap.Rows, gap.Scoped, gap.Namespace = shares[i].rows, true, namespace
-		if len(shares) > 1 {
-			whole, err := t.db.readBlock(b.first)
-			if err != nil {
-				return err
-			}
-			remains, err := t.store.codec.cut(whole, i)
-			if err != nil {
-				gap = t.noteDamage(b, err)
-			}
-			e.added = append(e.added, remains...)
-		}
-		lost.add(gap)
-	}
-	e.gaps = lost.Gaps
-	return t.commit(t.index, e)
 }
 
 // expiry returns a function that reports whether rows of a given write time have expired.

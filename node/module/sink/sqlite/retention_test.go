@@ -42,7 +42,7 @@ func (f fixture) podRows(module string) map[string][]podRow {
 }
 
 func TestFloodEvictsOnlyItsNamespace(t *testing.T) {
-	// A small flood shares its blocks with the others, and a large one has its own.
+	// Both floods are large enough for blocks of their own.
 	for _, perBlock := range []int{40, 400} {
 		synctest.Test(t, func(t *testing.T) {
 			const limit, rounds = 512 << 10, 100
@@ -99,44 +99,24 @@ func TestNamespacesAreWeighedAcrossTables(t *testing.T) {
 	})
 }
 
-// The reader holds a copy of a block that an eviction then divides.
-func TestScanDuringEviction(t *testing.T) {
-	f := openFixture(t, t.TempDir(), Options{})
-	const padding = 15 << 10
-	var want, got []uint64
-	for n := range uint64(2 * pageBytes / (3 * padding)) {
-		f.write("m", podBlock(padding, n, "shop", "flood", "bank"))
-		want = append(want, n)
-	}
-	table := f.table("m")
-	check(t, f.Scan(t.Context(), "m", Range{}, func(_ uint64, b rowset.Block) error {
-		for row := range b.Rows() {
-			if string(row[3].Bytes) == "bank" {
-				got = append(got, row[1].Number)
-			}
+// Rows that share a block leave a gap for all namespaces.
+func TestQuietNamespacesAreEvictedTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const rounds = 100
+		f := openFixture(t, t.TempDir(), Options{Bytes: 128 << 10})
+		for n := range uint64(rounds) {
+			f.write("m", podBlock(1<<10, n, "shop", "bank"))
+			synctest.Wait()
 		}
-		table.measure(t.Context())
-		return table.evict("flood", trimBytes)
-	}))
-	if !slices.Equal(got, want) || len(f.podRows("m")["flood"]) > 0 {
-		t.Errorf("the rows of bank are %v, want %v", got, want)
-	}
-}
-
-func TestStalledWriterDropsOnlyTheFloodingNamespace(t *testing.T) {
-	f := openFixture(t, t.TempDir(), Options{})
-	table := f.Open(sink.Schema{Module: "m", Columns: podColumns})
-	b := podBlock(1<<10, 0, append(slices.Repeat([]string{"flood"}, 99), "shop")...)
-	stalled := f.table("m")
-	stalled.io.Lock()
-	defer stalled.io.Unlock()
-	for range 2 * queueBytes / len(b.Data) {
-		table.Append(b)
-	}
-	stalled.update(func() { stalled.queue.Drain() }) // writing would only slow the test
-	if gap := f.wantGap("m", CauseQueue, f.Status()["m"].Dropped); gap.Namespace != "flood" || gap.Rows%99 != 0 {
-		t.Errorf("gap = %+v, want only rows of the flood", gap)
-	}
+		rows := f.podRows("m")
+		oldest := rows["shop"][0].n
+		if len(rows["shop"]) != rounds-int(oldest) || len(rows["bank"]) != len(rows["shop"]) {
+			t.Errorf("shop has %d rows and bank %d, want all from round %d on", len(rows["shop"]), len(rows["bank"]), oldest)
+		}
+		if gap := f.wantGap("m", CauseEvicted, 2*oldest); gap.Scoped {
+			t.Errorf("gap = %+v, want one for all namespaces", gap)
+		}
+	})
 }
 
 func TestScopedGapsAreBounded(t *testing.T) {

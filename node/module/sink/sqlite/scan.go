@@ -104,14 +104,13 @@ func (t *table) read(ctx context.Context, from, to uint64, r Range, visit func(f
 		// On a full disk, expired blocks cannot be deleted.
 		hasExpired := t.expiry()
 		for _, b := range page {
-			from = max(from, b.first) + 1 // b.count is not verified yet
+			from = max(from, b.first) + 1 // b.count may be damaged
 			if b.data == nil || b.first >= to || hasExpired(b.written) {
 				continue
 			}
 			if data, err = t.store.codec.unpack(b, data); err != nil {
 				err = t.deleteDamaged(b, err)
 			} else {
-				from = b.first + b.count // an eviction may divide the block meanwhile
 				err = visit(b.first, rowset.Block{Columns: x.columnsAt(b.first), Len: int(b.count), Data: data})
 			}
 			if err != nil {
@@ -145,13 +144,8 @@ func (t *table) deleteDamaged(b storedBlock, cause error) error {
 		if err != nil || current.first != b.first { // another reader was faster
 			return err
 		}
-		return t.commit(t.index, edit{removed: []storedBlock{b}, gaps: []Gap{t.noteDamage(b, cause)}})
+		t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
+		t.update(func() { t.damagedAt = time.Now() })
+		return t.commit(t.index, edit{removed: []storedBlock{b}, gaps: []Gap{b.gap(CauseDamaged)}})
 	})
-}
-
-// noteDamage reports an unreadable block, and returns the gap that its deletion leaves.
-func (t *table) noteDamage(b storedBlock, cause error) Gap {
-	t.logger.Error("deleting damaged block", "path", t.path, "rows", b.count, "err", cause)
-	t.update(func() { t.damagedAt = time.Now() })
-	return b.gap(CauseDamaged)
 }

@@ -41,10 +41,9 @@ type table struct {
 
 	// io is held during disk access, and is acquired before mu.
 	io       sync.Mutex
-	db       *database     // guarded by io; opened on demand
-	closed   bool          // guarded by io
-	usage    usage         // guarded by io
-	splitter sink.Splitter // guarded by io
+	db       *database // guarded by io; opened on demand
+	closed   bool      // guarded by io
+	splitter splitter  // guarded by io
 
 	mu        sync.Mutex
 	index     index          // written under both locks, read under either
@@ -105,14 +104,10 @@ func (t *table) Append(b rowset.Block) {
 		if t.stats.Pending == 0 {
 			t.queuedAt = time.Now()
 		}
-		t.stats.Pending += uint64(b.Len)
-		if !t.queue.Put(b) {
-			for _, p := range new(sink.Splitter).Split(b, time.Now()) {
-				if !t.queue.PutPart(p) {
-					t.stats.Pending -= uint64(p.Len)
-					t.dropLocked(p, CauseQueue)
-				}
-			}
+		if t.queue.Put(b) {
+			t.stats.Pending += uint64(b.Len)
+		} else {
+			t.dropLocked(b, CauseQueue)
 		}
 		if t.queue.Size() >= writeBytes {
 			signal(t.urgent)
@@ -123,12 +118,15 @@ func (t *table) Append(b rowset.Block) {
 // Close implements [sink.Table].
 func (t *table) Close() { t.update(func() { signal(t.urgent) }) }
 
-func (t *table) dropLocked(p sink.Part, cause Cause) {
-	t.stats.Dropped += uint64(p.Len)
-	t.history.add(Gap{
-		Cause: cause, From: time.Unix(0, p.Earliest), To: time.Unix(0, p.Latest), Rows: uint64(p.Len),
-		Scoped: true, Namespace: p.Namespace,
-	})
+// dropLocked counts the rows of b as lost, and records a gap for each of their namespaces.
+func (t *table) dropLocked(b rowset.Block, cause Cause) {
+	t.stats.Dropped += uint64(b.Len)
+	for _, p := range new(splitter).split(b, time.Now()) {
+		t.history.add(Gap{
+			Cause: cause, From: time.Unix(0, p.earliest), To: time.Unix(0, p.latest), Rows: uint64(p.Len),
+			Scoped: true, Namespace: p.namespace,
+		})
+	}
 }
 
 func (t *table) status() sink.Status {
@@ -188,9 +186,7 @@ func (t *table) flush() {
 	for _, b := range blocks {
 		t.stats.Pending -= uint64(b.Len)
 		if err != nil {
-			for _, p := range t.splitter.Split(b, now) {
-				t.dropLocked(p, CauseWrite)
-			}
+			t.dropLocked(b, CauseWrite)
 		} else {
 			t.stats.Written += uint64(b.Len)
 		}
@@ -211,7 +207,10 @@ func (t *table) insert(blocks []rowset.Block) error {
 	var packed []storedBlock
 	for _, b := range blocks {
 		first := x.add(b)
-		packed = t.store.codec.packParts(packed, t.splitter.Split(b, now), first, now)
+		for _, parts := range groupParts(t.splitter.split(b, now)) {
+			stored := t.store.codec.pack(parts, first, now)
+			packed, first = append(packed, stored), first+stored.count
+		}
 	}
 	return t.commit(x, edit{added: packed})
 }
@@ -234,7 +233,6 @@ func (t *table) commit(x index, e edit) error {
 	if err := t.db.commit(&s, e.removed, e.added); err != nil {
 		return err
 	}
-	t.usage.apply(e)
 	size, _ := t.db.size() // the next commit corrects a failure
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -327,11 +325,10 @@ func (t *table) discard(cause Cause) (rows uint64, err error) {
 	if err := removeDatabase(t.path); err != nil {
 		return 0, err
 	}
-	t.usage = usage{}
 	t.update(func() {
 		now := time.Now()
 		rows, t.size = t.index.Rows, 0
-		t.index.Rows, t.index.Unexported = 0, 0
+		t.index.Rows, t.index.Unexported, t.index.Bytes = 0, 0, nil
 		t.index.trim(t.index.Next)
 		t.history.Gaps = []Gap{{Cause: cause, From: now.Add(-t.store.opts.Age), To: now, Rows: rows}}
 	})

@@ -37,20 +37,18 @@ const (
 // server's relay. The operator and debug roles read all rows.
 //
 // A caller with the client role is an observer. It gets the rows of the workloads on
-// which it has the verb observe, from the modules and columns that are observable. It
-// gets no count that includes other rows, and its row IDs are in no order.
+// which it has the verb observe, from the modules and columns that are observable.
 type RowsClient interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
 	// unknown module, with INVALID_ARGUMENT for a bad condition or column, and with
-	// RESOURCE_EXHAUSTED if 32 watches are active.
+	// RESOURCE_EXHAUSTED if 128 watches are active.
 	Watch(ctx context.Context, in *v1.WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.WatchResponse], error)
 	// Describe lists the modules that the node runs or stores.
 	Describe(ctx context.Context, in *v1.DescribeRequest, opts ...grpc.CallOption) (*v1.DescribeResponse, error)
 	// Scan streams a module's stored rows, oldest first. It fails with NOT_FOUND for an
-	// unknown module, with INVALID_ARGUMENT for a bad condition or column, with
-	// RESOURCE_EXHAUSTED if 32 scans are active, and with DEADLINE_EXCEEDED after 10
-	// minutes.
+	// unknown module, with INVALID_ARGUMENT for a bad condition or column, and with
+	// DEADLINE_EXCEEDED after 10 minutes.
 	Scan(ctx context.Context, in *v1.ScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[v1.ScanResponse], error)
 	// Status returns a module's state and counters. An unknown module is reported as
 	// not running, with zero counters. Observers may not call it.
@@ -143,20 +141,18 @@ func (c *rowsClient) Purge(ctx context.Context, in *v1.PurgeRequest, opts ...grp
 // server's relay. The operator and debug roles read all rows.
 //
 // A caller with the client role is an observer. It gets the rows of the workloads on
-// which it has the verb observe, from the modules and columns that are observable. It
-// gets no count that includes other rows, and its row IDs are in no order.
+// which it has the verb observe, from the modules and columns that are observable.
 type RowsServer interface {
 	// Watch streams a module's rows as they are produced. The first response is
 	// immediate and reports the module's state. Watch fails with NOT_FOUND for an
 	// unknown module, with INVALID_ARGUMENT for a bad condition or column, and with
-	// RESOURCE_EXHAUSTED if 32 watches are active.
+	// RESOURCE_EXHAUSTED if 128 watches are active.
 	Watch(*v1.WatchRequest, grpc.ServerStreamingServer[v1.WatchResponse]) error
 	// Describe lists the modules that the node runs or stores.
 	Describe(context.Context, *v1.DescribeRequest) (*v1.DescribeResponse, error)
 	// Scan streams a module's stored rows, oldest first. It fails with NOT_FOUND for an
-	// unknown module, with INVALID_ARGUMENT for a bad condition or column, with
-	// RESOURCE_EXHAUSTED if 32 scans are active, and with DEADLINE_EXCEEDED after 10
-	// minutes.
+	// unknown module, with INVALID_ARGUMENT for a bad condition or column, and with
+	// DEADLINE_EXCEEDED after 10 minutes.
 	Scan(*v1.ScanRequest, grpc.ServerStreamingServer[v1.ScanResponse]) error
 	// Status returns a module's state and counters. An unknown module is reported as
 	// not running, with zero counters. Observers may not call it.

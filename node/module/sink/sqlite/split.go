@@ -1,4 +1,4 @@
-package sink
+package sqlite
 
 import (
 	"math"
@@ -8,18 +8,18 @@ import (
 	"trivet/proto/trivet/row/v1/rowset"
 )
 
-// A Part holds the rows that one namespace has in a block.
-type Part struct {
+// A part holds the rows that one namespace has in a block.
+type part struct {
 	rowset.Block
-	// Namespace is empty for the rows outside pods.
-	Namespace string
-	// Earliest and Latest bound the time column, in Unix nanoseconds.
-	Earliest, Latest int64
+	// namespace is empty for the rows outside pods.
+	namespace string
+	// earliest and latest bound the time column, in Unix nanoseconds.
+	earliest, latest int64
 }
 
-// A Splitter groups rows by namespace. The zero value is ready to use. It is not safe for
+// A splitter groups rows by namespace. The zero value is ready to use. It is not safe for
 // concurrent use.
-type Splitter struct {
+type splitter struct {
 	runs []run
 	data []byte
 }
@@ -27,24 +27,24 @@ type Splitter struct {
 // A run is size bytes of consecutive rows that belong to one part.
 type run struct{ part, size int }
 
-// Split returns the parts of a valid block, in the order of their first rows. Their data is
-// valid until b changes or Split is called again. now stands for a NULL time.
-func (s *Splitter) Split(b rowset.Block, now time.Time) (parts []Part) {
+// split returns the parts of a valid block, in the order of their first rows. Their data is
+// valid until b changes or split is called again. now stands for a NULL time.
+func (s *splitter) split(b rowset.Block, now time.Time) (parts []part) {
 	column, places := b.Columns.Index(rowset.ColumnNamespace), make(map[string]int)
 	var sizes []int
-	var p *Part
+	var p *part
 	s.runs = s.runs[:0]
 	for row, encoded := range b.Select(0, column) {
 		var namespace []byte
 		if column >= 0 {
 			namespace = row[column].Bytes
 		}
-		if p == nil || p.Namespace != string(namespace) {
+		if p == nil || p.namespace != string(namespace) {
 			i, known := places[string(namespace)]
 			if !known {
 				i, sizes = len(parts), append(sizes, 0)
-				parts = append(parts, Part{rowset.Block{Columns: b.Columns}, string(namespace), math.MaxInt64, math.MinInt64})
-				places[parts[i].Namespace] = i
+				parts = append(parts, part{rowset.Block{Columns: b.Columns}, string(namespace), math.MaxInt64, math.MinInt64})
+				places[parts[i].namespace] = i
 			}
 			p, s.runs = &parts[i], append(s.runs, run{part: i})
 		}
@@ -52,7 +52,7 @@ func (s *Splitter) Split(b rowset.Block, now time.Time) (parts []Part) {
 		if !row[0].Valid {
 			at = now.UnixNano()
 		}
-		p.Len, p.Earliest, p.Latest = p.Len+1, min(p.Earliest, at), max(p.Latest, at)
+		p.Len, p.earliest, p.latest = p.Len+1, min(p.earliest, at), max(p.latest, at)
 		s.runs[len(s.runs)-1].size += len(encoded)
 	}
 	if len(parts) == 1 {
