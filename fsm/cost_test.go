@@ -153,21 +153,22 @@ func TestFilterComparisonsAreBounded(t *testing.T) {
 }
 
 func TestReportedPortsAreBounded(t *testing.T) {
+	const perReport = 1024
 	fx := newFixture(t, Options{})
 	report := func(node, first int) *commandv1.Result {
-		pod := &commandv1.Pod{Name: "web", Containers: []*commandv1.Container{{Name: "app", Ports: manyPorts(first, maxEntries)}}}
+		pod := &commandv1.Pod{Name: "web", Containers: []*commandv1.Container{{Name: "app", Ports: manyPorts(first, perReport)}}}
 		return fx.applyOne(&commandv1.Command{Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{
 			Node: fmt.Sprint("n", node), Workloads: []*commandv1.WorkloadReport{{Namespace: "default", Name: "web", Pods: []*commandv1.Pod{pod}}},
 		}}})
 	}
 	const nodes = 8
 	for node := range nodes {
-		report(node, 1+node*maxEntries)
+		report(node, 1+node*perReport)
 	}
 	if res := report(nodes, 1); res.GetCode() != commandv1.Code_CODE_OK {
 		t.Errorf("a report of known ports: %v", res)
 	}
-	if res := report(nodes, 1+nodes*maxEntries); res.GetReason() != ReasonTooLarge {
+	if res := report(nodes, 1+nodes*perReport); res.GetReason() != ReasonTooLarge {
 		t.Errorf("a report of further ports: %v, want %s", res, ReasonTooLarge)
 	}
 }

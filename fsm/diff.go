@@ -17,21 +17,9 @@ func Diff(from, to *Root) []Event {
 		to = newRoot()
 	}
 	d := differ{revision: to.revision}
-	diffTable(&d, &from.sessions, &to.sessions)
-	diffTable(&d, &from.intercepts, &to.intercepts)
-	diffTable(&d, &from.nodes, &to.nodes)
-	diffTable(&d, &from.workloads, &to.workloads)
-	diffTable(&d, &from.identities, &to.identities)
-	diffTable(&d, &from.tokens, &to.tokens)
-	diffTable(&d, &from.configs, &to.configs)
-	diffTable(&d, &from.servers, &to.servers)
-	diffTable(&d, &from.keys, &to.keys)
-	diffTable(&d, &from.policies, &to.policies)
-	diffTable(&d, &from.bundles, &to.bundles)
-	diffTable(&d, &from.modules, &to.modules)
-	diffTable(&d, &from.instances, &to.instances)
-	diffTable(&d, &from.rollouts, &to.rollouts)
-	diffTable(&d, &from.preflights, &to.preflights)
+	for t := range to.allTables {
+		t.diff(&d, from.findTable(t.id()))
+	}
 	d.meta(from.meta, to.meta)
 	return d.events
 }
@@ -41,9 +29,13 @@ type differ struct {
 	events   []Event
 }
 
-func diffTable[R any](d *differ, from, to *table[R]) {
-	if from.rows == to.rows {
+func (t *table[R]) diff(d *differ, earlier anyTable) {
+	if t.kind.silent {
 		return
+	}
+	from, to := earlier.(*table[R]), t
+	if from.rows == to.rows {
+		return // unchanged tables share their trees
 	}
 	a, b := from.rows.Iter(), to.rows.Iter()
 	moreA, moreB := a.First(), b.First()

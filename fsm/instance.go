@@ -22,7 +22,7 @@ const healthyPeriod = 60 * 1e9
 // assignInstances records assignments before they are sent, so that a result can
 // never arrive ahead of its assignment.
 func (t *tx) assignInstances(op *commandv1.AssignInstances) *commandv1.Result {
-	if res := firstRejection(t.leaderOnly("assign modules"), t.checkSize("assignment", op, maxCommandBytes)); res != nil {
+	if res := t.leaderOnly("assign modules"); res != nil {
 		return res
 	}
 	m, ok := t.work.modules.get(op.GetModule())
@@ -144,7 +144,7 @@ func (t *tx) countAttempts(row *commandv1.InstanceRow) uint32 {
 }
 
 func (t *tx) resetInstances(op *commandv1.ResetInstances) *commandv1.Result {
-	if res := firstRejection(t.operatorOnly("module instances"), t.checkSize("reset", op, maxCommandBytes)); res != nil {
+	if res := t.operatorOnly("module instances"); res != nil {
 		return res
 	}
 	for _, item := range op.GetItems() {

@@ -85,7 +85,7 @@ func (t *tx) removeNode(op *commandv1.RemoveNode) *commandv1.Result {
 }
 
 func (t *tx) setNodePresence(op *commandv1.SetNodePresence) *commandv1.Result {
-	if res := firstRejection(t.leaderOnly("set node presence"), t.checkSize("node presence", op, maxCommandBytes)); res != nil {
+	if res := t.leaderOnly("set node presence"); res != nil {
 		return res
 	}
 	for _, name := range op.GetPresent() {

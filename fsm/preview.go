@@ -34,7 +34,10 @@ func (r *Root) Preview(cmd *commandv1.Command, now int64) (Preview, error) {
 	cmd = proto.CloneOf(cmd)
 	cmd.Time, cmd.StampedId = now, cmp.Or(cmd.GetStampedId(), previewID)
 	work := *r
-	work.tables, work.meta, work.bounds = r.tables.fork(), edit(r.meta), defaultBounds
+	for each := range work.allTables {
+		each.fork()
+	}
+	work.meta, work.bounds = edit(r.meta), defaultBounds
 	work.revision++
 	work.meta.Time = max(work.meta.GetTime(), now)
 	t := &tx{work: &work, enc: previewEncoders.Get().(*encoder), cmd: cmd}

@@ -146,46 +146,15 @@ func newLoader(h *commandv1.SnapshotHeader, maxVersion uint32) (*loader, error) 
 func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {
 	l.records++
 	var err error
-	switch Table(rec.GetTable()) {
-	case TableSessions:
-		err = loadRow(l, &l.root.sessions, rec)
-	case TableIntercepts:
-		err = loadRow(l, &l.root.intercepts, rec)
-	case TableNodes:
-		err = loadRow(l, &l.root.nodes, rec)
-	case TableWorkloads:
-		err = loadRow(l, &l.root.workloads, rec)
-	case TableIdentities:
-		err = loadRow(l, &l.root.identities, rec)
-	case TableTokens:
-		err = loadRow(l, &l.root.tokens, rec)
-	case TableConfig:
-		err = loadRow(l, &l.root.configs, rec)
-	case TableServers:
-		err = loadRow(l, &l.root.servers, rec)
-	case TableKeys:
-		err = loadRow(l, &l.root.keys, rec)
-	case TablePolicies:
-		err = loadRow(l, &l.root.policies, rec)
-	case TableAudit:
-		err = loadRow(l, &l.root.audit, rec)
-	case TableBundles:
-		err = loadRow(l, &l.root.bundles, rec)
-	case TableModules:
-		err = loadRow(l, &l.root.modules, rec)
-	case TableInstances:
-		err = loadRow(l, &l.root.instances, rec)
-	case TableRollouts:
-		err = loadRow(l, &l.root.rollouts, rec)
-	case TablePreflights:
-		err = loadRow(l, &l.root.preflights, rec)
-	case TableDedupe:
+	switch t := l.root.findTable(Table(rec.GetTable())); {
+	case t == nil && rec.GetOptional():
+		// A newer program marks the tables that an older one may skip.
+	case t == nil:
+		return fmt.Errorf("table %d is unknown to this program", rec.GetTable())
+	case t.id() == TableDedupe:
 		err = l.loadWriter(rec)
 	default:
-		// A newer program marks the tables that an older one may skip.
-		if !rec.GetOptional() {
-			return fmt.Errorf("table %d is unknown to this program", rec.GetTable())
-		}
+		err = t.load(l, rec)
 	}
 	if err != nil {
 		return fmt.Errorf("record %d, %v: %w", l.records, Table(rec.GetTable()), err)
@@ -193,9 +162,9 @@ func (l *loader) loadRecord(rec *commandv1.SnapshotRecord) error {
 	return nil
 }
 
-func loadRow[R protoRow](l *loader, t *table[R], rec *commandv1.SnapshotRecord) error {
+func (t *table[R]) load(l *loader, rec *commandv1.SnapshotRecord) error {
 	row := t.kind.newRow()
-	if err := proto.Unmarshal(rec.GetRow(), row); err != nil {
+	if err := proto.Unmarshal(rec.GetRow(), any(row).(proto.Message)); err != nil {
 		return fmt.Errorf("decode row: %w", err)
 	}
 	key := t.kind.key(row)

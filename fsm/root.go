@@ -173,43 +173,11 @@ func (r *Root) Servers(yield func(*commandv1.ServerRow) bool) { r.servers.all(yi
 
 // Len returns the number of rows in a table. For TableDedupe it counts writers.
 func (r *Root) Len(t Table) int {
-	switch t {
-	case TableSessions:
-		return r.sessions.rows.Len()
-	case TableIntercepts:
-		return r.intercepts.rows.Len()
-	case TableNodes:
-		return r.nodes.rows.Len()
-	case TableWorkloads:
-		return r.workloads.rows.Len()
-	case TableIdentities:
-		return r.identities.rows.Len()
-	case TableTokens:
-		return r.tokens.rows.Len()
-	case TableDedupe:
-		return r.writers.rows.Len()
-	case TableConfig:
-		return r.configs.rows.Len()
-	case TableServers:
-		return r.servers.rows.Len()
-	case TableMeta:
+	if t == TableMeta {
 		return 1
-	case TableKeys:
-		return r.keys.rows.Len()
-	case TablePolicies:
-		return r.policies.rows.Len()
-	case TableAudit:
-		return r.audit.rows.Len()
-	case TableBundles:
-		return r.bundles.rows.Len()
-	case TableModules:
-		return r.modules.rows.Len()
-	case TableInstances:
-		return r.instances.rows.Len()
-	case TableRollouts:
-		return r.rollouts.rows.Len()
-	case TablePreflights:
-		return r.preflights.rows.Len()
+	}
+	if found := r.findTable(t); found != nil {
+		return found.len()
 	}
 	return 0
 }

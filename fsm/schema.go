@@ -74,27 +74,41 @@ func (t *tables) publish(prev *tables) tables {
 	}
 }
 
-// fork returns working tables whose changes do not affect the published tables t.
-func (t tables) fork() tables {
-	t.sessions.fork()
-	t.intercepts.fork()
-	t.nodes.fork()
-	t.workloads.fork()
-	t.identities.fork()
-	t.tokens.fork()
-	t.configs.fork()
-	t.servers.fork()
-	t.writers.fork()
-	t.results.fork()
-	t.keys.fork()
-	t.policies.fork()
-	t.audit.fork()
-	t.bundles.fork()
-	t.modules.fork()
-	t.instances.fork()
-	t.rollouts.fork()
-	t.preflights.fork()
-	return t
+// An anyTable is a table of any kind of row.
+type anyTable interface {
+	id() Table
+	len() int
+	fork()
+	verify(*verifier)
+	// write and load handle only rows that are messages.
+	write(*frameWriter)
+	load(*loader, *commandv1.SnapshotRecord) error
+	// diff takes the same table of an earlier state.
+	diff(d *differ, from anyTable)
+}
+
+// allTables yields the tables in the order of snapshots and of [Diff].
+func (t *tables) allTables(yield func(anyTable) bool) {
+	for _, each := range [...]anyTable{
+		&t.sessions, &t.intercepts, &t.nodes, &t.workloads, &t.identities, &t.tokens, &t.configs, &t.servers,
+		&t.writers, &t.results, &t.keys, &t.policies,
+		&t.audit,
+		&t.bundles, &t.modules, &t.instances, &t.rollouts, &t.preflights,
+	} {
+		if !yield(each) {
+			return
+		}
+	}
+}
+
+// findTable returns the first table with an ID, or nil.
+func (t *tables) findTable(id Table) anyTable {
+	for each := range t.allTables {
+		if each.id() == id {
+			return each
+		}
+	}
+	return nil
 }
 
 // protoRow is a row stored as a protobuf message.

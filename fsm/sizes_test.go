@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"unsafe"
@@ -12,13 +11,7 @@ import (
 // TestInputSizeLimits exceeds one limit at a time.
 func TestInputSizeLimits(t *testing.T) {
 	t.Parallel()
-	name, line := strings.Repeat("x", maxText+1), strings.Repeat("x", maxLine+1)
-	many := make([]string, maxEntries+1)
-	counts := map[string]int32{}
-	for i := range many {
-		many[i] = "80"
-		counts[fmt.Sprint(i)] = 1
-	}
+	name, huge := strings.Repeat("x", maxText+1), strings.Repeat("x", maxReviewBytes)
 	client := func(change func(*commandv1.ClientInfo)) *commandv1.Command {
 		c := cmdArriveClient("new")
 		change(c.GetArriveClient().GetInfo())
@@ -34,51 +27,24 @@ func TestInputSizeLimits(t *testing.T) {
 		change(spec)
 		return cmdCreate("alice", spec)
 	}
-	report := func(change func(*commandv1.WorkloadReport)) *commandv1.Command {
-		w := &commandv1.WorkloadReport{Namespace: "default", Name: "web", Pods: []*commandv1.Pod{{Name: "p", Containers: []*commandv1.Container{{Name: "app"}}}}}
-		change(w)
-		return &commandv1.Command{Op: &commandv1.Command_ReportWorkloads{ReportWorkloads: &commandv1.ReportWorkloads{
-			Node: "n1", Workloads: []*commandv1.WorkloadReport{w},
-		}}}
-	}
 	review := func(change func(*commandv1.Review)) *commandv1.Command {
 		c := cmdReview("agent:w1", "alice:one", 1)
 		change(c.GetReviewIntercept().GetReview())
 		return c
 	}
 	for want, c := range map[string]*commandv1.Command{
-		"name of 513 bytes":              client(func(i *commandv1.ClientInfo) { i.Name = name }),
-		"client information: product is": client(func(i *commandv1.ClientInfo) { i.Product = line }),
-		"pod UID of 513 bytes":           agent(func(i *commandv1.AgentInfo) { i.PodUid = name }),
-		"agent information: kind is":     agent(func(i *commandv1.AgentInfo) { i.Kind = line }),
-		"containers mounts has 1025": agent(func(i *commandv1.AgentInfo) {
-			i.Containers = map[string]*commandv1.AgentInfo_ContainerInfo{"a": {Mounts: counts}}
-		}),
-		"mechanisms name is longer":                    agent(func(i *commandv1.AgentInfo) { i.Mechanisms[0].Name = line }),
-		"intercept: telepresence local_ports has 1025": intercept(func(s *commandv1.InterceptSpec) { s.Telepresence = &commandv1.TelepresenceOptions{LocalPorts: many} }),
-		"intercept: telepresence metadata is longer": intercept(func(s *commandv1.InterceptSpec) {
-			s.Telepresence = &commandv1.TelepresenceOptions{Metadata: map[string]string{"a": line, "b": line}}
-		}),
-		"intercept: telepresence mechanism_args is longer": intercept(func(s *commandv1.InterceptSpec) {
-			s.Telepresence = &commandv1.TelepresenceOptions{MechanismArgs: []string{line}}
-		}),
-		"node information: kernel is longer": {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Kernel: line}}}},
-		"report: kind is longer":             report(func(w *commandv1.WorkloadReport) { w.Kind = line }),
-		"report: pods uid is longer":         report(func(w *commandv1.WorkloadReport) { w.Pods[0].Uid = line }),
-		"report: pods containers name is":    report(func(w *commandv1.WorkloadReport) { w.Pods[0].Containers[0].Name = line }),
-		"review: mounts has 1025":            review(func(r *commandv1.Review) { r.Mounts = counts }),
-		"review: mount_point is longer":      review(func(r *commandv1.Review) { r.MountPoint = line }),
-		"identity of 513 bytes":              {Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{Uri: name}}},
-		"boot id of 513 bytes":               {Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{Server: &commandv1.ServerRow{Id: "s", BootId: name}}}},
-		"policy: identities has 1025":        {Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{Policy: &commandv1.PolicyRow{Name: "p", Identities: many}}}},
-		"session id of 513 bytes":            {Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{Info: agentInfo("web", ""), SessionId: "agent:" + name}}},
+		"name of 513 bytes":       client(func(i *commandv1.ClientInfo) { i.Name = name }),
+		"pod UID of 513 bytes":    agent(func(i *commandv1.AgentInfo) { i.PodUid = name }),
+		"agent information of":    agent(func(i *commandv1.AgentInfo) { i.Kind = huge }),
+		"intercept of":            intercept(func(s *commandv1.InterceptSpec) { s.ServiceUid = huge }),
+		"review of":               review(func(r *commandv1.Review) { r.MountPoint = huge }),
+		"node information of":     {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", Kernel: huge}}}},
+		"identity of 513 bytes":   {Op: &commandv1.Command_PutIdentity{PutIdentity: &commandv1.PutIdentity{Uri: name}}},
+		"boot id of 513 bytes":    {Op: &commandv1.Command_PutServer{PutServer: &commandv1.PutServer{Server: &commandv1.ServerRow{Id: "s", BootId: name}}}},
+		"policy of":               {Op: &commandv1.Command_PutPolicy{PutPolicy: &commandv1.PutPolicy{Policy: &commandv1.PolicyRow{Name: "p", Identities: []string{huge}}}}},
+		"session id of 513 bytes": {Op: &commandv1.Command_ArriveAgent{ArriveAgent: &commandv1.ArriveAgent{Info: agentInfo("web", ""), SessionId: "agent:" + name}}},
 		"client information of 16": client(func(i *commandv1.ClientInfo) {
 			i.ProtoReflect().SetUnknown([]byte("\x9a\x06\x80\x80\x01" + strings.Repeat("x", 16<<10)))
-		}),
-		"node information: steal_reason is": {Op: &commandv1.Command_PutNode{PutNode: &commandv1.PutNode{Node: &commandv1.NodeRow{Name: "n", StealReason: line}}}},
-		"intercept: service_uid is longer":  intercept(func(s *commandv1.InterceptSpec) { s.ServiceUid = line }),
-		"agent information: containers mount_": agent(func(i *commandv1.AgentInfo) {
-			i.Containers = map[string]*commandv1.AgentInfo_ContainerInfo{"a": {MountPoint: line}}
 		}),
 	} {
 		t.Run(want, func(t *testing.T) {
@@ -93,20 +59,6 @@ func TestInputSizeLimits(t *testing.T) {
 				t.Errorf("unexpected result: %v", compact(res))
 			}
 		})
-	}
-}
-
-func TestOversizedIgnoresMapOrder(t *testing.T) {
-	t.Parallel()
-	line := strings.Repeat("x", maxLine+1)
-	seen := map[string]bool{}
-	for range 50 {
-		seen[newEncoder().oversized((&commandv1.AgentInfo{Containers: map[string]*commandv1.AgentInfo_ContainerInfo{
-			"a": {MountPoint: line}, "b": {Mounts: map[string]int32{line: 1}}, "c": {MountPoint: line, Mounts: map[string]int32{line: 1}}, "d": {},
-		}}).ProtoReflect())] = true
-	}
-	if len(seen) != 1 || seen[""] {
-		t.Errorf("oversized() returned %v, want one nonempty value", seen)
 	}
 }
 

@@ -56,22 +56,11 @@ func (s *Snapshot) write(f *frameWriter) error {
 			CommandVersion: r.commandVersion,
 		},
 	}})
-	writeTable(f, &r.sessions)
-	writeTable(f, &r.intercepts)
-	writeTable(f, &r.nodes)
-	writeTable(f, &r.workloads)
-	writeTable(f, &r.identities)
-	writeTable(f, &r.tokens)
-	writeTable(f, &r.configs)
-	writeTable(f, &r.servers)
-	writeTable(f, &r.keys)
-	writeTable(f, &r.policies)
-	writeTable(f, &r.audit)
-	writeTable(f, &r.bundles)
-	writeTable(f, &r.modules)
-	writeTable(f, &r.instances)
-	writeTable(f, &r.rollouts)
-	writeTable(f, &r.preflights)
+	for t := range r.allTables {
+		if t.id() != TableDedupe {
+			t.write(f)
+		}
+	}
 	r.writers.all(func(w *writer) bool { return f.writeDedupe(r, w) })
 
 	digest := r.Digest()
@@ -134,8 +123,8 @@ func (f *frameWriter) writeRecord(t Table, row proto.Message) bool {
 	}})
 }
 
-func writeTable[R proto.Message](f *frameWriter, t *table[R]) {
-	t.all(func(row R) bool { return f.writeRecord(t.kind.id, row) })
+func (t *table[R]) write(f *frameWriter) {
+	t.rows.Scan(func(_ string, s *stored) bool { return f.writeRecord(t.kind.id, rowMessage(s)) })
 }
 
 // writeDedupe writes a writer's results in one or more records, each of which

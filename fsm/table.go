@@ -103,6 +103,10 @@ func newTable[R any](k *kind[R]) table[R] {
 	return t
 }
 
+func (t *table[R]) id() Table { return t.kind.id }
+
+func (t *table[R]) len() int { return t.rows.Len() }
+
 func (t *table[R]) get(key string) (R, bool) {
 	s, ok := t.rows.Get(key)
 	if !ok {

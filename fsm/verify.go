@@ -14,24 +14,9 @@ import (
 // mismatch.
 func (r *Root) Verify() error {
 	v := &verifier{enc: newEncoder(), revision: r.revision}
-	verifyTable(v, &r.sessions)
-	verifyTable(v, &r.intercepts)
-	verifyTable(v, &r.nodes)
-	verifyTable(v, &r.workloads)
-	verifyTable(v, &r.identities)
-	verifyTable(v, &r.tokens)
-	verifyTable(v, &r.configs)
-	verifyTable(v, &r.servers)
-	verifyTable(v, &r.writers)
-	verifyTable(v, &r.results)
-	verifyTable(v, &r.keys)
-	verifyTable(v, &r.policies)
-	verifyTable(v, &r.audit)
-	verifyTable(v, &r.bundles)
-	verifyTable(v, &r.modules)
-	verifyTable(v, &r.instances)
-	verifyTable(v, &r.rollouts)
-	verifyTable(v, &r.preflights)
+	for t := range r.allTables {
+		t.verify(v)
+	}
 	if v.total != r.sum {
 		v.fail("the stored digest does not match the rows")
 	}
@@ -54,7 +39,7 @@ func (v *verifier) fail(format string, args ...any) {
 	}
 }
 
-func verifyTable[R any](v *verifier, t *table[R]) {
+func (t *table[R]) verify(v *verifier) {
 	want := make([]map[string]string, len(t.kind.index))
 	for i := range want {
 		want[i] = map[string]string{}
