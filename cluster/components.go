@@ -107,7 +107,6 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		Raft: s.replica, Gate: gate, Directory: s.dir, Logger: s.log,
 		SealKeys:    func() []string { return s.sealer.Ring().IDs() },
 		Ready:       func() error { return s.health.Ready() },
-		DiskFull:    s.replica.DiskFull,
 		ReplaceLost: cfg.ReplaceLost, BlockedLeader: s.link.BlockedLeader,
 	}
 	if in := cfg.installation(); in != nil {
@@ -124,7 +123,7 @@ func (s *Server) wireCluster(gate *membership.RaftGate, peerTLS *tls.Config) {
 		BootID: s.local.BootID, Secrets: s.sealer, Members: s.dir.CommandVersions, Logger: s.log,
 		RequireGrant: s.requireGrant, DiskFull: func() bool { return s.dir.NeedsFullDisk(s.replica.DiskFull()) },
 	})
-	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Epoch: s.replica.Epoch, Logger: s.log}
+	registrar := &membership.Registrar{Local: s.local, Raft: s.replica, Store: s.engine, Logger: s.log}
 	listBundles := func() ([]string, error) { return s.bundles.List() }
 	s.membership = membership.NewManager(s.replica, membership.NewServers(s.dir, registrar, listBundles), s.log)
 	s.leader = leader.New(leader.Config{

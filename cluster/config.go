@@ -24,7 +24,6 @@ import (
 	"trivet/internal/limit"
 	"trivet/internal/log/loglevel"
 	"trivet/internal/module/modbundle"
-	"trivet/tunnel"
 )
 
 // Default listen addresses.
@@ -65,9 +64,6 @@ type Config struct {
 	Keyring *seal.Keyring
 	// Issuing is the sealed issuing CA. See identity.Config.
 	Issuing []byte
-	// LeafTTL returns the lifetime of new certificates. It defaults to
-	// pki.DefaultTTL.
-	LeafTTL func(pki.Role) time.Duration
 	// Multiplier scales all Raft timeouts, 1 to 10.
 	Multiplier int
 	// SnapshotThreshold, SnapshotInterval and TrailingLogs tune the log; zero
@@ -114,8 +110,6 @@ type Config struct {
 	Logger  *slog.Logger
 	// DNS resolves names for clients. It defaults to the system's name servers.
 	DNS dns.Upstream
-	// TunnelIdle sets the idle timeouts of gRPC tunnels.
-	TunnelIdle tunnel.IdleLimits
 	// Level, if not nil, controls Logger and follows the cluster-wide log level.
 	Level *loglevel.Var
 	// RecentLog, if not nil, returns recent log records for support bundles.
@@ -191,9 +185,6 @@ func (c Config) Validate() error {
 	}
 	if c.Backups.Retain < 0 {
 		addf("backups.retain is negative")
-	}
-	if c.TunnelIdle.TCP < 0 || c.TunnelIdle.UDP < 0 {
-		addf("tunnelIdle is negative")
 	}
 	problems = append(problems, c.Compat.validate(c.Kubernetes)...)
 	switch n := len(c.Peers); {

@@ -28,7 +28,6 @@ import (
 	"trivet/internal/log/logring"
 	"trivet/internal/module/modbundle"
 	"trivet/internal/rows/pgdb"
-	"trivet/tunnel"
 )
 
 // EnvPrefix is the prefix of the environment variables that override the file.
@@ -60,7 +59,6 @@ type ConfigFile struct {
 	Modules        ModulesConfig        `json:"modules,omitzero" doc:"Module signature policy, and the modules to deploy."`
 	Requests       RequestsConfig       `json:"requests,omitzero" doc:"The recording of requests, if modules.deploy lists the module requests."`
 	NameServers    []string             `json:"nameServers,omitzero" doc:"DNS servers (host:port) for client lookups, tried in order. Defaults to the system resolver."`
-	TunnelIdle     idleConfig           `json:"tunnelIdle,omitzero" doc:"Idle timeouts of Telepresence gRPC tunnels."`
 	Kubernetes     kubernetesConfig     `json:"kubernetes,omitzero" doc:"Settings of a server in a pod. The Helm chart sets them."`
 	Log            logConfig            `json:"log,omitzero" doc:"Logging to standard error."`
 
@@ -74,11 +72,6 @@ type tricorderConfig struct {
 
 type applicationAPIConfig struct {
 	Port uint16 `json:"port" doc:"Loopback port in the pods that set TELEPRESENCE_API_PORT to it, and on the machines that intercept them. 0 disables the API. All servers need the same value."`
-}
-
-type idleConfig struct {
-	TCP config.Duration `json:"tcp" doc:"Time after which an idle TCP tunnel is closed."`
-	UDP config.Duration `json:"udp" doc:"Time after which an idle UDP tunnel is closed."`
 }
 
 // ModulesConfig selects the module bundles that a server accepts and deploys.
@@ -123,7 +116,6 @@ func (f *ConfigFile) SetDefaults() {
 	f.RaftMultiplier = 1
 	f.Backups.Retain = backup.DefaultRetain
 	f.Limits = listener.Limits{}.WithDefaults()
-	f.TunnelIdle = idleConfig{TCP: config.Duration(tunnel.IdleTCP), UDP: config.Duration(tunnel.IdleUDP)}
 	f.Log = logConfig{Level: "info", Format: "json"}
 }
 
@@ -162,7 +154,7 @@ func (f *ConfigFile) Open(ctx context.Context, path string, w io.Writer) (Config
 		Source: creds.Source, Keyring: creds.Keyring, Issuing: creds.Issuing, Kubernetes: creds.Kubernetes,
 		Multiplier: f.RaftMultiplier, SnapshotThreshold: f.Snapshot.Threshold, SnapshotInterval: f.Snapshot.Interval.Duration(),
 		TrailingLogs: f.Snapshot.TrailingLogs, DrainTimeout: f.DrainTimeout.Duration(), Version: build.Version, Describe: f.describe,
-		CallLimits: f.Limits, Compat: f.Compat, TunnelIdle: tunnel.IdleLimits{TCP: f.TunnelIdle.TCP.Duration(), UDP: f.TunnelIdle.UDP.Duration()},
+		CallLimits: f.Limits, Compat: f.Compat,
 	}
 	ring := logring.New(recentLog)
 	cfg.Logger = slog.New(ring.Handler(logger.Handler(), slog.LevelInfo)).With("server", f.Name)

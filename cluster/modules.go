@@ -79,17 +79,13 @@ func (s *Server) newModuleServices() (*moduleapi.Service, error) {
 	return bundles, nil
 }
 
+// processClients returns a client for each other server.
 func (s *Server) processClients() ([]processsvc.ProcessesClient, error) {
-	return peerClients(s, processsvc.NewProcessesClient)
-}
-
-// peerClients returns a client for each other server.
-func peerClients[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C, error) {
 	servers, _, err := s.replica.Members()
 	if err != nil {
 		return nil, err
 	}
-	var out []C
+	var out []processsvc.ProcessesClient
 	for _, x := range servers {
 		if x.ID == s.replica.ID() {
 			continue
@@ -98,7 +94,7 @@ func peerClients[C any](s *Server, client func(grpc.ClientConnInterface) C) ([]C
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, client(conn))
+		out = append(out, processsvc.NewProcessesClient(conn))
 	}
 	return out, nil
 }

@@ -69,14 +69,14 @@ func (s *Server) wireServices() (err error) {
 	cfg := s.cfg
 	svc := &services{
 		guard:    &roles.Guard{Denied: s.denyList.Lookup, Revoked: s.verifier.Check, Source: cfg.Source, Connections: s.ports.Mux, Logger: s.log},
-		outbound: &compat.Dialer{Idle: cfg.TunnelIdle, MaxOpen: math.MaxInt64}, // the listener watches the descriptors
+		outbound: &compat.Dialer{MaxOpen: math.MaxInt64}, // the listener watches the descriptors
 		dns:      dns.NewBroker(),
 		metrics:  prometheus.NewRegistry(),
 	}
 	authority := identity.Config{
 		Core: s.engine, Sealer: s.sealer, Source: cfg.Source, DataDir: cfg.DataDir, Issuing: cfg.Issuing,
 		ServerCertificates: s.fetchServerCertificates, StageSealKey: s.stageSealKey,
-		Advertise: cfg.Advertise, TTL: cfg.LeafTTL, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
+		Advertise: cfg.Advertise, IsLeader: s.replica.IsLeader, Logger: s.log.With("component", "identity"),
 		VerifyClock: func() error { return health.VerifyClock(s.dir) },
 	}
 	if in := cfg.installation(); in != nil {
@@ -98,7 +98,7 @@ func (s *Server) wireServices() (err error) {
 	}
 	svc.exchange = rendezvous.New(rendezvous.Config{
 		Self: s.ID(), Registry: s.registry, View: s.view, Peers: rendezvous.WirePeers{Directory: s.dir},
-		Idle: cfg.TunnelIdle, Stopping: s.stopping, Logger: s.log,
+		Stopping: s.stopping, Logger: s.log,
 	})
 	svc.sessions = sessions.New(sessions.Config{
 		Core: s.engine, Catalog: s.catalog, Access: svc.access, Environment: s.sealer.InterceptEnvironment, APIPort: cfg.APIPort, Logger: s.log,
@@ -126,7 +126,7 @@ func (s *Server) wireServices() (err error) {
 
 	svc.metrics.MustRegister(
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), s.replica.Collector(),
-		metrics.Raft(s.replica, s.engine), metrics.State(s.machine, s.monitor), metrics.Membership(s.dir, s.watch),
+		metrics.Raft(s.replica, s.engine), metrics.State(s.machine, s.monitor), metrics.LeaderExits(s.watch),
 		metrics.Health(s.health), metrics.Build(cfg.Version), metrics.Identity(cfg.Source, s.sealer),
 		metrics.Admission(s.ports, svc.guard), s.leader.System().Collector("trivet"), metrics.Relay(s.relay),
 		metrics.Tunnels(svc.exchange, svc.outbound, s.registry), metrics.Manager(svc.manager, svc.dns), metrics.Findings(svc.diagnosis),
@@ -167,7 +167,7 @@ func (s *Server) handlers(svc *services) listener.Handlers {
 	peer := peerapi.New(peerapi.Config{
 		Engine: s.engine, Registry: s.registry, Exchange: svc.exchange, Actors: inspector.LocalActors,
 		Info: s.discovery.Info, Hello: s.discovery.HandleHello, Members: admin, Bundles: s.bundles.List, Health: svc.diagnosis.DescribeLocal,
-		Voter: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query, StageSealKey: s.sealer.Stage,
+		Raft: s.replica, DeathWatch: s.watch, Restore: s.backup.RestoreForwarded, QueryAgent: svc.dns.Query, StageSealKey: s.sealer.Stage,
 		States: integrity.Source{Replica: s.replica, Machine: s.machine, Monitor: s.monitor}, Stopping: s.stopping,
 	})
 	nodes := nodeapi.New(nodeapi.Config{

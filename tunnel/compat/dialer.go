@@ -26,8 +26,6 @@ const (
 type Dialer struct {
 	// MaxOpen limits concurrent connections. Zero means [tunnel.MaxDialed].
 	MaxOpen int64
-	// Idle holds the idle timeouts.
-	Idle tunnel.IdleLimits
 
 	open                     atomic.Int64
 	reached, failed, refused atomic.Uint64
@@ -82,7 +80,7 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 		return err
 	}
 	p := info.ConnID.Protocol()
-	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP, Idle: d.Idle.Of(p)})
+	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP})
 	return err
 }
 

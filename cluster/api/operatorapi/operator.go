@@ -9,7 +9,6 @@ package operatorapi
 
 import (
 	"context"
-	"io"
 	"log/slog"
 	"time"
 
@@ -17,11 +16,12 @@ import (
 
 	"trivet/cluster/auth/grants"
 	"trivet/cluster/auth/roles"
-	"trivet/cluster/backup/archive"
+	"trivet/cluster/backup"
 	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
-	"trivet/cluster/consensus/logstore"
+	"trivet/cluster/consensus/membership"
 	"trivet/cluster/consensus/replica"
+	"trivet/cluster/health"
 	"trivet/cluster/health/diagnosis"
 	"trivet/cluster/health/support"
 	"trivet/cluster/presence"
@@ -32,58 +32,18 @@ import (
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
 
-// Core is the part of the engine that the handlers use.
-type Core interface {
-	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
-	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
-	Root() *fsm.Root
-	Watch(after uint64) *fsm.Cursor
-	WatchFrom(root *fsm.Root) *fsm.Cursor
-}
-
-// Raft reports the status of the local replica.
-type Raft interface {
-	ID() string
-	Term() uint64
-	Info() replica.Info
-	Leader() (id, address string)
-	LastContact() time.Time
-	LogStore() string
-	DiskStats() logstore.Stats
-}
-
-// Members lists and changes the cluster's servers. See membership.Admin.
-type Members interface {
-	Name(id string) string
-	Servers(ctx context.Context) ([]*operatorv1.Server, error)
-	AddPeer(ctx context.Context, req *operatorv1.AddPeerRequest) (*operatorv1.Peer, error)
-	RemovePeer(ctx context.Context, nameOrID string, force bool) (*operatorv1.Peer, error)
-	TransferLeadership(ctx context.Context, nameOrID string) (from, to string, err error)
-}
-
-// Snapshots saves and restores the cluster state. See backup.Service.
-type Snapshots interface {
-	Save(ctx context.Context, w io.Writer) (archive.Meta, error)
-	Restore(ctx context.Context, caller string, r io.Reader, newKeys bool) (*operatorv1.RestoreSnapshotResponse, error)
-}
-
-// Health reports the health of the local server. See health.Checker.
-type Health interface {
-	Ready() error
-}
-
 // Config configures a Service.
 type Config struct {
 	// Name and Version identify this server.
 	Name, Version string
 
-	Core      Core
+	Core      *engine.Engine
 	Catalog   catalog.Catalog
 	Access    *grants.Authorizer
-	Raft      Raft
-	Members   Members
-	Snapshots Snapshots
-	Health    Health
+	Raft      *replica.Replica
+	Members   *membership.Admin
+	Snapshots *backup.Service
+	Health    *health.Checker
 	Diagnosis *diagnosis.Service
 	View      *presence.View
 	Authority Authority
@@ -169,9 +129,7 @@ func (s *Service) count(out *operatorv1.StatusResponse, root *fsm.Root, visible 
 			out.Intercepts++
 		}
 	}
-	for range root.Nodes {
-		out.Nodes++
-	}
+	out.Nodes = uint32(root.Len(fsm.TableNodes))
 	out.Workloads = uint32(len(s.cfg.Catalog.Select(visible)))
 }
 

@@ -88,7 +88,7 @@ func (s *Service) RaftInfo(context.Context, *operatorv1.RaftInfoRequest) (*opera
 		Id: raft.ID(), Name: s.cfg.Name, State: info.State, Term: info.Term, LeaderId: leader, LeaderName: s.cfg.Members.Name(leader),
 		FirstIndex: info.FirstIndex, LastIndex: info.LastIndex, CommitIndex: info.CommitIndex, AppliedIndex: info.AppliedIndex,
 		Revision: root.Revision(), SnapshotIndex: info.Snapshot.Index, SnapshotTerm: info.Snapshot.Term,
-		LogStore: raft.LogStore(), LogBytes: uint64(max(0, raft.DiskStats().LogBytes)),
+		LogBytes:       uint64(max(0, raft.DiskStats().LogBytes)),
 		CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
 		RestoreEpoch: root.Meta().GetRestoreEpoch(), ClusterId: root.Meta().GetClusterId(),
 	}

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"trivet/cluster/catalog"
 	"trivet/cluster/consensus/engine"
 	"trivet/fsm"
 	"trivet/internal/errs"
@@ -64,10 +63,6 @@ func (s *Service) Watch(req *operatorv1.WatchRequest, stream grpc.ServerStreamin
 	}
 	if err := stream.SendHeader(metadata.Pairs(engine.MetaRevision, strconv.FormatUint(root.Revision(), 10))); err != nil {
 		return err
-	}
-	// On Kubernetes, Raft holds only the workloads in use. The catalog has all of them.
-	if _, ok := s.cfg.Catalog.(catalog.Authority); ok && len(tables) == 1 && tables[fsm.TableWorkloads] {
-		return s.watchCatalog(stream)
 	}
 	w := watcher{stream: stream, tables: tables}
 	cur := s.cfg.Core.Watch(req.GetAfterRevision())

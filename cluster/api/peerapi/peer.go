@@ -15,6 +15,9 @@ import (
 	"trivet/cluster/auth/roles"
 	"trivet/cluster/consensus/deathwatch"
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/consensus/integrity"
+	"trivet/cluster/consensus/membership"
+	"trivet/cluster/consensus/replica"
 	"trivet/cluster/presence"
 	"trivet/internal/errs"
 	"trivet/proto/telepresence/manager"
@@ -40,9 +43,9 @@ type Config struct {
 	Info func() *peerv1.ServerInfo
 	// Hello records the calling server and builds the response.
 	Hello   func(caller *peerv1.ServerInfo) *peerv1.HelloResponse
-	Voter   Voter
-	Members Members
-	States  StateSource
+	Raft    *replica.Replica
+	Members *membership.Admin
+	States  integrity.Source
 	// Restore installs a snapshot archive on the leader.
 	Restore func(ctx context.Context, caller string, archive io.Reader, newKeys bool) (*peerv1.RestoreResponse, error)
 	// StageSealKey stores a seal key on this server.

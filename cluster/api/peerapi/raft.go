@@ -11,36 +11,15 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/cluster/consensus/deathwatch"
-	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/chunks"
 	peerv1 "trivet/proto/trivet/peer/v1"
 )
 
-// Voter is the local replica's election state.
-type Voter interface {
-	ID() string
-	// NewestTerm returns the highest term that this server has seen or voted in.
-	NewestTerm() uint64
-}
-
-// Members changes the Raft configuration on the leader. See membership.Admin.
-type Members interface {
-	Join(ctx context.Context, s *peerv1.ServerInfo, replaces string) ([]*peerv1.ServerInfo, error)
-	Remove(ctx context.Context, id string, force bool) error
-	Transfer(id string) error
-}
-
-// StateSource provides the local digests and state. See integrity.Source.
-type StateSource interface {
-	Digests(from uint64) *peerv1.DigestsResponse
-	State(ctx context.Context, minRevision uint64) (*fsm.Snapshot, error)
-}
-
 // ConfirmTerm returns the local term. It bypasses Raft's main loop, so a slow disk
 // does not delay reads.
 func (s *Service) ConfirmTerm(context.Context, *peerv1.ConfirmTermRequest) (*peerv1.ConfirmTermResponse, error) {
-	return &peerv1.ConfirmTermResponse{Term: s.cfg.Voter.NewestTerm(), Id: s.cfg.Voter.ID()}, nil
+	return &peerv1.ConfirmTermResponse{Term: s.cfg.Raft.Term(), Id: s.cfg.Raft.ID()}, nil
 }
 
 // Evidence exchanges observations of a leader exit.

@@ -86,7 +86,7 @@ type Engine struct {
 	writer atomic.Pointer[writer]
 	// caughtUp is set once this process has reached the leader's revision.
 	caughtUp  atomic.Bool
-	reads     *readRounds
+	reads     *replica.Rounds[uint64] // of the leader's revision
 	forwarder *forwarder
 	touch     *touchBatcher
 
@@ -107,7 +107,7 @@ func New(cfg Config) *Engine {
 	e.epoch, e.endEpoch = context.WithCancel(context.Background())
 	e.writer.Store(newWriter("server/" + cfg.Replica.ID() + "/" + cfg.BootID))
 	e.forwarder = &forwarder{e: e}
-	e.reads = newReadRounds(e)
+	e.reads = replica.NewRounds(e.readRevision)
 	e.touch = newTouchBatcher(e)
 	return e
 }
@@ -116,7 +116,7 @@ func New(cfg Config) *Engine {
 func (e *Engine) Close() {
 	e.cancel()
 	e.touch.close()
-	e.reads.close()
+	e.reads.Close()
 	e.forwarder.close()
 }
 

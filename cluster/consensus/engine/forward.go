@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -28,13 +29,13 @@ const (
 // A forwarder sends a follower's writes to the leader. It never waits for more, so a
 // lone write sees no delay while concurrent writes share an RPC.
 type forwarder struct {
-	e  *Engine
-	wg sync.WaitGroup
+	e       *Engine
+	wg      sync.WaitGroup
+	refused atomic.Uint64
 
 	mu      sync.Mutex
 	queue   []*forwardedWrite // guarded by mu; oldest first
 	senders int               // guarded by mu
-	refused uint64            // guarded by mu
 	closed  bool              // guarded by mu
 }
 
@@ -64,14 +65,8 @@ func (f *forwarder) close() {
 	f.wg.Wait()
 }
 
-// ForwardStats returns the number of writes that wait to be sent to the leader, and
-// the total rejected because too many were waiting.
-func (e *Engine) ForwardStats() (queued int, refused uint64) {
-	f := e.forwarder
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return len(f.queue), f.refused
-}
+// Refused returns the number of writes rejected because too many waited to be sent to the leader.
+func (e *Engine) Refused() uint64 { return e.forwarder.refused.Load() }
 
 // propose commits cmd through the leader. ctx must end when the leader changes.
 func (f *forwarder) propose(ctx context.Context, cmd *commandv1.Command) (*commandv1.Result, error) {
@@ -103,7 +98,7 @@ func (f *forwarder) enqueue(w *forwardedWrite) error {
 	case f.closed:
 		return replica.ErrClosed
 	case len(f.queue) == forwardQueue:
-		f.refused++
+		f.refused.Add(1)
 		return replica.ErrBusy
 	}
 	f.queue = append(f.queue, w)

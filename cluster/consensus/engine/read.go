@@ -5,7 +5,6 @@ package engine
 import (
 	"context"
 	"strconv"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -71,9 +70,12 @@ func (e *Engine) Read(ctx context.Context, level Level, seen uint64) (*fsm.Root,
 			return nil, ctx.Err()
 		}
 	}
-	rev, err := e.reads.get(ctx)
-	if err != nil {
-		return nil, err
+	rev, err := e.reads.Do(ctx)
+	switch {
+	case err != nil && e.ctx.Err() != nil:
+		return nil, errStopping()
+	case err != nil:
+		return nil, transportError(err)
 	}
 	if seen > rev {
 		// No server can have served a revision beyond the leader's.
@@ -120,80 +122,4 @@ func (e *Engine) readRevision(ctx context.Context) (uint64, error) {
 			e.noteCommit(resp.GetCommitted())
 			return resp.GetRevision(), err
 		}, retriableWrite)
-}
-
-// readRounds shares each leader query among all reads that began before it.
-type readRounds struct {
-	e  *Engine
-	wg sync.WaitGroup
-
-	mu      sync.Mutex
-	next    *readRound
-	running bool
-	closed  bool
-}
-
-type readRound struct {
-	done chan struct{}
-	rev  uint64
-	err  error
-}
-
-func newReadRounds(e *Engine) *readRounds { return &readRounds{e: e} }
-
-// close waits for the current round. The engine's context must already be canceled.
-func (r *readRounds) close() {
-	r.mu.Lock()
-	r.closed = true
-	r.mu.Unlock()
-	r.wg.Wait()
-}
-
-func (r *readRounds) get(ctx context.Context) (uint64, error) {
-	r.mu.Lock()
-	if r.closed {
-		r.mu.Unlock()
-		return 0, errStopping()
-	}
-	if r.next == nil {
-		r.next = &readRound{done: make(chan struct{})}
-	}
-	round := r.next
-	if !r.running {
-		r.running = true
-		// The round is shared, so it must not use this caller's context.
-		r.wg.Add(1)
-		go r.run(r.e.ctx)
-	}
-	r.mu.Unlock()
-	select {
-	case <-round.done:
-		return round.rev, round.err
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
-}
-
-func (r *readRounds) run(ctx context.Context) {
-	defer r.wg.Done()
-	for {
-		r.mu.Lock()
-		cur := r.next
-		r.next = nil
-		if cur == nil {
-			r.running = false
-			r.mu.Unlock()
-			return
-		}
-		r.mu.Unlock()
-		cur.rev, cur.err = r.e.readRevision(ctx)
-		switch {
-		case cur.err == nil:
-		case ctx.Err() != nil:
-			cur.err = errStopping()
-		default:
-			cur.err = transportError(cur.err)
-		}
-		close(cur.done)
-	}
 }

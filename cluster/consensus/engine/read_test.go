@@ -211,7 +211,7 @@ func TestCloseEndsReads(t *testing.T) {
 		r.Engine = New(Config{Replica: (*fakeReplica)(r), Peers: (*fakePeers)(r)})
 		out := make(chan error, 1)
 		go func() {
-			_, err := r.Engine.reads.get(t.Context())
+			_, err := r.Read(t.Context(), Linearizable, 0)
 			out <- err
 		}()
 		synctest.Wait()
@@ -219,7 +219,7 @@ func TestCloseEndsReads(t *testing.T) {
 		if err := <-out; !errtest.Is(err, "UNAVAILABLE: shutting down") {
 			t.Errorf("got %v (%s), want UNAVAILABLE: shutting down", err, errs.Reason(err))
 		}
-		if _, err := r.Engine.reads.get(t.Context()); !errtest.Is(err, "UNAVAILABLE: shutting down") {
+		if _, err := r.Read(t.Context(), Linearizable, 0); !errtest.Is(err, "UNAVAILABLE: shutting down") {
 			t.Errorf("after close: %v", err)
 		}
 	})

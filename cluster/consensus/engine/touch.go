@@ -166,30 +166,17 @@ func (b *touchBatcher) flush(ctx context.Context) {
 	}
 }
 
-var errNoToucher = errors.New("the leader is not ready for keepalives")
-
 // send delivers batch to the leader and returns the unknown sessions.
 func (b *touchBatcher) send(ctx context.Context, batch map[string]*touchWait) (unknown []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, touchTimeout)
 	defer cancel()
+	req := &peerv1.TouchRequest{Touches: make([]*peerv1.Touch, 0, len(batch))}
+	for id, w := range batch {
+		req.Touches = append(req.Touches, &peerv1.Touch{SessionId: id, LastActivity: w.activity})
+	}
 	return callLeader(ctx, b.e,
-		func(ctx context.Context) (unknown []string, err error) {
-			t := b.e.currentToucher()
-			if t == nil {
-				return nil, errNoToucher
-			}
-			for id, w := range batch {
-				if !t.Touch(id, activityTime(w.activity)) {
-					unknown = append(unknown, id)
-				}
-			}
-			return unknown, b.e.verifyLeader(ctx)
-		},
+		func(ctx context.Context) ([]string, error) { return b.e.TouchLocal(ctx, req.GetTouches()) },
 		func(ctx context.Context, c peersvc.PeerClient) ([]string, error) {
-			req := &peerv1.TouchRequest{Touches: make([]*peerv1.Touch, 0, len(batch))}
-			for id, w := range batch {
-				req.Touches = append(req.Touches, &peerv1.Touch{SessionId: id, LastActivity: w.activity})
-			}
 			resp, err := c.Touch(ctx, req)
 			return resp.GetUnknown(), err
 		},
@@ -203,15 +190,7 @@ func activityTime(unixNano int64) time.Time {
 	return time.Unix(0, unixNano)
 }
 
-// verifyLeader confirms leadership with a quorum. Without it, a deposed leader
-// could acknowledge a keepalive and lose it. Leaders elected later give every
-// session a full timeout.
-func (e *Engine) verifyLeader(ctx context.Context) error {
-	_, err := e.cfg.Replica.ReadRevision(ctx)
-	return err
-}
-
-// TouchLocal records forwarded keepalives and returns the unknown sessions. It
+// TouchLocal records keepalives and returns the unknown sessions. It
 // fails unless this server is the leader.
 func (e *Engine) TouchLocal(ctx context.Context, touches []*peerv1.Touch) (unknown []string, err error) {
 	t := e.currentToucher()
@@ -223,5 +202,8 @@ func (e *Engine) TouchLocal(ctx context.Context, touches []*peerv1.Touch) (unkno
 			unknown = append(unknown, x.GetSessionId())
 		}
 	}
-	return unknown, transportError(e.verifyLeader(ctx))
+	// Without a quorum's confirmation, a deposed leader could acknowledge a keepalive and lose it.
+	// Leaders elected later give every session a full timeout.
+	_, err = e.ReadRevisionLocal(ctx)
+	return unknown, err
 }

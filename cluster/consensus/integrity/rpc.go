@@ -10,11 +10,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"trivet/cluster/consensus/membership"
+	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/errs"
 	"trivet/internal/rpc/chunks"
 	peerv1 "trivet/proto/trivet/peer/v1"
-	"trivet/proto/trivet/peer/v1/peersvc"
 )
 
 const (
@@ -24,23 +25,10 @@ const (
 	revisionTimeout = 10 * time.Second
 )
 
-// Replica is the part of the Raft replica that state transfers use.
-type Replica interface {
-	ID() string
-	WaitRevision(ctx context.Context, revision uint64) error
-	SwapState(fetch func(current *fsm.Root) (io.ReadCloser, error)) error
-}
-
-// Directory locates the other servers.
-type Directory interface {
-	Voters() []string
-	ClientOf(id string) (peersvc.PeerClient, error)
-}
-
 // Client fetches digests and state over the peer API. It implements Peers.
 type Client struct {
-	Directory
-	Replica Replica
+	*membership.Directory
+	Replica *replica.Replica
 }
 
 // Digests returns a voter's digests at or after revision from.
@@ -84,7 +72,7 @@ func (c Client) ReplaceState(ctx context.Context, id string) error {
 
 // Source provides the local digests and state to other servers' Clients.
 type Source struct {
-	Replica Replica
+	Replica *replica.Replica
 	Machine *fsm.Machine
 	Monitor *Monitor
 }

@@ -29,21 +29,10 @@ const (
 	dedupeKeyLen = 32
 )
 
-// Raft is the part of the replica that a Runner uses.
-type Raft interface {
-	Leadership() <-chan replica.Leadership
-	LeaderTerm() uint64
-	Members() ([]replica.Member, uint64, error)
-	TransferLeadership(id, address string) error
-	Propose(ctx context.Context, cmds []*commandv1.Command) ([]*commandv1.Result, error)
-	ReadRevision(ctx context.Context) (uint64, error)
-	Now() time.Time
-}
-
 // Config configures a Runner. All fields are required.
 type Config struct {
 	Server  pki.ID
-	Raft    Raft
+	Raft    *replica.Replica
 	Machine *fsm.Machine
 	Engine  *engine.Engine
 	View    *presence.View
@@ -208,9 +197,7 @@ func (r *Runner) initCluster(ctx context.Context) error {
 		return nil
 	}
 	key := make([]byte, dedupeKeyLen)
-	if _, err := rand.Read(key); err != nil {
-		return fmt.Errorf("generate deduplication key: %w", err)
-	}
+	_, _ = rand.Read(key) // never fails
 	id := r.cfg.Server.Cluster
 	op := &commandv1.InitCluster{ClusterId: id, DedupeKey: key}
 	if r.cfg.Supersede {
@@ -233,7 +220,7 @@ func (r *Runner) initCluster(ctx context.Context) error {
 // replicator implements actors.Replicator.
 type replicator struct {
 	*fsm.Machine
-	raft           Raft
+	raft           *replica.Replica
 	commandVersion func() uint32
 }
 

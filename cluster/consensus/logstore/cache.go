@@ -8,6 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// cacheEntries and cacheBytes bound the newest entries that a store keeps in memory.
+const cacheEntries, cacheBytes = 512, 8 << 20
+
 // entryOverhead approximates an entry's size in bytes, excluding its data.
 const entryOverhead = 128
 

@@ -105,7 +105,8 @@ func TestCorruptionAfterOpen(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			s := open(t, dir, func(c *Config) { c.CacheEntries = 1 })
+			s := open(t, dir, nil)
+			s.cache = newCache(1, cacheBytes)
 			store(t, s, 1, 20)
 			path := filepath.Join(dir, boltFile)
 			raw, err := os.ReadFile(path)

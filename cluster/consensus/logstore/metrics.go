@@ -14,15 +14,10 @@ const (
 	opAppend = "append"
 	opDelete = "delete"
 	opStable = "stable"
-	opRead   = "read"
-
-	causeFull  = "full"
-	causeOther = "other"
 )
 
 type metrics struct {
 	seconds *prometheus.HistogramVec
-	errors  *prometheus.CounterVec
 
 	mu sync.Mutex
 	// mean is the moving average latency of appends and stable writes, updated at
@@ -37,32 +32,16 @@ type metrics struct {
 const ewmaWeight = 0.15
 
 func newMetrics() *metrics {
-	m := &metrics{
+	return &metrics{
 		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "trivet_raft_log_write_seconds", Help: "Latency of Raft log writes, including sync, by operation.",
 			Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}, []string{"op"}),
-		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "trivet_raft_log_errors_total", Help: "Failed reads and writes of the Raft log, by operation and whether the disk was full.",
-		}, []string{"op", "cause"}),
 	}
-	for _, op := range []string{opAppend, opDelete, opStable} {
-		for _, cause := range []string{causeFull, causeOther} {
-			m.errors.WithLabelValues(op, cause)
-		}
-	}
-	return m
 }
 
 func (m *metrics) observeWrite(op string, took time.Duration, err error) {
 	m.seconds.WithLabelValues(op).Observe(took.Seconds())
-	if err != nil {
-		cause := causeOther
-		if isFull(err) {
-			cause = causeFull
-		}
-		m.errors.WithLabelValues(op, cause).Inc()
-	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if op == opDelete {
@@ -79,31 +58,22 @@ func (m *metrics) observeWrite(op string, took time.Duration, err error) {
 	m.mean += time.Duration(ewmaWeight * float64(took-m.mean))
 }
 
-// Stats describes a store's latency and space usage.
+// Stats describes a store's space usage.
 type Stats struct {
-	Kind Kind
-	// MeanWrite is the moving average write latency. LastWrite is when the last write
-	// finished, or zero.
-	MeanWrite time.Duration
-	LastWrite time.Time
 	// LogBytes is the size of the log on disk, 0 when it is not known.
 	LogBytes int64
 	// FreeBytes and TotalBytes describe the file system. Both are 0 if unknown.
 	FreeBytes, TotalBytes uint64
 }
 
-// Stats returns the current statistics.
+// Stats returns the latest sample of the disk.
 func (s *Store) Stats() Stats {
-	s.metrics.mu.Lock()
-	out := Stats{Kind: s.Kind(), MeanWrite: s.metrics.mean, LastWrite: s.metrics.last}
-	s.metrics.mu.Unlock()
-	sample := s.space.sample()
-	out.FreeBytes, out.TotalBytes, out.LogBytes = sample.free, sample.total, sample.log
-	return out
+	x := s.space.sample()
+	return Stats{LogBytes: x.log, FreeBytes: x.free, TotalBytes: x.total}
 }
 
 var (
-	descLogBytes  = prometheus.NewDesc("trivet_raft_log_bytes", "Size of the Raft log on disk.", []string{"kind"}, nil)
+	descLogBytes  = prometheus.NewDesc("trivet_raft_log_bytes", "Size of the Raft log on disk.", nil, nil)
 	descFreeBytes = prometheus.NewDesc("trivet_raft_disk_free_bytes", "Bytes free on the file system of the Raft log.", nil, nil)
 	descDiskBytes = prometheus.NewDesc("trivet_raft_disk_bytes", "Size of the file system of the Raft log.", nil, nil)
 )
@@ -111,7 +81,6 @@ var (
 // Describe implements prometheus.Collector.
 func (s *Store) Describe(ch chan<- *prometheus.Desc) {
 	s.metrics.seconds.Describe(ch)
-	s.metrics.errors.Describe(ch)
 	ch <- descLogBytes
 	ch <- descFreeBytes
 	ch <- descDiskBytes
@@ -120,12 +89,11 @@ func (s *Store) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector. It does not touch the disk.
 func (s *Store) Collect(ch chan<- prometheus.Metric) {
 	s.metrics.seconds.Collect(ch)
-	s.metrics.errors.Collect(ch)
 	st := s.Stats()
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+	gauge := func(d *prometheus.Desc, v float64) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v)
 	}
-	gauge(descLogBytes, float64(st.LogBytes), string(st.Kind))
+	gauge(descLogBytes, float64(st.LogBytes))
 	gauge(descFreeBytes, float64(st.FreeBytes))
 	gauge(descDiskBytes, float64(st.TotalBytes))
 }

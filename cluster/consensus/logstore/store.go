@@ -50,9 +50,6 @@ var stableKeys = []string{keyTerm, "LastVoteTerm", "LastVoteCand"}
 // Open opens or creates the log in cfg.Dir and verifies all of it. Errors about
 // corruption wrap [ErrCorrupt]. The caller must close the Store.
 func Open(cfg Config) (*Store, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, fmt.Errorf("log store: %w", err)
-	}
 	cfg = cfg.withDefaults()
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create log directory: %w", err)
@@ -71,7 +68,7 @@ func Open(cfg Config) (*Store, error) {
 // newStore verifies b and takes ownership of it.
 func newStore(cfg Config, b backend) (*Store, error) {
 	s := &Store{
-		cfg: cfg, backend: b, cache: newCache(cfg.CacheEntries, cfg.CacheBytes), metrics: newMetrics(),
+		cfg: cfg, backend: b, cache: newCache(cacheEntries, cacheBytes), metrics: newMetrics(),
 		reserve: newReserve(cfg.Dir), inFlight: make(map[*pendingWrite]struct{}),
 	}
 	if err := s.verify(); err != nil {
@@ -84,9 +81,6 @@ func newStore(cfg Config, b backend) (*Store, error) {
 	}
 	return s, nil
 }
-
-// Kind returns the storage backend.
-func (s *Store) Kind() Kind { return Bolt }
 
 // Close releases the files, waiting a bounded time for writes in progress. It is
 // idempotent.
@@ -143,7 +137,6 @@ func (s *Store) readResult(item string, err error) error {
 		return s.abort(failure)
 	}
 	err = corrupt(s.backend.file(), item, err)
-	s.metrics.errors.WithLabelValues(opRead, causeOther).Inc()
 	s.fail(err)
 	return s.abort(err)
 }

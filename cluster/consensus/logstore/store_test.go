@@ -105,14 +105,14 @@ func TestSameStableValueIsNotWrittenAgain(t *testing.T) {
 	if err := s.SetUint64(key, 5); err != nil {
 		t.Fatal(err)
 	}
-	before := s.Stats().LastWrite
+	before := s.metrics.last
 	if err := s.SetUint64(key, 5); err != nil {
 		t.Fatal(err)
 	}
-	if after := s.Stats().LastWrite; !after.Equal(before) {
+	if after := s.metrics.last; !after.Equal(before) {
 		t.Error("unchanged value was rewritten")
 	}
-	if err := s.Set(key, binary.BigEndian.AppendUint64(nil, 6)); err != nil || s.Stats().LastWrite.Equal(before) {
+	if err := s.Set(key, binary.BigEndian.AppendUint64(nil, 6)); err != nil || s.metrics.last.Equal(before) {
 		t.Errorf("a new value was not written: %v", err)
 	}
 }
@@ -133,13 +133,13 @@ func TestMetrics(t *testing.T) {
 			t.Error("no write was measured")
 		}
 	}
-	for _, name := range []string{"trivet_raft_log_write_seconds", "trivet_raft_log_errors_total", "trivet_raft_log_bytes", "trivet_raft_disk_free_bytes"} {
+	for _, name := range []string{"trivet_raft_log_write_seconds", "trivet_raft_log_bytes", "trivet_raft_disk_free_bytes"} {
 		if !seen[name] {
 			t.Errorf("no %s", name)
 		}
 	}
 	st := s.Stats()
-	if s.cache.next-s.cache.lo != 10 || st.LogBytes == 0 || st.FreeBytes == 0 || st.MeanWrite <= 0 || time.Since(st.LastWrite) > time.Minute {
+	if s.cache.next-s.cache.lo != 10 || st.LogBytes == 0 || st.FreeBytes == 0 || s.metrics.mean <= 0 || time.Since(s.metrics.last) > time.Minute {
 		t.Errorf("Stats() = %+v", st)
 	}
 }

@@ -31,17 +31,10 @@ const (
 	leaderTimeout = 15 * time.Second
 )
 
-// RaftView is read-only access to the Raft configuration.
-type RaftView interface {
-	ID() string
-	Leader() (id, address string)
-	Members() ([]replica.Member, uint64, error)
-}
-
 // A Directory combines the Raft configuration with the descriptions that servers
 // exchange in Hello RPCs.
 type Directory struct {
-	raft    RaftView
+	raft    *replica.Replica
 	root    func() *fsm.Root
 	pool    *peers.Pool
 	changed chan struct{}
@@ -54,7 +47,7 @@ type Directory struct {
 }
 
 // NewDirectory returns an empty Directory. [Directory.Run] keeps it current.
-func NewDirectory(raft RaftView, root func() *fsm.Root, pool *peers.Pool) *Directory {
+func NewDirectory(raft *replica.Replica, root func() *fsm.Root, pool *peers.Pool) *Directory {
 	return &Directory{
 		raft: raft, root: root, pool: pool, changed: make(chan struct{}, 1),
 		infos: make(map[string]*peerv1.ServerInfo), samples: make(map[string]sample), failing: make(map[string]failingPeer),

@@ -56,21 +56,6 @@ func MachineID() string {
 	return strings.TrimSpace(string(id))
 }
 
-// Bootstrapper is the part of the replica that Discovery drives.
-type Bootstrapper interface {
-	ID() string
-	HasState() bool
-	Fresh() bool
-	IsMember() bool
-	Bootstrap(members []replica.Member) error
-	ElectNow() error
-	Silence()
-	Epoch() uint64
-	ListDropped() []string
-	MarkDropped(by string) error
-	SetAddress(id, address string)
-}
-
 // DiscoveryConfig configures a Discovery. Exactly one of Peers and Join is set.
 type DiscoveryConfig struct {
 	Local   Local
@@ -78,13 +63,11 @@ type DiscoveryConfig struct {
 	Join    []string // addresses of members of an existing cluster
 	DataDir string   // for error messages
 
-	Raft      Bootstrapper
+	Raft      *replica.Replica
 	Gate      *RaftGate
 	Directory *Directory
 	// SealKeys returns the IDs of the local seal keys.
 	SealKeys func() []string
-	// DiskFull reports whether the local log is using its reserve.
-	DiskFull func() bool
 	// Ready returns an error if this server is not ready.
 	Ready func() error
 	// BlockedLeader returns the ID of a leader that this server cannot reach, or "".
@@ -146,7 +129,7 @@ func (d *Discovery) Info() *peerv1.ServerInfo {
 		Id: d.cfg.Raft.ID(), Name: l.Identity.Name, Address: l.Address, BootId: l.BootID,
 		ClusterId: l.Identity.Cluster, HasState: d.hasConfiguration(), Time: time.Now().UnixNano(),
 		Version: l.Version, CommandVersion: fsm.CommandVersion, Schema: fsm.SchemaVersion,
-		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.DiskFull(),
+		SealKeys: d.cfg.SealKeys(), DiskFull: d.cfg.Raft.DiskFull(),
 		Epoch: d.cfg.Raft.Epoch(), Dropped: d.cfg.Raft.ListDropped(), Unreachable: unreachable, Machine: l.Machine,
 	}
 }

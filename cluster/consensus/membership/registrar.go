@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"trivet/cluster/consensus/engine"
+	"trivet/cluster/consensus/replica"
 	"trivet/fsm"
 	"trivet/internal/retry"
 	commandv1 "trivet/proto/trivet/command/v1"
@@ -18,21 +19,12 @@ const (
 	registerTimeout  = 10 * time.Second
 )
 
-// Store is the part of the engine that a Registrar uses.
-type Store interface {
-	Root() *fsm.Root
-	Read(ctx context.Context, level engine.Level, seen uint64) (*fsm.Root, error)
-	Propose(ctx context.Context, identity string, req *engine.Request, cmd *commandv1.Command) (*commandv1.Result, error)
-}
-
 // A Registrar keeps the server rows of the replicated state in step with the
 // running processes. All fields are required.
 type Registrar struct {
-	Local Local
-	Raft  Raft
-	Store Store
-	// Epoch returns the least restore epoch that the state must have.
-	Epoch  func() uint64
+	Local  Local
+	Raft   *replica.Replica
+	Store  *engine.Engine
 	Logger *slog.Logger
 }
 
@@ -61,7 +53,7 @@ func (r *Registrar) Run(ctx context.Context) {
 }
 
 func (r *Registrar) raiseEpoch(ctx context.Context) error {
-	epoch := r.Epoch()
+	epoch := r.Raft.Epoch()
 	if epoch <= r.Store.Root().Meta().GetRestoreEpoch() {
 		return nil
 	}

@@ -62,9 +62,6 @@ func (p *Pool) Conn(address string) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c, ok := p.conns[address]; ok {
-		if c == nil {
-			return nil, fmt.Errorf("dial server %s: the pool is closed", address)
-		}
 		return c, nil
 	}
 	if p.conns == nil {
@@ -99,11 +96,9 @@ func (p *Pool) Close() error {
 	conns := p.conns
 	p.conns = nil
 	p.mu.Unlock()
-	var first error
+	var err error
 	for _, c := range conns {
-		if err := c.Close(); err != nil && first == nil {
-			first = err
-		}
+		err = errors.Join(err, c.Close())
 	}
-	return first
+	return err
 }

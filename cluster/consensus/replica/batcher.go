@@ -193,13 +193,6 @@ func (b *Batcher) Close() {
 	b.complete(queue, nil, ErrClosed)
 }
 
-// Queued returns the number of queued commands.
-func (b *Batcher) Queued() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.commands
-}
-
 // copyEnvelope returns a copy of c that shares its operation.
 func copyEnvelope(c *commandv1.Command) *commandv1.Command {
 	return &commandv1.Command{

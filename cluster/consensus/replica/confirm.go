@@ -22,10 +22,6 @@ type Voter struct{ ID, Address string }
 // responder's ID, since addresses can be reused.
 type QueryTerm func(ctx context.Context, v Voter) (term uint64, err error)
 
-// NewestTerm returns the highest term this replica has seen. Raft adopts a term
-// before voting in it, so the result covers every vote cast so far.
-func (r *Replica) NewestTerm() uint64 { return r.raft.CurrentTerm() }
-
 // A confirmer checks with a quorum that a term is still current.
 //
 // Raft's VerifyLeader may count the response to a heartbeat sent before the call.

@@ -32,10 +32,8 @@ func classify(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress), errors.Is(err, raft.ErrEnqueueTimeout):
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
-	case errors.Is(err, raft.ErrRaftShutdown):
-		// The entry may already have been replicated.
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	default:
+		// The entry may already have been replicated, even if Raft is shutting down.
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	}
 }

@@ -52,7 +52,7 @@ func queryTerm(_ context.Context, v Voter) (uint64, error) {
 	if !ok {
 		return 0, errors.New("replica is not running")
 	}
-	return r.(*Replica).NewestTerm(), nil
+	return r.(*Replica).Term(), nil
 }
 
 // open starts a replica that is closed when the test ends.

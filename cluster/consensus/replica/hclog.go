@@ -6,114 +6,36 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log"
 	"log/slog"
+	"slices"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// hcLog adapts slog to the hclog.Logger that Raft requires.
-type hcLog struct {
-	log     *slog.Logger
-	name    string
-	implied []any
+// newHCLog returns a logger of the kind that Raft requires, which writes to log.
+func newHCLog(log *slog.Logger) hclog.Logger {
+	logger := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
+	logger.RegisterSink(slogSink{log})
+	return logger
 }
 
-func newHCLog(l *slog.Logger) hclog.Logger { return &hcLog{log: l} }
-
-func slogLevel(l hclog.Level) slog.Level {
-	switch l {
-	case hclog.Trace:
-		return slog.LevelDebug - 4
-	case hclog.Debug:
-		return slog.LevelDebug
-	case hclog.Warn:
-		return slog.LevelWarn
-	case hclog.Error:
-		return slog.LevelError
-	default:
-		return slog.LevelInfo
-	}
+var slogLevels = map[hclog.Level]slog.Level{
+	hclog.Trace: slog.LevelDebug - 4,
+	hclog.Debug: slog.LevelDebug,
+	hclog.Info:  slog.LevelInfo,
+	hclog.Warn:  slog.LevelWarn,
+	hclog.Error: slog.LevelError,
 }
 
-// Log writes one record. hclog's Fmt values are formatted here because slog
-// does not know them.
-func (h *hcLog) Log(level hclog.Level, msg string, args ...any) {
-	l := slogLevel(level)
-	if !h.log.Enabled(context.Background(), l) {
-		return
-	}
-	for i, a := range args {
-		if f, ok := a.(hclog.Format); ok && len(f) > 0 {
-			if s, ok := f[0].(string); ok {
-				args[i] = fmt.Sprintf(s, f[1:]...)
-			}
+type slogSink struct{ log *slog.Logger }
+
+// Accept implements [hclog.SinkAdapter]. It formats hclog's Fmt values, which slog does not know.
+func (s slogSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
+	args = slices.Clone(args)
+	for i, arg := range args {
+		if f, ok := arg.(hclog.Format); ok && len(f) > 0 {
+			args[i] = fmt.Sprintf(fmt.Sprint(f[0]), f[1:]...)
 		}
 	}
-	h.log.Log(context.Background(), l, msg, args...)
-}
-
-func (h *hcLog) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
-func (h *hcLog) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
-func (h *hcLog) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
-func (h *hcLog) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
-func (h *hcLog) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
-
-func (h *hcLog) enabled(l hclog.Level) bool {
-	return h.log.Enabled(context.Background(), slogLevel(l))
-}
-func (h *hcLog) IsTrace() bool      { return h.enabled(hclog.Trace) }
-func (h *hcLog) IsDebug() bool      { return h.enabled(hclog.Debug) }
-func (h *hcLog) IsInfo() bool       { return h.enabled(hclog.Info) }
-func (h *hcLog) IsWarn() bool       { return h.enabled(hclog.Warn) }
-func (h *hcLog) IsError() bool      { return h.enabled(hclog.Error) }
-func (h *hcLog) ImpliedArgs() []any { return h.implied }
-func (h *hcLog) Name() string       { return h.name }
-
-// With returns a logger that adds args to every record.
-func (h *hcLog) With(args ...any) hclog.Logger {
-	return &hcLog{log: h.log.With(args...), name: h.name, implied: append(h.implied[:len(h.implied):len(h.implied)], args...)}
-}
-
-// Named returns a logger with name appended to its name.
-func (h *hcLog) Named(name string) hclog.Logger {
-	if h.name != "" {
-		name = h.name + "." + name
-	}
-	return h.ResetNamed(name)
-}
-
-// ResetNamed returns a logger with another name.
-func (h *hcLog) ResetNamed(name string) hclog.Logger {
-	return &hcLog{log: h.log.With("logger", name), name: name, implied: h.implied}
-}
-
-// SetLevel does nothing; the slog handler controls the level.
-func (h *hcLog) SetLevel(hclog.Level) {}
-
-// GetLevel returns the lowest level that the slog handler enables.
-func (h *hcLog) GetLevel() hclog.Level {
-	for _, l := range []hclog.Level{hclog.Trace, hclog.Debug, hclog.Info, hclog.Warn} {
-		if h.enabled(l) {
-			return l
-		}
-	}
-	return hclog.Error
-}
-
-// StandardLogger returns a log.Logger that writes at info level.
-func (h *hcLog) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return log.New(h.StandardWriter(nil), "", 0)
-}
-
-// StandardWriter returns a writer whose lines become records.
-func (h *hcLog) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
-	return lineWriter{h}
-}
-
-type lineWriter struct{ h *hcLog }
-
-func (w lineWriter) Write(p []byte) (int, error) {
-	w.h.Info(string(p))
-	return len(p), nil
+	s.log.Log(context.Background(), slogLevels[level], msg, args...)
 }

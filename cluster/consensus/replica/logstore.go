@@ -23,9 +23,6 @@ func openLog(cfg Config, dir string) (*logstore.Store, error) {
 	})
 }
 
-// LogStore returns the kind of log store.
-func (r *Replica) LogStore() string { return string(r.log.Kind()) }
-
 // DiskStats returns statistics of the log and its file system.
 func (r *Replica) DiskStats() logstore.Stats { return r.log.Stats() }
 

@@ -5,7 +5,6 @@ package replica
 import (
 	"context"
 	"fmt"
-	"sync"
 )
 
 // ReadRevision returns a revision such that a read at or past it is
@@ -19,12 +18,13 @@ func (r *Replica) ReadRevision(ctx context.Context) (uint64, error) {
 	}
 	index := r.raft.CommitIndex()
 	last := r.tracked.lastCommand(term)
-	if err := r.verifier.verify(ctx, term); err != nil {
+	confirmed, err := r.confirmations.Do(ctx)
+	if err != nil {
 		return 0, err
 	}
 	// Check Raft's term too, because notifications lag. If it is unchanged, this
 	// replica has led since the barrier, so index and last are valid.
-	if r.term.Load() != term || r.raft.CurrentTerm() != term {
+	if confirmed != term || r.term.Load() != term || r.raft.CurrentTerm() != term {
 		return 0, ErrNotLeader
 	}
 	// The barrier covered earlier terms. In this term, only commands reach the state
@@ -35,82 +35,14 @@ func (r *Replica) ReadRevision(ctx context.Context) (uint64, error) {
 	return r.cfg.Machine.Root().Revision(), nil
 }
 
-// A verifier coalesces quorum rounds. Callers that arrive during a round share the
-// next one.
-type verifier struct {
-	confirm func(ctx context.Context, term uint64) error
-
-	mu      sync.Mutex
-	running bool
-	next    *round
-	wg      sync.WaitGroup
-	closed  bool
-	ctx     context.Context // canceled by close
-	cancel  context.CancelFunc
-}
-
-// A round confirms its callers' highest term. Callers with a lower one detect the
-// change themselves afterward.
-type round struct {
-	term uint64
-	done chan struct{}
-	err  error
-}
-
-func newVerifier(confirm func(ctx context.Context, term uint64) error) *verifier {
-	v := &verifier{confirm: confirm}
-	v.ctx, v.cancel = context.WithCancel(context.Background())
-	return v
-}
-
-func (v *verifier) close() {
-	v.mu.Lock()
-	v.closed = true
-	v.mu.Unlock()
-	v.cancel()
-	v.wg.Wait()
-}
-
-func (v *verifier) verify(ctx context.Context, term uint64) error {
-	v.mu.Lock()
-	if v.closed {
-		v.mu.Unlock()
-		return ErrClosed
+// confirmLeadership returns the term of this replica's leadership once a quorum has confirmed it.
+func (r *Replica) confirmLeadership(ctx context.Context) (term uint64, _ error) {
+	term = r.term.Load()
+	if term == 0 {
+		return 0, ErrNotLeader
 	}
-	if v.next == nil {
-		v.next = &round{done: make(chan struct{})}
+	if err := r.confirmer.confirm(ctx, term); err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
-	next := v.next
-	next.term = max(next.term, term)
-	if !v.running {
-		v.running = true
-		v.wg.Add(1)
-		go v.run()
-	}
-	v.mu.Unlock()
-	select {
-	case <-next.done:
-		return next.err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (v *verifier) run() {
-	defer v.wg.Done()
-	for {
-		v.mu.Lock()
-		cur := v.next
-		v.next = nil
-		if cur == nil {
-			v.running = false
-			v.mu.Unlock()
-			return
-		}
-		v.mu.Unlock()
-		if err := v.confirm(v.ctx, cur.term); err != nil {
-			cur.err = fmt.Errorf("%w: %w", ErrNotLeader, err)
-		}
-		close(cur.done)
-	}
+	return term, nil
 }

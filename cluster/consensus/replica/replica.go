@@ -34,23 +34,23 @@ const (
 
 // A Replica is one Raft member. It is safe for concurrent use.
 type Replica struct {
-	cfg       Config
-	id        raft.ServerID
-	raft      *raft.Raft
-	transport transport
-	log       *logstore.Store
-	snapshots *logstore.Snapshots
-	tracked   *trackedLog
-	adapter   *adapter
-	commits   *commitNotice
-	proposer  *proposer
-	clock     *steadyClock
-	pauses    *pauseDetector
-	confirmer *confirmer
-	verifier  *verifier
-	book      *addressBook
-	hasState  bool
-	fresh     bool
+	cfg           Config
+	id            raft.ServerID
+	raft          *raft.Raft
+	transport     transport
+	log           *logstore.Store
+	snapshots     *logstore.Snapshots
+	tracked       *trackedLog
+	adapter       *adapter
+	commits       *commitNotice
+	proposer      *proposer
+	clock         *steadyClock
+	pauses        *pauseDetector
+	confirmer     *confirmer
+	confirmations *Rounds[uint64] // of the leader's term
+	book          *addressBook
+	hasState      bool
+	fresh         bool
 	// recoveryEpoch is the content of epochFile, or 0.
 	recoveryEpoch uint64
 
@@ -191,7 +191,7 @@ func start(cfg Config, self identity, dir string, store *logstore.Store) (*Repli
 		self: self.id, voters: r.voters, term: r.raft.CurrentTerm, query: cfg.QueryTerm,
 		timeout: confirmTimeout * time.Duration(cfg.Multiplier), pauses: r.pauses,
 	}
-	r.verifier = newVerifier(r.confirmer.confirm)
+	r.confirmations = NewRounds(r.confirmLeadership)
 	r.wg.Add(1)
 	go r.monitor()
 	r.wg.Go(r.applyNotices)
@@ -212,7 +212,7 @@ func (r *Replica) Close() error {
 		r.wg.Wait()
 		r.barriers.Wait()
 		r.proposer.close()
-		r.verifier.close()
+		r.confirmations.Close()
 	}()
 	waitClosed(idle, closeGrace)
 	r.pauses.close()
@@ -334,7 +334,8 @@ func (r *Replica) DeferElections(on bool) error {
 	return nil
 }
 
-// Term returns the current term.
+// Term returns the highest term that this replica has seen. Raft adopts a term before voting
+// in it, so the result covers every vote cast so far.
 func (r *Replica) Term() uint64 { return r.raft.CurrentTerm() }
 
 // LastContact returns the time of the last contact with the leader, or now on the
@@ -393,17 +394,12 @@ type Stats struct {
 	// Entries and Commands were handed to Raft; Refused were not, because the
 	// queue was full.
 	Entries, Commands, Refused uint64
-	// Queued is the number of commands waiting right now, of QueueCap.
-	Queued, QueueCap int
 }
 
 // Stats returns the counters.
 func (r *Replica) Stats() Stats {
 	p := r.proposer
-	return Stats{
-		Entries: p.entries.Load(), Commands: p.commands.Load(), Refused: p.refused.Load(),
-		Queued: p.batcher.Queued(), QueueCap: queueCommands,
-	}
+	return Stats{Entries: p.entries.Load(), Commands: p.commands.Load(), Refused: p.refused.Load()}
 }
 
 // WatchLeader calls f on every leader change until stop is called. f must not

@@ -105,8 +105,8 @@ func TestConcurrentWritersShareEntries(t *testing.T) {
 	}
 	wg.Wait()
 	st := m.Stats()
-	if st.Commands != writers*each || st.Refused != 0 || st.Queued != 0 {
-		t.Errorf("stats %+v, want %d commands, none refused, none queued", st, writers*each)
+	if st.Commands != writers*each || st.Refused != 0 {
+		t.Errorf("stats %+v, want %d commands, none refused", st, writers*each)
 	}
 	if st.Entries > st.Commands/2 {
 		t.Errorf("%d commands took %d entries, want at most half as many", st.Commands, st.Entries)

@@ -3,8 +3,8 @@
 package replica
 
 import (
-	"container/heap"
 	"context"
+	"slices"
 	"sync"
 )
 
@@ -14,35 +14,42 @@ type waitList struct {
 	mu       sync.Mutex
 	revision uint64
 	index    uint64
-	byRev    waitHeap
-	byIndex  waitHeap
+	byRev    waiters
+	byIndex  waiters
 }
 
+// A waiter's channel is closed when the revision or index at is reached.
 type waiter struct {
 	at   uint64
 	done chan struct{}
-	pos  int
+}
+
+// waiters are unordered, because most of them wait for the next entry.
+type waiters []waiter
+
+// wake removes and wakes the waiters up to reached.
+func (list *waiters) wake(reached uint64) {
+	*list = slices.DeleteFunc(*list, func(e waiter) bool {
+		if e.at <= reached {
+			close(e.done)
+		}
+		return e.at <= reached
+	})
 }
 
 func (w *waitList) advance(revision, index uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.revision, w.index = revision, index
-	for len(w.byRev) > 0 && w.byRev[0].at <= revision {
-		close(heap.Pop(&w.byRev).(*waiter).done)
-	}
-	for len(w.byIndex) > 0 && w.byIndex[0].at <= index {
-		close(heap.Pop(&w.byIndex).(*waiter).done)
-	}
+	w.byRev.wake(revision)
+	w.byIndex.wake(index)
 }
 
 // skipTo wakes the waiters up to index, whose entries will never be applied.
 func (w *waitList) skipTo(index uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for len(w.byIndex) > 0 && w.byIndex[0].at <= index {
-		close(heap.Pop(&w.byIndex).(*waiter).done)
-	}
+	w.byIndex.wake(index)
 }
 
 func (w *waitList) waitRevision(ctx context.Context, revision uint64) error {
@@ -53,50 +60,27 @@ func (w *waitList) waitIndex(ctx context.Context, index uint64) error {
 	return w.wait(ctx, &w.byIndex, &w.index, index)
 }
 
-func (w *waitList) wait(ctx context.Context, h *waitHeap, have *uint64, want uint64) error {
+func (w *waitList) wait(ctx context.Context, list *waiters, have *uint64, want uint64) error {
 	w.mu.Lock()
 	if *have >= want {
 		w.mu.Unlock()
 		return nil
 	}
-	e := &waiter{at: want, done: make(chan struct{})}
-	heap.Push(h, e)
+	e := waiter{at: want, done: make(chan struct{})}
+	*list = append(*list, e)
 	w.mu.Unlock()
+
 	select {
 	case <-e.done:
 		return nil
 	case <-ctx.Done():
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if e.pos >= 0 {
-			heap.Remove(h, e.pos)
-			return ctx.Err()
-		}
-		return nil
 	}
-}
-
-// waitHeap is a min-heap of waiters. A removed waiter's pos is -1.
-type waitHeap []*waiter
-
-func (h waitHeap) Len() int           { return len(h) }
-func (h waitHeap) Less(i, j int) bool { return h[i].at < h[j].at }
-func (h waitHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].pos, h[j].pos = i, j
-}
-
-func (h *waitHeap) Push(x any) {
-	e := x.(*waiter)
-	e.pos = len(*h)
-	*h = append(*h, e)
-}
-
-func (h *waitHeap) Pop() any {
-	old := *h
-	e := old[len(old)-1]
-	old[len(old)-1] = nil
-	*h = old[:len(old)-1]
-	e.pos = -1
-	return e
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	i := slices.Index(*list, e)
+	if i < 0 {
+		return nil // it was woken meanwhile
+	}
+	*list = slices.Delete(*list, i, i+1)
+	return ctx.Err()
 }

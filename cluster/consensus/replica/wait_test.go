@@ -67,7 +67,7 @@ func TestRevisionAndIndexWaitersAreIndependent(t *testing.T) {
 	})
 }
 
-func TestCanceledWaitersLeaveTheHeap(t *testing.T) {
+func TestCanceledWaitersLeaveTheList(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w waitList
 		stay := make(chan error, 1)

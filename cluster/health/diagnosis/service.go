@@ -30,16 +30,9 @@ const (
 	maxResponseBytes = 128 << 20
 )
 
-// Raft is the local replica's view of the cluster.
-type Raft interface {
-	health.LeaderContact
-	ID() string
-	Members() ([]replica.Member, uint64, error)
-}
-
 // Config configures a Service.
 type Config struct {
-	Raft Raft
+	Raft *replica.Replica
 	Root func() *fsm.Root
 	// Health, Source and Info describe this server.
 	Health *health.Checker

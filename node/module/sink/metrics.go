@@ -4,14 +4,13 @@ import "github.com/prometheus/client_golang/prometheus"
 
 var (
 	rowsDesc    = prometheus.NewDesc("trivet_node_modules_rows_total", "Module rows by sink and outcome.", []string{"module", "sink", "outcome"}, nil)
-	pendingDesc = prometheus.NewDesc("trivet_node_modules_sink_pending_rows", "Rows that await delivery to a sink.", []string{"module", "sink"}, nil)
 	lagDesc     = prometheus.NewDesc("trivet_node_modules_sink_lag_seconds", "Time that the oldest pending row has waited.", []string{"module", "sink"}, nil)
 	failingDesc = prometheus.NewDesc("trivet_node_modules_sink_failing", "Whether a sink reports an error for a module.", []string{"module", "sink"}, nil)
 )
 
 // Describe implements [prometheus.Collector].
 func (r *Router) Describe(out chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{rowsDesc, pendingDesc, lagDesc, failingDesc} {
+	for _, desc := range []*prometheus.Desc{rowsDesc, lagDesc, failingDesc} {
 		out <- desc
 	}
 }
@@ -26,7 +25,6 @@ func (r *Router) Collect(out chan<- prometheus.Metric) {
 			}
 			out <- prometheus.MustNewConstMetric(rowsDesc, prometheus.CounterValue, float64(s.Written), module, sink.Name(), "written")
 			out <- prometheus.MustNewConstMetric(rowsDesc, prometheus.CounterValue, float64(s.Dropped), module, sink.Name(), "dropped")
-			out <- prometheus.MustNewConstMetric(pendingDesc, prometheus.GaugeValue, float64(s.Pending), module, sink.Name())
 			out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, s.Lag.Seconds(), module, sink.Name())
 			out <- prometheus.MustNewConstMetric(failingDesc, prometheus.GaugeValue, failing, module, sink.Name())
 		}

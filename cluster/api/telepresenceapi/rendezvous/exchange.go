@@ -52,9 +52,7 @@ type Config struct {
 	Registry *presence.Registry
 	View     *presence.View
 	Peers    Peers
-	// Idle sets the tunnels' idle timeouts.
-	Idle   tunnel.IdleLimits
-	Logger *slog.Logger
+	Logger   *slog.Logger
 	// Stopping, if set, is closed when shutdown begins.
 	Stopping <-chan struct{}
 }
@@ -82,7 +80,7 @@ type key struct {
 func (k key) datagram() bool { return k.id.Protocol() == tunnel.UDP }
 
 func (x *Exchange) options(k key) compat.Options {
-	return compat.Options{Datagram: k.datagram(), Idle: x.cfg.Idle.Of(k.id.Protocol())}
+	return compat.Options{Datagram: k.datagram()}
 }
 
 // A waiter is a tunnel's first end. It accepts one arrival.

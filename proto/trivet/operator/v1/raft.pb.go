@@ -573,20 +573,18 @@ type RaftInfoResponse struct {
 	SnapshotIndex uint64 `protobuf:"varint,12,opt,name=snapshot_index,json=snapshotIndex,proto3" json:"snapshot_index,omitempty"`
 	// Term of the entry at snapshot_index.
 	SnapshotTerm uint64 `protobuf:"varint,13,opt,name=snapshot_term,json=snapshotTerm,proto3" json:"snapshot_term,omitempty"`
-	// Name of the log storage backend.
-	LogStore string `protobuf:"bytes,14,opt,name=log_store,json=logStore,proto3" json:"log_store,omitempty"`
 	// Size of the log on disk.
-	LogBytes uint64 `protobuf:"varint,15,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	LogBytes uint64 `protobuf:"varint,14,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
 	// Nanoseconds since the last leader contact. 0 on the leader.
-	LastContact int64 `protobuf:"varint,16,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
+	LastContact int64 `protobuf:"varint,15,opt,name=last_contact,json=lastContact,proto3" json:"last_contact,omitempty"`
 	// Newest supported command version.
-	CommandVersion uint32 `protobuf:"varint,17,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
+	CommandVersion uint32 `protobuf:"varint,16,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	// Version of the state schema.
-	Schema uint32 `protobuf:"varint,18,opt,name=schema,proto3" json:"schema,omitempty"`
+	Schema uint32 `protobuf:"varint,17,opt,name=schema,proto3" json:"schema,omitempty"`
 	// Number of snapshot restores.
-	RestoreEpoch uint64 `protobuf:"varint,19,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
+	RestoreEpoch uint64 `protobuf:"varint,18,opt,name=restore_epoch,json=restoreEpoch,proto3" json:"restore_epoch,omitempty"`
 	// Cluster name.
-	ClusterId     string `protobuf:"bytes,20,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId     string `protobuf:"bytes,19,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -710,13 +708,6 @@ func (x *RaftInfoResponse) GetSnapshotTerm() uint64 {
 		return x.SnapshotTerm
 	}
 	return 0
-}
-
-func (x *RaftInfoResponse) GetLogStore() string {
-	if x != nil {
-		return x.LogStore
-	}
-	return ""
 }
 
 func (x *RaftInfoResponse) GetLogBytes() uint64 {
@@ -1114,7 +1105,7 @@ const file_trivet_operator_v1_raft_proto_rawDesc = "" +
 	"\x1aTransferLeadershipResponse\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\"\x11\n" +
-	"\x0fRaftInfoRequest\"\xf0\x04\n" +
+	"\x0fRaftInfoRequest\"\xd3\x04\n" +
 	"\x10RaftInfoResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -1133,14 +1124,13 @@ const file_trivet_operator_v1_raft_proto_rawDesc = "" +
 	"\brevision\x18\v \x01(\x04R\brevision\x12%\n" +
 	"\x0esnapshot_index\x18\f \x01(\x04R\rsnapshotIndex\x12#\n" +
 	"\rsnapshot_term\x18\r \x01(\x04R\fsnapshotTerm\x12\x1b\n" +
-	"\tlog_store\x18\x0e \x01(\tR\blogStore\x12\x1b\n" +
-	"\tlog_bytes\x18\x0f \x01(\x04R\blogBytes\x12!\n" +
-	"\flast_contact\x18\x10 \x01(\x03R\vlastContact\x12'\n" +
-	"\x0fcommand_version\x18\x11 \x01(\rR\x0ecommandVersion\x12\x16\n" +
-	"\x06schema\x18\x12 \x01(\rR\x06schema\x12#\n" +
-	"\rrestore_epoch\x18\x13 \x01(\x04R\frestoreEpoch\x12\x1d\n" +
+	"\tlog_bytes\x18\x0e \x01(\x04R\blogBytes\x12!\n" +
+	"\flast_contact\x18\x0f \x01(\x03R\vlastContact\x12'\n" +
+	"\x0fcommand_version\x18\x10 \x01(\rR\x0ecommandVersion\x12\x16\n" +
+	"\x06schema\x18\x11 \x01(\rR\x06schema\x12#\n" +
+	"\rrestore_epoch\x18\x12 \x01(\x04R\frestoreEpoch\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x14 \x01(\tR\tclusterId\"\x0f\n" +
+	"cluster_id\x18\x13 \x01(\tR\tclusterId\"\x0f\n" +
 	"\rDigestRequest\"t\n" +
 	"\x0eDigestResponse\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x1a\n" +

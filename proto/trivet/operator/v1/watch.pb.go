@@ -27,7 +27,7 @@ type WatchRequest struct {
 	// Send changes after this revision. If 0, send the whole state first.
 	AfterRevision uint64 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
 	// Any of sessions, intercepts, nodes, workloads, config, servers, tokens and
-	// identities. Empty for all.
+	// identities. Empty for all. On Kubernetes, workloads has only those in use.
 	Tables        []string `protobuf:"bytes,2,rep,name=tables,proto3" json:"tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -166,7 +166,6 @@ type raftInfoView struct {
 	AppliedIndex   uint64 `json:"appliedIndex"`
 	Revision       uint64 `json:"revision"`
 	SnapshotIndex  uint64 `json:"snapshotIndex"`
-	LogStore       string `json:"logStore,omitempty"`
 	LogBytes       uint64 `json:"logBytes,omitempty"`
 	LastContact    string `json:"lastContact,omitempty"`
 	CommandVersion uint32 `json:"commandVersion"`
@@ -192,7 +191,7 @@ Use --server to select the server.`,
 				Name: r.GetName(), ID: r.GetId(), State: r.GetState(), Term: r.GetTerm(), Leader: r.GetLeaderName(),
 				FirstIndex: r.GetFirstIndex(), LastIndex: r.GetLastIndex(), CommitIndex: r.GetCommitIndex(),
 				AppliedIndex: r.GetAppliedIndex(), Revision: r.GetRevision(), SnapshotIndex: r.GetSnapshotIndex(),
-				LogStore: r.GetLogStore(), LogBytes: r.GetLogBytes(), CommandVersion: r.GetCommandVersion(), Schema: r.GetSchema(),
+				LogBytes: r.GetLogBytes(), CommandVersion: r.GetCommandVersion(), Schema: r.GetSchema(),
 				RestoreEpoch: r.GetRestoreEpoch(), ClusterID: r.GetClusterId(),
 			}
 			if d := time.Duration(r.GetLastContact()); d > 0 {
@@ -210,7 +209,7 @@ Use --server to select the server.`,
 					{"applied", number(v.AppliedIndex)},
 					{"revision", number(v.Revision)},
 					{"snapshot", number(v.SnapshotIndex)},
-					{"log store", v.LogStore + ", " + render.Bytes(v.LogBytes)},
+					{"log size", render.Bytes(v.LogBytes)},
 					{"last contact", v.LastContact},
 					{"cluster", v.ClusterID},
 					{"restore epoch", number(v.RestoreEpoch)},

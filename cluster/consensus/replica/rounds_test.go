@@ -8,8 +8,6 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
-
-	"github.com/hashicorp/raft"
 )
 
 // scriptedRounds completes rounds on demand.
@@ -18,24 +16,24 @@ type scriptedRounds struct {
 	rounds []chan error
 }
 
-func (v *scriptedRounds) confirm(context.Context, uint64) error {
+func (v *scriptedRounds) query(context.Context) (int, error) {
 	ch := make(chan error)
 	v.mu.Lock()
 	v.rounds = append(v.rounds, ch)
 	v.mu.Unlock()
-	return <-ch
+	return 0, <-ch
 }
 
 func (v *scriptedRounds) complete(i int, err error) { v.rounds[i] <- err }
 
-func TestVerifierCoalescesRounds(t *testing.T) {
+func TestCallersShareRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(scriptedRounds)
-		v := newVerifier(s.confirm)
-		defer v.close()
+		v := NewRounds(s.query)
+		defer v.Close()
 		query := func() <-chan error {
 			out := make(chan error, 1)
-			go func() { out <- v.verify(t.Context(), 1) }()
+			go func() { _, err := v.Do(t.Context()); out <- err }()
 			synctest.Wait()
 			return out
 		}
@@ -60,7 +58,7 @@ func TestVerifierCoalescesRounds(t *testing.T) {
 		if len(s.rounds) != 2 {
 			t.Fatalf("%d rounds, want 2", len(s.rounds))
 		}
-		s.complete(1, raft.ErrLeadershipLost)
+		s.complete(1, ErrNotLeader)
 		for _, out := range later {
 			if err := <-out; !errors.Is(err, ErrNotLeader) {
 				t.Errorf("got %v, want ErrNotLeader", err)
@@ -72,27 +70,27 @@ func TestVerifierCoalescesRounds(t *testing.T) {
 	})
 }
 
-func TestVerifierCancelAndClose(t *testing.T) {
+func TestRoundsCancelAndClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(scriptedRounds)
-		v := newVerifier(s.confirm)
+		v := NewRounds(s.query)
 		ctx, cancel := context.WithCancel(t.Context())
 		out := make(chan error, 1)
-		go func() { out <- v.verify(ctx, 1) }()
+		go func() { _, err := v.Do(ctx); out <- err }()
 		synctest.Wait()
 		cancel()
 		if err := <-out; !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v, want context.Canceled", err)
 		}
 		closed := make(chan struct{})
-		go func() { v.close(); close(closed) }()
+		go func() { v.Close(); close(closed) }()
 		synctest.Wait()
 		select {
 		case <-closed:
 			t.Error("close did not wait for the round")
 		default:
 		}
-		if err := v.verify(t.Context(), 1); !errors.Is(err, ErrClosed) {
+		if _, err := v.Do(t.Context()); !errors.Is(err, ErrClosed) {
 			t.Errorf("after close: %v, want ErrClosed", err)
 		}
 		s.complete(0, nil)
