@@ -17,6 +17,7 @@ import (
 	"trivet/internal/devenv"
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowsvc"
 	"trivet/test/kit/harness"
@@ -132,9 +133,13 @@ func TestObserve(t *testing.T) {
 	for rows := 0; err == nil; {
 		var resp *rowv1.WatchResponse
 		resp, err = watch.Recv()
-		for _, row := range resp.GetBlock().GetRows() {
+		block, decodeErr := rowproto.DecodeBlock(resp.GetBlock())
+		if decodeErr != nil {
+			t.Fatal(decodeErr)
+		}
+		for row := range block.Rows() {
 			rows++
-			if namespace := row.GetValues()[0].GetText(); namespace != "shop" {
+			if namespace := string(row[0].Bytes); namespace != "shop" {
 				t.Errorf("watched a row of namespace %q", namespace)
 			}
 			if rows == 10 {
