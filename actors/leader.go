@@ -78,9 +78,6 @@ func StartLeader(ctx context.Context, sys *actor.System, cfg Config) (*Leader, e
 	if cfg.Limits == (Limits{}) {
 		cfg.Limits = DefaultLimits()
 	}
-	if err := cfg.Limits.validate(); err != nil {
-		return nil, fmt.Errorf("start leader of term %d: %w", cfg.Term, err)
-	}
 	if cfg.Term == 0 || cfg.Replicator == nil {
 		return nil, errors.New("start leader: Term and Replicator are required")
 	}

@@ -23,8 +23,6 @@ func TestStartLeaderErrors(t *testing.T) {
 	w := newFakeReplicator(t, fsm.Options{})
 	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
-	bad := DefaultLimits()
-	bad.Tick, bad.RetryMax = 0, time.Millisecond
 	for _, tc := range []struct {
 		name string
 		ctx  context.Context
@@ -34,8 +32,6 @@ func TestStartLeaderErrors(t *testing.T) {
 		{"no term", context.Background(), Config{Replicator: w}, "Term and Replicator are required"},
 		{"no replicator", context.Background(), Config{Term: 1}, "Term and Replicator are required"},
 		{"canceled", canceled, Config{Term: 1, Replicator: w}, "context canceled"},
-		{"limits", context.Background(), Config{Term: 1, Replicator: w, Limits: bad}, "tick must be positive"},
-		{"all limits", context.Background(), Config{Term: 1, Replicator: w, Limits: bad}, "longest retry"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			_, err := StartLeader(tc.ctx, sys, tc.cfg)

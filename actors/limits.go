@@ -1,13 +1,9 @@
 package actors
 
-import (
-	"errors"
-	"fmt"
-	"time"
-)
+import "time"
 
-// Limits holds the leader's timeouts. The zero value selects DefaultLimits;
-// otherwise every field must be set.
+// Limits holds the leader's timeouts. The zero value selects DefaultLimits. Only tests
+// set others, and they must set every field.
 type Limits struct {
 	// AgentPeriod is how long an agent session lives after its last Remain. Current
 	// Telepresence agents and clients send one per minute, so it is also how long a client
@@ -87,43 +83,4 @@ func DefaultLimits() Limits {
 		NodeFailoverGrace:   30 * time.Second,
 		ProposeTimeout:      10 * time.Second,
 	}
-}
-
-// validate returns an error that lists all invalid limits.
-func (l Limits) validate() error {
-	var problems []error
-	for _, f := range []struct {
-		name string
-		d    time.Duration
-	}{
-		{"agent period", l.AgentPeriod},
-		{"legacy agent period", l.LegacyAgentPeriod},
-		{"ended agent period", l.EndedAgentPeriod},
-		{"client period", l.ClientPeriod},
-		{"owner grace", l.OwnerGrace},
-		{"failover grace", l.FailoverGrace},
-		{"client failover grace", l.ClientFailoverGrace},
-		{"tick", l.Tick},
-		{"pause gap", l.PauseGap},
-		{"quarantine retry", l.QuarantineRetry},
-		{"shortest retry", l.RetryMin},
-		{"longest retry", l.RetryMax},
-		{"assignment timeout", l.AssignmentTimeout},
-		{"pre-flight timeout", l.PreflightTimeout},
-		{"module retry", l.ModuleRetry},
-		{"node grace", l.NodeGrace},
-		{"node failover grace", l.NodeFailoverGrace},
-		{"propose timeout", l.ProposeTimeout},
-	} {
-		if f.d <= 0 {
-			problems = append(problems, fmt.Errorf("%s must be positive, got %v", f.name, f.d))
-		}
-	}
-	if l.PauseGap <= l.Tick {
-		problems = append(problems, fmt.Errorf("pause gap %v must exceed the tick %v", l.PauseGap, l.Tick))
-	}
-	if l.RetryMax < l.RetryMin {
-		problems = append(problems, fmt.Errorf("longest retry %v is below the shortest %v", l.RetryMax, l.RetryMin))
-	}
-	return errors.Join(problems...)
 }

@@ -49,9 +49,9 @@ func (s *Session) listShares(name string) (shares []*messageShare) {
 // A messageShare is the part of a workload's messages that an intercept takes. It is
 // immutable.
 type messageShare struct {
-	// own has an entry for each port. rivals take precedence.
-	own, rivals []portFilter
-	metadata    map[string]string
+	// own has an entry for each port. Those of other intercepts in preceding are tried first.
+	own, preceding []portFilter
+	metadata       map[string]string
 }
 
 type portFilter struct {
@@ -72,10 +72,10 @@ func newMessageShare(spec InterceptSpec, info *sessionv1.Intercept) *messageShar
 	if !spec.hasPorts() {
 		share.own = []portFilter{{0, filter}}
 	}
-	for _, r := range info.GetRivals() {
+	for _, r := range info.GetPreceding() {
 		// Pods route nothing by an invalid filter.
 		if filter, err := httpfilter.Parse(r.GetHeaderFilters(), r.GetPathFilters()); err == nil {
-			share.rivals = append(share.rivals, portFilter{uint16(r.GetPort()), filter})
+			share.preceding = append(share.preceding, portFilter{uint16(r.GetPort()), filter})
 		}
 	}
 	return share
@@ -83,5 +83,5 @@ func newMessageShare(spec InterceptSpec, info *sessionv1.Intercept) *messageShar
 
 func (s *messageShare) takes(m *appapi.Message) bool {
 	matches := func(f portFilter) bool { return m.Matches(f.port, f.filter) }
-	return slices.ContainsFunc(s.own, matches) && !slices.ContainsFunc(s.rivals, matches)
+	return slices.ContainsFunc(s.own, matches) && !slices.ContainsFunc(s.preceding, matches)
 }

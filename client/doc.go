@@ -18,10 +18,9 @@
 // # Limits
 //
 // A Session dials only the local addresses that its own intercepts target,
-// whatever a server requests. By default it makes [DefaultMaxDials] dials at a time
-// to each port, and keeps up to [DefaultMaxConns] connections from each node open.
-// Further ones wait. It buffers 1,024 events. [Session.Stats] counts every
-// rejection and drop.
+// whatever a server requests. It makes 64 dials at a time to each port, and by default
+// keeps up to [DefaultMaxConns] connections from each node open. Further ones wait.
+// It buffers 1,024 events, and reports dropped ones in [Event.Missed].
 //
 // # Errors
 //

@@ -101,12 +101,11 @@ const maxEvents = 1024
 // An eventQueue is a bounded FIFO. When it is full, it drops per-connection events
 // first, so that a burst of traffic cannot displace state changes.
 type eventQueue struct {
-	mu      sync.Mutex
-	events  []Event       // guarded by mu
-	missed  uint64        // guarded by mu; dropped since the last read
-	dropped uint64        // guarded by mu; total
-	closed  bool          // guarded by mu
-	wake    chan struct{} // capacity 1
+	mu     sync.Mutex
+	events []Event       // guarded by mu
+	missed uint64        // guarded by mu; dropped since the last read
+	closed bool          // guarded by mu
+	wake   chan struct{} // capacity 1
 }
 
 func newEventQueue() *eventQueue { return &eventQueue{wake: make(chan struct{}, 1)} }
@@ -132,7 +131,6 @@ func (q *eventQueue) drop() {
 		}
 	}
 	q.missed++
-	q.dropped++
 	copy(q.events[1:], q.events[:at]) // at is usually 0
 	q.events = q.events[1:]
 }
@@ -142,12 +140,6 @@ func (q *eventQueue) close() {
 	q.closed = true
 	q.mu.Unlock()
 	signal(q.wake)
-}
-
-func (q *eventQueue) droppedTotal() uint64 {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.dropped
 }
 
 // next waits for an event. It returns io.EOF once the queue is closed and empty.

@@ -28,21 +28,13 @@ type forwarder struct {
 	// conns holds the open connections by [Connection.ID].
 	conns map[uint64]trackedConn // guarded by mu
 
-	open, caught                                              atomic.Int64
-	opened, refused, unmatched, malformed, fallbacks, in, out atomic.Uint64
+	caught atomic.Int64
+	// opened is the ID of the newest connection.
+	opened atomic.Uint64
 }
 
 func newForwarder(s *Session) *forwarder {
 	return &forwarder{s: s, requests: newRequestLog(s), conns: map[uint64]trackedConn{}}
-}
-
-func (f *forwarder) stats() SessionStats {
-	requests, omitted := f.requests.counts()
-	return SessionStats{
-		Requests: requests, RequestsOmitted: omitted,
-		Open: f.open.Load(), Opened: f.opened.Load(), Refused: f.refused.Load(), Unmatched: f.unmatched.Load(),
-		Malformed: f.malformed.Load(), Fallbacks: f.fallbacks.Load(), BytesIn: f.in.Load(), BytesOut: f.out.Load(),
-	}
 }
 
 // serveStream serves a stream that a node has opened.
@@ -68,7 +60,6 @@ func (f *forwarder) serveInbound(ctx context.Context, st *carrier.Stream) {
 	req := st.Request().GetInbound()
 	id, err := tunnel.ParseConnID(req.GetConnId())
 	if err != nil {
-		f.malformed.Add(1)
 		st.Reset(errs.New(codes.InvalidArgument, tunnel.ReasonRejected, "%v", err))
 		return
 	}
@@ -112,7 +103,6 @@ func (f *forwarder) flowError(port *localPort, from netip.AddrPort, err error) e
 
 // track registers an open connection and returns its [Connection.ID].
 func (f *forwarder) track(c trackedConn) uint64 {
-	f.open.Add(1)
 	number := f.opened.Add(1)
 	f.mu.Lock()
 	f.conns[number] = c
@@ -126,9 +116,6 @@ func (f *forwarder) untrack(e Event, st *carrier.Stream, err error) {
 	delete(f.conns, e.ID)
 	f.mu.Unlock()
 	stats := st.Stats()
-	f.open.Add(-1)
-	f.in.Add(stats.In)
-	f.out.Add(stats.Out)
 	e.Kind, e.BytesIn, e.BytesOut, e.Duration = EventClosed, stats.In, stats.Out, time.Since(stats.Began)
 	if err != nil {
 		e.Message, e.Err = errs.From(err).Message, err
@@ -141,7 +128,6 @@ func (f *forwarder) untrack(e Event, st *carrier.Stream, err error) {
 func (f *forwarder) dialTarget(ctx context.Context, intercept string, id tunnel.ConnID) (net.Conn, *localPort, error) {
 	it := f.s.interceptFor(intercept, id)
 	if it == nil {
-		f.unmatched.Add(1)
 		err := errs.Errorf(codes.NotFound, "no intercept in this session targets %s", id.Destination())
 		f.s.emit(Event{Kind: EventRefused, From: id.Source(), Message: err.Message})
 		return nil, nil, err
@@ -155,7 +141,6 @@ func (f *forwarder) dialTarget(ctx context.Context, intercept string, id tunnel.
 }
 
 func (f *forwarder) reportRefusal(port *localPort, from netip.AddrPort, err error) {
-	f.refused.Add(1)
 	f.s.opts.Capture.Skip("refused by the local process")
 	e := port.explain(err)
 	f.s.emit(Event{Kind: EventRefused, Intercept: port.it.spec.Name, From: from, Message: e.Message, Hint: e.Hint, Err: err})

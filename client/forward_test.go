@@ -130,9 +130,6 @@ func TestConnectionReachesTheLocalProcess(t *testing.T) {
 		t.Errorf("unexpected event %+v", e)
 	}
 	_ = conn.Close()
-	if st := s.Stats(); st.Opened != 1 || st.Open != 0 || st.BytesIn != 1<<20 || st.BytesOut != 1<<20 {
-		t.Errorf("unexpected stats %+v", st)
-	}
 }
 
 func TestNoTCPListener(t *testing.T) {
@@ -145,9 +142,6 @@ func TestNoTCPListener(t *testing.T) {
 	e := awaitEvent(t, s, EventRefused)
 	if e.Message != "nothing is listening on "+l.addr() || e.Hint == "" {
 		t.Errorf("unexpected event %+v", e)
-	}
-	if st := s.Stats(); st.Refused != 1 {
-		t.Errorf("unexpected stats %+v", st)
 	}
 }
 
@@ -207,9 +201,6 @@ func TestOnlyInterceptTargetsAreDialed(t *testing.T) {
 		t.Fatal(err)
 	}
 	refuse(connID(t, 2, mine.addr()))
-	if st := s.Stats(); st.Unmatched != 3 || st.Opened != 0 {
-		t.Errorf("stats = %+v, want 3 unmatched", st)
-	}
 	select {
 	case <-other.conns:
 		t.Error("dialed a port that no intercept targets")
@@ -231,9 +222,6 @@ func TestMalformedConnectionIDsAreRejectedAndCounted(t *testing.T) {
 		wantRejected(t, f.TunnelNode.OpenInbound(id))
 	}
 	wantAccepted(t, f.TunnelNode.OpenInbound(good))
-	if st := s.Stats(); st.Malformed != 6 {
-		t.Errorf("malformed = %d, want 6", st.Malformed)
-	}
 }
 
 func TestDialsBeyondTheLimitWait(t *testing.T) {
@@ -244,10 +232,10 @@ func TestDialsBeyondTheLimitWait(t *testing.T) {
 	// With no listener and a long Hold, every dial stays in progress.
 	it := interceptTo(t, s, l.port(), func(sp *InterceptSpec) { sp.Hold, sp.Starting = time.Hour, true })
 	var streams []*carrier.Stream
-	for i := range DefaultMaxDials + 100 {
+	for i := range maxDials + 100 {
 		streams = append(streams, f.TunnelNode.OpenInbound(connID(t, i+1, l.addr())))
 	}
-	wait.Until(t, "all dial slots to be taken", func() bool { return len(it.localPort("tcp", uint16(l.port())).dials) == DefaultMaxDials })
+	wait.Until(t, "all dial slots to be taken", func() bool { return len(it.localPort("tcp", uint16(l.port())).dials) == maxDials })
 	l = listenLocal(t, l.addr())
 	for _, stream := range streams {
 		wantAccepted(t, stream)

@@ -23,6 +23,8 @@ import (
 )
 
 const (
+	// maxDials limits the dials in progress to one local port. Further connections wait.
+	maxDials = 64
 	// maxDialTime limits a local dial. It allows for several SYN retransmissions
 	// to a process whose listen backlog is full.
 	maxDialTime = 30 * time.Second
@@ -72,7 +74,7 @@ func (it *Intercept) localPort(network string, port uint16) *localPort {
 	}
 	p := &localPort{
 		it: it, network: network, port: port, expected: it.spec.Starting, addresses: []string{it.spec.LocalAddress(int(port))},
-		dials: make(chan struct{}, it.s.opts.MaxDials), poller: make(chan struct{}, 1),
+		dials: make(chan struct{}, maxDials), poller: make(chan struct{}, 1),
 	}
 	if path, ok := strings.CutPrefix(it.spec.LocalHost, unixPrefix); ok && network == "tcp" {
 		p.network, p.addresses[0] = "unix", path

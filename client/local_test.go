@@ -122,8 +122,17 @@ func TestRequestsAreReportedOrCounted(t *testing.T) {
 	if e := awaitEvent(t, s, EventRequest); *e.Request != (Request{Method: "PUT", Path: "/big", Status: 204, Complete: true}) {
 		t.Errorf("request = %+v", e.Request)
 	}
-	if e, st := awaitEvent(t, s, EventOmitted), s.Stats(); st.Requests != requests || e.Count == 0 || e.Count > st.RequestsOmitted {
-		t.Errorf("summary = %+v, stats = %+v", e, st)
+	for seen := uint64(1); seen != requests; {
+		e, err := s.Next(t.Context())
+		if err != nil || seen > requests {
+			t.Fatalf("events account for %d of %d requests: %v", seen, requests, err)
+		}
+		switch e.Kind {
+		case EventRequest:
+			seen++
+		case EventOmitted:
+			seen += e.Count
+		}
 	}
 }
 

@@ -30,7 +30,6 @@ func (f *forwarder) reportMissed(node string, m *carrierv1.Missed) {
 	if it == nil {
 		return
 	}
-	f.fallbacks.Add(m.GetCount())
 	unit := "connection"
 	filtered := it.spec.Filter.isSet() && (m.GetReason() == "owner_away" || m.GetReason() == "copy_dropped")
 	matched := it.spec.Catch != nil && m.GetReason() == "copy_dropped"

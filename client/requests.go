@@ -39,7 +39,6 @@ type requestLog struct {
 	limit *rate.Limiter
 
 	mu                   sync.Mutex
-	total, totalOmitted  uint64      // guarded by mu
 	omitted, omittedFail uint64      // guarded by mu; since the last summary
 	summary              *time.Timer // guarded by mu; nil unless requests are being summarized
 }
@@ -64,7 +63,6 @@ func (l *requestLog) record(conn *Event, e *httpwatch.Exchange) {
 func (l *requestLog) admit(e *httpwatch.Exchange) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.total++
 	if l.summary == nil {
 		if l.limit.AllowN(e.End, 1) {
 			return true
@@ -72,7 +70,6 @@ func (l *requestLog) admit(e *httpwatch.Exchange) bool {
 		l.summary = time.AfterFunc(summaryInterval, l.summarize)
 	}
 	l.omitted++
-	l.totalOmitted++
 	grpcFailed := e.GRPCStatus != "" && e.GRPCStatus != "0"
 	if !e.Complete || e.Status >= http.StatusInternalServerError || grpcFailed {
 		l.omittedFail++
@@ -100,10 +97,4 @@ func (l *requestLog) summarize() {
 		l.summary = nil
 	}
 	l.omitted, l.omittedFail = 0, 0
-}
-
-func (l *requestLog) counts() (total, omitted uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.total, l.totalOmitted
 }

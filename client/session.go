@@ -21,7 +21,6 @@ import (
 const (
 	DefaultHeartbeatInterval = 10 * time.Second
 	DefaultRequestRate       = 100
-	DefaultMaxDials          = 64
 	DefaultMaxConns          = carrier.DefaultMaxStreams
 )
 
@@ -38,9 +37,8 @@ type SessionOptions struct {
 	Namespace string
 	// HeartbeatInterval is the time between session heartbeats.
 	HeartbeatInterval time.Duration
-	// MaxDials limits the local dials in progress per port, and MaxConns the open
-	// connections per node. Further connections wait.
-	MaxDials, MaxConns int
+	// MaxConns limits the open connections per node. Further connections wait.
+	MaxConns int
 	// RequestRate is the sustained number of [EventRequest] per second, beyond which
 	// requests are reported by [EventOmitted]. A burst may be five times as large.
 	RequestRate int
@@ -58,7 +56,6 @@ func (o SessionOptions) withDefaults() SessionOptions {
 		o.HeartbeatInterval = DefaultHeartbeatInterval
 	}
 	o.RequestRate = cmp.Or(o.RequestRate, DefaultRequestRate)
-	o.MaxDials = cmp.Or(o.MaxDials, DefaultMaxDials)
 	o.MaxConns = cmp.Or(o.MaxConns, DefaultMaxConns)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -132,35 +129,6 @@ func (s *Session) ID() string {
 // Next waits for the next event. After Close, it returns the remaining events and
 // then [io.EOF].
 func (s *Session) Next(ctx context.Context) (Event, error) { return s.events.next(ctx) }
-
-// Stats returns the session's counters.
-func (s *Session) Stats() SessionStats {
-	st := s.forwarder.stats()
-	st.EventsDropped = s.events.droppedTotal()
-	return st
-}
-
-// SessionStats holds a session's counters. All except Open are cumulative.
-type SessionStats struct {
-	// Open and Opened are the current and total numbers of connections.
-	Open   int64
-	Opened uint64
-	// Refused counts connections that the local process refused.
-	Refused uint64
-	// Unmatched counts connections for an address that no intercept targets.
-	Unmatched uint64
-	// Malformed counts connections with an invalid connection ID.
-	Malformed uint64
-	// Fallbacks is the sum of the counts in [EventFallback].
-	Fallbacks uint64
-	// BytesIn and BytesOut count the bytes to and from local processes, on closed
-	// connections only.
-	BytesIn, BytesOut uint64
-	// Requests counts HTTP requests, and RequestsOmitted those without an [EventRequest].
-	Requests, RequestsOmitted uint64
-	// EventsDropped counts events dropped because the event queue was full.
-	EventsDropped uint64
-}
 
 // Close ends the session and its intercepts on the manager, and closes its connections.
 // ctx bounds the RPC. If it fails, Close returns an error and the manager eventually

@@ -515,8 +515,8 @@ func TestEventQueueDropsConnectionEventsFirst(t *testing.T) {
 	if len(kinds) != maxEvents || kinds[0] != EventActive || kinds[maxEvents-1] != EventReconnecting {
 		t.Errorf("got %d events from %s to %s, want a full queue from active to reconnecting", len(kinds), kinds[0], kinds[len(kinds)-1])
 	}
-	if missed != 11 || q.droppedTotal() != 11 {
-		t.Errorf("missed = %d, dropped = %d, want 11", missed, q.droppedTotal())
+	if missed != 11 {
+		t.Errorf("missed = %d, want 11", missed)
 	}
 }
 

@@ -285,8 +285,7 @@ func TestTunnelOfAnotherBackendIsRevoked(t *testing.T) {
 	}
 }
 
-// A server keeps an error for each workload that it names.
-func TestUncoveredWorkloadsAreSummarized(t *testing.T) {
+func TestUncoveredWorkloadsAreNamed(t *testing.T) {
 	k := newKubeFixture(t)
 	k.send("ADDED", "Service", "web", "", "spec: {selector: {app: web}, ports: [{port: 80, protocol: TCP, targetPort: http}]}")
 	for i := range 40 {
@@ -296,7 +295,7 @@ func TestUncoveredWorkloadsAreSummarized(t *testing.T) {
 	s := k.openSession(k.Servers[0])
 	stream := s.watch()
 	must(t, errOf(s.create(onWorkload("svc/web"))))
-	s.await(stream, warnsOf("(up to 7 more)"))
+	s.await(stream, warnsOf("web-49 are not intercepted"))
 }
 
 // A StatefulSet usually has a headless Service of its own, besides the one that callers use.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"maps"
 	"slices"
 	"strings"
 
@@ -244,22 +245,8 @@ func (r *Root) agentCheck(namespace, workload string) func(mechanism string) ver
 
 // agentsCompatible reports whether two agents of a workload are interchangeable.
 func agentsCompatible(a, b *commandv1.AgentInfo) bool {
-	if a.GetProduct() != b.GetProduct() || a.GetVersion() != b.GetVersion() {
-		return false
-	}
-	if slices.EqualFunc(a.GetMechanisms(), b.GetMechanisms(), sameMechanism) {
-		return true // fast path
-	}
-	am, bm := mechanismSet(a), mechanismSet(b)
-	if len(am) != len(bm) {
-		return false
-	}
-	for name, m := range am {
-		if o, ok := bm[name]; !ok || !sameMechanism(o, m) {
-			return false
-		}
-	}
-	return true
+	return a.GetProduct() == b.GetProduct() && a.GetVersion() == b.GetVersion() &&
+		maps.EqualFunc(mechanismSet(a), mechanismSet(b), sameMechanism)
 }
 
 func sameMechanism(a, b *commandv1.AgentInfo_Mechanism) bool {
@@ -283,31 +270,19 @@ func (t *tx) recheckIntercepts(namespace, workload string, lostAgents map[string
 		return
 	}
 	check := t.work.agentCheck(namespace, workload)
-	x, compared := t.work.indexPortsOf(rows[0].GetSpec()), 0
-	var steps filterSteps
-	// An intercept cannot regain a claim that another has taken since.
-	mayClaim := func(row *commandv1.InterceptRow) bool {
-		if compared >= maxRecheckedPairs {
-			return false
-		}
-		compared += len(rows)
-		return t.work.conflictOf(x, row, &steps) == nil
-	}
 	for _, row := range rows {
-		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgents, mayClaim)
+		t.applyVerdict(row, check(row.GetSpec().GetMechanism()), lostAgents)
 	}
 }
 
-// maxRecheckedPairs bounds the conflict checks of one recheck, which would otherwise be quadratic
-// in a workload's intercepts. Those that are left keep their error until the next.
-const maxRecheckedPairs = 4096
-
 // applyVerdict updates the disposition of one intercept.
-func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgents map[string]bool, mayClaim func(*commandv1.InterceptRow) bool) {
+func (t *tx) applyVerdict(row *commandv1.InterceptRow, v verdict, lostAgents map[string]bool) {
 	lost := lostAgents[row.GetAgentSessionId()]
 	cur := verdict{row.GetDisposition(), row.GetMessage()}
 	next := cur.next(v, lost)
-	if !ClaimsTraffic(cur.disposition) && ClaimsTraffic(next.disposition) && !mayClaim(row) {
+	regainsClaim := !ClaimsTraffic(cur.disposition) && ClaimsTraffic(next.disposition)
+	if regainsClaim && t.work.conflictOf(row) != nil {
+		// Another intercept has claimed the traffic since.
 		next = cur
 	}
 	if next == cur && !lost {

@@ -55,13 +55,13 @@ func withoutChildren(rows iter.Seq[*commandv1.InterceptRow]) iter.Seq[*commandv1
 // planChildren validates an intercept's additional ports and returns the specs of
 // its children.
 func (t *tx) planChildren(
-	session *commandv1.SessionRow, x *PortIndex, spec *commandv1.InterceptSpec,
+	session *commandv1.SessionRow, w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec,
 ) ([]*commandv1.InterceptSpec, *commandv1.Result) {
 	if n := len(spec.GetPodPorts()); n*proto.Size(spec) > maxFamilyBytes {
 		return nil, reject(commandv1.Code_CODE_INVALID_ARGUMENT, ReasonTooLarge,
 			"the specs of %d additional ports would exceed %d bytes", n, maxFamilyBytes)
 	}
-	out, err := x.childSpecs(spec)
+	out, err := childSpecs(w, spec)
 	if err != nil {
 		return nil, withHint(invalid("%v", err),
 			"specify a port name or number that the workload declares; append /UDP for a UDP port")
@@ -75,12 +75,12 @@ func (t *tx) planChildren(
 	return out, nil
 }
 
-func (t *tx) putChildren(x *PortIndex, parent *commandv1.InterceptRow, specs []*commandv1.InterceptSpec) {
+func (t *tx) putChildren(w *commandv1.WorkloadRow, parent *commandv1.InterceptRow, specs []*commandv1.InterceptSpec) {
 	for _, spec := range specs {
 		row := edit(parent)
 		row.Id, row.Parent, row.Spec = InterceptID(parent.GetSessionId(), spec.GetName()), familyID(parent), spec
 		row.CreateRevision, row.ModifyRevision = 0, 0
-		row.PortName = x.portNameOf(spec)
+		row.PortName = portNameOf(w, spec)
 		// The parent's lease and login cover its children.
 		row.LeaseUntil, row.User = 0, ""
 		t.putIntercept(row)
@@ -95,20 +95,19 @@ const AllPorts = "all"
 // PrepareIntercept returns. Additional ports become "<container port>:<local
 // port>", followed by the protocol if it is not TCP or if all ports were requested.
 // The error is usually a [*PortError].
-func ResolveSpec(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
-	x := IndexPorts(workload)
+func ResolveSpec(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
 	all := spec.GetNoDefaultPort() && spec.GetPortIdentifier() == AllPorts
 	if all {
-		spec = x.withAllPorts(spec)
+		spec = withAllPorts(w, spec)
 	}
 	if res := checkPodPorts(spec); res != nil {
 		return nil, errors.New(res.GetMessage())
 	}
-	resolved, err := x.resolveSpec(spec)
+	resolved, err := resolveSpec(w, spec)
 	if err != nil {
 		return nil, err
 	}
-	children, err := x.childSpecs(resolved)
+	children, err := childSpecs(w, resolved)
 	if err != nil {
 		return nil, err
 	}
@@ -126,9 +125,9 @@ func ResolveSpec(workload *commandv1.WorkloadRow, spec *commandv1.InterceptSpec)
 
 // withAllPorts expands AllPorts in declaration order, mapping each port to the same
 // local port. A container may have none.
-func (x *PortIndex) withAllPorts(spec *commandv1.InterceptSpec) *commandv1.InterceptSpec {
-	ports := x.numbered(spec.GetContainerName())
-	ports = append(ports, x.undeclaredTargets(spec.GetContainerName())...)
+func withAllPorts(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *commandv1.InterceptSpec {
+	ports := numberedPorts(w, spec.GetContainerName())
+	ports = append(ports, undeclaredTargets(w, spec.GetContainerName())...)
 	spec = edit(spec)
 	spec.PortIdentifier, spec.PodPorts = "", nil
 	if len(ports) == 0 {
@@ -142,7 +141,7 @@ func (x *PortIndex) withAllPorts(spec *commandv1.InterceptSpec) *commandv1.Inter
 }
 
 // childSpecs returns a spec for each additional port.
-func (x *PortIndex) childSpecs(spec *commandv1.InterceptSpec) ([]*commandv1.InterceptSpec, error) {
+func childSpecs(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) ([]*commandv1.InterceptSpec, error) {
 	var out []*commandv1.InterceptSpec
 	// Only after resolution can a name and a number be recognized as duplicates.
 	taken := []portID{{number: spec.GetContainerPort(), protocol: cmp.Or(strings.ToUpper(spec.GetProtocol()), protocolTCP)}}
@@ -153,9 +152,9 @@ func (x *PortIndex) childSpecs(spec *commandv1.InterceptSpec) ([]*commandv1.Inte
 		}
 		id := portID{number: p.source.number, protocol: p.source.protocol}
 		if id.number == 0 {
-			_, port, err := x.resolvePort(spec.GetContainerName(), p.source.name+"/"+p.source.protocol)
+			_, port, err := resolvePort(w, spec.GetContainerName(), p.source.name+"/"+p.source.protocol)
 			if err != nil && spec.GetCarriers() {
-				_, port, err = x.resolvePort("", p.source.name+"/"+p.source.protocol)
+				_, port, err = resolvePort(w, "", p.source.name+"/"+p.source.protocol)
 			}
 			if err != nil {
 				return nil, err

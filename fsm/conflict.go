@@ -21,14 +21,12 @@ type Conflict struct {
 
 	// parent is With or, for an additional port, the intercept that it belongs to.
 	parent *commandv1.InterceptRow
-	// undecided is set if the filters were too large to be compared.
-	undecided bool
 }
 
 // Displaceable reports whether the existing intercept's owner is away, so that
 // force can displace it.
 func (c *Conflict) Displaceable() bool {
-	return !c.undecided && c.With.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
+	return c.With.GetOwnerState() == commandv1.OwnerState_OWNER_STATE_AWAY
 }
 
 // abandonedBy reports whether the existing intercept is a leftover of the same
@@ -65,9 +63,6 @@ func (c *Conflict) Message() string {
 
 // Hint suggests how to resolve the conflict.
 func (c *Conflict) Hint() string {
-	if c.undecided {
-		return "use fewer or shorter headers, paths and methods, or remove intercepts with large filters from the port"
-	}
 	if c.Displaceable() && c.With.GetCompat() {
 		return fmt.Sprintf("its owner is away: retry in %d minutes, or with `trivet intercept create --force`", compatAwayMinutes)
 	}
@@ -96,7 +91,7 @@ func (c *Conflict) HintFor(session *commandv1.SessionRow, spec *commandv1.Interc
 	owner := OwnerName(c.With)
 	own := session.GetIdentity() != "" && c.With.GetIdentity() == session.GetIdentity()
 	switch {
-	case c.Displaceable(), c.undecided:
+	case c.Displaceable():
 		return c.Hint()
 	case own && session.GetCompat():
 		return fmt.Sprintf("it is your own: run `telepresence leave %s` where you created it", c.parent.GetSpec().GetName())
@@ -124,12 +119,12 @@ func ClaimsTraffic(d commandv1.Disposition) bool {
 // intercept of the same name and any that the same user abandoned or that have
 // lapsed by now, in Unix nanoseconds.
 func (r *Root) CheckConflict(spec *commandv1.InterceptSpec, sessionID string, now int64) *Conflict {
-	x := r.indexPortsOf(spec)
-	if resolved, err := x.resolveSpec(spec); err == nil {
+	w, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
+	if resolved, err := resolveSpec(w, spec); err == nil {
 		spec = resolved
 	}
 	session, _ := r.Session(sessionID)
-	for _, c := range r.conflicts(x, spec, InterceptID(sessionID, spec.GetName()), 0, new(filterSteps)) {
+	for _, c := range r.conflicts(spec, InterceptID(sessionID, spec.GetName())) {
 		if !c.abandonedBy(session, spec) && !c.lapsed(session, now) {
 			return c
 		}
@@ -137,83 +132,43 @@ func (r *Root) CheckConflict(spec *commandv1.InterceptSpec, sessionID string, no
 	return nil
 }
 
-func (r *Root) indexPortsOf(spec *commandv1.InterceptSpec) *PortIndex {
-	workload, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
-	return IndexPorts(workload)
-}
-
 // conflictOf returns row's first conflict outside its own family, or nil.
-func (r *Root) conflictOf(x *PortIndex, row *commandv1.InterceptRow, steps *filterSteps) *Conflict {
-	all := r.conflicts(x, row.GetSpec(), familyID(row), 1, steps)
-	if len(all) == 0 {
-		return nil
-	}
-	return all[0]
+func (r *Root) conflictOf(row *commandv1.InterceptRow) *Conflict {
+	return cmp.Or(r.conflicts(row.GetSpec(), familyID(row))...)
 }
 
-// conflicts returns up to limit conflicts of spec in ID order, ignoring the family
-// self. A limit of 0 returns all of them. x is the index of the workload of spec.
-// If steps run out, the last conflict is undecided.
-func (r *Root) conflicts(x *PortIndex, spec *commandv1.InterceptSpec, self string, limit int, steps *filterSteps) []*Conflict {
+// conflicts returns the conflicts of spec in ID order, ignoring the family self.
+func (r *Root) conflicts(spec *commandv1.InterceptSpec, self string) []*Conflict {
 	if spec.GetWiretap() {
 		return nil
 	}
-	requested := x.newClaim(spec)
-	requested.filter, requested.size = filterOf(spec), filterSizeOf(spec)
+	w, _ := r.Workload(spec.GetNamespace(), spec.GetWorkload())
+	requested := newClaim(w, spec)
 	var out []*Conflict
 	for row := range r.InterceptsFor(spec.GetNamespace(), spec.GetWorkload()) {
 		if familyID(row) == self || !ClaimsTraffic(row.GetDisposition()) || row.GetSpec().GetWiretap() {
 			continue
 		}
-		if port, cause := requested.conflictWith(x.newClaim(row.GetSpec()), steps); cause != "" {
+		if port, cause := requested.conflictWith(newClaim(w, row.GetSpec())); cause != "" {
 			parent, _ := r.Intercept(familyID(row))
-			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent, undecided: cause == causeUndecided})
-			if len(out) == limit || cause == causeUndecided {
-				break
-			}
+			out = append(out, &Conflict{With: row, Port: port, Cause: cause, parent: parent})
 		}
 	}
 	return out
-}
-
-// filterSteps counts the work that one command spends on comparing filters. Users choose the
-// size of both filters and the number of pairs, and no server applies anything else meanwhile.
-type filterSteps int64
-
-// maxFilterSteps takes tens of milliseconds. It suffices for several thousand pairs of filters
-// with a few conditions each, and for one pair of the largest.
-const maxFilterSteps = 1 << 24
-
-const causeUndecided = "the filters on this port are too large to compare"
-
-// take adds n steps and reports whether the limit allowed that.
-func (s *filterSteps) take(n int64) bool {
-	if int64(*s)+n > maxFilterSteps {
-		return false
-	}
-	*s += filterSteps(n)
-	return true
 }
 
 // A claim is the traffic that an intercept reserves.
 type claim struct {
 	spec  *commandv1.InterceptSpec
 	ports []portID
-	// Only the requested claim has these. Other filters are parsed once that is paid for.
-	filter httpfilter.Shape
-	size   httpfilter.Size
 }
 
-func (x *PortIndex) newClaim(spec *commandv1.InterceptSpec) claim {
-	return claim{spec: spec, ports: x.claimedPorts(spec)}
+func newClaim(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) claim {
+	return claim{spec: spec, ports: claimedPorts(w, spec)}
 }
 
 func filterOf(spec *commandv1.InterceptSpec) httpfilter.Shape {
 	return httpfilter.ShapeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
-}
-
-func filterSizeOf(spec *commandv1.InterceptSpec) httpfilter.Size {
-	return httpfilter.SizeOf(spec.GetHeaderFilters(), spec.GetPathFilters())
 }
 
 func hasFilter(spec *commandv1.InterceptSpec) bool {
@@ -226,7 +181,7 @@ var queueMessages = portID{name: "messages", protocol: "queue"}
 
 // claimedPorts returns the container ports that spec requests. An unresolved port
 // is represented by its identifier, and an empty identifier matches any port.
-func (x *PortIndex) claimedPorts(spec *commandv1.InterceptSpec) []portID {
+func claimedPorts(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) []portID {
 	var out []portID
 	protocol := cmp.Or(strings.ToUpper(spec.GetProtocol()), protocolTCP)
 	switch id, err := parsePortID(spec.GetPortIdentifier()); {
@@ -240,7 +195,7 @@ func (x *PortIndex) claimedPorts(spec *commandv1.InterceptSpec) []portID {
 	case err != nil:
 		out = append(out, portID{name: spec.GetPortIdentifier(), protocol: protocol})
 	default:
-		if resolved, err := x.resolveSpec(spec); x.workload != nil && err == nil {
+		if resolved, err := resolveSpec(w, spec); w != nil && err == nil {
 			id = portID{number: resolved.GetContainerPort(), protocol: resolved.GetProtocol()}
 		}
 		id.protocol = cmp.Or(strings.ToUpper(id.protocol), protocol)
@@ -253,8 +208,8 @@ func (x *PortIndex) claimedPorts(spec *commandv1.InterceptSpec) []portID {
 		}
 		id := p.source
 		if id.number == 0 {
-			if named, ok := x.only(spec.GetContainerName(), id); ok {
-				id = numberOf(named.port)
+			if _, port, err := resolvePort(w, spec.GetContainerName(), id.String()); err == nil {
+				id = numberOf(port)
 			}
 		}
 		out = append(out, id)
@@ -284,7 +239,7 @@ func (id portID) overlaps(o portID) bool {
 
 // conflictWith returns the contested port and the cause of the conflict. cause is
 // empty if the claims are compatible.
-func (c claim) conflictWith(o claim, steps *filterSteps) (port, cause string) {
+func (c claim) conflictWith(o claim) (port, cause string) {
 	if pod := o.spec.GetPodName(); pod != "" && !Selects(c.spec, pod) {
 		return "", ""
 	}
@@ -299,7 +254,7 @@ func (c claim) conflictWith(o claim, steps *filterSteps) (port, cause string) {
 	for _, p := range c.ports {
 		for _, q := range o.ports {
 			if p.overlaps(q) {
-				if cause := c.filterConflict(o, steps); cause != "" {
+				if cause := c.filterConflict(o); cause != "" {
 					return cmp.Or(q, p).String(), cause
 				}
 				// The filters are the same for all ports.
@@ -324,16 +279,14 @@ func (c claim) portText() string {
 }
 
 // filterConflict returns why two claims on the same port conflict, or "".
-func (c claim) filterConflict(o claim, steps *filterSteps) string {
+func (c claim) filterConflict(o claim) string {
 	switch {
 	case !hasFilter(o.spec):
 		return "it takes all traffic of the port"
-	case c.filter.IsEmpty():
+	case !hasFilter(c.spec):
 		return "it takes part of the traffic, and the new intercept has no filter"
-	case !steps.take(c.size.ConflictSteps(filterSizeOf(o.spec))):
-		return causeUndecided
 	}
-	if kind := c.filter.Conflict(filterOf(o.spec)); kind != "" {
+	if kind := filterOf(c.spec).Conflict(filterOf(o.spec)); kind != "" {
 		return "a request can match the " + kind + " filters of both"
 	}
 	return ""

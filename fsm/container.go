@@ -26,18 +26,18 @@ var knownProxies = []string{
 //   - the first.
 //
 // During a rollout, pod may have other containers than its workload. It may be nil.
-func (x *PortIndex) DefaultContainer(service string, pod *commandv1.Pod) string {
-	containers := containersOf(x.workload)
+func DefaultContainer(w *commandv1.WorkloadRow, service string, pod *commandv1.Pod) string {
+	containers := containersOf(w)
 	if pod != nil {
 		containers = slices.Values(pod.GetContainers())
 	}
-	names, exists := namesOf(containers)
-	if annotated := x.workload.GetKubernetes().GetDefaultContainer(); exists[annotated] {
+	names := namesOf(containers)
+	if annotated := w.GetKubernetes().GetDefaultContainer(); slices.Contains(names, annotated) {
 		return annotated
 	}
 	var targets []string
-	for _, p := range x.exposed(service) {
-		if exists[p.target.container] {
+	for _, p := range exposedPorts(w, service) {
+		if slices.Contains(names, p.target.container) {
 			targets = append(targets, p.target.container)
 		}
 	}
@@ -67,21 +67,19 @@ func containersOf(w *commandv1.WorkloadRow) iter.Seq[*commandv1.Container] {
 	}
 }
 
-// namesOf returns the distinct names of containers, in order and as a set.
-func namesOf(containers iter.Seq[*commandv1.Container]) (names []string, set map[string]bool) {
-	set = make(map[string]bool)
+// namesOf returns the distinct names of containers, in order.
+func namesOf(containers iter.Seq[*commandv1.Container]) (names []string) {
 	for c := range containers {
-		if !set[c.GetName()] {
-			set[c.GetName()] = true
+		if !slices.Contains(names, c.GetName()) {
 			names = append(names, c.GetName())
 		}
 	}
-	return names, set
+	return names
 }
 
 // CheckContainer returns an error if w is known to have no container with the name.
 func CheckContainer(w *commandv1.WorkloadRow, name string) error {
-	if names, exists := namesOf(containersOf(w)); name != "" && len(names) > 0 && !exists[name] {
+	if names := namesOf(containersOf(w)); name != "" && len(names) > 0 && !slices.Contains(names, name) {
 		return fmt.Errorf("workload %s has no container %.64q, only %s", w.GetName(), name, strings.Join(names, ", "))
 	}
 	return nil

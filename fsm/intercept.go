@@ -75,8 +75,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return reject(commandv1.Code_CODE_NOT_FOUND, ReasonInterceptNotFound, "intercept %q not found", op.GetParent())
 	}
 	workload, known := t.work.Workload(spec.GetNamespace(), spec.GetWorkload())
-	x := IndexPorts(workload)
-	resolved, resolveErr := x.resolveSpec(spec)
+	resolved, resolveErr := resolveSpec(workload, spec)
 	id := InterceptID(session.GetId(), spec.GetName())
 	if old, ok := t.work.intercepts.get(id); ok {
 		if old.GetDisposition() != commandv1.Disposition_DISPOSITION_REMOVED {
@@ -92,7 +91,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return withHint(invalid("%v", resolveErr),
 			"specify a port number, or a name that the workload declares; append /TCP or /UDP if it is ambiguous")
 	}
-	ports, res := t.planChildren(session, x, resolved)
+	ports, res := t.planChildren(session, workload, resolved)
 	if res != nil {
 		return res
 	}
@@ -105,7 +104,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		return res
 	}
 	// This is the last check, because it also writes and a command cannot roll back.
-	displaced, res := t.displaceConflicts(session, x, resolved, id, op.GetForce())
+	displaced, res := t.displaceConflicts(session, resolved, id, op.GetForce())
 	if res != nil {
 		return res
 	}
@@ -117,7 +116,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		Id:          id,
 		SessionId:   session.GetId(),
 		Spec:        resolved,
-		PortName:    x.portNameOf(resolved),
+		PortName:    portNameOf(workload, resolved),
 		Disposition: v.disposition,
 		Message:     v.message,
 		OwnerState:  commandv1.OwnerState_OWNER_STATE_PRESENT,
@@ -133,7 +132,7 @@ func (t *tx) createIntercept(op *commandv1.CreateIntercept) *commandv1.Result {
 		row.Parent, row.LeaseUntil, row.User = parent.GetId(), 0, ""
 	}
 	t.putIntercept(row)
-	t.putChildren(x, row, ports)
+	t.putChildren(workload, row, ports)
 	created := withIntercept(row)
 	created.Message = displaced
 	// Deleting these first could drop the workload as idle.
@@ -225,9 +224,9 @@ func (t *tx) hasAgents(namespace, workload string) bool {
 // Their owners must be away, and force is required unless the caller abandoned
 // them or they have lapsed. notice describes them for the caller.
 func (t *tx) displaceConflicts(
-	session *commandv1.SessionRow, x *PortIndex, spec *commandv1.InterceptSpec, id string, force bool,
+	session *commandv1.SessionRow, spec *commandv1.InterceptSpec, id string, force bool,
 ) (notice string, res *commandv1.Result) {
-	all := t.work.conflicts(x, spec, id, 0, new(filterSteps))
+	all := t.work.conflicts(spec, id)
 	for _, c := range all {
 		mayDisplace := force || c.abandonedBy(session, spec) || c.lapsed(session, t.now())
 		if !c.Displaceable() || !mayDisplace {
@@ -334,7 +333,7 @@ func (t *tx) setIntercept(op *commandv1.SetIntercept) *commandv1.Result {
 	}
 	if ClaimsTraffic(row.GetDisposition()) && !ClaimsTraffic(old.GetDisposition()) {
 		// Another intercept may have claimed the port while this one was inactive.
-		if c := t.work.conflictOf(t.work.indexPortsOf(row.GetSpec()), row, new(filterSteps)); c != nil {
+		if c := t.work.conflictOf(row); c != nil {
 			return c.result()
 		}
 	}

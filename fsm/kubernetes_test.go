@@ -63,7 +63,7 @@ func TestResolveServicePorts(t *testing.T) {
 		{"d", "80", "", `no Service "d" selects workload shop/web`},
 	} {
 		s, err := ResolveSpec(w, &commandv1.InterceptSpec{ServiceName: c.service, PortIdentifier: c.port, PodPorts: strings.Fields(c.extra)})
-		got := fmt.Sprintf("%s:%d %s:%d %s %v", s.GetServiceName(), s.GetServicePort(), s.GetContainerName(), s.GetContainerPort(), IndexPorts(w).portNameOf(s), s.GetPodPorts())
+		got := fmt.Sprintf("%s:%d %s:%d %s %v", s.GetServiceName(), s.GetServicePort(), s.GetContainerName(), s.GetContainerPort(), portNameOf(w, s), s.GetPodPorts())
 		if err != nil {
 			got = err.Error()
 		}
@@ -72,7 +72,7 @@ func TestResolveServicePorts(t *testing.T) {
 		}
 	}
 	for _, c := range [][3]string{{"", "80", "80"}, {"a", "80", "http"}, {"", "tls", "8443"}, {"", "metrics", "metrics"}} {
-		if got, err := IndexPorts(w).ForwardedPort(c[0], c[1]); got != c[2] || err != nil {
+		if got, err := ForwardedPort(w, c[0], c[1]); got != c[2] || err != nil {
 			t.Errorf("ForwardedPort(%q, %q) = %q, %v; want %q", c[0], c[1], got, err, c[2])
 		}
 	}

@@ -23,8 +23,7 @@ type PortError struct {
 	Identifier string
 	// Workload is "<namespace>/<name>".
 	Workload string
-	// Matches lists the identifiers of the matching ports, and Ports those of all
-	// ports. Long lists end in "...".
+	// Matches lists the identifiers of the matching ports, and Ports those of all ports.
 	Matches, Ports []string
 }
 
@@ -65,13 +64,46 @@ func (p containerPort) compare(o containerPort) int {
 		cmp.Compare(p.port.GetName(), o.port.GetName()))
 }
 
-// isIn reports whether p belongs to a container. The empty name stands for all.
-func (p containerPort) isIn(container string) bool {
-	return container == "" || p.container == container
-}
-
 func numberOf(p *commandv1.ContainerPort) portID {
 	return portID{number: p.GetPort(), protocol: protocolOf(p)}
+}
+
+// declaredPorts returns the distinct ports of a container, or of all if it is empty, in the
+// order of their declaration. w may be nil.
+func declaredPorts(w *commandv1.WorkloadRow, container string) (out []containerPort) {
+	type key struct {
+		container string
+		portID
+	}
+	// Outside Kubernetes, each pod repeats the containers.
+	seen := make(map[key]bool)
+	for c := range containersOf(w) {
+		for _, p := range c.GetPorts() {
+			k := key{c.GetName(), portID{p.GetName(), p.GetPort(), protocolOf(p)}}
+			if !seen[k] && (container == "" || container == c.GetName()) {
+				seen[k] = true
+				out = append(out, containerPort{c.GetName(), p})
+			}
+		}
+	}
+	return out
+}
+
+// sortedPorts is like declaredPorts, but in an order that does not depend on that of the pods.
+func sortedPorts(w *commandv1.WorkloadRow, container string) []containerPort {
+	return slices.SortedFunc(slices.Values(declaredPorts(w, container)), containerPort.compare)
+}
+
+// numberedPorts is like declaredPorts, but has only the first port with each number and protocol.
+func numberedPorts(w *commandv1.WorkloadRow, container string) (out []containerPort) {
+	seen := make(map[portID]bool)
+	for _, p := range declaredPorts(w, container) {
+		if id := numberOf(p.port); !seen[id] {
+			seen[id] = true
+			out = append(out, p)
+		}
+	}
+	return out
 }
 
 // resolvePort returns the container and port that identifier refers to. An
@@ -79,8 +111,8 @@ func numberOf(p *commandv1.ContainerPort) portID {
 // match exactly one port; the empty identifier matches all of them. A number
 // need not be declared. The error is usually a
 // [*PortError].
-func (x *PortIndex) resolvePort(container, identifier string) (string, *commandv1.ContainerPort, error) {
-	if x.workload == nil {
+func resolvePort(w *commandv1.WorkloadRow, container, identifier string) (string, *commandv1.ContainerPort, error) {
+	if w == nil {
 		return "", nil, errors.New("unknown workload")
 	}
 	id, err := parsePortID(identifier)
@@ -88,7 +120,7 @@ func (x *PortIndex) resolvePort(container, identifier string) (string, *commandv
 		return "", nil, err
 	}
 	var found []containerPort
-	for _, p := range x.sorted(container) {
+	for _, p := range sortedPorts(w, container) {
 		if id.matches(p.port) {
 			found = append(found, p)
 		}
@@ -100,19 +132,13 @@ func (x *PortIndex) resolvePort(container, identifier string) (string, *commandv
 		return container, &commandv1.ContainerPort{Port: id.number, Protocol: cmp.Or(id.protocol, protocolTCP)}, nil
 	}
 	return "", nil, &PortError{
-		Identifier: identifier, Workload: workloadKind.key(x.workload),
-		Matches: identifiers(found), Ports: identifiers(x.sorted(container)),
+		Identifier: identifier, Workload: workloadKind.key(w),
+		Matches: identifiers(found), Ports: identifiers(sortedPorts(w, container)),
 	}
 }
 
-// maxIdentifiers bounds the ports of each kind that an error lists.
-const maxIdentifiers = 64
-
 func identifiers[P interface{ identifier() string }](ports []P) (out []string) {
 	for _, p := range ports {
-		if len(out) == maxIdentifiers {
-			return append(out, "...")
-		}
 		out = append(out, p.identifier())
 	}
 	return out
@@ -210,26 +236,26 @@ func checkPodPorts(spec *commandv1.InterceptSpec) *commandv1.Result {
 
 // resolveSpec returns spec with missing port details filled in from the workload, if
 // there is one. It does not modify spec.
-func (x *PortIndex) resolveSpec(spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
+func resolveSpec(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
 	portless := spec.GetNoDefaultPort() && spec.GetPortIdentifier() == "" && spec.GetContainerPort() == 0
-	if x.workload == nil || portless {
+	if w == nil || portless {
 		return spec, nil
 	}
-	resolved, err := x.resolveMainPort(spec)
+	resolved, err := resolveMainPort(w, spec)
 	if container := spec.GetContainerName(); err != nil && container != "" && spec.GetCarriers() {
 		// The user may want the environment of one container and the port of another.
 		spec = edit(spec)
 		spec.ContainerName = ""
-		if resolved, err = x.resolveMainPort(spec); err == nil {
+		if resolved, err = resolveMainPort(w, spec); err == nil {
 			resolved.ContainerName = container
 		}
 	}
 	return resolved, err
 }
 
-func (x *PortIndex) resolveMainPort(spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
+func resolveMainPort(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) (*commandv1.InterceptSpec, error) {
 	if number := spec.GetContainerPort(); number != 0 {
-		for _, p := range x.sorted(spec.GetContainerName()) {
+		for _, p := range sortedPorts(w, spec.GetContainerName()) {
 			if p.port.GetPort() == number && (spec.GetProtocol() == "" ||
 				strings.EqualFold(spec.GetProtocol(), protocolOf(p.port))) {
 				return withPort(spec, p), nil
@@ -237,14 +263,14 @@ func (x *PortIndex) resolveMainPort(spec *commandv1.InterceptSpec) (*commandv1.I
 		}
 		return spec, nil // a container may listen on a port that it does not declare
 	}
-	resolved, err := x.resolveIdentifier(spec, spec.GetPortIdentifier())
-	if err != nil && spec.GetPortIdentifier() == "" && spec.GetTryTargetPort() && x.mayHavePort(spec.GetTargetPort()) {
+	resolved, err := resolveIdentifier(w, spec, spec.GetPortIdentifier())
+	if err != nil && spec.GetPortIdentifier() == "" && spec.GetTryTargetPort() && mayHavePort(w, spec.GetTargetPort()) {
 		// The workload has no default port, so try the one with the number of the local port.
-		return x.resolveIdentifier(spec, strconv.Itoa(int(spec.GetTargetPort())))
+		return resolveIdentifier(w, spec, strconv.Itoa(int(spec.GetTargetPort())))
 	}
 	if err != nil && spec.GetPortIdentifier() == "" && spec.GetCatch() != nil {
-		if identifier := x.findHTTPPort(spec.GetServiceName()); identifier != "" {
-			return x.resolveIdentifier(spec, identifier)
+		if identifier := findHTTPPort(w, spec.GetServiceName()); identifier != "" {
+			return resolveIdentifier(w, spec, identifier)
 		}
 	}
 	return resolved, err
@@ -253,11 +279,11 @@ func (x *PortIndex) resolveMainPort(spec *commandv1.InterceptSpec) (*commandv1.I
 // findHTTPPort returns the identifier of the workload's only TCP port, or else of the only one
 // whose name says that it serves HTTP. It returns "" if there is neither. service, if set,
 // must expose the port.
-func (x *PortIndex) findHTTPPort(service string) string {
+func findHTTPPort(w *commandv1.WorkloadRow, service string) string {
 	// Several Services may lead to one port, so these are by the number of the container's port.
 	tcp, http := map[int32]bool{}, map[int32]bool{}
 	var firstTCP, firstHTTP string
-	for _, p := range x.list() {
+	for _, p := range ListPorts(w) {
 		otherService := service != "" && p.Service.GetName() != service
 		if otherService || protocolOf(p.Port) != protocolTCP {
 			continue
@@ -288,22 +314,22 @@ func isHTTPName(name string) bool {
 
 // mayHavePort reports whether the workload has a Service or container port with the number,
 // or declares no ports.
-func (x *PortIndex) mayHavePort(number int32) bool {
-	ports := x.list()
+func mayHavePort(w *commandv1.WorkloadRow, number int32) bool {
+	ports := ListPorts(w)
 	return len(ports) == 0 || slices.ContainsFunc(ports, func(p ListedPort) bool {
 		return p.Port.GetPort() == number || p.ServicePort.GetPort() == number
 	})
 }
 
-func (x *PortIndex) resolveIdentifier(spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
+func resolveIdentifier(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
 	if identifier != "" && spec.GetProtocol() != "" && !strings.Contains(identifier, "/") {
 		identifier += "/" + spec.GetProtocol()
 	}
 	// "telepresence replace", which has no default port, names the ports of a container.
-	if x.workload.GetKubernetes() != nil && !spec.GetNoDefaultPort() {
-		return x.resolveWithServices(spec, identifier)
+	if w.GetKubernetes() != nil && !spec.GetNoDefaultPort() {
+		return resolveWithServices(w, spec, identifier)
 	}
-	container, port, err := x.resolvePort(spec.GetContainerName(), identifier)
+	container, port, err := resolvePort(w, spec.GetContainerName(), identifier)
 	if err != nil {
 		return nil, err
 	}

@@ -32,11 +32,11 @@ func TestCatchFindsTheHTTPPort(t *testing.T) {
 			Containers: []*commandv1.Container{{Name: "app"}}, Services: []*commandv1.Service{service("web"), service("web-headless")},
 		}}, 8080},
 	} {
-		spec, err := IndexPorts(c.workload).resolveSpec(&commandv1.InterceptSpec{Wiretap: true, Catch: &nodev1.Catch{Statuses: []string{"5xx"}}})
+		spec, err := resolveSpec(c.workload, &commandv1.InterceptSpec{Wiretap: true, Catch: &nodev1.Catch{Statuses: []string{"5xx"}}})
 		if spec.GetContainerPort() != c.want || (err != nil && !strings.Contains(err.Error(), "has several ports")) {
 			t.Errorf("%s: port = %d, %v; want %d", name, spec.GetContainerPort(), err, c.want)
 		}
-		if _, err := IndexPorts(c.workload).resolveSpec(&commandv1.InterceptSpec{Wiretap: true}); err == nil {
+		if _, err := resolveSpec(c.workload, &commandv1.InterceptSpec{Wiretap: true}); err == nil {
 			t.Errorf("%s: an intercept that is not a catch got a default port", name)
 		}
 	}

@@ -342,7 +342,7 @@ func (in *interpreter) check(a arguments) string {
 
 func (in *interpreter) resolve(a arguments) string {
 	row, _ := in.m.Root().Workload(a.pos(0), a.pos(1))
-	container, port, err := IndexPorts(row).resolvePort("", a.pos(2))
+	container, port, err := resolvePort(row, "", a.pos(2))
 	if err != nil {
 		return err.Error()
 	}

@@ -31,15 +31,40 @@ func (p exposedPort) leadsTo(port *commandv1.ContainerPort) bool {
 	return p.destination() == numberOf(port)
 }
 
+// exposedPorts returns the ports of one Service, or of all if service is empty. A target that
+// names no container port is zero.
+func exposedPorts(w *commandv1.WorkloadRow, service string) (out []exposedPort) {
+	declared := declaredPorts(w, "")
+	for _, s := range w.GetKubernetes().GetServices() {
+		if service != "" && s.GetName() != service {
+			continue
+		}
+		for _, public := range s.GetPorts() {
+			id, err := parsePortID(public.GetTarget() + "/" + public.GetProtocol())
+			if err != nil {
+				continue // SCTP
+			}
+			p := exposedPort{service: s, public: public}
+			if i := slices.IndexFunc(declared, func(c containerPort) bool { return id.matches(c.port) }); i >= 0 {
+				p.target = declared[i]
+			} else if id.number != 0 {
+				p.target.port = &commandv1.ContainerPort{Port: id.number, Protocol: id.protocol}
+			}
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
 // undeclaredTargets returns the ports to which Services lead although no container declares
 // them. As in Telepresence, they belong to the first container.
-func (x *PortIndex) undeclaredTargets(container string) (out []containerPort) {
-	containers := x.workload.GetKubernetes().GetContainers()
+func undeclaredTargets(w *commandv1.WorkloadRow, container string) (out []containerPort) {
+	containers := w.GetKubernetes().GetContainers()
 	if len(containers) == 0 || containers[0].GetName() != container {
 		return nil
 	}
 	seen := make(map[portID]bool)
-	for _, p := range x.exposed("") {
+	for _, p := range exposedPorts(w, "") {
 		undeclared := p.target.port != nil && p.target.container == ""
 		if undeclared && !seen[p.destination()] {
 			seen[p.destination()] = true
@@ -61,17 +86,15 @@ type ListedPort struct {
 
 // ListPorts returns the ports that a workload's Services expose, and then the other
 // declared ports.
-func ListPorts(workload *commandv1.WorkloadRow) []ListedPort { return IndexPorts(workload).list() }
-
-func (x *PortIndex) list() (out []ListedPort) {
+func ListPorts(w *commandv1.WorkloadRow) (out []ListedPort) {
 	exposed := make(map[portID]bool)
-	for _, p := range x.exposed("") {
+	for _, p := range exposedPorts(w, "") {
 		exposed[p.destination()] = true
 		if p.target.port != nil {
 			out = append(out, ListedPort{p.target.container, p.target.port, p.service, p.public})
 		}
 	}
-	for _, p := range x.numbered("") {
+	for _, p := range numberedPorts(w, "") {
 		if !exposed[numberOf(p.port)] {
 			out = append(out, ListedPort{Container: p.container, Port: p.port})
 		}
@@ -80,8 +103,8 @@ func (x *PortIndex) list() (out []ListedPort) {
 }
 
 // resolveWithServices is resolveSpec for a Kubernetes workload.
-func (x *PortIndex) resolveWithServices(spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
-	p, err := x.resolveExposedPort(spec, identifier)
+func resolveWithServices(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (*commandv1.InterceptSpec, error) {
+	p, err := resolveExposedPort(w, spec, identifier)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +118,7 @@ func (x *PortIndex) resolveWithServices(spec *commandv1.InterceptSpec, identifie
 			return nil, err
 		}
 		id := extra.source
-		if p, err = x.resolveExposedPort(spec, cmp.Or(id.name, strconv.Itoa(int(id.number)))+"/"+id.protocol); err != nil {
+		if p, err = resolveExposedPort(w, spec, cmp.Or(id.name, strconv.Itoa(int(id.number)))+"/"+id.protocol); err != nil {
 			return nil, err
 		}
 		number := p.target.port.GetPort()
@@ -106,13 +129,13 @@ func (x *PortIndex) resolveWithServices(spec *commandv1.InterceptSpec, identifie
 
 // resolveExposedPort matches identifier with the ports of Services first and of containers
 // second, as Telepresence does. If spec names a Service, that Service must expose the port.
-func (x *PortIndex) resolveExposedPort(spec *commandv1.InterceptSpec, identifier string) (exposedPort, error) {
+func resolveExposedPort(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec, identifier string) (exposedPort, error) {
 	id, err := parsePortID(identifier)
 	if err != nil {
 		return exposedPort{}, err
 	}
-	workload, exposed := workloadKind.key(x.workload), x.exposed(spec.GetServiceName())
-	if spec.GetServiceName() != "" && len(exposed) == 0 && !hasService(x.workload, spec.GetServiceName()) {
+	workload, exposed := workloadKind.key(w), exposedPorts(w, spec.GetServiceName())
+	if spec.GetServiceName() != "" && len(exposed) == 0 && !hasService(w, spec.GetServiceName()) {
 		return exposedPort{}, fmt.Errorf("no Service %q selects workload %s", spec.GetServiceName(), workload)
 	}
 	switch found := matchServicePorts(exposed, id); {
@@ -124,7 +147,7 @@ func (x *PortIndex) resolveExposedPort(spec *commandv1.InterceptSpec, identifier
 	case len(found) == 1:
 		return found[0], nil
 	}
-	container, port, err := x.resolvePort(spec.GetContainerName(), identifier)
+	container, port, err := resolvePort(w, spec.GetContainerName(), identifier)
 	if i := slices.IndexFunc(exposed, func(p exposedPort) bool { return p.leadsTo(port) }); err == nil && i >= 0 {
 		return exposed[i], nil
 	}
@@ -166,19 +189,19 @@ func matchServicePorts(exposed []exposedPort, id portID) []exposedPort {
 
 // portNameOf returns the name by which a resolved spec or its Service refers to a port
 // of a Kubernetes workload, or "". Each pod may give that name another number.
-func (x *PortIndex) portNameOf(spec *commandv1.InterceptSpec) string {
-	if x.workload.GetKubernetes() == nil {
+func portNameOf(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) string {
+	if w.GetKubernetes() == nil {
 		return ""
 	}
 	port := &commandv1.ContainerPort{Port: spec.GetContainerPort(), Protocol: spec.GetProtocol()}
-	for _, p := range x.exposed(spec.GetServiceName()) {
+	for _, p := range exposedPorts(w, spec.GetServiceName()) {
 		if p.leadsTo(port) && (spec.GetServicePort() == 0 || spec.GetServicePort() == p.public.GetPort()) {
-			id, _ := parsePortID(p.public.GetTarget()) // build has checked it
+			id, _ := parsePortID(p.public.GetTarget()) // exposedPorts has checked it
 			return id.name
 		}
 	}
 	name, _, _ := strings.Cut(spec.GetPortIdentifier(), "/")
-	if slices.ContainsFunc(x.sorted(""), func(p containerPort) bool { return p.port.GetName() == name }) {
+	if slices.ContainsFunc(sortedPorts(w, ""), func(p containerPort) bool { return p.port.GetName() == name }) {
 		return name
 	}
 	return ""
@@ -186,14 +209,14 @@ func (x *PortIndex) portNameOf(spec *commandv1.InterceptSpec) string {
 
 // ForwardedPort returns the container port, a name or a number, for a port-forward to a
 // TCP port of the workload. As in kubectl, a number is a Service's port only if service is set.
-func (x *PortIndex) ForwardedPort(service, port string) (string, error) {
-	if x.workload.GetKubernetes() == nil {
+func ForwardedPort(w *commandv1.WorkloadRow, service, port string) (string, error) {
+	if w.GetKubernetes() == nil {
 		return port, nil
 	}
 	identifier := port + "/" + protocolTCP
-	if _, _, err := x.resolvePort("", identifier); err == nil && service == "" {
+	if _, _, err := resolvePort(w, "", identifier); err == nil && service == "" {
 		return port, nil
 	}
-	p, err := x.resolveExposedPort(&commandv1.InterceptSpec{ServiceName: service}, identifier)
+	p, err := resolveExposedPort(w, &commandv1.InterceptSpec{ServiceName: service}, identifier)
 	return cmp.Or(p.public.GetTarget(), port), err
 }

@@ -14,10 +14,6 @@ import (
 // runs a pod of it.
 const MaxWorkloadBytes = 4 << 20
 
-// maxReportedPorts bounds the distinct ports of a workload that nodes report. It allows each
-// pod of a large workload a port of its own.
-const maxReportedPorts = 8192
-
 func workloadNotFound(namespace, name string) *commandv1.Result {
 	return withHint(reject(commandv1.Code_CODE_NOT_FOUND, ReasonWorkloadNotFound,
 		"workload %s/%s not found", namespace, name),
@@ -48,9 +44,6 @@ func (t *tx) reportWorkloads(op *commandv1.ReportWorkloads) *commandv1.Result {
 		rows[i] = withReport(old, node, reports[key])
 		if res := checkWorkloadSize(rows[i]); res != nil {
 			return res
-		}
-		if n := len(distinctPorts(rows[i])); n > maxReportedPorts {
-			return reject(commandv1.Code_CODE_RESOURCE_EXHAUSTED, ReasonTooLarge, "workload %s would have %d ports, more than %d", key, n, maxReportedPorts)
 		}
 	}
 	for _, row := range rows {

@@ -122,6 +122,6 @@ func serveDialRequest(ctx context.Context, agent agentsvc.AgentClient, requests 
 	if err := s.Send(compat.NewDialOK()); err != nil {
 		return err
 	}
-	_, err = compat.Serve(ctx, s, compat.Opener, conn, compat.Options{})
+	err = compat.Serve(ctx, s, compat.Opener, conn, compat.Options{})
 	return err
 }

@@ -49,9 +49,6 @@ func isMostlyEmpty(data mem.BufferSlice) bool {
 	return 2*data.Len() < capacity
 }
 
-// minFrameBytes is the average payload of a message's frames below which it is copied.
-const minFrameBytes = 8 << 10
-
 // Unmarshal decodes data into v.
 func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
@@ -60,10 +57,6 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	m.usedCodec = true
 	if skip, ok := payloadOffset(data); ok {
-		// A message can wait for a slow destination, and would keep the whole buffer of each frame.
-		if isFragmented := len(data) > 2+data.Len()/minFrameBytes; isFragmented {
-			data = mem.BufferSlice{mem.SliceBuffer(data.Materialize())}
-		}
 		data.Ref()
 		m.data, m.skip = data, skip
 		return nil

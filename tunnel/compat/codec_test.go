@@ -69,9 +69,6 @@ func TestCodecSplitBuffers(t *testing.T) {
 		if m.data == nil || m.code() != CodeSession || !bytes.Equal(body(&m), payload[1:]) {
 			t.Fatalf("cut at %d: code %s, %d bytes", n, m.code(), len(body(&m)))
 		}
-		if len(m.data) > 2 {
-			t.Fatalf("cut at %d: the message keeps %d buffers", n, len(m.data))
-		}
 		out, err := Codec{}.Marshal(&m)
 		if err != nil || !bytes.Equal(out.Materialize(), wire) {
 			t.Fatalf("cut at %d: %v", n, err)

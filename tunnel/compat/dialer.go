@@ -82,8 +82,7 @@ func (d *Dialer) Serve(ctx context.Context, s Stream, side Side, info StreamInfo
 		return err
 	}
 	p := info.ConnID.Protocol()
-	_, err = Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP, Idle: d.Idle.Of(p)})
-	return err
+	return Serve(ctx, s, side, conn, Options{Datagram: p == tunnel.UDP, Idle: d.Idle.Of(p)})
 }
 
 // reject sends DialReject and returns cause. A server stream is flushed when its

@@ -41,7 +41,7 @@ var codeNames = [...]string{
 	"Normal", "StreamInfo", "StreamOK", "closeSend", "DialOK", "DialReject", "Disconnect", "KeepAlive", "Session",
 }
 
-// Known reports whether the protocol defines c. Endpoints count and ignore unknown
+// Known reports whether the protocol defines c. Endpoints ignore unknown
 // codes; relays forward them.
 func (c Code) Known() bool { return int(c) < len(codeNames) }
 

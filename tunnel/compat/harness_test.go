@@ -219,6 +219,21 @@ func tcpPair(t testing.TB) (app, local *net.TCPConn) {
 	return app, local
 }
 
+// Stats summarizes a call of Serve.
+type Stats struct {
+	BytesIn, BytesOut uint64
+	End               End
+}
+
+// serveCounted is like Serve, and also says how the stream ended.
+func serveCounted(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) (Stats, error) {
+	if opts.Counters == nil {
+		opts.Counters = new(tunnel.Counters)
+	}
+	o := serve(ctx, s, side, conn, opts)
+	return Stats{opts.Counters.In.Load(), opts.Counters.Out.Load(), o.end}, o.asError()
+}
+
 // serveCall tracks a background call to Serve.
 type serveCall struct {
 	cancel context.CancelCauseFunc
@@ -232,7 +247,7 @@ func startServe(t testing.TB, s Stream, side Side, conn net.Conn, opts Options) 
 	r := &serveCall{cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(r.done)
-		r.stats, r.err = Serve(ctx, s, side, conn, opts)
+		r.stats, r.err = serveCounted(ctx, s, side, conn, opts)
 	}()
 	t.Cleanup(func() { cancel(nil); <-r.done })
 	return r

@@ -45,10 +45,7 @@ func (e *endpoint) connToStream() outcome {
 			if serr := e.port.send(&m); serr != nil {
 				return outcome{EndStream, serr}
 			}
-			e.bytesOut.Add(uint64(n))
-			if c := e.opts.Counters; c != nil {
-				c.Out.Add(uint64(n))
-			}
+			e.opts.Counters.Out.Add(uint64(n))
 			if !e.opts.Datagram {
 				pool = nextPool(pool, n, full)
 			}
@@ -125,9 +122,8 @@ func (e *endpoint) streamToConn() outcome {
 			return outcome{end: EndDisconnected}
 		case CodeDialReject:
 			return outcome{end: EndRejected}
-		case CodeKeepAlive, CodeDialOK:
 		default:
-			e.ignored.Add(1)
+			// KeepAlive has reset the idle timer. Newer peers may send unknown codes.
 		}
 	}
 }
@@ -144,8 +140,7 @@ func (e *endpoint) write(parts [][]byte) error {
 		k, err = e.conn.Write(joinParts(parts))
 		n = int64(k)
 		if errors.Is(err, sockerr.MessageTooLong) {
-			// Drop the datagram but keep the flow open.
-			e.dropped.Add(1)
+			// Like a network, drop the datagram but keep the flow open.
 			return nil
 		}
 	case len(parts) == 0:
@@ -157,10 +152,7 @@ func (e *endpoint) write(parts [][]byte) error {
 		bufs := net.Buffers(parts)
 		n, err = bufs.WriteTo(e.conn)
 	}
-	e.bytesIn.Add(uint64(n))
-	if c := e.opts.Counters; c != nil {
-		c.In.Add(uint64(n))
-	}
+	e.opts.Counters.In.Add(uint64(n))
 	e.idle.touch()
 	return err
 }

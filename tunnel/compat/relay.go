@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -27,12 +28,9 @@ func Relay(ctx context.Context, a, b Stream, opts Options) RelayStats {
 	defer r.idle.stop()
 	r.ports[sideA] = openPort(a)
 	r.ports[sideB] = openPort(b)
-	if c := opts.Counters; c != nil {
-		r.shared[sideA], r.shared[sideB] = &c.In, &c.Out
-	}
-	s := r.run(ctx)
-	s.AToB, s.BToA = r.bytes[sideA].Load(), r.bytes[sideB].Load()
-	return s
+	c := cmp.Or(opts.Counters, new(tunnel.Counters))
+	r.bytes[sideA], r.bytes[sideB] = &c.In, &c.Out
+	return r.run(ctx)
 }
 
 func openPort(s Stream) *port {
@@ -60,12 +58,11 @@ type directionEnd struct {
 
 // relay holds the state of a Relay call. Arrays are indexed by relaySide.
 type relay struct {
-	ports  [2]*port
-	bytes  [2]atomic.Uint64
-	shared [2]*atomic.Uint64 // nil without counters
-	idle   *idleTimer
-	ended  chan directionEnd // buffered for both directions
-	done   [2]chan struct{}  // closed when the direction finishes
+	ports [2]*port
+	bytes [2]*atomic.Uint64
+	idle  *idleTimer
+	ended chan directionEnd // buffered for both directions
+	done  [2]chan struct{}  // closed when the direction finishes
 }
 
 func (r *relay) run(ctx context.Context) RelayStats {
@@ -245,16 +242,9 @@ func (r *relay) forward(from relaySide) directionEnd {
 		r.idle.touch()
 		switch code {
 		case CodeNormal:
-			r.count(from, uint64(n))
+			r.bytes[from].Add(uint64(n))
 		case CodeDialReject:
 			return directionEnd{outcome{end: EndRejected}, from}
 		}
-	}
-}
-
-func (r *relay) count(from relaySide, n uint64) {
-	r.bytes[from].Add(n)
-	if c := r.shared[from]; c != nil {
-		c.Add(n)
 	}
 }

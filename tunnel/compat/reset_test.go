@@ -15,7 +15,7 @@ func TestResponsePrecedesReset(t *testing.T) {
 	t.Run("direct", func(t *testing.T) {
 		tcptest.EarlyResponse(t, func(a, b *net.TCPConn) {
 			s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
-				_, err := Serve(t.Context(), s, Server, b, Options{})
+				_, err := serveCounted(t.Context(), s, Server, b, Options{})
 				return err
 			})
 			startServe(t, s, Opener, a, Options{})

@@ -29,7 +29,14 @@ const lingerTimeout = 10 * time.Second
 // lost. If s is an Aborter, no goroutine outlives Serve. Otherwise a goroutine may
 // remain blocked on s after an error, until the handler returns or the stream is
 // canceled.
-func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) (Stats, error) {
+func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) error {
+	return serve(ctx, s, side, conn, opts).asError()
+}
+
+func serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options) outcome {
+	if opts.Counters == nil {
+		opts.Counters = new(tunnel.Counters)
+	}
 	e := &endpoint{
 		port:  newPort(s, side == Opener),
 		side:  side,
@@ -39,14 +46,7 @@ func Serve(ctx context.Context, s Stream, side Side, conn net.Conn, opts Options
 		ended: make(chan endpointEnd, 3), // both directions and a write error
 	}
 	defer e.idle.stop()
-	o := e.run(ctx)
-	return Stats{
-		BytesIn:  e.bytesIn.Load(),
-		BytesOut: e.bytesOut.Load(),
-		Ignored:  e.ignored.Load(),
-		Dropped:  e.dropped.Load(),
-		End:      o.end,
-	}, o.asError()
+	return e.run(ctx)
 }
 
 // endpointEnd is the result of one direction. in is true for streamToConn.
@@ -71,8 +71,6 @@ type endpoint struct {
 	ended chan endpointEnd
 	// lingering is set once the server has ended an opener's stream.
 	lingering atomic.Bool
-
-	bytesIn, bytesOut, ignored, dropped atomic.Uint64
 }
 
 // checkHalfClose verifies up front that the stream and connection can half-close.

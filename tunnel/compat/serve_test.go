@@ -74,7 +74,7 @@ func serveHandler(t testing.TB, c codecs, local net.Conn, opts Options) (*Client
 	t.Helper()
 	stats := make(chan Stats, 1)
 	return openScripted(t, c, func(s managersvc.Manager_TunnelServer) error {
-		st, err := Serve(s.Context(), s, Server, local, opts)
+		st, err := serveCounted(s.Context(), s, Server, local, opts)
 		stats <- st
 		return errs.Status(err)
 	}), stats
@@ -151,7 +151,7 @@ func TestServeResetsTheApplication(t *testing.T) {
 				app, local := tcpPair(t)
 				r := startServe(t, openScripted(t, cs, c.script), Opener, local, Options{})
 				if st, err := r.wait(t); st.End != c.end || !errtest.Is(err, c.reason) {
-					t.Errorf("Serve() = %s, %v", st.End, err)
+					t.Errorf("Serve() = %v, %v", st.End, err)
 				}
 				if c.halfClosed {
 					wantBroken(t, app)
@@ -202,7 +202,7 @@ func TestServeOpenerDisconnect(t *testing.T) {
 	}
 	s.Abort()
 	if st := receive(t, stats); st.End != EndStream && st.End != EndCanceled {
-		t.Errorf("unexpected End %s", st.End)
+		t.Errorf("unexpected End %v", st.End)
 	}
 }
 
@@ -216,11 +216,11 @@ func TestLocalResetSendsDisconnect(t *testing.T) {
 		t.Errorf("stream ended with %v", err)
 	}
 	if st := receive(t, stats); st.End != EndLocal {
-		t.Errorf("unexpected End %s", st.End)
+		t.Errorf("unexpected End %v", st.End)
 	}
 }
 
-func TestUnknownFramesAreIgnoredAndCounted(t *testing.T) {
+func TestUnknownFramesAreIgnored(t *testing.T) {
 	t.Parallel()
 	app, local := tcpPair(t)
 	s, stats := serveHandler(t, codecs{}, local, Options{})
@@ -237,7 +237,7 @@ func TestUnknownFramesAreIgnoredAndCounted(t *testing.T) {
 	if b, err := io.ReadAll(app); err != nil || string(b) != "x" {
 		t.Errorf("application read %q, %v", b, err)
 	}
-	if st, want := receive(t, stats), (Stats{BytesIn: 1, Ignored: 2, End: EndClean}); st != want {
+	if st, want := receive(t, stats), (Stats{BytesIn: 1, End: EndClean}); st != want {
 		t.Errorf("%+v", st)
 	}
 }
@@ -255,7 +255,7 @@ func TestEarlyServerCloseWhileWriting(t *testing.T) {
 	}
 	wantBroken(t, app)
 	if st, err := r.wait(t); st.End != EndStream || !errors.Is(err, errTruncated) {
-		t.Errorf("Serve() = %s, %v", st.End, err)
+		t.Errorf("Serve() = %v, %v", st.End, err)
 	}
 }
 
@@ -269,7 +269,7 @@ func TestEarlyServerCloseWhileIdle(t *testing.T) {
 	}
 	app.Close()
 	if st, err := r.wait(t); st.End != EndClean || err != nil {
-		t.Errorf("Serve() = %s, %v", st.End, err)
+		t.Errorf("Serve() = %v, %v", st.End, err)
 	}
 }
 
@@ -337,7 +337,7 @@ func TestCancelEndsServe(t *testing.T) {
 				want = errs.Reason(cause)
 			}
 			if st.End != EndCanceled || !errtest.Is(err, want) {
-				t.Errorf("Serve() = %s, %v", st.End, err)
+				t.Errorf("Serve() = %v, %v", st.End, err)
 			}
 			wantReset(t, app)
 		})
@@ -348,7 +348,7 @@ func TestCancelEndsServe(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		s := openScripted(t, codecs{}, func(s managersvc.Manager_TunnelServer) error {
-			_, err := Serve(ctx, s, Server, local, Options{})
+			_, err := serveCounted(ctx, s, Server, local, Options{})
 			return errs.Status(err)
 		})
 		cancel()
@@ -371,7 +371,7 @@ func TestCancelEndsServe(t *testing.T) {
 		wait.Until(t, "data to be sent", func() bool { return counters.Out.Load() >= 64<<10 })
 		r.cancel(nil)
 		if st, _ := r.wait(t); st.End != EndCanceled {
-			t.Errorf("unexpected End %s", st.End)
+			t.Errorf("unexpected End %v", st.End)
 		}
 	})
 }
@@ -386,16 +386,16 @@ func TestServeRequiresHalfClose(t *testing.T) {
 	defer b.Close()
 	f := newFakeStream()
 	defer f.Abort()
-	if st, err := Serve(t.Context(), f, Server, a, Options{}); st.End != EndLocal || err == nil {
-		t.Errorf("connection without CloseWrite: Serve() = %s, %v", st.End, err)
+	if st, err := serveCounted(t.Context(), f, Server, a, Options{}); st.End != EndLocal || err == nil {
+		t.Errorf("connection without CloseWrite: Serve() = %v, %v", st.End, err)
 	}
 	if _, err := b.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("the pipe was left open: %v", err)
 	}
 	f = newFakeStream()
 	defer f.Abort()
-	if st, err := Serve(t.Context(), f, Opener, pipeConn{b}, Options{}); st.End != EndLocal || err == nil {
-		t.Errorf("stream without CloseSend: Serve() = %s, %v", st.End, err)
+	if st, err := serveCounted(t.Context(), f, Opener, pipeConn{b}, Options{}); st.End != EndLocal || err == nil {
+		t.Errorf("stream without CloseSend: Serve() = %v, %v", st.End, err)
 	}
 }
 
@@ -425,9 +425,9 @@ func TestIdleLimits(t *testing.T) {
 					f.in <- NewNormal([]byte("y"))
 					_, _ = app.Read(make([]byte, 1))
 				}()
-				st, err := Serve(t.Context(), f, Server, pipeConn{local}, c.opts)
+				st, err := serveCounted(t.Context(), f, Server, pipeConn{local}, c.opts)
 				if st.End != EndIdle || errs.Reason(err) != tunnel.ReasonIdle {
-					t.Errorf("Serve() = %s, %v", st.End, err)
+					t.Errorf("Serve() = %v, %v", st.End, err)
 				}
 				// The fake ignores Disconnect, so the full grace period elapses.
 				if d, want := time.Since(start), 4*c.want-3*time.Second+abortGrace; d != want {
@@ -448,9 +448,9 @@ func TestIdleLimits(t *testing.T) {
 			f := newFakeStream()
 			ctx, cancel := context.WithTimeout(t.Context(), 1000*time.Hour)
 			defer cancel()
-			if st, err := Serve(ctx, f, Server, pipeConn{local}, Options{Idle: -1}); st.End != EndCanceled ||
+			if st, err := serveCounted(ctx, f, Server, pipeConn{local}, Options{Idle: -1}); st.End != EndCanceled ||
 				errs.Code(err) != codes.DeadlineExceeded {
-				t.Errorf("Serve() = %s, %v", st.End, err)
+				t.Errorf("Serve() = %v, %v", st.End, err)
 			}
 		})
 	})
@@ -498,7 +498,7 @@ func TestDatagramBoundaries(t *testing.T) {
 		if err := s.Send(NewDisconnect()); err != nil {
 			t.Fatal(err)
 		}
-		if st := receive(t, stats); st.End != EndDisconnected || st.Dropped != 1 || st.BytesIn != 60008 || st.BytesOut != 60006 {
+		if st := receive(t, stats); st.End != EndDisconnected || st.BytesIn != 60008 || st.BytesOut != 60006 {
 			t.Errorf("%+v", st)
 		}
 	})

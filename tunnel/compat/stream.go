@@ -88,19 +88,6 @@ const (
 	EndCanceled
 )
 
-var endNames = [...]string{
-	EndClean: "clean", EndDisconnected: "disconnected", EndRejected: "rejected", EndLocal: "local",
-	EndStream: "stream", EndMalformed: "malformed", EndIdle: "idle", EndCanceled: "canceled",
-}
-
-// String returns a name suitable for a metric label.
-func (e End) String() string {
-	if e > 0 && int(e) < len(endNames) {
-		return endNames[e]
-	}
-	return "unknown"
-}
-
 // Options configures Serve and Relay. The zero value suits TCP.
 type Options struct {
 	// Datagram maps each Normal frame to one datagram and disables half-close of the
@@ -123,24 +110,8 @@ func (o Options) idle() time.Duration {
 	return tunnel.IdleTCP
 }
 
-// Stats summarizes a Serve call.
-type Stats struct {
-	// BytesIn counts bytes written to the local connection.
-	BytesIn uint64
-	// BytesOut counts bytes sent to the stream.
-	BytesOut uint64
-	// Ignored counts unknown frames and misplaced handshake frames.
-	Ignored uint64
-	// Dropped counts datagrams too large for the local connection.
-	Dropped uint64
-	// End is the reason that forwarding stopped.
-	End End
-}
-
 // RelayStats summarizes a Relay call.
 type RelayStats struct {
-	// AToB and BToA count forwarded payload bytes.
-	AToB, BToA uint64
 	// End is the reason that forwarding stopped.
 	End End
 	// ErrA and ErrB are the errors for the handlers of a and b to return.

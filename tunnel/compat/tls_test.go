@@ -91,6 +91,6 @@ func TestTLSCleanClose(t *testing.T) {
 		t.Errorf("%d bytes came back, %v", len(b), err)
 	}
 	if st, err := r.wait(t); st.End != EndClean || err != nil {
-		t.Errorf("Serve() = %s, %v", st.End, err)
+		t.Errorf("Serve() = %v, %v", st.End, err)
 	}
 }

@@ -78,7 +78,7 @@ func (s *Service) borrowPod(ctx context.Context, sub grants.Subject, d destinati
 		}
 		d.pods = []*carrierv1.GrantedPod{{
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ips: listAddresses(pod),
-			DefaultContainer: fsm.IndexPorts(row).DefaultContainer(d.target.Service, nil),
+			DefaultContainer: fsm.DefaultContainer(row, d.target.Service, nil),
 		}}
 		d.lender, d.declared, d.err = name, fillFields(s.listDeclared(row, nil), pod), nil
 		return d

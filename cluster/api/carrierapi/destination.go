@@ -40,9 +40,9 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	if err != nil {
 		return d
 	}
-	index, mapped := fsm.IndexPorts(row), make(map[string]string)
+	mapped := make(map[string]string)
 	for _, port := range ports {
-		mapped[port], err = index.ForwardedPort(target.Service, port)
+		mapped[port], err = fsm.ForwardedPort(row, target.Service, port)
 		if err != nil {
 			d.err = errs.Errorf(codes.InvalidArgument, "%w", err).WithHint("run `trivet workload list` to see the ports")
 			return d
@@ -61,7 +61,7 @@ func (s *Service) findDestination(w *carrierv1.Workload, ports []string) destina
 	for _, pod := range pods {
 		d.pods = append(d.pods, &carrierv1.GrantedPod{
 			Name: pod.GetName(), Uid: pod.GetUid(), Node: pod.GetNode(), Ports: mapped, Ips: listAddresses(pod),
-			DefaultContainer: index.DefaultContainer(target.Service, pod),
+			DefaultContainer: fsm.DefaultContainer(row, target.Service, pod),
 		})
 	}
 	switch {

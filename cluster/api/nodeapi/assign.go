@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"iter"
 	"slices"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -77,8 +76,6 @@ func appendIntercepts(
 		return out
 	}
 	pods = pods[:min(len(pods), maxPodsOnNode)]
-	ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
-	defaults := make(map[string]string) // containers, by Service
 	for row := range rows {
 		// The row of a revoked intercept remains only to inform its owner.
 		if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
@@ -86,11 +83,7 @@ func appendIntercepts(
 		}
 		in := toIntercept(root, row, pods)
 		if in.GetContainer() == "" {
-			service := row.GetSpec().GetServiceName()
-			if _, known := defaults[service]; !known {
-				defaults[service] = ports().DefaultContainer(service, pods[0])
-			}
-			in.DefaultContainer = defaults[service]
+			in.DefaultContainer = fsm.DefaultContainer(w, row.GetSpec().GetServiceName(), pods[0])
 		}
 		out = append(out, in)
 	}

@@ -26,18 +26,11 @@ import (
 const (
 	// maxBackends bounds the further workloads of one intercept.
 	maxBackends = 16
-	// maxRefusals bounds the workloads that are tried in vain, and named, for one intercept.
-	maxRefusals = 16
-	// maxCheckedServices bounds the Services of one intercept whose other workloads are looked up.
-	maxCheckedServices = 4
 	// coverTimeout keeps a slow API server from delaying the session's tickets.
 	coverTimeout = 3 * time.Second
 	// coverRetry is the time after which a workload that was refused is tried again.
 	coverRetry = 30 * time.Second
 )
-
-// lastRefusal is a key that sorts after the names of all workloads.
-const lastRefusal = "~"
 
 var errTooManyBackends = errs.Errorf(codes.ResourceExhausted, "an intercept covers at most %d workloads", maxBackends+1)
 
@@ -81,11 +74,7 @@ func (w *watch) coverServices(ctx context.Context, root *fsm.Root) (changed bool
 			}
 		}
 		refusals, count := make(map[string]refusal), len(others)
-		for i, backend := range backends {
-			if len(refusals) == maxRefusals {
-				refusals[lastRefusal] = refuse(spec, fmt.Sprintf("(up to %d more)", len(backends)-i), errTooManyBackends)
-				break
-			}
+		for _, backend := range backends {
 			name := backend.GetName()
 			switch last := previous[row.GetId()][name]; {
 			case name == spec.GetWorkload() || others[name] != nil:
@@ -142,7 +131,7 @@ func specFor(backend, from *commandv1.WorkloadRow, ports []*commandv1.InterceptR
 	}
 	if spec.GetNoDefaultPort() {
 		if spec.GetContainerName() == "" {
-			spec.ContainerName = fsm.IndexPorts(backend).DefaultContainer(spec.GetServiceName(), nil)
+			spec.ContainerName = fsm.DefaultContainer(backend, spec.GetServiceName(), nil)
 		}
 		return spec
 	}

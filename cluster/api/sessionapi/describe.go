@@ -60,7 +60,7 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 	out := &sessionv1.Intercept{
 		Id: row.GetId(), Name: spec.GetName(), Namespace: spec.GetNamespace(), Workload: spec.GetWorkload(), CreateRevision: row.GetCreateRevision(),
 		// Only the pod knows which container listens on an undeclared port.
-		Container: cmp.Or(spec.GetContainerName(), env.variables[containerVariable], fsm.IndexPorts(w).DefaultContainer(spec.GetServiceName(), nil)),
+		Container: cmp.Or(spec.GetContainerName(), env.variables[containerVariable], fsm.DefaultContainer(w, spec.GetServiceName(), nil)),
 	}
 	ports, others := splitFamily(root, row)
 	listed := fsm.ListPorts(w)
@@ -79,8 +79,7 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 	out.Warnings = appendProblem(out.Warnings, checkService(w, spec))
 	out.Warnings = appendProblem(out.Warnings, checkCrashing(w, spec))
 	out.Warnings = appendProblem(out.Warnings, checkRoutedPorts(w))
-	services := listServices(listed, ports)
-	for _, service := range services[:min(len(services), maxCheckedServices)] {
+	for _, service := range listServices(listed, ports) {
 		out.Warnings = appendProblem(out.Warnings, s.checkBackends(w, spec, service))
 	}
 	out.Pods = s.describePods(root, w, ports)
@@ -98,7 +97,7 @@ func (s *Service) describe(root *fsm.Root, row *commandv1.InterceptRow, env envi
 	}
 
 	if env.apiPort != 0 && !row.GetRevoked() {
-		out.ApiPort, out.Rivals = uint32(env.apiPort), s.listRivals(root, row)
+		out.ApiPort, out.Preceding = uint32(env.apiPort), s.listPreceding(root, row)
 	} else if env.variables[appapi.PortVariable] != "" {
 		out.Warnings = appendProblem(out.Warnings, errUnservedAPI)
 	}
@@ -303,7 +302,7 @@ func checkService(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs
 // checkCrashing reports a Service that sends nothing to w, because the container is down in
 // every pod. trivet cannot make such a pod ready.
 func checkCrashing(w *commandv1.WorkloadRow, spec *commandv1.InterceptSpec) *errs.Error {
-	container := cmp.Or(spec.GetContainerName(), fsm.IndexPorts(w).DefaultContainer(spec.GetServiceName(), nil))
+	container := cmp.Or(spec.GetContainerName(), fsm.DefaultContainer(w, spec.GetServiceName(), nil))
 	isUp := func(p *commandv1.Pod) bool {
 		return p.GetPhase() != commandv1.PodPhase_POD_PHASE_UNREADY ||
 			slices.ContainsFunc(p.GetContainers(), func(c *commandv1.Container) bool { return c.GetName() == container && c.GetId() != "" })

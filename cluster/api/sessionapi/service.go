@@ -103,7 +103,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	}
 	if spec.GetNoDefaultPort() {
 		// Without a port, the choice must be known now to find conflicts.
-		spec.ContainerName = cmp.Or(spec.GetContainerName(), fsm.IndexPorts(workload).DefaultContainer(spec.GetServiceName(), nil))
+		spec.ContainerName = cmp.Or(spec.GetContainerName(), fsm.DefaultContainer(workload, spec.GetServiceName(), nil))
 	}
 	if err := s.cfg.Sessions.RequestAgents(ctx, sess, workload); err != nil {
 		return nil, err

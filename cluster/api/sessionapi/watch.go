@@ -29,8 +29,6 @@ import (
 const (
 	// maxNodes bounds the tickets and the carriers of one session.
 	maxNodes = 256
-	// maxClaimed bounds the intercepts that the first request of a stream may name.
-	maxClaimed = 1024
 	// retryInterval is the time between checks of what the replicated state does not show:
 	// whether there is a leader again, whether agents can still be expected, and which
 	// workloads are behind a Service.
@@ -52,8 +50,6 @@ func (s *Service) WatchSession(stream watchStream) error {
 		return invalid("the stream must begin with a request")
 	case err != nil:
 		return err
-	case len(first.GetIntercepts()) > maxClaimed:
-		return invalid("a request can name at most %d intercepts", maxClaimed)
 	}
 	// The client takes an intercept that is missing from the first state for deleted.
 	if _, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0); err != nil {
@@ -101,12 +97,12 @@ type watch struct {
 	stream  watchStream
 	session *commandv1.SessionRow
 	// known holds, by name, the intercepts whose end the client must be told of. The row is
-	// nil for one that only the client has named, and otherwise the result of remainsOf.
+	// nil for one that only the client has named.
 	known map[string]*commandv1.InterceptRow
 	// sent holds the intercepts of the previous state, and is nil before the first.
 	sent *sessionv1.SessionState
-	// environments holds those of the previous state.
-	environments map[rowVersion]environment
+	// environments holds those of the previous state. A change replaces the row.
+	environments map[*commandv1.InterceptRow]environment
 	// refusals holds the workloads that intercepts do not cover, by ID and workload.
 	refusals map[string]map[string]refusal
 	// workloads holds all workloads of the previous state's intercepts.
@@ -114,20 +110,6 @@ type watch struct {
 	// peers are the nodes of the latest tickets, which are due again at renewAt.
 	peers   []peer
 	renewAt time.Time
-}
-
-// A rowVersion identifies the content of a row without keeping it in memory.
-type rowVersion struct {
-	id       string
-	revision uint64
-}
-
-// maxUnsentEnds is far more intercepts than a session can have at once.
-const maxUnsentEnds = 4096
-
-// remainsOf returns what describeEnded needs of row, which may be large.
-func remainsOf(row *commandv1.InterceptRow) *commandv1.InterceptRow {
-	return &commandv1.InterceptRow{LeaseUntil: row.GetLeaseUntil(), Disposition: row.GetDisposition()}
 }
 
 // A peer is what a ticket says about its node.
@@ -161,8 +143,7 @@ func (w *watch) run(ctx context.Context) error {
 		if _, ok := root.Session(w.session.GetId()); !ok {
 			return sessions.NotFound(w.session.GetId())
 		}
-		// Only send empties known, so the owner must not be able to put that off forever.
-		if w.coverServices(ctx, root) && len(w.known) < maxUnsentEnds {
+		if w.coverServices(ctx, root) {
 			// The state must not call an intercept active that lacks the new workloads.
 			if _, err := w.s.cfg.Core.Read(ctx, engine.Linearizable, 0); err == nil {
 				timer.Reset(0)
@@ -188,9 +169,9 @@ func (w *watch) observe(batch fsm.Batch) bool {
 		switch row := cmp.Or(e.New, e.Old).(type) {
 		case *commandv1.InterceptRow:
 			own := row.GetSessionId() == w.session.GetId()
-			changed = changed || own || w.mayRival(row)
+			changed = changed || own || w.mayPrecede(row)
 			if own && row.GetParent() == "" {
-				w.known[row.GetSpec().GetName()] = remainsOf(row)
+				w.known[row.GetSpec().GetName()] = row
 			}
 		case *commandv1.SessionRow:
 			changed = changed || row.GetId() == w.session.GetId() || w.covers(row.GetAgent().GetNamespace(), row.GetAgent().GetName())
@@ -212,8 +193,8 @@ func (w *watch) covers(namespace, workload string) bool {
 	return w.workloads[catalog.Key{Namespace: namespace, Name: workload}]
 }
 
-// mayRival reports whether row can be a rival of an intercept in the previous state.
-func (w *watch) mayRival(row *commandv1.InterceptRow) bool {
+// mayPrecede reports whether row can take precedence over an intercept in the previous state.
+func (w *watch) mayPrecede(row *commandv1.InterceptRow) bool {
 	if !w.covers(row.GetSpec().GetNamespace(), row.GetSpec().GetWorkload()) {
 		return false
 	}
@@ -237,17 +218,16 @@ func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, e
 	peers, complete := listPeers(root, all)
 	current := new(sessionv1.SessionState)
 	previous := w.environments
-	w.environments = make(map[rowVersion]environment, len(rows))
+	w.environments = make(map[*commandv1.InterceptRow]environment, len(rows))
 	envCtx, cancel := context.WithTimeout(ctx, environmentsTimeout)
 	defer cancel()
 	for _, row := range rows {
 		// Only a changed row is checked again, so that tickets never wait for Kubernetes.
-		version := rowVersion{row.GetId(), row.GetModifyRevision()}
-		env, ok := previous[version]
+		env, ok := previous[row]
 		if !ok {
 			env = w.s.readEnvironment(envCtx, row)
 		}
-		w.environments[version] = env
+		w.environments[row] = env
 		described := w.s.describe(root, row, env, w.listUncovered(row.GetId()))
 		if !complete {
 			described.Warnings = appendProblem(described.Warnings, errs.New(codes.ResourceExhausted, "TOO_LARGE",
@@ -264,7 +244,7 @@ func (w *watch) send(ctx context.Context, root *fsm.Root) (next time.Duration, e
 	slices.SortFunc(state.Intercepts, func(a, b *sessionv1.Intercept) int { return strings.Compare(a.GetName(), b.GetName()) })
 	clear(w.known)
 	for _, row := range rows {
-		w.known[row.GetSpec().GetName()] = remainsOf(row)
+		w.known[row.GetSpec().GetName()] = row
 	}
 
 	state.Tickets, next = w.renewTickets(ctx, peers)

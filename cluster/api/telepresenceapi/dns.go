@@ -37,16 +37,6 @@ const (
 	firstWithCodes = "2.22.0"
 )
 
-// Agents sends DNS queries to agents connected to any server.
-type Agents interface {
-	// Open registers the stream of an agent's session on this server.
-	Open(session string) *dns.Stream
-	// Answer delivers an agent's response.
-	Answer(*manager.DNSAgentResponse) bool
-	// Query returns an agent's response, or an error if ctx is done first.
-	Query(ctx context.Context, agent string, query *manager.DNSRequest) (*manager.DNSResponse, error)
-}
-
 // WatchLookupDNS streams DNS queries to a legacy Telepresence agent. It returns nil
 // when the session ends.
 func (s *Service) WatchLookupDNS(info *manager.SessionInfo, stream grpc.ServerStreamingServer[manager.DNSRequest]) error {
@@ -182,11 +172,6 @@ func (s *Service) Lookup(ctx context.Context, req *manager.LookupRequest) (*mana
 
 // acquireLookup reserves one of maxLookups slots until done is called.
 func (s *Service) acquireLookup(ctx context.Context) (done func(), err error) {
-	select {
-	case s.lookups <- struct{}{}:
-		return func() { <-s.lookups }, nil
-	default:
-	}
 	select {
 	case s.lookups <- struct{}{}:
 		return func() { <-s.lookups }, nil

@@ -126,10 +126,8 @@ func containerNames(workload *commandv1.WorkloadRow) (names []string) {
 	for _, pod := range workload.GetPods() {
 		containers = append(containers, pod.GetContainers()...)
 	}
-	seen := map[string]bool{catalog.SidecarContainer: true}
 	for _, c := range containers {
-		if !seen[c.GetName()] {
-			seen[c.GetName()] = true
+		if c.GetName() != catalog.SidecarContainer && !slices.Contains(names, c.GetName()) {
 			names = append(names, c.GetName())
 		}
 	}

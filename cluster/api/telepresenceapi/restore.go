@@ -6,9 +6,9 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"trivet/cluster/auth/grants"
@@ -20,12 +20,6 @@ import (
 	"trivet/proto/telepresence/manager"
 	commandv1 "trivet/proto/trivet/command/v1"
 )
-
-// maxClaimedBytes is twice the size of the largest intercept that can be stored.
-const maxClaimedBytes = 128 << 10
-
-// maxRestored limits the intercepts, and the workloads with agents, restored for one client.
-const maxRestored = 64
 
 // ReconnectClient resumes a session. If it still exists, the state in the request
 // is ignored. Otherwise the session and its intercepts are recreated and its agents
@@ -41,7 +35,7 @@ func (s *Service) ReconnectClient(ctx context.Context, req *manager.ReconnectCli
 	if err != nil {
 		return nil, err
 	}
-	return s.touch(ctx, row.GetId(), zeroTime)
+	return s.touch(ctx, row.GetId(), time.Time{})
 }
 
 // catchUp updates the local state so that a session that just ended is not reported
@@ -86,7 +80,7 @@ func (s *Service) restoreClient(ctx context.Context, req *manager.ReconnectClien
 func claimedWorkloads(claimed []*manager.AgentInfo, namespace string) (out []catalog.Key) {
 	for _, a := range claimed {
 		key := catalog.Key{Namespace: cmp.Or(a.GetNamespace(), namespace), Name: a.GetName()}
-		if len(out) < maxRestored && !slices.Contains(out, key) {
+		if !slices.Contains(out, key) {
 			out = append(out, key)
 		}
 	}
@@ -117,14 +111,7 @@ func claimedSpecs(session string, claimed []*manager.InterceptInfo) []*commandv1
 		if i.GetSpec() == nil || i.GetDisposition() == manager.InterceptDispositionType_REMOVED || i.GetId() != session+":"+i.GetSpec().GetName() {
 			continue
 		}
-		// No such spec was ever stored, and its filters could take 100 times its size.
-		if proto.Size(i.GetSpec()) > maxClaimedBytes {
-			continue
-		}
 		out = append(out, fromSpec(i.GetSpec()))
-		if len(out) == maxRestored {
-			break
-		}
 	}
 	return out
 }

@@ -69,9 +69,6 @@ func (n namespaces) String() string {
 	return fmt.Sprintf("%q", names)
 }
 
-// maxWatchNamespaces bounds the checks that one watch causes in each round.
-const maxWatchNamespaces = 1024
-
 // watchNamespaces authorizes a watch and ends it when the caller loses access. An empty
 // name means the session's namespace or, if it has none, all that the caller may list.
 func (s *Service) watchNamespaces(ctx context.Context, row *commandv1.SessionRow, names ...string) (namespaces, error) {
@@ -82,8 +79,6 @@ func (s *Service) watchNamespaces(ctx context.Context, row *commandv1.SessionRow
 	slices.Sort(names)
 	names = slices.Compact(names)
 	switch {
-	case len(names) > maxWatchNamespaces:
-		return namespaces{}, errs.New(codes.InvalidArgument, "TOO_LARGE", "a watch can name at most %d namespaces", maxWatchNamespaces)
 	case row.GetAgent() != nil:
 		err := checkManaged(ctx, names...)
 		return namespaces{names: slices.DeleteFunc(names, func(ns string) bool { return ns != own })}, err

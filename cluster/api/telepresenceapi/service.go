@@ -55,7 +55,7 @@ type Config struct {
 	// Digest returns a hash of at least 6 bytes, keyed identically on all servers.
 	Digest func([]byte) []byte
 	// Names queries agents, and Resolver is the fallback.
-	Names    Agents
+	Names    dns.Router
 	Resolver *dns.Resolver
 	// Compat restricts callers without a certificate. If nil, they are not served.
 	Compat   *roles.Confinement

@@ -22,6 +22,9 @@ import (
 	commandv1 "trivet/proto/trivet/command/v1"
 )
 
+// agentSessionPrefix precedes the pod UID in an agent's session ID.
+const agentSessionPrefix = "agent:"
+
 // Version returns the implemented Telepresence version. It requires no session.
 // Stock clients take a name without the prefix "OSS " for a commercial manager.
 func (s *Service) Version(context.Context, *emptypb.Empty) (*manager.VersionInfo2, error) {
@@ -74,7 +77,7 @@ func (s *Service) arriveAgent(ctx context.Context, info *manager.AgentInfo, id s
 	}
 	if row := res.GetSession(); row.GetModifyRevision() != res.GetRevision() {
 		// The command was a no-op, so it did not count as a heartbeat.
-		if _, err := s.touch(ctx, row.GetId(), zeroTime); err != nil {
+		if _, err := s.touch(ctx, row.GetId(), time.Time{}); err != nil {
 			return nil, err
 		}
 	}
@@ -98,14 +101,14 @@ func (s *Service) authorizeAgent(ctx context.Context, info *manager.AgentInfo) e
 	}
 	switch caller.Role {
 	case pki.RoleNode:
-		if s.nodeReportedPod(s.cfg.Core.Root().Workload, caller.Name, info) {
+		if nodeReportedPod(s.cfg.Core.Root(), caller.Name, info) {
 			return nil
 		}
 		root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 		if err != nil {
 			return err
 		}
-		if s.nodeReportedPod(root.Workload, caller.Name, info) {
+		if nodeReportedPod(root, caller.Name, info) {
 			return nil
 		}
 		return errs.Errorf(codes.PermissionDenied, "node %s did not report pod %q of workload %s.%s",
@@ -119,8 +122,16 @@ func (s *Service) authorizeAgent(ctx context.Context, info *manager.AgentInfo) e
 	return errs.Errorf(codes.PermissionDenied, "%s may not register as an agent of %s.%s", caller, info.GetName(), info.GetNamespace())
 }
 
-func (s *Service) nodeReportedPod(workload func(ns, name string) (*commandv1.WorkloadRow, bool), node string, info *manager.AgentInfo) bool {
-	row, ok := workload(info.GetNamespace(), info.GetName())
+// matchesAgent reports whether a certificate name, <namespace>/<kind>/<workload>/<pod uid>,
+// identifies the agent.
+func matchesAgent(name string, info *manager.AgentInfo) bool {
+	p := strings.Split(name, "/")
+	return len(p) == 4 && p[0] == info.GetNamespace() && p[2] == info.GetName() &&
+		strings.EqualFold(p[1], info.GetKind()) && p[3] == info.GetPodUid()
+}
+
+func nodeReportedPod(root *fsm.Root, node string, info *manager.AgentInfo) bool {
+	row, ok := root.Workload(info.GetNamespace(), info.GetName())
 	return ok && slices.ContainsFunc(row.GetPods(), func(p *commandv1.Pod) bool {
 		if p.GetNode() != node {
 			return false
@@ -149,7 +160,7 @@ func (s *Service) ReconnectAgent(ctx context.Context, req *manager.ReconnectAgen
 	if err != nil {
 		return nil, err
 	}
-	return s.touch(ctx, row.GetId(), zeroTime)
+	return s.touch(ctx, row.GetId(), time.Time{})
 }
 
 // Remain keeps a session alive. It blocks while there is no leader, because early
@@ -167,9 +178,9 @@ func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*empt
 		return nil, err
 	}
 	if row.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
-		return s.touch(ctx, row.GetId(), zeroTime)
+		return s.touch(ctx, row.GetId(), time.Time{})
 	}
-	at := zeroTime
+	var at time.Time
 	if req.GetLastActivity().IsValid() {
 		at = req.GetLastActivity().AsTime()
 	}
@@ -183,7 +194,8 @@ func (s *Service) Remain(ctx context.Context, req *manager.RemainRequest) (*empt
 // any error.
 const clientRemainTimeout = 8 * time.Second
 
-// touch records a heartbeat, and returns the errors that the contract prescribes.
+// touch records a heartbeat, and returns the errors that the contract prescribes. A zero
+// lastActivity stands for now.
 func (s *Service) touch(ctx context.Context, id string, lastActivity time.Time) (*emptypb.Empty, error) {
 	switch err := s.cfg.Sessions.Touch(ctx, id, lastActivity); {
 	case err == nil:

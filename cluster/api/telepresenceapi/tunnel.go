@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"trivet/actors"
 	"trivet/cluster/api/telepresenceapi/rendezvous"
@@ -104,14 +105,20 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 	if target.GetKind() != commandv1.SessionKind_SESSION_KIND_CLIENT {
 		return errs.New(codes.Canceled, "SESSION_NOT_FOUND", "session cancelled: client session %q not found", client)
 	}
-	grounds, err := s.admitInbound(ctx, client, row.GetAgent())
+	intercepts, err := s.admitInbound(ctx, client, row.GetAgent())
 	if err != nil {
 		return err
 	}
-	// The connection may outlast the intercept, but not the grant.
+	// The connection may outlast the intercepts, but not the grant. One of them suffices.
 	s.cfg.Access.Hold(ctx, func(ctx context.Context) (err error) {
-		for _, terms := range grounds.listTerms(s.cfg.Core.Root()) {
-			if err = s.cfg.Access.CheckIntercept(ctx, grants.Owner(terms), terms); !grants.IsDenied(err) {
+		root := s.cfg.Core.Root()
+		for _, row := range intercepts {
+			// The owner may have logged in again. An ID can also be used again by another intercept.
+			if current, ok := root.Intercept(row.GetId()); ok && current.GetCreateRevision() == row.GetCreateRevision() {
+				row = withLogin(root, current)
+			}
+			err = s.cfg.Access.CheckIntercept(ctx, grants.Owner(row), row)
+			if !grants.IsDenied(err) {
 				break
 			}
 		}
@@ -120,67 +127,43 @@ func (s *Service) serveInbound(ctx context.Context, stream managersvc.Manager_Tu
 	return s.cfg.Exchange.Await(ctx, stream, info, client, rendezvous.ByAgent)
 }
 
-// admitInbound returns an error unless a client session intercepts the workload. It confirms
-// that with a linearizable read.
-func (s *Service) admitInbound(ctx context.Context, client string, workload *commandv1.AgentInfo) (inboundGrounds, error) {
-	if g, ok := findGrounds(s.cfg.Core.Root(), client, workload); ok {
-		return g, nil
+// admitInbound returns the intercepts of a client session that cover an agent's workload. If a
+// linearizable read confirms that there are none, it returns an error.
+func (s *Service) admitInbound(ctx context.Context, client string, agent *commandv1.AgentInfo) ([]*commandv1.InterceptRow, error) {
+	if rows := findIntercepts(s.cfg.Core.Root(), client, agent); len(rows) > 0 {
+		return rows, nil
 	}
 	root, err := s.cfg.Core.Read(ctx, engine.Linearizable, 0)
 	if err != nil {
-		return inboundGrounds{}, err
+		return nil, err
 	}
-	g, ok := findGrounds(root, client, workload)
-	if !ok {
-		return g, errs.Errorf(codes.PermissionDenied, "client session %q has no intercept on %s.%s", client, workload.GetName(), workload.GetNamespace())
+	if rows := findIntercepts(root, client, agent); len(rows) > 0 {
+		return rows, nil
 	}
-	return g, nil
+	return nil, errs.Errorf(codes.PermissionDenied, "client session %q has no intercept on %s.%s",
+		client, agent.GetName(), agent.GetNamespace())
 }
 
-// inboundGrounds are the intercepts for which an inbound tunnel was admitted. The tunnel lasts
-// while any of them is allowed, which can be long after they have ended, so no rows are kept.
-type inboundGrounds struct {
-	// created has the create revision of one row of each intercept, because IDs can be used again.
-	created map[string]uint64
-	// terms are those of one intercept, for when all have ended.
-	terms *commandv1.InterceptRow
-}
-
-// findGrounds returns the intercepts of a client session that cover a workload, if there are any.
-func findGrounds(root *fsm.Root, client string, workload *commandv1.AgentInfo) (g inboundGrounds, ok bool) {
-	g.created = make(map[string]uint64)
+func findIntercepts(root *fsm.Root, client string, agent *commandv1.AgentInfo) (rows []*commandv1.InterceptRow) {
+	// An intercept precedes its additional ports, which may need fewer verbs and so must not count.
 	families := make(map[string]bool)
 	for row := range root.InterceptsOf(client) {
 		family := cmp.Or(row.GetParent(), row.GetId())
-		covers := row.GetSpec().GetWorkload() == workload.GetName() && row.GetSpec().GetNamespace() == workload.GetNamespace()
+		covers := row.GetSpec().GetWorkload() == agent.GetName() && row.GetSpec().GetNamespace() == agent.GetNamespace()
 		if covers && !row.GetRevoked() && !families[family] {
 			families[family] = true
-			g.created[row.GetId()] = row.GetCreateRevision()
-			g.terms = termsOf(root, row)
+			rows = append(rows, withLogin(root, row))
 		}
 	}
-	return g, g.terms != nil
+	return rows
 }
 
-// listTerms returns the terms of the intercepts as of root. There is at least one.
-func (g inboundGrounds) listTerms(root *fsm.Root) (terms []*commandv1.InterceptRow) {
-	for id, revision := range g.created {
-		if row, ok := root.Intercept(id); ok && row.GetCreateRevision() == revision {
-			terms = append(terms, termsOf(root, row))
-		}
-	}
-	return append(terms, g.terms)
-}
-
-// termsOf returns the fields on which the authorization of row depends. The login and the lease
-// of a child are its parent's.
-func termsOf(root *fsm.Root, row *commandv1.InterceptRow) *commandv1.InterceptRow {
-	spec := row.GetSpec()
+// withLogin returns row with the login and the lease that authorize it, which for a child are
+// those of its parent.
+func withLogin(root *fsm.Root, row *commandv1.InterceptRow) *commandv1.InterceptRow {
 	if parent, ok := root.Intercept(row.GetParent()); ok {
-		row = parent
+		row = proto.CloneOf(row)
+		row.User, row.CreatedAt, row.LeaseUntil = parent.GetUser(), parent.GetCreatedAt(), parent.GetLeaseUntil()
 	}
-	return &commandv1.InterceptRow{
-		Id: row.GetId(), SessionId: row.GetSessionId(), Identity: row.GetIdentity(), User: row.GetUser(), Compat: row.GetCompat(),
-		Spec: spec, CreatedAt: row.GetCreatedAt(), LeaseUntil: row.GetLeaseUntil(),
-	}
+	return row
 }

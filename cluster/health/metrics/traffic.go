@@ -43,7 +43,7 @@ func Tunnels(exchange *rendezvous.Exchange, dialer *compat.Dialer, registry *pre
 // Manager returns a collector for the Telepresence manager service.
 func Manager(svc *telepresenceapi.Service, broker *dns.Broker) prometheus.Collector {
 	return collector(func(e emitter) {
-		e.dropped("agent_lookup", broker.Stats().Dropped)
+		e.dropped("agent_lookup", broker.Dropped())
 		e.dropped("lookup", svc.LookupsRefused())
 
 		snapshots := svc.Snapshots()

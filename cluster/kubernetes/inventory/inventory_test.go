@@ -142,7 +142,7 @@ func TestDefaultContainer(t *testing.T) {
 		{"served", "app", "app"}, {"served", "", "web"}, {"served", "typo", "web"}, {"alone", "", "logs"},
 	} {
 		fx.put("Deployment", "api", "", fmt.Sprintf(template, tc.label, tc.annotation))
-		fx.expect(fmt.Sprint(tc), fsm.IndexPorts(fx.find("api")).DefaultContainer("", nil), tc.want)
+		fx.expect(fmt.Sprint(tc), fsm.DefaultContainer(fx.find("api"), "", nil), tc.want)
 	}
 }
 

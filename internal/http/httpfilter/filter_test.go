@@ -69,19 +69,11 @@ func TestParseErrors(t *testing.T) {
 		"/a :path-regex:/[a":             "path 2: missing closing ] at position 14",
 		":path-prefix:api":               "path 1: missing / at position 14",
 		"/a?b":                           "filters do not see the query at position 3",
-		"a=.{999} b=.{999} c=.{999}":     "expression too large",
 		"a=" + strings.Repeat("(", 2000): "text is too long",
 	} {
 		if _, err := Parse(split(filter)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Parse(%.40q) = %v, want %q", filter, err, want)
 		}
-	}
-}
-
-func TestLocatingAnErrorIsCheap(t *testing.T) {
-	headers := map[string]string{"a": strings.Repeat("(", 500)}
-	if n := testing.AllocsPerRun(1, func() { _, _ = Parse(headers, nil) }); n > 20000 {
-		t.Errorf("Parse made %v allocations, want at most 20000", n)
 	}
 }
 
@@ -129,19 +121,6 @@ func TestIsSelective(t *testing.T) {
 			if got := ShapeOf(split(filter)).IsSelective(); got != want {
 				t.Errorf("IsSelective(%q) = %v", filter, got)
 			}
-		}
-	}
-}
-
-func TestOnlyRequiredLiteralsRuleOutAValue(t *testing.T) {
-	req := &http1.Request{Head: http1.Head{Fields: []http1.Field{{Name: []byte("Cookie"), Value: []byte(strings.Repeat("a", 2000))}}}}
-	for expr, want := range map[string]bool{`(?:\w?){1000}Z0`: false, `(?i)AAA.`: true, `(?:bbb)?a|ccc`: true, `(bbb)*a+`: true} {
-		f, err := Parse(map[string]string{"cookie": expr}, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := f.Match(req); got != want {
-			t.Errorf("%s matches: %t, want %t", expr, got, want)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package httpfilter
 
 import (
-	"bytes"
 	"fmt"
 	"regexp"
 	"strings"
@@ -26,9 +25,8 @@ type pattern struct {
 	source, text string
 	// Every match starts with prefix and contains literal.
 	prefix, literal string
-	// Parse sets the remaining fields for globs and expressions. Every match contains required.
-	re       *regexp.Regexp
-	required []byte
+	// Parse sets re for globs and expressions.
+	re *regexp.Regexp
 }
 
 func newPattern(kind patternKind, source, text string) pattern {
@@ -98,8 +96,8 @@ func (p *pattern) match(b []byte) bool {
 	case kindPrefix:
 		return p.matchPrefix(b)
 	}
-	// The searches for literal text are much faster than the expression, and rule out most values.
-	return len(b) > 0 && p.matchPrefix(b) && bytes.Contains(b, p.required) && p.re.Match(b)
+	// The prefix is much faster than the expression, and rules out most values.
+	return len(b) > 0 && p.matchPrefix(b) && p.re.Match(b)
 }
 
 func (p *pattern) matchPrefix(b []byte) bool {

@@ -77,34 +77,6 @@ func (s Shape) Conflict(o Shape) string {
 	return "method"
 }
 
-// A Size measures a filter without parsing it.
-type Size struct{ conditions, bytes int64 }
-
-// The steps that a condition takes regardless of its length, and that parsing takes for a byte.
-const conditionSteps, parseSteps = 16, 16
-
-// SizeOf returns the size of the filter with the given headers and paths.
-func SizeOf(headers map[string]string, paths []string) Size {
-	s := Size{conditions: int64(len(headers) + len(paths))}
-	for name, value := range headers {
-		s.bytes += int64(len(name) + len(value))
-		if strings.EqualFold(name, MethodHeader) {
-			s.conditions += int64(strings.Count(value, ","))
-		}
-	}
-	for _, p := range paths {
-		s.bytes += int64(len(p))
-	}
-	s.bytes += conditionSteps * s.conditions
-	return s
-}
-
-// ConflictSteps bounds the work of [ShapeOf] for o and of [Shape.Conflict] for both, which may
-// compare each condition with all of the other filter. A step is about one comparison of bytes.
-func (s Size) ConflictSteps(o Size) int64 {
-	return o.bytes*(parseSteps+s.conditions) + s.bytes*o.conditions
-}
-
 // mayIntersect compares two lists of alternatives. An empty list allows everything.
 func mayIntersect[T any](a, b []T, overlap func(a, b *T) bool) bool {
 	for i := range a {

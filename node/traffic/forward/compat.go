@@ -56,7 +56,7 @@ func (c *connection) serveCompat(ctx context.Context, id tunnel.ConnID) (outcome
 	}
 	var bytes tunnel.Counters
 	defer c.forwarder.cfg.Meter.trackTunnel(c.to.Intercept, func() (uint64, uint64) { return bytes.Out.Load(), bytes.In.Load() })()
-	_, err = compat.Serve(ctx, t.Stream, t.Side, c.conn, compat.Options{
+	err = compat.Serve(ctx, t.Stream, t.Side, c.conn, compat.Options{
 		Datagram: c.protocol == steal.UDP, Idle: c.idleTimeout, Counters: &bytes,
 	})
 	return c.classifyEnd(err)

@@ -115,7 +115,7 @@ func ForwardTo(addr string) TunnelFunc {
 		if err := stream.Send(compat.NewDialOK()); err != nil {
 			return errors.Join(err, conn.Close())
 		}
-		_, err = compat.Serve(ctx, stream, compat.Server, conn, compat.Options{Datagram: protocol == tunnel.UDP})
+		err = compat.Serve(ctx, stream, compat.Server, conn, compat.Options{Datagram: protocol == tunnel.UDP})
 		return err
 	}
 }

@@ -3,6 +3,7 @@ package dns
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -31,7 +32,7 @@ type Broker struct {
 	pending map[string]map[string]*pendingQuery // by session and correlation ID; guarded by mu
 	next    uint64                              // guarded by mu
 
-	sent, answered, dropped atomic.Uint64
+	dropped atomic.Uint64
 }
 
 type pendingQuery struct {
@@ -67,13 +68,7 @@ func (s *Stream) Queries() <-chan *manager.DNSRequest { return s.queue }
 func (s *Stream) Close() {
 	s.b.mu.Lock()
 	defer s.b.mu.Unlock()
-	list := s.b.streams[s.session]
-	for i, x := range list {
-		if x == s {
-			list = append(list[:i:i], list[i+1:]...)
-			break
-		}
-	}
+	list := slices.DeleteFunc(s.b.streams[s.session], func(other *Stream) bool { return other == s })
 	if len(list) == 0 {
 		delete(s.b.streams, s.session)
 		return
@@ -124,7 +119,6 @@ func (b *Broker) enqueue(agent string, q *manager.DNSRequest) (*pendingQuery, st
 	}
 	w := &pendingQuery{query: q, answer: make(chan *manager.DNSResponse, 1)}
 	b.pending[agent][key] = w
-	b.sent.Add(1)
 	return w, key, nil
 }
 
@@ -154,7 +148,6 @@ func (b *Broker) Answer(a *manager.DNSAgentResponse) bool {
 		return false
 	}
 	delete(b.pending[agent], key)
-	b.answered.Add(1)
 	w.answer <- a.GetResponse() // buffered, and written only once
 	return true
 }
@@ -172,10 +165,5 @@ func (b *Broker) oldestMatch(agent string, q *manager.DNSRequest) (found *pendin
 	return found, key
 }
 
-// Stats counts queries sent and answered, and queries or responses dropped.
-type Stats struct{ Sent, Answered, Dropped uint64 }
-
-// Stats returns the counters.
-func (b *Broker) Stats() Stats {
-	return Stats{Sent: b.sent.Load(), Answered: b.answered.Load(), Dropped: b.dropped.Load()}
-}
+// Dropped returns the number of queries and responses that were discarded.
+func (b *Broker) Dropped() uint64 { return b.dropped.Load() }

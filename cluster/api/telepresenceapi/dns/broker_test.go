@@ -51,7 +51,7 @@ func TestBrokerCorrelatesResponses(t *testing.T) {
 	if b.Answer(&manager.DNSAgentResponse{Session: &manager.SessionInfo{SessionId: "agent:a"}, Request: sent[0]}) {
 		t.Error("Answer() accepted a duplicate")
 	}
-	if st := b.Stats(); st != (dns.Stats{Sent: n, Answered: n, Dropped: 1}) {
+	if st := b.Dropped(); st != 1 {
 		t.Errorf("%+v", st)
 	}
 }

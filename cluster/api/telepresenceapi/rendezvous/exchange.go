@@ -70,7 +70,6 @@ type Exchange struct {
 
 	counters tunnel.Counters
 	open     atomic.Int64
-	total    atomic.Uint64
 	failed   atomic.Uint64
 }
 
@@ -106,7 +105,7 @@ func New(cfg Config) *Exchange {
 // cumulative.
 type Stats struct {
 	Open             int64
-	Total, Failed    uint64
+	Failed           uint64
 	BytesIn, BytesTo uint64
 	Waiting          int
 }
@@ -118,7 +117,7 @@ func (x *Exchange) Stats() Stats {
 	waiting := len(x.waiting)
 	x.mu.Unlock()
 	return Stats{
-		Open: x.open.Load(), Total: x.total.Load(), Failed: x.failed.Load(), Waiting: waiting,
+		Open: x.open.Load(), Failed: x.failed.Load(), Waiting: waiting,
 		BytesIn: x.counters.In.Load(), BytesTo: x.counters.Out.Load(),
 	}
 }
@@ -146,7 +145,6 @@ func (x *Exchange) Await(ctx context.Context, first compat.Stream, info compat.S
 		x.failed.Add(1)
 		return err
 	}
-	x.total.Add(1)
 	x.open.Add(1)
 	defer x.open.Add(-1)
 	opts := x.options(k)
@@ -268,15 +266,15 @@ func (x *Exchange) dialError(ctx context.Context, k key, delivered bool, limit t
 }
 
 func (x *Exchange) offer(ctx context.Context, server, session string, req *manager.DialRequest) bool {
-	var err error
-	ok := true
+	var (
+		ok  bool
+		err error
+	)
+	offer := &peerv1.DialOffer{SessionId: session, Request: req, Origin: x.cfg.Self}
 	if server == x.cfg.Self {
-		if id, err := tunnel.ParseConnID(req.GetConnId()); err == nil {
-			x.recordOrigin(key{session, id}, server)
-		}
-		err = x.cfg.Registry.Offer(session, req)
+		ok, err = x.HandleOffer(offer)
 	} else {
-		ok, err = x.cfg.Peers.Offer(ctx, server, &peerv1.DialOffer{SessionId: session, Request: req, Origin: x.cfg.Self})
+		ok, err = x.cfg.Peers.Offer(ctx, server, offer)
 	}
 	if err != nil || !ok {
 		x.cfg.Logger.Debug("a dial request was not delivered", "server", server, "session", session, "err", err)
@@ -285,7 +283,7 @@ func (x *Exchange) offer(ctx context.Context, server, session string, req *manag
 	return true
 }
 
-// HandleOffer delivers another server's dial request to a local session and records
+// HandleOffer delivers a dial request to a local session and records
 // its origin.
 func (x *Exchange) HandleOffer(offer *peerv1.DialOffer) (delivered bool, err error) {
 	id, err := tunnel.ParseConnID(offer.GetRequest().GetConnId())
@@ -293,10 +291,8 @@ func (x *Exchange) HandleOffer(offer *peerv1.DialOffer) (delivered bool, err err
 		return false, errs.Errorf(codes.InvalidArgument, "dial offer: %w", err)
 	}
 	x.recordOrigin(key{offer.GetSessionId(), id}, offer.GetOrigin())
-	if err := x.cfg.Registry.Offer(offer.GetSessionId(), offer.GetRequest()); err != nil {
-		return false, nil
-	}
-	return true, nil
+	// The session may have left this server, or its queue may be full.
+	return x.cfg.Registry.Offer(offer.GetSessionId(), offer.GetRequest()) == nil, nil
 }
 
 func (x *Exchange) recordOrigin(k key, origin string) {
@@ -316,7 +312,7 @@ func (x *Exchange) recordOrigin(k key, origin string) {
 // is false if no server has a waiting end.
 func (x *Exchange) Answer(ctx context.Context, second compat.Stream, info compat.StreamInfo) (joined bool, err error) {
 	k := key{info.SessionID, info.ConnID}
-	if err := x.JoinLocal(ctx, second, k.session, k.id); !errors.Is(err, ErrNoWaiter) {
+	if err := x.joinLocal(second, k.session, k.id); !errors.Is(err, ErrNoWaiter) {
 		return true, err
 	}
 	for _, server := range x.candidates(k) {
@@ -371,9 +367,9 @@ func (x *Exchange) HasWaiter(session string, id tunnel.ConnID) bool {
 	return x.waiting[key{session, id}] != nil
 }
 
-// JoinLocal is like Answer but returns [ErrNoWaiter] instead of trying other
+// joinLocal is like Answer but returns [ErrNoWaiter] instead of trying other
 // servers.
-func (x *Exchange) JoinLocal(ctx context.Context, second compat.Stream, session string, id tunnel.ConnID) error {
+func (x *Exchange) joinLocal(second compat.Stream, session string, id tunnel.ConnID) error {
 	k := key{session, id}
 	x.mu.Lock()
 	w := x.waiting[k]
@@ -386,14 +382,9 @@ func (x *Exchange) JoinLocal(ctx context.Context, second compat.Stream, session 
 	a := &arrival{stream: second, done: make(chan struct{})}
 	w.arrivals <- a
 	x.mu.Unlock()
-	select {
-	case <-a.done:
-		return a.err
-	case <-ctx.Done():
-		// Relay sees the cancellation too. The stream must stay valid until it returns.
-		<-a.done
-		return a.err
-	}
+	// Relay sees a cancellation too, and the stream must stay valid until it returns.
+	<-a.done
+	return a.err
 }
 
 // candidates returns the servers to try, starting with the request's origin.

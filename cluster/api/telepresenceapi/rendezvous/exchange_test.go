@@ -50,7 +50,7 @@ func TestTwoEndsOnOneServer(t *testing.T) {
 			t.Errorf("stats while the tunnel is open: %+v", s)
 		}
 		checkRoundTrip(t, first, second)
-		if s := r.Stats(); s != (Stats{Total: 1, BytesIn: uint64(len("request")), BytesTo: uint64(len("response"))}) {
+		if s := r.Stats(); s != (Stats{BytesIn: uint64(len("request")), BytesTo: uint64(len("response"))}) {
 			t.Errorf("stats at the end: %+v", s)
 		}
 	})
@@ -255,7 +255,7 @@ func TestArrivalThatLosesTheRace(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.JoinLocal(ctx, s, k.session, k.id) })
+		late := handle(t, func(ctx context.Context, s compat.Stream) error { return r.joinLocal(s, k.session, k.id) })
 		late.checkRunning()
 		r.unregister(k, w)
 		wantError(t, <-late.result, "FAILED_PRECONDITION: no pending tunnel")

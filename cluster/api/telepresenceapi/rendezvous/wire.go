@@ -3,6 +3,7 @@
 package rendezvous
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,7 +90,7 @@ func (w WirePeers) Relay(ctx context.Context, server, session string, id tunnel.
 // ServeRelay is the handler of Peer.Relay.
 func (x *Exchange) ServeRelay(stream peersvc.Peer_RelayServer) error {
 	md, _ := metadata.FromIncomingContext(stream.Context())
-	session, raw := first(md.Get(MetaSession)), first(md.Get(MetaConnID))
+	session, raw := cmp.Or(md.Get(MetaSession)...), cmp.Or(md.Get(MetaConnID)...)
 	id, err := tunnel.ParseConnID([]byte(raw))
 	if err != nil || session == "" {
 		return errs.Errorf(codes.InvalidArgument, "relay: session or connection id is missing or malformed")
@@ -100,16 +101,9 @@ func (x *Exchange) ServeRelay(stream peersvc.Peer_RelayServer) error {
 	if err := stream.SendHeader(metadata.Pairs(metaFound, "1")); err != nil {
 		return err
 	}
-	err = x.JoinLocal(stream.Context(), stream, session, id)
+	err = x.joinLocal(stream, session, id)
 	if errors.Is(err, ErrNoWaiter) {
 		return errs.Errorf(codes.NotFound, "%w", err)
 	}
 	return err
-}
-
-func first(v []string) string {
-	if len(v) == 0 {
-		return ""
-	}
-	return v[0]
 }

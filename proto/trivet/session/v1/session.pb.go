@@ -877,7 +877,7 @@ type Intercept struct {
 	ApiPort uint32 `protobuf:"varint,14,opt,name=api_port,json=apiPort,proto3" json:"api_port,omitempty"`
 	// The other intercepts that get a queue's message if it matches them too. They are
 	// listed only with api_port.
-	Rivals []*Rival `protobuf:"bytes,15,rep,name=rivals,proto3" json:"rivals,omitempty"`
+	Preceding []*PortFilter `protobuf:"bytes,15,rep,name=preceding,proto3" json:"preceding,omitempty"`
 	// Set in STATE_NO_PODS if the workload is meant to have none.
 	NoReplicas    bool `protobuf:"varint,16,opt,name=no_replicas,json=noReplicas,proto3" json:"no_replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1012,9 +1012,9 @@ func (x *Intercept) GetApiPort() uint32 {
 	return 0
 }
 
-func (x *Intercept) GetRivals() []*Rival {
+func (x *Intercept) GetPreceding() []*PortFilter {
 	if x != nil {
-		return x.Rivals
+		return x.Preceding
 	}
 	return nil
 }
@@ -1026,8 +1026,8 @@ func (x *Intercept) GetNoReplicas() bool {
 	return false
 }
 
-// Rival is a port of an intercept that takes precedence over another.
-type Rival struct {
+// PortFilter is a port of an intercept, with its filter.
+type PortFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of the container's port.
 	Port uint32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
@@ -1039,20 +1039,20 @@ type Rival struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Rival) Reset() {
-	*x = Rival{}
+func (x *PortFilter) Reset() {
+	*x = PortFilter{}
 	mi := &file_trivet_session_v1_session_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Rival) String() string {
+func (x *PortFilter) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Rival) ProtoMessage() {}
+func (*PortFilter) ProtoMessage() {}
 
-func (x *Rival) ProtoReflect() protoreflect.Message {
+func (x *PortFilter) ProtoReflect() protoreflect.Message {
 	mi := &file_trivet_session_v1_session_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1064,26 +1064,26 @@ func (x *Rival) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Rival.ProtoReflect.Descriptor instead.
-func (*Rival) Descriptor() ([]byte, []int) {
+// Deprecated: Use PortFilter.ProtoReflect.Descriptor instead.
+func (*PortFilter) Descriptor() ([]byte, []int) {
 	return file_trivet_session_v1_session_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *Rival) GetPort() uint32 {
+func (x *PortFilter) GetPort() uint32 {
 	if x != nil {
 		return x.Port
 	}
 	return 0
 }
 
-func (x *Rival) GetHeaderFilters() map[string]string {
+func (x *PortFilter) GetHeaderFilters() map[string]string {
 	if x != nil {
 		return x.HeaderFilters
 	}
 	return nil
 }
 
-func (x *Rival) GetPathFilters() []string {
+func (x *PortFilter) GetPathFilters() []string {
 	if x != nil {
 		return x.PathFilters
 	}
@@ -1333,7 +1333,7 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x19\n" +
-	"\x17DeleteInterceptResponse\"\xd7\x06\n" +
+	"\x17DeleteInterceptResponse\"\xe2\x06\n" +
 	"\tIntercept\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
@@ -1349,8 +1349,8 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\venvironment\x18\v \x03(\v2-.trivet.session.v1.Intercept.EnvironmentEntryR\venvironment\x12'\n" +
 	"\x0fcreate_revision\x18\f \x01(\x04R\x0ecreateRevision\x12\x18\n" +
 	"\amessage\x18\r \x01(\tR\amessage\x12\x19\n" +
-	"\bapi_port\x18\x0e \x01(\rR\aapiPort\x120\n" +
-	"\x06rivals\x18\x0f \x03(\v2\x18.trivet.session.v1.RivalR\x06rivals\x12\x1f\n" +
+	"\bapi_port\x18\x0e \x01(\rR\aapiPort\x12;\n" +
+	"\tpreceding\x18\x0f \x03(\v2\x1d.trivet.session.v1.PortFilterR\tpreceding\x12\x1f\n" +
 	"\vno_replicas\x18\x10 \x01(\bR\n" +
 	"noReplicas\x1a>\n" +
 	"\x10EnvironmentEntry\x12\x10\n" +
@@ -1363,10 +1363,11 @@ const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\rSTATE_PARTIAL\x10\x03\x12\x11\n" +
 	"\rSTATE_NO_PODS\x10\x04\x12\x10\n" +
 	"\fSTATE_FAILED\x10\x05\x12\x0f\n" +
-	"\vSTATE_ENDED\x10\x06\"\xd4\x01\n" +
-	"\x05Rival\x12\x12\n" +
-	"\x04port\x18\x01 \x01(\rR\x04port\x12R\n" +
-	"\x0eheader_filters\x18\x02 \x03(\v2+.trivet.session.v1.Rival.HeaderFiltersEntryR\rheaderFilters\x12!\n" +
+	"\vSTATE_ENDED\x10\x06\"\xde\x01\n" +
+	"\n" +
+	"PortFilter\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12W\n" +
+	"\x0eheader_filters\x18\x02 \x03(\v20.trivet.session.v1.PortFilter.HeaderFiltersEntryR\rheaderFilters\x12!\n" +
 	"\fpath_filters\x18\x03 \x03(\tR\vpathFilters\x1a@\n" +
 	"\x12HeaderFiltersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1413,13 +1414,13 @@ var file_trivet_session_v1_session_proto_goTypes = []any{
 	(*DeleteInterceptRequest)(nil),     // 10: trivet.session.v1.DeleteInterceptRequest
 	(*DeleteInterceptResponse)(nil),    // 11: trivet.session.v1.DeleteInterceptResponse
 	(*Intercept)(nil),                  // 12: trivet.session.v1.Intercept
-	(*Rival)(nil),                      // 13: trivet.session.v1.Rival
+	(*PortFilter)(nil),                 // 13: trivet.session.v1.PortFilter
 	(*Port)(nil),                       // 14: trivet.session.v1.Port
 	(*Pod)(nil),                        // 15: trivet.session.v1.Pod
 	nil,                                // 16: trivet.session.v1.CreateInterceptRequest.MetadataEntry
 	nil,                                // 17: trivet.session.v1.HttpFilter.HeadersEntry
 	nil,                                // 18: trivet.session.v1.Intercept.EnvironmentEntry
-	nil,                                // 19: trivet.session.v1.Rival.HeaderFiltersEntry
+	nil,                                // 19: trivet.session.v1.PortFilter.HeaderFiltersEntry
 	(*v1.GetRelayTicketsResponse)(nil), // 20: trivet.carrier.v1.GetRelayTicketsResponse
 	(v11.ExistingConnections)(0),       // 21: trivet.node.v1.ExistingConnections
 	(*durationpb.Duration)(nil),        // 22: google.protobuf.Duration
@@ -1443,8 +1444,8 @@ var file_trivet_session_v1_session_proto_depIdxs = []int32{
 	15, // 12: trivet.session.v1.Intercept.pods:type_name -> trivet.session.v1.Pod
 	24, // 13: trivet.session.v1.Intercept.warnings:type_name -> trivet.carrier.v1.Problem
 	18, // 14: trivet.session.v1.Intercept.environment:type_name -> trivet.session.v1.Intercept.EnvironmentEntry
-	13, // 15: trivet.session.v1.Intercept.rivals:type_name -> trivet.session.v1.Rival
-	19, // 16: trivet.session.v1.Rival.header_filters:type_name -> trivet.session.v1.Rival.HeaderFiltersEntry
+	13, // 15: trivet.session.v1.Intercept.preceding:type_name -> trivet.session.v1.PortFilter
+	19, // 16: trivet.session.v1.PortFilter.header_filters:type_name -> trivet.session.v1.PortFilter.HeaderFiltersEntry
 	25, // 17: trivet.session.v1.Pod.state:type_name -> trivet.node.v1.PodState
 	24, // 18: trivet.session.v1.Pod.problem:type_name -> trivet.carrier.v1.Problem
 	19, // [19:19] is the sub-list for method output_type

@@ -11,9 +11,9 @@ import (
 	sessionv1 "trivet/proto/trivet/session/v1"
 )
 
-// listRivals returns the ports of the intercepts that pods prefer to row when a message
+// listPreceding returns the ports of the intercepts that pods prefer to row when a message
 // matches both. The order is that of requests, but spans all ports.
-func (s *Service) listRivals(root *fsm.Root, row *commandv1.InterceptRow) (rivals []*sessionv1.Rival) {
+func (s *Service) listPreceding(root *fsm.Root, row *commandv1.InterceptRow) (preceding []*sessionv1.PortFilter) {
 	spec := row.GetSpec()
 	if spec.GetWiretap() {
 		return nil // it gets copies of everybody's messages
@@ -36,8 +36,8 @@ func (s *Service) listRivals(root *fsm.Root, row *commandv1.InterceptRow) (rival
 			if port.GetSpec().GetWorkload() != spec.GetWorkload() {
 				continue
 			}
-			rivals = append(rivals, &sessionv1.Rival{Port: uint32(port.GetSpec().GetContainerPort()), HeaderFilters: headers, PathFilters: paths})
+			preceding = append(preceding, &sessionv1.PortFilter{Port: uint32(port.GetSpec().GetContainerPort()), HeaderFilters: headers, PathFilters: paths})
 		}
 	}
-	return rivals
+	return preceding
 }
