@@ -174,6 +174,7 @@ func TestRequireAny(t *testing.T) {
 	w.putPolicy(&commandv1.PolicyRow{Name: "banned", Order: 1, Identities: []string{"spiffe://c/client/b-banned"}})
 	w.putPolicy(&commandv1.PolicyRow{Name: "vault", Order: 2, Namespaces: []string{"vault"}})
 	w.putPolicy(&commandv1.PolicyRow{Name: "team", Order: 3, Identities: []string{"spiffe://c/client/b*"}, Namespaces: []string{"p"}, AllowCopy: true})
+	w.putPolicy(&commandv1.PolicyRow{Name: "logins", Order: 4, Identities: []string{"spiffe://c/client/k8s:*"}, AllowCopy: true})
 	for _, tc := range []struct {
 		sub     Subject
 		granted bool
@@ -223,6 +224,10 @@ func TestCheck(t *testing.T) {
 		{login("client", "//env"), Request{"b", "", List}, allowed},
 		{login("client", "//env"), Request{"trivet", "", List}, "PERMISSION_DENIED: contains trivet itself"},
 		{login("client", "//env"), Request{"vault", "", List}, fsm.ReasonPolicyDenied},
+		{login("client"), Request{"p", "web", Copy}, rbac},
+		{login("client"), Request{"p", "", List}, rbac},
+		{login("client", "p//copy"), Request{"p", "web", Copy}, allowed},
+		{login("client", "p//env"), Request{"p", "web", Env}, fsm.ReasonPolicyDenied},
 		{login("viewer", "/viewer/use"), Request{"trivet", "", List}, allowed},
 		{login("operator", "/operator/use"), Request{"a", "web", Steal}, rbac},
 		{login("operator", "a/operator/use"), Request{"a", "", List}, rbac},

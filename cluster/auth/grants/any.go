@@ -61,10 +61,10 @@ func (a *Authorizer) hasKnownGrant(ctx context.Context, sub Subject, ttl time.Du
 		}
 	}
 	switch {
-	case first != nil:
-		return allows(first, Use)
-	case sub.User == "" || a.cfg.RBAC == nil:
-		return a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0
+	case first != nil && !allows(first, Use):
+		return false
+	case !a.usesRBAC(sub):
+		return first != nil || (a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0)
 	}
 	if at, ok := a.allowed.Get(sub.User); ok && time.Since(at.(time.Time)) < ttl {
 		return true

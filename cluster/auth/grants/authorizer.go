@@ -122,13 +122,13 @@ func (a *Authorizer) checkLocal(root *fsm.Root, sub Subject, req Request) error 
 		return reservedNamespace(req.Namespace)
 	}
 	switch p := findPolicy(root, sub, req); {
-	case p != nil && allows(p, req.Verb):
-		return nil
-	case p != nil:
-		// A matching policy is final: RBAC cannot add to it.
+	case p != nil && !allows(p, req.Verb):
 		return deniedByPolicy(p, req)
-	case sub.User != "" && a.cfg.RBAC != nil:
+	case a.usesRBAC(sub):
+		// A policy can only restrict a Kubernetes user.
 		return errNeedsRBAC
+	case p != nil:
+		return nil
 	case sub.Compat && req.Verb == Replace && a.withholdsReplace():
 		return errCompatReplace
 	case sub.Compat, a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0:
@@ -140,6 +140,9 @@ func (a *Authorizer) checkLocal(root *fsm.Root, sub Subject, req Request) error 
 	}
 	return deniedByDefault(sub, req)
 }
+
+// usesRBAC reports whether sub is a Kubernetes user, whose grants come from RBAC.
+func (a *Authorizer) usesRBAC(sub Subject) bool { return sub.User != "" && a.cfg.RBAC != nil }
 
 // manages reports whether a compat client is confined to a set that includes namespace.
 func (a *Authorizer) manages(sub Subject, namespace string) bool {

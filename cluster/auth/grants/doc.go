@@ -9,10 +9,11 @@
 //     the compat port.
 //  2. Operators and viewers may list all namespaces.
 //  3. trivet's own namespace is closed.
-//  4. The first matching policy decides.
-//  5. RBAC decides for a Kubernetes user. An unauthenticated compat client has every
+//  4. The first matching policy denies the verbs that it lacks.
+//  5. RBAC decides for a Kubernetes user.
+//  6. That policy allows its verbs. Without one, an unauthenticated compat client has every
 //     verb, but replace only if the compat port allows it.
-//  6. The request is denied.
+//  7. The request is denied.
 //
 // [Authorizer.View] turns the same steps into rules, with which a node decides about rows.
 //

@@ -43,27 +43,33 @@ func (a *Authorizer) View(ctx context.Context, sub Subject, previous *carrierv1.
 	for _, p := range listPolicies(root, sub) {
 		rules = append(rules, toViewRule(p))
 	}
-	switch final := slices.IndexFunc(rules, view.IsFinal); {
-	case final >= 0:
+	if a.usesRBAC(sub) || (a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0) {
+		rules = append(rules, &carrierv1.ViewRule{Allow: true})
+	}
+	if final := slices.IndexFunc(rules, view.IsFinal); final >= 0 {
 		rules = rules[:final+1]
-	case sub.User != "" && a.cfg.RBAC != nil:
-		granted, err := a.reviewView(ctx, sub.User, previous)
+	}
+	rules = trimDenials(rules)
+	if a.usesRBAC(sub) && len(rules) > 0 {
+		narrowed, err := a.narrowToRBAC(ctx, sub.User, rules, previous)
 		if err != nil {
 			return nil, err
 		}
-		rules = append(rules, granted...)
-	case a.cfg.AllowWithoutPolicies && root.Len(fsm.TablePolicies) == 0:
-		rules = append(rules, &carrierv1.ViewRule{Allow: true})
-	}
-	// Whatever no rule matches is hidden anyway.
-	for len(rules) > 0 && !rules[len(rules)-1].GetAllow() {
-		rules = rules[:len(rules)-1]
+		rules = trimDenials(narrowed)
 	}
 	v := &carrierv1.View{Rules: rules}
 	if proto.Size(v) > maxViewBytes {
 		return nil, errViewTooLarge
 	}
 	return v, nil
+}
+
+// trimDenials removes the denials at the end of rules. What no rule matches is hidden anyway.
+func trimDenials(rules []*carrierv1.ViewRule) []*carrierv1.ViewRule {
+	for len(rules) > 0 && !rules[len(rules)-1].GetAllow() {
+		rules = rules[:len(rules)-1]
+	}
+	return rules
 }
 
 // listPolicies returns the policies that apply to sub, in the order of their evaluation.
@@ -88,8 +94,10 @@ func toViewRule(p *commandv1.PolicyRow) *carrierv1.ViewRule {
 	return r
 }
 
-// reviewView returns a rule for each grant of Observe that the user's bindings have.
-func (a *Authorizer) reviewView(ctx context.Context, user kube.User, previous *carrierv1.View) ([]*carrierv1.ViewRule, error) {
+// narrowToRBAC replaces each rule that allows with the parts of it that the user's bindings grant.
+func (a *Authorizer) narrowToRBAC(
+	ctx context.Context, user kube.User, rules []*carrierv1.ViewRule, previous *carrierv1.View,
+) ([]*carrierv1.ViewRule, error) {
 	bound, err := a.cfg.RBAC.Rules(ctx, user, string(Observe))
 	if err != nil {
 		return nil, err
@@ -109,26 +117,24 @@ func (a *Authorizer) reviewView(ctx context.Context, user kube.User, previous *c
 	if outage != nil && previous == nil && slices.Contains(results, unanswered) {
 		return nil, outage
 	}
-	var rules []*carrierv1.ViewRule
-	for i, b := range bound {
-		rule := &carrierv1.ViewRule{Namespaces: toGlobs(b.Namespace), Workloads: toGlobs(b.Name), Allow: true}
-		granted := results[i] != refuted
-		if results[i] == unanswered && outage != nil {
-			granted = slices.ContainsFunc(previous.GetRules(), func(r *carrierv1.ViewRule) bool { return proto.Equal(r, rule) })
+	var narrowed []*carrierv1.ViewRule
+	for _, rule := range rules {
+		if !rule.GetAllow() {
+			narrowed = append(narrowed, rule)
+			continue
 		}
-		if granted {
-			rules = append(rules, rule)
+		for i, b := range bound {
+			part := view.Narrow(rule, b.Namespace, b.Name)
+			granted := results[i] != refuted
+			if results[i] == unanswered && outage != nil {
+				granted = slices.ContainsFunc(previous.GetRules(), func(r *carrierv1.ViewRule) bool { return proto.Equal(r, part) })
+			}
+			if granted && part != nil {
+				narrowed = append(narrowed, part)
+			}
 		}
 	}
-	return rules, nil
-}
-
-// toGlobs converts a name of an RBAC rule, in which the empty name stands for all.
-func toGlobs(name string) []string {
-	if name == "" {
-		return nil
-	}
-	return []string{name}
+	return narrowed, nil
 }
 
 // RequireView returns the view of sub if it shows the workload. An empty namespace or workload
@@ -171,7 +177,7 @@ func (a *Authorizer) guessNamespace(ctx context.Context, sub Subject) string {
 		}
 	}
 	var first kube.Rule
-	if sub.User != "" && a.cfg.RBAC != nil {
+	if a.usesRBAC(sub) {
 		rules, _ := a.cfg.RBAC.Candidates(ctx, sub.User, verbNames(grantable)) // only a hint depends on it
 		first = cmp.Or(rules...)
 	}

@@ -80,6 +80,20 @@ func TestViewWithoutAPIServer(t *testing.T) {
 	}
 }
 
+func TestNarrowedViewSurvivesOutage(t *testing.T) {
+	w, sub := newWorld(t), newObserver("//observe")
+	w.putPolicy(&commandv1.PolicyRow{Name: "some", Order: 1, Namespaces: []string{"a"}, AllowObserve: true})
+	w.putPolicy(&commandv1.PolicyRow{Name: "rest", Order: 2})
+	before, err := w.View(t.Context(), sub, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.down.Store(true)
+	if v, err := w.View(t.Context(), sub, before); err != nil || !view.Shows(v, "a", "db") || view.Shows(v, "b", "db") {
+		t.Errorf("View() = %v, %v; want only namespace a", v, err)
+	}
+}
+
 func TestRequireViewNamesTheFix(t *testing.T) {
 	w := newWorld(t)
 	for _, test := range []struct{ rule, namespace, workload, hint string }{

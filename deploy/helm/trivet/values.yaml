@@ -88,7 +88,7 @@ node:
   priorityClassName: ""
 
 login:
-  # Groups that may log in without an RBAC rule of trivet, because a policy or a webhook
+  # Groups that may log in without an RBAC rule of trivet, because a webhook
   # authorizer grants their access. Whoever has such a rule may log in anyway.
   groups: []
 

@@ -33,6 +33,23 @@ func IsFinal(r *carrierv1.ViewRule) bool {
 	return coversAll(r.GetNamespaces()) && coversAll(r.GetWorkloads())
 }
 
+// Narrow returns the part of r that concerns one namespace and one workload, or nil if there
+// is none. An empty name stands for all.
+func Narrow(r *carrierv1.ViewRule, namespace, workload string) *carrierv1.ViewRule {
+	narrow := func(globs []string, name string) ([]string, bool) {
+		if name == "" {
+			return globs, true
+		}
+		return []string{name}, matches(globs, name)
+	}
+	namespaces, hasNamespace := narrow(r.GetNamespaces(), namespace)
+	workloads, hasWorkload := narrow(r.GetWorkloads(), workload)
+	if !hasNamespace || !hasWorkload {
+		return nil
+	}
+	return &carrierv1.ViewRule{Namespaces: namespaces, Workloads: workloads, Allow: r.GetAllow()}
+}
+
 // decide returns the verdict of the first rule for the namespace that applies.
 func decide(v *carrierv1.View, namespace string, applies func(*carrierv1.ViewRule) bool) bool {
 	i := slices.IndexFunc(v.GetRules(), func(r *carrierv1.ViewRule) bool { return matches(r.GetNamespaces(), namespace) && applies(r) })
