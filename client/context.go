@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"net"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -13,7 +12,6 @@ import (
 
 	"trivet/internal/config"
 	"trivet/internal/errs"
-	"trivet/internal/sys/fsutil"
 )
 
 // A Context holds the addresses of a cluster and the credentials to use with it.
@@ -22,9 +20,6 @@ type Context struct {
 	Servers     []string `json:"servers" doc:"Server addresses (host:port) in order of preference."`
 	Pinned      bool     `json:"pinned,omitempty" doc:"Use only the listed servers. Otherwise the client falls back to the addresses that the servers advertise, and stores those in the credentials directory."`
 	Credentials string   `json:"credentials,omitempty" doc:"Directory with ca.crt, tls.crt and tls.key. A relative path is resolved against the directory of the context file."`
-	CA          string   `json:"ca,omitempty" doc:"Root certificate as inline PEM. Set either ca, certificate and key, or credentials."`
-	Certificate string   `json:"certificate,omitempty" doc:"Client certificate as inline PEM."`
-	Key         string   `json:"key,omitempty" doc:"Private key as inline PEM."`
 	Namespace   string   `json:"namespace,omitempty" doc:"Default namespace."`
 
 	// Kubernetes is set by [LoadContext] if the cluster comes from a kubeconfig. Servers is
@@ -54,20 +49,9 @@ func (c Context) Validate() error {
 		}
 		return nil // the credentials come from the login
 	}
-	inline := 0
-	for _, pem := range []string{c.CA, c.Certificate, c.Key} {
-		if pem != "" {
-			inline++
-		}
-	}
-	switch {
-	case c.Credentials != "" && inline > 0:
-		return bad(`"credentials" and inline credentials are mutually exclusive`).WithHint("remove one of them")
-	case c.Credentials == "" && inline == 0:
+	if c.Credentials == "" {
 		return bad("no credentials").
 			WithHint(`run "trivet login", or set "credentials" to your credentials directory`)
-	case c.Credentials == "" && inline < 3:
-		return bad(`"ca", "certificate" and "key" must be set together`)
 	}
 	return nil
 }
@@ -88,8 +72,7 @@ type File struct {
 	CurrentContext string    `json:"currentContext" doc:"Name of the context that commands use by default."`
 	Contexts       []Context `json:"contexts" doc:"Clusters and the credentials for them."`
 
-	path    string
-	warning string
+	path string
 }
 
 // DefaultPath returns $TRIVET_CONFIG if it is set, and otherwise trivet/config.yaml
@@ -135,9 +118,6 @@ func LoadFile(path string) (*File, error) {
 			// The file must mean the same in every working directory.
 			c.Credentials = filepath.Join(filepath.Dir(path), c.Credentials)
 		}
-		if info, err := os.Stat(path); err == nil && c.Key != "" && !fsutil.IsPrivate(info) {
-			f.warning = path + " contains a private key and is readable by other users; run: chmod 600 " + path
-		}
 	}
 	return f, nil
 }
@@ -147,10 +127,6 @@ func NewFile(path string) *File { return &File{path: path} }
 
 // Path returns the location of the file.
 func (f *File) Path() string { return f.path }
-
-// Warning returns a message to show to the user if the file is insecure, and ""
-// otherwise.
-func (f *File) Warning() string { return f.warning }
 
 // Save atomically writes the file with mode 0600. Credentials paths are written as
 // LoadFile resolved them.

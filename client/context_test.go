@@ -12,7 +12,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/test/kit/errtest"
-	"trivet/test/kit/fakemanager"
 )
 
 func fakeEnv(pairs ...string) func(string) string {
@@ -47,7 +46,7 @@ func TestContextFileRoundTrip(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "sub", "config.yaml")
 	f := NewFile(path)
 	f.Put(Context{Name: "a", Servers: []string{"127.0.0.1:1"}, Credentials: "/b"})
-	f.Put(Context{Name: "b", Servers: []string{"127.0.0.1:2", "[::1]:3"}, CA: "ca", Certificate: "c", Key: "k", Namespace: "n"})
+	f.Put(Context{Name: "b", Servers: []string{"127.0.0.1:2", "[::1]:3"}, Credentials: "/c", Namespace: "n"})
 	if err := f.Use("b"); err != nil {
 		t.Fatal(err)
 	}
@@ -63,15 +62,6 @@ func TestContextFileRoundTrip(t *testing.T) {
 	}
 	if d := cmp.Diff(f, got, cmpopts.IgnoreUnexported(File{})); d != "" {
 		t.Errorf("LoadFile() mismatch (-want +got):\n%s", d)
-	}
-	if got.Warning() != "" {
-		t.Errorf("Warning() = %q, want none", got.Warning())
-	}
-	if err := os.Chmod(path, 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if got, err = LoadFile(path); err != nil || !strings.Contains(got.Warning(), "chmod 600") {
-		t.Errorf("Warning() for a world-readable key = %q, %v; want a chmod hint", got.Warning(), err)
 	}
 }
 
@@ -134,67 +124,15 @@ func TestContextErrors(t *testing.T) {
 		t.Error(err)
 	}
 	for name, change := range map[string]func(*Context){
-		"no servers":                 func(c *Context) { c.Servers = nil },
-		"no port":                    func(c *Context) { c.Servers = []string{"localhost"} },
-		"no host":                    func(c *Context) { c.Servers = []string{":7400"} },
-		"no credentials":             func(c *Context) { c.Credentials = "" },
-		"two":                        func(c *Context) { c.CA = "x" },
-		"partial inline credentials": func(c *Context) { c.Credentials, c.CA = "", "x" },
+		"no servers":     func(c *Context) { c.Servers = nil },
+		"no port":        func(c *Context) { c.Servers = []string{"localhost"} },
+		"no host":        func(c *Context) { c.Servers = []string{":7400"} },
+		"no credentials": func(c *Context) { c.Credentials = "" },
 	} {
 		c := good
 		change(&c)
 		if err := c.Validate(); !errtest.Is(err, "INVALID_ARGUMENT: context") {
 			t.Errorf("%s: error = %v, want a validation error", name, err)
 		}
-	}
-}
-
-func TestInlineCredentials(t *testing.T) {
-	t.Parallel()
-	f := fakemanager.New(t, 1)
-	c := testContext(f)
-	for file, field := range map[string]*string{"ca.crt": &c.CA, "tls.crt": &c.Certificate, "tls.key": &c.Key} {
-		data, err := os.ReadFile(filepath.Join(f.ClientDir, file))
-		if err != nil {
-			t.Fatal(err)
-		}
-		*field = string(data)
-	}
-	c.Credentials = ""
-	p, err := Dial(t.Context(), c, fastOptions())
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.Close()
-}
-
-func TestInstallIDIsStable(t *testing.T) {
-	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "sub")
-	ids := make(chan string, 8)
-	for range cap(ids) {
-		go func() {
-			id, err := InstallID(dir)
-			if err != nil {
-				t.Error(err)
-			}
-			ids <- id
-		}()
-	}
-	first := <-ids
-	for range cap(ids) - 1 {
-		if id := <-ids; id != first || id == "" {
-			t.Errorf("concurrent InstallID() = %q and %q, want one non-empty ID", first, id)
-		}
-	}
-	if err := os.WriteFile(filepath.Join(dir, "install-id"), []byte("damaged"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	id, err := InstallID(dir)
-	if again, _ := InstallID(dir); err != nil || id != again || id == first {
-		t.Errorf("InstallID() after corruption = %q, then %q, %v; want one new ID", id, again, err)
-	}
-	if name := UserName(os.Getenv); !strings.Contains(name, "@") {
-		t.Errorf("UserName() = %q, want user@host", name)
 	}
 }

@@ -70,8 +70,6 @@ type resolver struct {
 	objects map[string]dataObject // by KIND/NAME
 	// forbidden has the objects that the user may not read, as KIND/NAME.
 	forbidden []string
-	// expanded counts the bytes that references have added.
-	expanded int
 }
 
 type dataObject struct {
@@ -93,7 +91,7 @@ func (r *resolver) resolve(entries []*carrierv1.DeclaredVariable) (values map[st
 		var name string
 		switch source := v.GetSource().(type) {
 		case *carrierv1.DeclaredVariable_Value:
-			values[v.GetName()] = r.expandReferences(source.Value, values)
+			values[v.GetName()] = expandReferences(source.Value, values)
 			continue
 		case *carrierv1.DeclaredVariable_ConfigMap:
 			resource, name = kube.ConfigMaps, source.ConfigMap
@@ -253,23 +251,15 @@ func suggestReadGrant(namespace, user string, refs []string) string {
 
 var referencePattern = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
 
-// maxExpanded is the kernel's MAX_ARG_STRLEN. It stops references that double a value many times.
-// maxAllExpanded, also in bytes, is more than any system passes to a program.
-const maxExpanded, maxAllExpanded = 128 << 10, 16 << 20
-
 // expandReferences replaces $(NAME) and $$ as Kubernetes does. An unknown name remains.
-func (r *resolver) expandReferences(value string, env map[string]string) string {
-	size := len(value)
+func expandReferences(value string, env map[string]string) string {
 	return referencePattern.ReplaceAllStringFunc(value, func(match string) string {
 		if match == "$$" {
 			return "$"
 		}
-		replacement, ok := env[match[2:len(match)-1]]
-		size += len(replacement)
-		if !ok || size > maxExpanded || r.expanded > maxAllExpanded {
-			return match
+		if replacement, ok := env[match[2:len(match)-1]]; ok {
+			return replacement
 		}
-		r.expanded += len(replacement)
-		return replacement
+		return match
 	})
 }

@@ -61,8 +61,6 @@ const (
 	ReasonCertRevoked = pki.ReasonRevoked
 	// ReasonRoleNotAllowed means that the certificate's role may not call the RPC.
 	ReasonRoleNotAllowed = "ROLE_NOT_ALLOWED"
-	// ReasonIdentityDenied means that the identity is on the deny list.
-	ReasonIdentityDenied = "IDENTITY_DENIED"
 )
 
 // Reasons for errors on Kubernetes.

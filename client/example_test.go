@@ -55,7 +55,6 @@ func ExampleSession_Intercept() {
 
 	session, err := client.OpenSession(ctx, pool, client.SessionOptions{
 		Name:      client.UserName(os.Getenv),
-		InstallID: "example",
 		Namespace: "shop",
 	})
 	if err != nil {

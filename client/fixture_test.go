@@ -34,7 +34,7 @@ func dialFake(t *testing.T, f *fakemanager.Manager, opts Options) *Pool {
 
 func openSession(t *testing.T, p *Pool, change ...func(*SessionOptions)) *Session {
 	t.Helper()
-	opts := SessionOptions{Name: "alice@laptop", InstallID: "install", Version: "1.0.0", Namespace: "shop"}
+	opts := SessionOptions{Name: "alice@laptop", Version: "1.0.0", Namespace: "shop"}
 	for _, c := range change {
 		c(&opts)
 	}

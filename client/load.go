@@ -31,8 +31,6 @@ type LoadOptions struct {
 	NonInteractive bool
 	// Getenv defaults to [os.Getenv].
 	Getenv func(string) string
-	// Warn, if set, receives the result of [File.Warning].
-	Warn func(message string)
 }
 
 // LoadContext selects a cluster without contacting it. The first of these applies:
@@ -94,9 +92,6 @@ func loadDefaultFile(opts LoadOptions) (*File, error) {
 	file, err := LoadFile(path)
 	if err != nil {
 		return new(File), err
-	}
-	if file.Warning() != "" && opts.Warn != nil {
-		opts.Warn(file.Warning())
 	}
 	return file, nil
 }

@@ -71,7 +71,7 @@ func TestDefaultNamespace(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer pool.Close()
-		session, err := client.OpenSession(t.Context(), pool, client.SessionOptions{Name: "alice", InstallID: want})
+		session, err := client.OpenSession(t.Context(), pool, client.SessionOptions{Name: "alice"})
 		if err != nil {
 			t.Fatal(err)
 		}

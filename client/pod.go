@@ -254,9 +254,6 @@ func (p *Pod) watchPods(ctx context.Context, conn grpc.ClientConnInterface) erro
 		}
 		p.grants = resp
 		p.mu.Unlock()
-		select {
-		case p.podsChanged <- struct{}{}:
-		default:
-		}
+		signal(p.podsChanged)
 	}
 }

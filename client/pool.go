@@ -161,7 +161,7 @@ func (p *Pool) start(ctx context.Context, c Context) error {
 // useCredentials loads the certificate of c and keeps it renewed. It returns the servers
 // and credentials for the pool's configuration.
 func (p *Pool) useCredentials(ctx context.Context, c Context) (cfg serverpool.Config, err error) {
-	p.source, err = pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key)
+	p.source, err = pki.OpenSource(c.Credentials)
 	if err != nil {
 		return cfg, fmt.Errorf("load credentials of context %q: %w", c.Name, err)
 	}

@@ -28,8 +28,6 @@ const (
 type SessionOptions struct {
 	// Name identifies the user, conventionally as user@host. See [UserName].
 	Name string
-	// InstallID identifies the installation. See [InstallID].
-	InstallID string
 	// Version is the program's version, for display only.
 	Version string
 	// Namespace is the default namespace for intercepts. It defaults to that of the
@@ -167,7 +165,7 @@ func (s *Session) emit(e Event) {
 // open creates a session on the manager and returns its ID.
 func (s *Session) open(ctx context.Context) (string, error) {
 	o := s.opts
-	session, err := s.api.OpenSession(ctx, &sessionv1.OpenSessionRequest{Name: o.Name, InstallId: o.InstallID, Version: o.Version, Namespace: o.Namespace})
+	session, err := s.api.OpenSession(ctx, &sessionv1.OpenSessionRequest{Name: o.Name, Version: o.Version, Namespace: o.Namespace})
 	if err != nil {
 		return "", fmt.Errorf("open session: %w", err)
 	}

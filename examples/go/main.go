@@ -58,7 +58,7 @@ func run(workload string) error {
 		log.Printf("found the workload %s", w.GetName())
 	}
 
-	session, err := client.OpenSession(ctx, pool, client.SessionOptions{Name: client.UserName(os.Getenv), InstallID: "go-example"})
+	session, err := client.OpenSession(ctx, pool, client.SessionOptions{Name: client.UserName(os.Getenv)})
 	if err != nil {
 		return err
 	}

@@ -34,9 +34,9 @@ type Config struct {
 	Context client.Context
 	// StateDir is the CLI's state directory.
 	StateDir string
-	// UserName, InstallID and Route are as in [client.SessionOptions].
-	UserName, InstallID string
-	Route               client.Route
+	// UserName and Route are as in [client.SessionOptions].
+	UserName string
+	Route    client.Route
 }
 
 // Spec selects requests. Only Workload is required.
@@ -103,7 +103,7 @@ func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
 	records := sessionlock.Open(cfg.StateDir, cfg.Context)
 	records.EndAbandoned(startCtx, cfg.Pool)
 	session, err := client.OpenSession(startCtx, cfg.Pool, client.SessionOptions{
-		Name: cfg.UserName, InstallID: cfg.InstallID, Version: build.Version, Namespace: cfg.Context.Namespace, Route: cfg.Route, Capture: store,
+		Name: cfg.UserName, Version: build.Version, Namespace: cfg.Context.Namespace, Route: cfg.Route, Capture: store,
 	})
 	if err != nil {
 		return err

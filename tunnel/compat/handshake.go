@@ -95,15 +95,9 @@ func Accept(s Stream) (StreamInfo, error) {
 
 // ReadSession reads the Session message that follows an agent's StreamInfo and
 // returns the client session ID. The stream handler should return any error
-// unchanged.
-func ReadSession(s Stream) (string, error) {
-	id, _, err := ReadSecond(s)
-	return id, err
-}
-
-// ReadSecond is like ReadSession for a stream that may be answering a dial request.
-// If the message is DialOK or DialReject, it is returned along with the error.
-func ReadSecond(s Stream) (session string, dialResult *manager.TunnelMessage, err error) {
+// unchanged. If the stream answers a dial request instead, its DialOK or DialReject
+// is returned along with the error.
+func ReadSession(s Stream) (session string, dialResult *manager.TunnelMessage, err error) {
 	m, err := recvWithin(s, handshakeTimeout)
 	switch {
 	case errors.Is(err, io.EOF):

@@ -35,7 +35,7 @@ func TestStreamConnect(t *testing.T) {
 				return err
 			}
 			seen <- si
-			id, err := ReadSession(s)
+			id, _, err := ReadSession(s)
 			sessions <- id
 			return err
 		})
@@ -113,7 +113,7 @@ func TestReadSessionErrors(t *testing.T) {
 				}
 				f.in <- &manager.TunnelMessage{Payload: unhex(t, second)}
 			}()
-			if id, err := ReadSession(f); errs.Code(err) != codes.FailedPrecondition {
+			if id, _, err := ReadSession(f); errs.Code(err) != codes.FailedPrecondition {
 				t.Errorf("got %q, %v", id, err)
 			}
 		})
@@ -127,7 +127,7 @@ func TestAcceptTimeout(t *testing.T) {
 		if _, err := Accept(f); errs.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("unexpected error value: %v", err)
 		}
-		if _, err := ReadSession(f); errs.Code(err) != codes.DeadlineExceeded {
+		if _, _, err := ReadSession(f); errs.Code(err) != codes.DeadlineExceeded {
 			t.Errorf("unexpected error value: %v", err)
 		}
 		f.Abort()

@@ -58,8 +58,7 @@ const product = "trivet"
 func (s *Service) OpenSession(ctx context.Context, req *sessionv1.OpenSessionRequest) (*sessionv1.Session, error) {
 	caller := roles.Caller(ctx)
 	info := &commandv1.ClientInfo{
-		Name: cmp.Or(req.GetName(), caller.Name), InstallId: req.GetInstallId(),
-		Product: product, Version: req.GetVersion(), Namespace: req.GetNamespace(),
+		Name: cmp.Or(req.GetName(), caller.Name), Product: product, Version: req.GetVersion(), Namespace: req.GetNamespace(),
 	}
 	res, err := s.cfg.Sessions.Propose(ctx, caller.String(), &commandv1.Command{Op: &commandv1.Command_ArriveClient{
 		ArriveClient: &commandv1.ArriveClient{Info: info},

@@ -156,7 +156,7 @@ func (s *Service) agentTunnel(ctx context.Context, stream managersvc.Manager_Tun
 		}
 		return s.cfg.Exchange.RejectUnmatched(info)
 	}
-	client, other, err := compat.ReadSecond(stream)
+	client, other, err := compat.ReadSession(stream)
 	if err != nil {
 		if other == nil {
 			return err

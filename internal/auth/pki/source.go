@@ -98,15 +98,3 @@ func (s *Source) Set(creds *Credentials) error {
 
 // Now returns the current time according to the Source's clock.
 func (s *Source) Now() time.Time { return s.now() }
-
-// LoadSource opens the credentials in dir or, if dir is empty, parses them from PEM.
-func LoadSource(dir, caPEM, certPEM, keyPEM string) (*Source, error) {
-	if dir != "" {
-		return OpenSource(dir)
-	}
-	creds, err := ParseCredentials([]byte(caPEM), []byte(certPEM), []byte(keyPEM))
-	if err != nil {
-		return nil, err
-	}
-	return NewSource(creds), nil
-}

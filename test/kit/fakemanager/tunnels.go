@@ -94,7 +94,7 @@ func (s *managerService) Tunnel(stream managersvc.Manager_TunnelServer) error {
 		}
 		return nil
 	}
-	client, err := compat.ReadSession(stream)
+	client, _, err := compat.ReadSession(stream)
 	if err != nil {
 		return err
 	}

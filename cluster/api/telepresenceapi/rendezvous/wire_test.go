@@ -68,7 +68,7 @@ func (s *testServer) Tunnel(stream managersvc.Manager_TunnelServer) error {
 	if info.SessionID == client {
 		return errs.Status(answerOrReject(stream.Context(), s.Exchange, stream, info))
 	}
-	to, err := compat.ReadSession(stream)
+	to, _, err := compat.ReadSession(stream)
 	if err != nil {
 		return errs.Status(err)
 	}

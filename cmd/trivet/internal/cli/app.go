@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/uuid"
 	"golang.org/x/term"
 
 	"trivet/client"
@@ -118,20 +117,13 @@ func (a *App) LocalTimeout(ctx context.Context, fallback time.Duration) (context
 	return context.WithTimeout(ctx, cmp.Or(a.Flags.Timeout, fallback))
 }
 
-// ContextFile loads the context file and warns if its permissions are too open.
+// ContextFile loads the context file.
 func (a *App) ContextFile() (*client.File, error) {
 	path, err := client.DefaultPath(a.Getenv)
 	if err != nil {
 		return nil, err
 	}
-	f, err := client.LoadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	if w := f.Warning(); w != "" {
-		a.Warn(w)
-	}
-	return f, nil
+	return client.LoadFile(path)
 }
 
 // ContextFileOrNew is like [App.ContextFile], but returns an empty file if there is none.
@@ -172,17 +164,6 @@ func (a *App) StateDir() (string, error) {
 	return filepath.Dir(path), nil
 }
 
-// InstallID returns the stored install ID, or a new one if the home directory is missing
-// or read-only. Sessions need it to be stable only within one process.
-func (a *App) InstallID() string {
-	if dir, err := a.StateDir(); err == nil {
-		if id, err := client.InstallID(dir); err == nil {
-			return id
-		}
-	}
-	return uuid.NewString()
-}
-
 // Consistency returns the value of --consistency.
 func (a *App) Consistency() client.Consistency { return client.Consistency(a.Flags.consistency) }
 
@@ -216,7 +197,11 @@ func Main(commands ...Factory) int {
 
 // Credentials loads the credentials of a context.
 func Credentials(c client.Context) (*pki.Source, error) {
-	return pki.LoadSource(c.Credentials, c.CA, c.Certificate, c.Key)
+	if c.Credentials == "" {
+		// An empty path would stand for the working directory.
+		return nil, fmt.Errorf("context %q has no credentials directory", c.Name)
+	}
+	return pki.OpenSource(c.Credentials)
 }
 
 // Age formats the time since t for a table. It returns "" if t is nil.

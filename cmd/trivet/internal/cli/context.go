@@ -95,9 +95,7 @@ func (a *App) ClusterArgs() (args []string) {
 func (a *App) Context() (client.Context, error) { return a.context() }
 
 func (a *App) loadContext() (client.Context, error) {
-	opts := a.LoadOptions()
-	opts.Warn = a.Warn
-	c, err := client.LoadContext(opts)
+	c, err := client.LoadContext(a.LoadOptions())
 	if err != nil {
 		return client.Context{}, err
 	}

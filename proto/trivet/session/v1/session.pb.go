@@ -103,12 +103,10 @@ type OpenSessionRequest struct {
 	// The name by which colleagues see the user, conventionally USER@HOST. The
 	// default is the name in the caller's certificate.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Distinguishes the installations of one user.
-	InstallId string `protobuf:"bytes,2,opt,name=install_id,json=installId,proto3" json:"install_id,omitempty"`
 	// The client's version, for display.
-	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// The default namespace of the session's intercepts.
-	Namespace     string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Namespace     string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,13 +144,6 @@ func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
 func (x *OpenSessionRequest) GetName() string {
 	if x != nil {
 		return x.Name
-	}
-	return ""
-}
-
-func (x *OpenSessionRequest) GetInstallId() string {
-	if x != nil {
-		return x.InstallId
 	}
 	return ""
 }
@@ -1269,13 +1260,11 @@ var File_trivet_session_v1_session_proto protoreflect.FileDescriptor
 
 const file_trivet_session_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1ftrivet/session/v1/session.proto\x12\x11trivet.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1ftrivet/carrier/v1/carrier.proto\x1a\x19trivet/node/v1/node.proto\"\x7f\n" +
+	"\x1ftrivet/session/v1/session.proto\x12\x11trivet.session.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1ftrivet/carrier/v1/carrier.proto\x1a\x19trivet/node/v1/node.proto\"`\n" +
 	"\x12OpenSessionRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
-	"\n" +
-	"install_id\x18\x02 \x01(\tR\tinstallId\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
-	"\tnamespace\x18\x04 \x01(\tR\tnamespace\"\x19\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\"\x19\n" +
 	"\aSession\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"4\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +

@@ -157,7 +157,6 @@ Defaults to the current context. Private keys are never printed.`,
 			if len(args) == 1 {
 				opts.Context = args[0]
 			}
-			opts.Warn = a.Warn
 			c, err := client.LoadContext(opts)
 			if err != nil {
 				return err

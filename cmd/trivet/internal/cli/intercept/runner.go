@@ -276,7 +276,7 @@ func (rt *Runtime) openSession(ctx context.Context, c client.Context, specs []cl
 		store = &capture.Store{Cluster: c.DescribeCluster()}
 	}
 	s, err := client.OpenSession(ctx, rt.Pool, client.SessionOptions{
-		Name: client.UserName(a.Getenv), InstallID: a.InstallID(), Version: build.Version, Namespace: c.Namespace,
+		Name: client.UserName(a.Getenv), Version: build.Version, Namespace: c.Namespace,
 		Route: rt.options.route, RequestRate: rt.options.logRate, Capture: store,
 	})
 	if err != nil {

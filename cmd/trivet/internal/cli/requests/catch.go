@@ -141,7 +141,7 @@ func (o *catchOptions) run(ctx context.Context, a *cli.App) error {
 		defer cancel()
 	}
 	ready, count, workload := false, 0, o.spec.Workload
-	cfg := catch.Config{Pool: pool, Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID(), Route: o.route}
+	cfg := catch.Config{Pool: pool, Context: c, StateDir: dir, UserName: a.UserName(), Route: o.route}
 	err = catch.Run(ctx, cfg, o.spec, catch.Handler{
 		Ready: func(ports []client.InterceptStatus) {
 			ready = true

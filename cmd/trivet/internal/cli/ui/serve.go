@@ -36,7 +36,7 @@ func newSections(a *cli.App) []console.Section {
 func configureCatch(a *cli.App) (catch.Config, error) {
 	c, contextErr := a.Context()
 	dir, dirErr := a.StateDir()
-	return catch.Config{Context: c, StateDir: dir, UserName: a.UserName(), InstallID: a.InstallID()}, cmp.Or(contextErr, dirErr)
+	return catch.Config{Context: c, StateDir: dir, UserName: a.UserName()}, cmp.Or(contextErr, dirErr)
 }
 
 // Serve connects to the selected cluster and serves the console on a loopback port, or a

@@ -1,0 +1,23 @@
+package client
+
+import (
+	"os"
+	"os/user"
+	"strings"
+)
+
+// UserName returns user@host for the current user. getenv is usually [os.Getenv].
+func UserName(getenv func(string) string) string {
+	name := getenv("USER")
+	if u, err := user.Current(); err == nil && u.Username != "" {
+		name = u.Username[strings.LastIndexByte(u.Username, '\\')+1:] // without the domain of Windows
+	}
+	if name == "" {
+		name = "unknown"
+	}
+	host, err := os.Hostname()
+	if err != nil || host == "" {
+		host = "localhost"
+	}
+	return name + "@" + host
+}
