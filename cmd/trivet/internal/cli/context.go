@@ -95,7 +95,8 @@ func (a *App) ClusterArgs() (args []string) {
 func (a *App) Context() (client.Context, error) { return a.context() }
 
 func (a *App) loadContext() (client.Context, error) {
-	c, err := client.LoadContext(a.LoadOptions())
+	opts := a.LoadOptions()
+	c, err := client.LoadContext(opts)
 	if err != nil {
 		return client.Context{}, err
 	}
