@@ -5,7 +5,6 @@ package nodeapi
 import (
 	"cmp"
 	"slices"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -86,7 +85,6 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 		if len(pods) == 0 {
 			continue
 		}
-		ports := sync.OnceValue(func() *fsm.PortIndex { return fsm.IndexPorts(w) })
 		for row := range root.InterceptsFor(w.GetNamespace(), w.GetName()) {
 			// The row of a revoked intercept remains only to inform its owner.
 			if row.GetRevoked() && !fault.Planted(fault.NoRevocationAtNode) {
@@ -94,7 +92,7 @@ func listIntercepts(root *fsm.Root, node string) (out []*nodev1.Intercept) {
 			}
 			in := toIntercept(root, row, pods)
 			if in.GetContainer() == "" {
-				in.DefaultContainer = ports().DefaultContainer(row.GetSpec().GetServiceName(), pods[0])
+				in.DefaultContainer = fsm.DefaultContainer(w, row.GetSpec().GetServiceName(), pods[0])
 			}
 			out = append(out, in)
 		}

@@ -58,8 +58,7 @@ const product = "trivet"
 func (s *Service) OpenSession(ctx context.Context, req *sessionv1.OpenSessionRequest) (*sessionv1.Session, error) {
 	caller := roles.Caller(ctx)
 	info := &commandv1.ClientInfo{
-		Name: cmp.Or(req.GetName(), caller.Name), InstallId: req.GetInstallId(),
-		Product: product, Version: req.GetVersion(), Namespace: req.GetNamespace(),
+		Name: cmp.Or(req.GetName(), caller.Name), Product: product, Version: req.GetVersion(), Namespace: req.GetNamespace(),
 	}
 	res, err := s.cfg.Sessions.Propose(ctx, caller.String(), &commandv1.Command{Op: &commandv1.Command_ArriveClient{
 		ArriveClient: &commandv1.ArriveClient{Info: info},
@@ -103,7 +102,7 @@ func (s *Service) CreateIntercept(ctx context.Context, req *sessionv1.CreateInte
 	}
 	if spec.GetNoDefaultPort() {
 		// Without a port, the choice must be known now to find conflicts.
-		spec.ContainerName = cmp.Or(spec.GetContainerName(), fsm.IndexPorts(workload).DefaultContainer(spec.GetServiceName(), nil))
+		spec.ContainerName = cmp.Or(spec.GetContainerName(), fsm.DefaultContainer(workload, spec.GetServiceName(), nil))
 	}
 	if err := s.cfg.Sessions.RequestAgents(ctx, sess, workload); err != nil {
 		return nil, err

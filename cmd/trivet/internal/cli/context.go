@@ -96,7 +96,6 @@ func (a *App) Context() (client.Context, error) { return a.context() }
 
 func (a *App) loadContext() (client.Context, error) {
 	opts := a.LoadOptions()
-	opts.Warn = a.Warn
 	c, err := client.LoadContext(opts)
 	if err != nil {
 		return client.Context{}, err
