@@ -1,7 +1,7 @@
 // Package mirror keeps local copies of volumes that it reads over SFTP. The first copy of
 // a small volume can come from a [Snapshot] instead.
 //
-// The server is not trusted. A copy holds only regular files and directories, all access
+// A copy holds only regular files and directories, all access
 // goes through an [os.Root], and each transfer is bounded.
 //
 // A journal records every file before it appears. Only files that still match their

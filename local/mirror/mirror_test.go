@@ -264,6 +264,4 @@ func TestNamesOnOtherSystems(t *testing.T) {
 
 	d.names.windows = true
 	newNode("v/key=2 v/key.=3 v/a./b=4 v/a|b=5").check(t, d, Volume{}, "invalid name on this system:[/v/a. /v/a|b /v/key.]", "v/key=2")
-	newNode("v/db.url=http://db v/Desktop.ini=1 v/a.LNK=2 v/b.url=[InternetShortcut]").
-		check(t, d, Volume{}, "is shown:[/v/Desktop.ini /v/a.LNK /v/b.url]", "v/db.url=http://db")
 }

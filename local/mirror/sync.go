@@ -262,9 +262,6 @@ func (p *pass) copyFile(e entry) error {
 	if err := cmp.Or(p.download(io.MultiWriter(dst, digest), src, e.Size()), dst.Close()); err != nil {
 		return err
 	}
-	if err := p.dir.checkShortcut(e.local, staged); err != nil {
-		return err
-	}
 	// With a time in the past, even an immediate edit changes it.
 	past := time.Now().Add(-time.Second)
 	if err := p.dir.root.Chtimes(staged, past, past); err != nil {

@@ -26,8 +26,6 @@ const (
 	firstCopyTimeout = 15 * time.Second
 	// snapshotTimeout leaves most of that time to SFTP.
 	snapshotTimeout = firstCopyTimeout / 3
-	// maxWarnings limits the distinct warnings that a pod can cause.
-	maxWarnings = 256
 )
 
 // A copier keeps the copies of a container's volumes up to date. Each volume has its own
@@ -103,13 +101,10 @@ func (c *copier) close() {
 func (c *copier) warnOnce(key string, warning error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.warned[key] || len(c.warned) > maxWarnings {
+	if c.warned[key] {
 		return
 	}
 	c.warned[key] = true
-	if len(c.warned) > maxWarnings {
-		warning = warningf(reasonVolume, "further warnings about volumes are suppressed")
-	}
 	c.cfg.Warn(warning)
 }
 

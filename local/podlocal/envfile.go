@@ -3,8 +3,10 @@ package podlocal
 import (
 	"cmp"
 	"encoding/json"
+	"maps"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -80,4 +82,21 @@ func encodeShell(name, value string) (string, bool) {
 func encodeDocker(name, value string) (string, bool) {
 	line := name + "=" + value
 	return line, plainName.MatchString(name) && utf8.ValidString(value) && !strings.ContainsAny(value, "\n\r") && len(line) < 64<<10
+}
+
+// EncodeDocker returns a file for "docker run --env-file", and the pairs that it cannot hold.
+func (e Environment) EncodeDocker() (file []byte, others []string) {
+	values := map[string]string{}
+	for _, pair := range slices.Concat(e.Defaults, e.Overrides) {
+		name, value, _ := strings.Cut(pair, "=")
+		values[name] = value
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if line, ok := encodeDocker(name, values[name]); ok {
+			file = append(file, line+"\n"...)
+		} else {
+			others = append(others, line)
+		}
+	}
+	return file, others
 }

@@ -13,12 +13,8 @@ import (
 	"trivet/internal/sys/fsutil"
 )
 
-const (
-	// pairOverhead is the pointer and the terminator that exec counts for each string.
-	pairOverhead = 9
-	// maxNames is the number of variables that a message names.
-	maxNames = 40
-)
+// maxNames is the number of variables that a message names.
+const maxNames = 40
 
 // ignoresCase is true if this system takes Path and PATH for one variable.
 var ignoresCase = runtime.GOOS == "windows"
@@ -88,21 +84,27 @@ func (l *Local) applyEnv(workload, own map[string]string) error {
 			return fmt.Errorf("--env-file: %w", err)
 		}
 	}
-	if l.cfg.InContainer {
-		l.env = l.splitForContainer(env, fixed)
-	} else if l.cfg.Command {
-		l.env = Environment{Overrides: fixed}
-		env = l.dropLargest(l.dropSameNames(env), slices.Concat(os.Args, os.Environ(), fixed))
-		for _, pair := range env {
-			if name, _, _ := strings.Cut(pair, "="); matchAny(l.opts.allow, name) {
-				l.env.Overrides = append(l.env.Overrides, pair)
-			} else {
-				l.env.Defaults = append(l.env.Defaults, pair)
-			}
-		}
+	switch {
+	case l.cfg.InContainer: // which has none of this machine's variables
+		l.env = l.opts.splitEnv(env, fixed)
+	case l.cfg.Command:
+		l.env = l.opts.splitEnv(l.dropSameNames(env), fixed)
 		l.warnLocallySet(l.env.Defaults)
 	}
 	return nil
+}
+
+// splitEnv makes overrides of fixed and of the workload's variables that --allow-env names.
+func (o *Options) splitEnv(workload, fixed []string) Environment {
+	e := Environment{Overrides: fixed}
+	for _, pair := range workload {
+		if name, _, _ := strings.Cut(pair, "="); matchAny(o.allow, name) {
+			e.Overrides = append(e.Overrides, pair)
+		} else {
+			e.Defaults = append(e.Defaults, pair)
+		}
+	}
+	return e
 }
 
 // selects reports whether the user wants a workload variable, if it is safe.
@@ -141,27 +143,6 @@ func (l *Local) dropSameNames(env []string) (kept []string) {
 		}
 	}
 	l.warnEnv(dropped, "hidden by others that differ only in case", "choose with --env-exclude NAME, or read both from --env-file")
-	return kept
-}
-
-// dropLargest returns the smallest pairs that exec accepts in addition to others.
-func (l *Local) dropLargest(env, others []string) (kept []string) {
-	each, total := execLimits()
-	free := total * 3 / 4 // the command needs room to start its own children
-	for _, s := range others {
-		free -= len(s) + pairOverhead
-	}
-	slices.SortStableFunc(env, func(a, b string) int { return len(a) - len(b) })
-	var dropped []string
-	for _, pair := range env {
-		free -= len(pair) + pairOverhead
-		if free >= 0 && len(pair) < each {
-			kept = append(kept, pair)
-		} else {
-			dropped = append(dropped, pair[:strings.Index(pair, "=")])
-		}
-	}
-	l.warnEnv(dropped, "too large to pass to a command", "read them from --env-file, or make room with --env-exclude")
 	return kept
 }
 

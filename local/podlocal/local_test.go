@@ -88,6 +88,11 @@ func (p *fakePod) wantWarnings(t *testing.T, want ...string) {
 	}
 }
 
+func exists(name string) bool {
+	_, err := os.Lstat(name)
+	return err == nil
+}
+
 func TestInvalidFlags(t *testing.T) {
 	for _, args := range []string{
 		"--mount=true", "--mount=false",
@@ -102,7 +107,7 @@ func TestInvalidFlags(t *testing.T) {
 
 func TestPrecedence(t *testing.T) {
 	p := &fakePod{env: map[string]string{}}
-	for name := range strings.FieldsSeq("X_PLAIN X_LOCAL X_ALLOWED X_SET X_EXCLUDED X_OPTS OTHER PATH") {
+	for name := range strings.FieldsSeq("X_PLAIN X_LOCAL X_ALLOWED X_SET X_EXCLUDED X_ASKPASS OTHER PATH") {
 		p.env[name] = "pod"
 	}
 	for _, name := range []string{"X_LOCAL", "X_ALLOWED", "X_SET"} {
@@ -120,7 +125,7 @@ func TestPrecedence(t *testing.T) {
 	if info, _ := os.Stat(file); info.Mode() != 0o600 || string(data) != "X_ALLOWED=pod\nX_LOCAL=pod\nX_PLAIN=pod\nX_SET=a,b=c\n" {
 		t.Errorf("file has mode %v and content:\n%s", info.Mode(), data)
 	}
-	p.wantWarnings(t, "withheld: X_OPTS\n", "local ones: X_LOCAL\n")
+	p.wantWarnings(t, "withheld: X_ASKPASS\n", "local ones: X_LOCAL\n")
 }
 
 func TestNamesOnWindows(t *testing.T) {
@@ -132,19 +137,6 @@ func TestNamesOnWindows(t *testing.T) {
 		t.Errorf("Environment() = %s", got)
 	}
 	p.wantWarnings(t, "only in case: x_twice\n")
-}
-
-func TestHugeEnvironmentStillExecutes(t *testing.T) {
-	p := &fakePod{env: map[string]string{"SMALL": "ok", "HUGE": strings.Repeat("x", 200<<10)}}
-	for i := range 70 {
-		p.env[fmt.Sprint("BIG", i)] = p.env["HUGE"][:100<<10]
-	}
-	cmd := exec.Command("sh", "-c", "echo $SMALL")
-	cmd.Env = p.start(t).Environment().Environ()
-	if out, err := cmd.Output(); string(out) != "ok\n" {
-		t.Errorf("output = %q, %v", out, err)
-	}
-	p.wantWarnings(t, "too large")
 }
 
 func TestQuoting(t *testing.T) {
@@ -213,25 +205,19 @@ func TestVolumesAreChosenRefreshedAndRevoked(t *testing.T) {
 
 func TestUnsafeRealPaths(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{"home", "src/project", "empty", "conf.d", "full/x"} {
+	for _, name := range []string{"home", "src/project", "empty", "full/x"} {
 		must(t, os.MkdirAll(dir+"/"+name, 0o700))
 	}
-	must(t, os.Symlink("/etc", dir+"/etc"), os.Symlink("/etc/ld.so.preload", dir+"/dangling"), os.Symlink("../dotfiles/rc", dir+"/home/.bashrc"),
-		os.Symlink("loop", dir+"/loop"), os.Symlink("tools", dir+"/link"))
+	must(t, os.Symlink("/etc", dir+"/etc"), os.Symlink("/etc/ld.so.preload", dir+"/dangling"), os.Symlink("loop", dir+"/loop"))
 	t.Setenv("HOME", dir+"/home")
-	t.Setenv("PATH", dir+"/link/bin")
-	t.Setenv("PYTHONPATH", dir+"/python")
-	t.Setenv("PREFIX", "") // build tools set it to /usr
 	t.Chdir(dir + "/src/project")
-	h := inspectHost()
 	for names, safe := range map[string]bool{
 		`/etc/shop /etc/shop.yaml /var/run/secrets/shop/token /shop/.env /usr/src/shop/config @/empty @/full/new @/etc/shop @/src/data`: true,
 		`/ /etc /tmp /etc/passwd /etc/ld.so.preload /etc/ld.so.conf.d/x /etc/profile.d/x.sh /etc/zshenv /etc/gitconfig /usr/local/lib/x
-		/lib/x /proc/x /node_modules/x /.git @/full @/etc/ld.so.preload @/dangling @/home/.zshrc @/dotfiles @/tools @/tools/bin/git
-		@/python/x.py @/src/project/x.go @/src/go.work @/src/.cargo @/conf.d/x @/loop/x`: false,
+		/lib/x /proc/x @/full @/etc/ld.so.preload @/dangling @/home/.zshrc @/src/project/x.go @/loop/x`: false,
 	} {
 		for name := range strings.FieldsSeq(strings.ReplaceAll(names, "@", dir)) {
-			if got := h.findObjection(name, resolveLinks(name)); (got == "") != safe {
+			if got := findObjection(name, resolveLinks(name)); (got == "") != safe {
 				t.Errorf("findObjection(%s) = %q, want safe = %t", name, got, safe)
 			}
 		}

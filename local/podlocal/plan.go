@@ -67,7 +67,6 @@ func (p *plan) stopWorkers() {
 func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 	p := &plan{listed: listed, first: first}
 	skip := slices.Clone(c.opts.skipVolumes)
-	local := sync.OnceValue(inspectHost)
 	for _, v := range listed {
 		skip = append(skip, v.Path)
 		switch {
@@ -76,7 +75,7 @@ func (c *copier) makePlan(listed []client.Volume, first bool) *plan {
 		case len(p.volumes) == maxVolumes:
 			c.warnOnce("count", warningf(reasonVolume, "only %d volumes are copied", maxVolumes).WithHint("choose with --skip-volume PATH"))
 		default:
-			if target, ok := c.chooseVolume(v, local); ok {
+			if target, ok := c.chooseVolume(v); ok {
 				p.volumes = append(p.volumes, volume{mirror.Volume{Path: v.Path}, target, v.Declared, make(chan struct{})})
 			}
 		}
@@ -103,7 +102,7 @@ func (c *copier) warnMissing(listed []client.Volume) {
 }
 
 // chooseVolume reports whether to copy v, and where to bind it.
-func (c *copier) chooseVolume(v client.Volume, local func() *host) (target string, ok bool) {
+func (c *copier) chooseVolume(v client.Volume) (target string, ok bool) {
 	forced := slices.Contains(c.opts.volumes, v.Path)
 	if v.Missing != nil {
 		c.warnOnce("missing", relabel(reasonVolume, v.Missing))
@@ -123,7 +122,7 @@ func (c *copier) chooseVolume(v client.Volume, local func() *host) (target strin
 	target, objection := v.Path, findImageObjection(v.Path)
 	if !c.cfg.InContainer {
 		target = resolveLinks(v.Path)
-		objection = local().findObjection(v.Path, target)
+		objection = findObjection(v.Path, target)
 	}
 	if objection != "" && !forced {
 		c.reportSkipped(v.Path, objection)
