@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"time"
 
 	"trivet/local/hostshelper"
@@ -41,13 +39,6 @@ func (p *Publisher) serve(s hostshelper.Socket, name string, port uint16) {
 func (p *Publisher) dial(ctx context.Context, network, name string, port uint16) (_ net.Conn, firstErr error) {
 	ips, firstErr := p.cfg.Router.LookupHost(ctx, name)
 	for _, ip := range ips {
-		// The cluster chooses the address. Only a name of the user's may be a cloud's metadata service.
-		isOnLink := ip.IsLinkLocalUnicast() && !slices.Contains(p.cfg.Policy.Names, name)
-		if ip.IsLoopback() || ip.Unmap().IsUnspecified() || isOnLink {
-			err := fmt.Errorf("cannot reach %s: it resolves to %s, which would lead to this machine or its link", name, ip)
-			p.cfg.Warn(err)
-			return nil, err
-		}
 		conn, err := p.cfg.Router.Dial(ctx, network, netip.AddrPortFrom(ip, port))
 		if err == nil {
 			return conn, nil

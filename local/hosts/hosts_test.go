@@ -1,24 +1,14 @@
 package hosts
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 
 	"trivet/client"
-	"trivet/internal/sys/sockerr"
 	"trivet/local/hostsfile"
-	"trivet/local/hostshelper"
 )
 
 func TestNames(t *testing.T) {
@@ -67,118 +57,6 @@ func TestAddresses(t *testing.T) {
 			t.Fatalf("%s has the address %s", h.name, h.addr)
 		}
 		seen[h.addr] = true
-	}
-}
-
-func TestInternetNamesAreWithheld(t *testing.T) {
-	online := true
-	lookup := func(_ context.Context, domain string) ([]*net.NS, error) {
-		switch {
-		case !online, domain == "slow.data.":
-			return nil, errors.New("timeout")
-		case slices.Contains([]string{"data.", "bank.data."}, domain):
-			return nil, nil
-		case !strings.HasSuffix(domain, ".data."):
-			t.Errorf("the name %s was sent to the Internet", domain)
-		}
-		return nil, &net.DNSError{IsNotFound: true}
-	}
-	p := &Publisher{ctx: t.Context(), cfg: Config{Policy: hostsfile.Policy{Namespace: "shop"}}, cluster: client.Hosts{Domain: "cluster.local"}}
-	for _, name := range []string{"web.shop", "web.team-a", "db.data", "bank.data", "slow.data"} {
-		service, namespace, _ := strings.Cut(name, ".")
-		p.cluster.List = append(p.cluster.List, client.Host{Namespace: namespace, Service: service, TCP: []uint16{80}})
-	}
-	p.cluster.List = append(p.cluster.List, client.Host{Namespace: "data", Service: "bank", Hostname: "www", TCP: []uint16{443}})
-	p.registry.lookup, online = lookup, false
-	p.selectHosts()
-	if want := "[db.data bank.data slow.data www.bank.data]"; fmt.Sprint(p.unverified) != want || len(p.withheld) > 0 || p.registry.recheckAt.IsZero() {
-		t.Errorf("without DNS: unverified %v, withheld %v, next check at %v", p.unverified, p.withheld, p.registry.recheckAt)
-	}
-	online = true
-	p.selectHosts()
-	if diff := cmp.Diff([][]string{{"bank.data", "www.bank.data"}, {"slow.data"}}, [][]string{p.withheld, p.unverified}); diff != "" {
-		t.Error(diff)
-	}
-}
-
-func TestLookupThatIgnoresItsContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		release := make(chan struct{})
-		defer close(release)
-		r := registry{lookup: func(context.Context, string) ([]*net.NS, error) {
-			<-release
-			return nil, nil
-		}}
-		if got := r.judge(t.Context(), []string{"db.data"})["db.data"]; got != verdictUnanswered {
-			t.Errorf("verdict = %v, want none", got)
-		}
-	})
-}
-
-// fixedRouter resolves each name to one address, and refuses all connections.
-type fixedRouter struct{ ip netip.Addr }
-
-func (r fixedRouter) LookupHost(context.Context, string) ([]netip.Addr, error) {
-	return []netip.Addr{r.ip}, nil
-}
-
-func (fixedRouter) Dial(context.Context, string, netip.AddrPort) (net.Conn, error) {
-	return nil, sockerr.ConnRefused
-}
-
-func TestServiceCannotLeadToThisMachine(t *testing.T) {
-	for text, want := range map[string]bool{
-		"10.0.0.1": true, "127.0.0.1": false, "127.130.0.1": false, "::1": false, "::ffff:127.0.0.1": false,
-		"0.0.0.0": false, "::": false, "::ffff:0.0.0.0": false, "169.254.169.254": false, "fe80::1": false,
-	} {
-		p := &Publisher{cfg: Config{Router: fixedRouter{netip.MustParseAddr(text)}, Warn: func(error) {}}}
-		if _, err := p.dial(t.Context(), "tcp", "db.shop.svc", 80); errors.Is(err, sockerr.ConnRefused) != want {
-			t.Errorf("%s: %v; want it dialed: %t", text, err, want)
-		}
-	}
-}
-
-// busyHelper finds every port in use.
-type busyHelper struct {
-	Helper
-	state hostshelper.State
-}
-
-func (*busyHelper) Owner() string                                 { return "0000000a" }
-func (*busyHelper) CheckSharing() error                           { return nil }
-func (*busyHelper) Repair() (map[string]hostshelper.Cause, error) { return nil, nil }
-
-func (*busyHelper) Listen(hostshelper.Port) (hostshelper.Socket, error) {
-	return hostshelper.Socket{}, sockerr.AddrInUse
-}
-
-func (h *busyHelper) Publish(state hostshelper.State) (map[string]hostshelper.Cause, error) {
-	h.state = state
-	return nil, nil
-}
-
-func TestOccupiedAddressIsNotPublished(t *testing.T) {
-	helper, addr := new(busyHelper), netip.MustParseAddrPort("127.130.0.1:80")
-	var warnings []error
-	p := &Publisher{
-		cfg:     Config{Helper: helper, Warn: func(err error) { warnings = append(warnings, err) }},
-		path:    filepath.Join(t.TempDir(), "hosts"),
-		records: []hostsfile.Record{{Addr: addr.Addr(), Name: "web"}},
-		blocked: map[hostshelper.Port]blockedPort{{Network: "tcp", Addr: addr}: {name: "web.shop.svc", holder: holderSocket}},
-	}
-	for _, step := range []struct {
-		owner string
-		want  int
-	}{{helper.Owner(), 0}, {"0000000b", 1}, {helper.Owner(), 0}} {
-		if err := os.WriteFile(p.path, []byte("127.130.0.1 web # trivet "+step.owner), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := p.repair(); err != nil || len(helper.state.Records) != step.want {
-			t.Errorf("with a record of %s: published %v, %v", step.owner, helper.state.Records, err)
-		}
-	}
-	if len(warnings) == 0 || !strings.Contains(warnings[0].Error(), "left out: web.shop.svc") {
-		t.Errorf("warnings = %v", warnings)
 	}
 }
 

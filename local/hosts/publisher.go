@@ -1,7 +1,6 @@
 package hosts
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,32 +19,17 @@ import (
 	"trivet/local/conngroup"
 	"trivet/local/hostsfile"
 	"trivet/local/hostshelper"
+	"trivet/local/outbound"
 )
 
 // repairInterval is the time between attempts to get the ports and names that others hold, and
 // to restore what another program has removed.
 const repairInterval = 500 * time.Millisecond
 
-// Router is the part of [trivet/local/outbound.Router] that a Publisher uses.
-type Router interface {
-	LookupHost(ctx context.Context, host string) ([]netip.Addr, error)
-	Dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error)
-}
-
-// Helper is the part of [hostshelper.Helper] that a Publisher uses.
-type Helper interface {
-	Owner() string
-	CheckSharing() error
-	Prepare(addrs []netip.Addr) error
-	Listen(hostshelper.Port) (hostshelper.Socket, error)
-	Publish(hostshelper.State) (map[string]hostshelper.Cause, error)
-	Repair() (map[string]hostshelper.Cause, error)
-}
-
 // Config configures a [Publisher].
 type Config struct {
 	// Helper is used until Close returns. Policy is the one that it was started with.
-	Helper Helper
+	Helper *hostshelper.Helper
 	Policy hostsfile.Policy
 	// Cluster is equal for sessions in which a name means the same.
 	Cluster string
@@ -59,7 +43,7 @@ type Config struct {
 	Needed []string
 	// OwnPorts stay free for local servers where they cannot be shared.
 	OwnPorts []uint16
-	Router   Router
+	Router   *outbound.Router
 	// Conns owns the connections. Close it after the Publisher.
 	Conns *conngroup.Group
 	// Warn receives each omission. It is called concurrently.
@@ -69,7 +53,6 @@ type Config struct {
 // A Publisher keeps the names and ports of a cluster available on this machine.
 type Publisher struct {
 	cfg  Config
-	path string // of the hosts file
 	ctx  context.Context
 	stop context.CancelCauseFunc
 	// workers are the watch and the loop, and servers the goroutines of sockets.
@@ -78,17 +61,13 @@ type Publisher struct {
 	first []*host
 
 	// The loop owns the remaining fields.
-	cluster  client.Hosts
-	hosts    []*host
-	records  []hostsfile.Record
-	registry registry
-	sockets  map[hostshelper.Port]hostshelper.Socket
-	blocked  map[hostshelper.Port]blockedPort
-	// occupied has the addresses on which a program other than a session listens, and since when.
-	// Their names are not published.
-	occupied map[netip.Addr]time.Time
-	// These names were not passed to the helper: they have another meaning, may have one, or have no port.
-	withheld, unverified, portless []string
+	cluster client.Hosts
+	hosts   []*host
+	records []hostsfile.Record
+	sockets map[hostshelper.Port]hostshelper.Socket
+	blocked map[hostshelper.Port]blockedPort
+	// These names were not passed to the helper: the session itself needs them, or they have no port.
+	withheld, portless []string
 	// reported has the omissions that the user knows of.
 	reported map[omission]map[string]bool
 }
@@ -106,7 +85,7 @@ type holder int
 
 const (
 	holderUnknown holder = iota
-	// holderSocket has the very address. It is another session, unless the address is occupied.
+	// holderSocket has the very address. It is another session, which serves the same Service.
 	holderSocket
 	// holderServer listens on all addresses, or is about to.
 	holderServer
@@ -114,11 +93,7 @@ const (
 
 // Start returns once the names resolve. ctx applies only until then. The caller must close the result.
 func Start(ctx context.Context, cfg Config) (*Publisher, error) {
-	return start(ctx, cfg, hostsfile.Path(), net.DefaultResolver.LookupNS)
-}
-
-func start(ctx context.Context, cfg Config, path string, lookup func(context.Context, string) ([]*net.NS, error)) (*Publisher, error) {
-	p := &Publisher{cfg: cfg, path: path, registry: registry{lookup: lookup}, sockets: make(map[hostshelper.Port]hostshelper.Socket)}
+	p := &Publisher{cfg: cfg, sockets: make(map[hostshelper.Port]hostshelper.Socket)}
 	p.ctx, p.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	latest := make(chan client.Hosts, 1)
 	p.workers.Go(func() {
@@ -143,7 +118,7 @@ func start(ctx context.Context, cfg Config, path string, lookup func(context.Con
 		p.Close()
 		return nil, err
 	}
-	p.first = slices.DeleteFunc(slices.Clone(p.hosts), func(h *host) bool { return p.isOccupied(h.addr) })
+	p.first = p.hosts
 	p.workers.Go(func() { p.follow(latest) })
 	return p, nil
 }
@@ -176,7 +151,7 @@ func (p *Publisher) update() error {
 		previous[h.name] = h.addr
 	}
 	p.hosts = p.selectHosts()
-	assignAddresses(p.hosts, p.cfg.Cluster, previous, p.readRecords())
+	assignAddresses(p.hosts, p.cfg.Cluster, previous, readRecords())
 	var addrs []netip.Addr
 	wasBlocked := p.blocked
 	p.records, p.blocked = nil, make(map[hostshelper.Port]blockedPort)
@@ -207,7 +182,7 @@ func (p *Publisher) update() error {
 // selectHosts returns the hosts that have a port, with the names that they may have.
 func (p *Publisher) selectHosts() []*host {
 	policy := p.cfg.Policy
-	p.withheld, p.unverified, p.portless = nil, nil, nil
+	p.withheld, p.portless = nil, nil
 	hosts := slices.DeleteFunc(listHosts(p.cluster, policy.Namespace, p.cfg.Extra), func(h *host) bool {
 		if p.cfg.Skip != nil && slices.ContainsFunc(h.names, p.cfg.Skip) {
 			return true
@@ -219,34 +194,21 @@ func (p *Publisher) selectHosts() []*host {
 		}
 		return isPortless
 	})
-	var domains []string
-	for _, h := range hosts {
-		for _, name := range h.names {
-			if domain := policy.PublicDomain(name); domain != "" && policy.Check(name) == nil {
-				domains = append(domains, domain)
-			}
-		}
-	}
-	verdicts := p.registry.judge(p.ctx, domains)
 	for _, h := range hosts {
 		h.names = slices.DeleteFunc(h.names, func(name string) bool {
-			switch v := verdicts[policy.PublicDomain(name)]; {
-			case v == verdictRegistered, slices.Contains(p.cfg.Needed, name):
+			isNeeded := slices.Contains(p.cfg.Needed, name)
+			if isNeeded {
 				p.withheld = append(p.withheld, name)
-			case v == verdictUnanswered:
-				p.unverified = append(p.unverified, name)
-			default:
-				return false
 			}
-			return true
+			return isNeeded
 		})
 	}
 	return hosts
 }
 
 // readRecords returns those of all sessions. The helper reports a file that cannot be read.
-func (p *Publisher) readRecords() []hostsfile.Record {
-	f, err := hostsfile.Read(p.path)
+func readRecords() []hostsfile.Record {
+	f, err := hostsfile.Read(hostsfile.Path())
 	if err != nil {
 		return nil
 	}
@@ -255,7 +217,6 @@ func (p *Publisher) readRecords() []hostsfile.Record {
 
 // listen tries the blocked ports, and reports whether there is a change to publish.
 func (p *Publisher) listen() (changed bool) {
-	bound := make(map[hostshelper.Port]hostshelper.Socket)
 	exclusive := p.cfg.Helper.CheckSharing() != nil
 	for port, b := range p.blocked {
 		// Taking the port while a local server restarts would keep that from starting.
@@ -271,46 +232,12 @@ func (p *Publisher) listen() (changed bool) {
 			p.blocked[port] = blockedPort{b.name, b.holder, err}
 			continue
 		}
-		p.blocked[port], bound[port] = blockedPort{name: b.name}, s
-	}
-	occupied := p.findOccupied()
-	changed, p.occupied = !maps.Equal(occupied, p.occupied), occupied
-	for port, s := range bound {
-		// Two sessions that had each got some ports of a new host would wait for each other's records.
-		if p.isOccupied(port.Addr.Addr()) {
-			s.Close()
-			continue
-		}
-		name := p.blocked[port].name
 		delete(p.blocked, port)
 		p.sockets[port], changed = s, true
-		p.servers.Go(func() { p.serve(s, name, port.Addr.Port()) })
+		p.servers.Go(func() { p.serve(s, b.name, port.Addr.Port()) })
 	}
 	return changed
 }
-
-// findOccupied returns the next value of p.occupied. Any user can predict an address and listen
-// there, but only a helper can write a record.
-func (p *Publisher) findOccupied() map[netip.Addr]time.Time {
-	occupied := make(map[netip.Addr]time.Time)
-	for port, b := range p.blocked {
-		if b.holder == holderSocket {
-			addr := port.Addr.Addr()
-			occupied[addr] = cmp.Or(p.occupied[addr], time.Now())
-		}
-	}
-	if len(occupied) == 0 {
-		return nil
-	}
-	for _, r := range p.readRecords() {
-		if r.Owner != p.cfg.Helper.Owner() {
-			delete(occupied, r.Addr)
-		}
-	}
-	return occupied
-}
-
-func (p *Publisher) isOccupied(addr netip.Addr) bool { return !p.occupied[addr].IsZero() }
 
 func findHolder(port hostshelper.Port) holder {
 	addrs, _ := socktable.Listeners(port.Network, port.Addr.Port()) // the holder is then unknown
@@ -324,8 +251,7 @@ func findHolder(port hostshelper.Port) holder {
 }
 
 func (p *Publisher) publish() error {
-	var state hostshelper.State
-	state.Records = slices.DeleteFunc(slices.Clone(p.records), func(r hostsfile.Record) bool { return p.isOccupied(r.Addr) })
+	state := hostshelper.State{Records: p.records}
 	for s := range maps.Values(p.sockets) {
 		if s.Redirect != nil {
 			state.Redirects = append(state.Redirects, *s.Redirect)
@@ -339,9 +265,6 @@ func (p *Publisher) publish() error {
 }
 
 func (p *Publisher) repair() error {
-	if p.registry.isDue() {
-		return p.update()
-	}
 	if p.listen() {
 		return p.publish()
 	}
@@ -375,9 +298,9 @@ func (p *Publisher) Close() {
 // Summary says what Start has made reachable.
 func (p *Publisher) Summary() string {
 	if len(p.first) == 1 {
-		return fmt.Sprintf("%s has 1 host of the cluster, for every program on this machine", p.path)
+		return fmt.Sprintf("%s has 1 host of the cluster, for every program on this machine", hostsfile.Path())
 	}
-	return fmt.Sprintf("%s has %d hosts of the cluster, for every program on this machine", p.path, len(p.first))
+	return fmt.Sprintf("%s has %d hosts of the cluster, for every program on this machine", hostsfile.Path(), len(p.first))
 }
 
 // Limits says what a Publisher cannot make reachable.

@@ -7,21 +7,17 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
 	"trivet/internal/render"
+	"trivet/local/hostsfile"
 	"trivet/local/hostshelper"
 )
 
-const (
-	// maxListed is the number of names in a warning.
-	maxListed = 8
-	// recordDelay is how long another session may take to record a new host on which it listens.
-	recordDelay = 2 * time.Second
-)
+// maxListed is the number of names in a warning.
+const maxListed = 8
 
 // An omission is a reason why some names or ports do not work. The message precedes their list.
 type omission struct{ message, hint string }
@@ -30,14 +26,6 @@ var (
 	omittedReserved = omission{
 		"these names could belong to the Internet or to this machine, and are left alone",
 		"use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
-	}
-	omittedUnverified = omission{
-		"these names are left alone until your name server says that they do not exist on the Internet",
-		"use NAME.NAMESPACE.svc, or insist on one with --also-proxy NAME:PORT",
-	}
-	omittedOccupied = omission{
-		"another program listens on the addresses of these hosts and could pose as them, so their names are left out",
-		"end that program, which may be another user's; netstat -an shows it on an address from 127.128.0.0 up",
 	}
 	omittedPortless = omission{
 		"these Services declare no port, and have no name on this machine",
@@ -65,7 +53,6 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 		}
 	}
 	add(omittedReserved, p.withheld...)
-	add(omittedUnverified, p.unverified...)
 	add(omittedPortless, p.portless...)
 	add(omittedExcess, p.cluster.Incomplete...)
 	for name, cause := range refused {
@@ -73,22 +60,19 @@ func (p *Publisher) report(refused map[string]hostshelper.Cause) {
 		case hostshelper.CauseTaken:
 			add(omittedTaken, name)
 		case hostshelper.CauseDefined:
-			add(omission{"this machine already has these names, so they do not lead to the cluster", "use NAME.NAMESPACE.svc, or remove them from " + p.path}, name)
+			add(omission{"this machine already has these names, so they do not lead to the cluster", "use NAME.NAMESPACE.svc, or remove them from " + hostsfile.Path()}, name)
 		default:
 			add(omittedReserved, name)
 		}
 	}
 	for port, b := range p.blocked {
 		address := fmt.Sprint(b.name, ":", port.Addr.Port())
-		switch since, occupied := p.occupied[port.Addr.Addr()]; {
-		case occupied:
-			// The first report precedes the user's command, and cannot wait.
-			if p.reported == nil || p.reported[omittedOccupied][b.name] || time.Since(since) > recordDelay {
-				add(omittedOccupied, b.name)
-			}
-		case b.holder == holderUnknown:
+		switch b.holder {
+		case holderSocket:
+			// The other session serves the port.
+		case holderUnknown:
 			add(omission{fmt.Sprintf("cannot listen for these %s ports (%v)", strings.ToUpper(port.Network), rootCause(b.err)), ""}, address)
-		case b.holder == holderServer:
+		case holderServer:
 			add(omission{"a local server has the same port, and gets the connections for", p.suggestSharing()}, address)
 		}
 	}

@@ -138,7 +138,7 @@ func TestUTF16IsRefused(t *testing.T) {
 func TestPolicy(t *testing.T) {
 	policy := Policy{Namespace: "dev", Names: []string{"db.example.com", "a\nb"}}
 	for want, names := range map[error][]string{
-		nil: {"web", "web.shop", "web.db", "api.dev", "kv-0.kv", "github.com.svc", "a.b.svc.prod.local", "localhost.shop.svc.cluster.local", "db.example.com"},
+		nil: {"web", "web.shop", "web.db", "db.data", "api.dev", "kv-0.kv", "github.com.svc", "a.b.svc.prod.local", "localhost.shop.svc.cluster.local", "db.example.com"},
 		ErrReserved: {
 			"localhost", "ip6-localhost", "wpad", "a.localhost", "github.com", "api.github.com", "docker.io", "bbc.co.uk", "a.b.ck", "a.app",
 			"printer.local", "host.docker.internal", "a.b.svc.github.com", "x.db.example.com",
@@ -153,14 +153,6 @@ func TestPolicy(t *testing.T) {
 	}
 	if err := (Policy{Namespace: "com"}).Check("github.com"); err != ErrReserved {
 		t.Errorf("github.com in the namespace com: %v", err)
-	}
-	for name, want := range map[string]string{
-		"db.data": "db.data", "kv-0.kv.shop": "kv.shop", "web.team-a": "", "shop": "", "api.dev": "", "a.b.svc": "",
-		"acme.notion.site": "notion.site", "notion.site": "notion.site",
-	} {
-		if got := policy.PublicDomain(name); got != want {
-			t.Errorf("PublicDomain(%q) = %q, want %q", name, got, want)
-		}
 	}
 }
 

@@ -50,7 +50,7 @@ type Policy struct {
 	Names []string
 }
 
-// Check returns nil if name may be in the hosts file. See also [Policy.PublicDomain].
+// Check returns nil if name may be in the hosts file.
 func (p Policy) Check(name string) error {
 	if len(name) > maxName || !namePattern.MatchString(name) {
 		return ErrInvalid
@@ -60,38 +60,17 @@ func (p Policy) Check(name string) error {
 	}
 	labels := strings.Split(name, ".")
 	last := labels[len(labels)-1]
-	isPopular := p.PublicDomain(name) != "" && (len(last) == 2 || slices.Contains(popularDomains, last))
-	isReserved := len(labels) > 1 && slices.Contains(reservedDomains, last)
-	if isPopular || isReserved || machineName.MatchString(labels[0]) {
+	isPopular := last != p.Namespace && (isCountry(last) || slices.Contains(popularDomains, last))
+	isPublic := len(labels) > 1 && (isPopular || slices.Contains(reservedDomains, last))
+	if isPublic || machineName.MatchString(labels[0]) {
 		return ErrReserved
 	}
 	return nil
 }
 
-// PublicDomain returns the domain that somebody may have registered for name on the Internet, where
-// namespaces such as "data" and "prod" are top-level domains. It returns "" if there can be none,
-// or if the user has chosen the name or its namespace.
-func (p Policy) PublicDomain(name string) string {
-	dot := strings.LastIndexByte(name, '.')
-	if dot < 0 || name[dot+1:] == p.Namespace || slices.Contains(p.Names, name) {
-		return ""
-	}
-	if !IsTopLevelDomain(name[dot+1:]) {
-		return ""
-	}
-	// Below a company's suffix, such as notion.site, names exist without name servers of their own.
-	if _, icann := publicsuffix.PublicSuffix(name); !icann {
-		return name[strings.LastIndexByte(name[:dot], '.')+1:]
-	}
-	if domain, err := publicsuffix.EffectiveTLDPlusOne(name); err == nil {
-		return domain
-	}
-	return name
-}
-
-// IsTopLevelDomain reports whether names on the Internet can end in label.
-func IsTopLevelDomain(label string) bool {
+// isCountry reports whether label is the top-level domain of a country, as "de" is and "db" is not.
+func isCountry(label string) bool {
 	// The list has only a wildcard for some countries, which a second label matches.
 	_, icann := publicsuffix.PublicSuffix("_." + label)
-	return icann
+	return len(label) == 2 && icann
 }

@@ -33,8 +33,8 @@ var ErrGone = errors.New("the helper that edits the hosts file has ended")
 type Helper struct {
 	conn    net.Conn
 	replies *json.Decoder
-	// These are from the first reply.
-	owner, noRedirects string
+	// noRedirects is from the first reply.
+	noRedirects string
 }
 
 // Start returns a Helper, after asking the user for permission if that is necessary. The messages of
@@ -56,7 +56,7 @@ func greet(conn net.Conn) (*Helper, error) {
 		_ = conn.Close()
 		return nil, err
 	}
-	h.owner, h.noRedirects = first.Owner, first.NoRedirects
+	h.noRedirects = first.NoRedirects
 	return h, nil
 }
 
@@ -79,9 +79,6 @@ func (h *Helper) call(req request) (reply, error) {
 	}
 	return h.receive()
 }
-
-// Owner returns the [hostsfile.Record.Owner] of this session.
-func (h *Helper) Owner() string { return h.owner }
 
 // CheckSharing returns an error if a Service and a local server cannot have the same port.
 func (h *Helper) CheckSharing() error {

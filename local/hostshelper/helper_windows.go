@@ -1,9 +1,9 @@
 package hostshelper
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/subtle"
 	"errors"
 	"fmt"
 	"io"
@@ -33,58 +33,39 @@ func Share(context.Context, *exec.Cmd, hostsfile.Policy, io.Writer) (release fun
 func acceptShared() {}
 
 // launch returns the connection to a new helper. An elevated process inherits no handles, so
-// it connects to a port of localhost, and each side proves itself with a secret from its arguments.
+// it connects to a port of localhost, and identifies itself with a token from its arguments.
 func launch(ctx context.Context, policy hostsfile.Policy, _ io.Writer) (net.Conn, error) {
 	ln, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		return nil, err
 	}
 	defer ln.Close()
-	helperSecret, sessionSecret := rand.Text(), rand.Text()
-	contact := strings.Join([]string{ln.Addr().String(), helperSecret, sessionSecret}, ",")
+	token := rand.Text()
+	contact := ln.Addr().String() + "," + token
 	if err := startElevated(append([]string{command, contact}, encodePolicy(policy)...)); err != nil {
 		return nil, fmt.Errorf("editing %s needs an administrator: %w", hostsfile.Path(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	// Any user can connect, so a silent peer must not hold up the next.
-	proven := make(chan net.Conn)
-	go func() {
-		for {
-			conn, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			go offerIfProven(ctx, conn, helperSecret, proven)
+	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
+	for {
+		conn, err := ln.Accept()
+		if err != nil {
+			return nil, fmt.Errorf("wait for the helper that edits the hosts file: %w", cmp.Or(ctx.Err(), err))
 		}
-	}()
-	select {
-	case conn := <-proven:
-		_, _ = io.WriteString(conn, sessionSecret) // the first reply is missing if this fails
-		return conn, nil
-	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for the helper that edits the hosts file: %w", ctx.Err())
+		if receivesToken(conn, token) {
+			return conn, nil
+		}
+		_ = conn.Close() // editors and virus scanners probe new ports
 	}
 }
 
-// offerIfProven sends conn to proven if the secret arrives on it, and otherwise closes it.
-func offerIfProven(ctx context.Context, conn net.Conn, secret string, proven chan<- net.Conn) {
-	if receivesSecret(conn, secret) {
-		select {
-		case proven <- conn:
-			return
-		case <-ctx.Done():
-		}
-	}
-	_ = conn.Close()
-}
-
-func receivesSecret(conn net.Conn, want string) bool {
+func receivesToken(conn net.Conn, want string) bool {
 	_ = conn.SetReadDeadline(time.Now().Add(connectTimeout / 3))
 	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
 	got := make([]byte, len(want))
 	_, err := io.ReadFull(conn, got)
-	return err == nil && subtle.ConstantTimeCompare(got, []byte(want)) == 1
+	return err == nil && string(got) == want
 }
 
 // startElevated returns when the user has answered the prompt, if there is one.
@@ -116,18 +97,16 @@ func startElevated(args []string) error {
 
 // connect returns the helper's connection to its session.
 func connect(contact string, _ []string) (net.Conn, error) {
-	parts := strings.Split(contact, ",")
-	if len(parts) != 3 || !strings.HasPrefix(parts[0], "127.0.0.1:") {
+	address, token, _ := strings.Cut(contact, ",")
+	if !strings.HasPrefix(address, "127.0.0.1:") {
 		return nil, errors.New("invalid arguments")
 	}
-	conn, err := net.Dial("tcp4", parts[0])
+	conn, err := net.Dial("tcp4", address)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := io.WriteString(conn, parts[1]); err != nil || !receivesSecret(conn, parts[2]) {
-		return nil, errors.New("the session has ended")
-	}
-	return conn, nil
+	_, err = io.WriteString(conn, token)
+	return conn, err
 }
 
 // bind returns a socket at p. No port needs a privilege.

@@ -64,8 +64,6 @@ type reply struct {
 	Error string `json:",omitempty"`
 	// InUse is set if Bind has failed because of another socket.
 	InUse bool `json:",omitempty"`
-	// Owner is, in the first reply, that of the session's records.
-	Owner string `json:",omitempty"`
 	// NoRedirects is, in the first reply on Linux, why nftables cannot be used.
 	NoRedirects string `json:",omitempty"`
 	// Refused has the names of the current state that are not in the hosts file.

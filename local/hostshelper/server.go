@@ -99,7 +99,7 @@ func (s *server) serve(conn net.Conn) {
 		send(reply{}, errors.Join(err, s.stop(alive)))
 		return
 	}
-	send(reply{Owner: s.owner, NoRedirects: noRedirects}, nil)
+	send(reply{NoRedirects: noRedirects}, nil)
 	in := newSocketReader(conn)
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, maxRequest)

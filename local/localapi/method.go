@@ -22,9 +22,6 @@ import (
 // ReasonGone is the error reason for a process that has exited.
 const ReasonGone = "PROCESS_GONE"
 
-// maxRequest is the size in bytes of a request. It allows for an escaped body of 4 MiB.
-const maxRequest = 32 << 20
-
 // A Method is the URL path of a call. Its input and output are encoded as JSON.
 type Method[In, Out any] string
 
@@ -38,7 +35,7 @@ func (m Method[In, Out]) Handle(mux *http.ServeMux, f func(context.Context, In) 
 	mux.HandleFunc("POST "+string(m), func(w http.ResponseWriter, r *http.Request) {
 		var in In
 		var out Out
-		err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&in)
+		err := json.NewDecoder(r.Body).Decode(&in)
 		if err == nil {
 			out, err = f(r.Context(), in)
 		}
@@ -59,7 +56,7 @@ func (m Method[In, Out]) Call(ctx context.Context, stateDir, process string, in 
 			return out.Value, gone
 		}
 		// A process that was killed leaves its socket behind.
-		if SecureDir(filepath.Dir(base)) == nil && removeIfStale(base) {
+		if removeIfStale(base) {
 			return out.Value, gone
 		}
 		pid, _, _ := strings.Cut(process, "-")
@@ -95,9 +92,6 @@ func (m Method[In, Out]) CallAll(ctx context.Context, stateDir string, in In) ([
 }
 
 func post(ctx context.Context, socket, path string, in, out any) error {
-	if err := SecureDir(filepath.Dir(socket)); err != nil {
-		return err
-	}
 	body, err := json.Marshal(in)
 	if err != nil {
 		return err

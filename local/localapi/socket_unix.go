@@ -32,13 +32,8 @@ func SecureDir(dir string) error {
 // SecureSocket ensures that only the current user can connect to a Unix socket.
 func SecureSocket(path string) error { return os.Chmod(path, 0o600) }
 
-func listen(socket string) (net.Listener, error) {
-	ln, err := net.Listen("unix", socket)
-	if err == nil {
-		_ = SecureSocket(socket) // the directory already protects it
-	}
-	return ln, err
-}
+// listen relies on the directory to keep the socket private.
+func listen(socket string) (net.Listener, error) { return net.Listen("unix", socket) }
 
 func dial(ctx context.Context, socket string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "unix", socket)

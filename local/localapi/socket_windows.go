@@ -3,7 +3,6 @@ package localapi
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -87,29 +86,6 @@ func (l *pipeListener) Close() error {
 	}
 }
 
-// dial checks the pipe's owner, because anyone can take the name of a dead process's pipe.
 func dial(ctx context.Context, socket string) (net.Conn, error) {
-	conn, err := winio.DialPipeContext(ctx, pipeName(socket))
-	if err != nil {
-		return nil, err
-	}
-	if err := checkOwner(windows.Handle(conn.(interface{ Fd() uintptr }).Fd())); err != nil {
-		return nil, errors.Join(err, conn.Close())
-	}
-	return conn, nil
-}
-
-func checkOwner(pipe windows.Handle) error {
-	user, err := windows.GetCurrentProcessToken().GetTokenUser()
-	if err != nil {
-		return err
-	}
-	descriptor, err := windows.GetSecurityInfo(pipe, windows.SE_KERNEL_OBJECT, windows.OWNER_SECURITY_INFORMATION)
-	if err != nil {
-		return fmt.Errorf("read the owner of a pipe: %w", err)
-	}
-	if owner, _, err := descriptor.Owner(); err != nil || owner == nil || !owner.Equals(user.User.Sid) {
-		return errors.New("its pipe belongs to another user")
-	}
-	return nil
+	return winio.DialPipeContext(ctx, pipeName(socket))
 }

@@ -60,10 +60,7 @@ func (f *File) errorAt(n *yaml.Node, format string, args ...any) *errs.Error {
 func Find(dir string) (string, error) {
 	for {
 		path := filepath.Join(dir, FileName)
-		if info, err := os.Lstat(path); err == nil {
-			if !isTrustedOwner(path, info) { // as in /tmp
-				return "", render.Usagef("%s belongs to another user", path).WithHint("use it with --project %s, or ignore it with --no-project", path)
-			}
+		if _, err := os.Lstat(path); err == nil {
 			return path, nil
 		}
 		if _, err := os.Lstat(filepath.Join(dir, ".git")); err == nil || dir == filepath.Dir(dir) {

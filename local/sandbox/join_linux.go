@@ -36,7 +36,7 @@ func (s *Sandbox) serveJoins(ctx context.Context) {
 		}
 		s.wg.Go(func() {
 			if err := s.serveCommand(ctx, wrapControl(conn)); err != nil {
-				s.cfg.Warn(err)
+				s.cfg.Network.Warn(err)
 			}
 		})
 	}

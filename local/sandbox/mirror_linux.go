@@ -149,13 +149,13 @@ func (m *mirror) reconcile(from, to *side, listeners map[endpoint]bool) {
 		}
 		// Without IPv6, the host has no ::1.
 		if errno, ok := errors.AsType[syscall.Errno](err); ok && !tried && from == m.host && errno != unix.EADDRNOTAVAIL {
-			m.cfg.Warn(fmt.Errorf("other local programs cannot reach the command's port %d/%s on localhost: %w", e.addr.Port(), e.network, errno))
+			m.cfg.Network.Warn(fmt.Errorf("other local programs cannot reach the command's port %d/%s on localhost: %w", e.addr.Port(), e.network, errno))
 		}
 	}
 }
 
 func (m *mirror) startProxy(from, to *side, e endpoint) (io.Closer, error) {
-	conns, config := m.cfg.Conns, net.ListenConfig{Control: from.socket.replace}
+	conns, config := m.cfg.Network.Conns, net.ListenConfig{Control: from.socket.replace}
 	config.SetMultipathTCP(false)
 	dial := func(ctx context.Context) (net.Conn, error) { return to.socket.dial(ctx, e) }
 	if e.network == "udp" {

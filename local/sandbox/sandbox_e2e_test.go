@@ -60,15 +60,15 @@ func start(t *testing.T, cfg Config) *fixture {
 	if err := Check(); err != nil {
 		t.Skipf("cannot create a sandbox: %v", err)
 	}
-	cfg.Warn = func(err error) { t.Log("warning:", err) }
-	cfg.Conns, cfg.Resolve = conngroup.New(cfg.Warn), resolveFake
-	cfg.Dial = func(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	cfg.Network.Warn = func(err error) { t.Log("warning:", err) }
+	cfg.Network.Conns, cfg.Network.Resolve = conngroup.New(cfg.Network.Warn), resolveFake
+	cfg.Network.Dial = func(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, fmt.Sprint("127.0.0.1:", to.Port()))
 	}
 	s := must(New(cfg))
 	t.Cleanup(func() {
 		s.Close()
-		cfg.Conns.Close()
+		cfg.Network.Conns.Close()
 	})
 	return join(t, s)
 }
@@ -400,8 +400,8 @@ func TestDrainDeliversDataAfterExit(t *testing.T) {
 		f.expect(fmt.Sprintf("head -c %d /dev/zero >/dev/tcp/%s/%d", size, host, port), "")
 		f.exit()
 		close(exited)
-		err := f.cfg.Conns.Drain(t.Context())
-		f.cfg.Conns.Close()
+		err := f.cfg.Network.Conns.Drain(t.Context())
+		f.cfg.Network.Conns.Close()
 		if n := <-received; err != nil || n != size {
 			t.Errorf("%s: received %d of %d bytes; Drain() = %v", host, n, size, err)
 		}

@@ -86,14 +86,16 @@ func New(cfg Config) (_ *Sandbox, err error) {
 		return nil, err
 	}
 	for _, text := range result.Warnings {
-		cfg.Warn(errors.New(text))
+		cfg.Network.Warn(errors.New(text))
 	}
 	s.cfg.Addresses, s.mirror = result.Addresses, newMirror(cfg, s.holder.socket)
 	link, err := fdbased.New(&fdbased.Options{FDs: []int{s.holder.tun}, MTU: netstack.MTU, RXChecksumOffload: true, ProcessorsPerChannel: 1})
 	if err != nil {
 		return nil, err
 	}
-	s.stack, err = netstack.New(link, netstack.Config{Dial: s.dialOut, Resolve: cfg.Resolve, Conns: cfg.Conns, Warn: cfg.Warn})
+	stackConfig := cfg.Network
+	stackConfig.Dial = s.dialOut
+	s.stack, err = netstack.New(link, stackConfig)
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +106,7 @@ func New(cfg Config) (_ *Sandbox, err error) {
 	_ = s.mirror.update() // run reports an error that lasts
 	s.wg.Go(func() {
 		if err := s.mirror.run(ctx); err != nil {
-			cfg.Warn(fmt.Errorf("localhost is not shared with the command: %w", err))
+			cfg.Network.Warn(fmt.Errorf("localhost is not shared with the command: %w", err))
 		}
 	})
 	s.wg.Go(func() { s.serveJoins(ctx) })
@@ -177,7 +179,7 @@ func (s *Sandbox) dialOut(ctx context.Context, network string, to netip.AddrPort
 	if slices.Contains(s.cfg.Addresses, to.Addr()) && s.mirror.update() == nil && s.mirror.accepts(e) {
 		return socketFunc(s.holder.socket).dialSelf(ctx, e)
 	}
-	return s.cfg.Dial(ctx, network, to)
+	return s.cfg.Network.Dial(ctx, network, to)
 }
 
 // Dial connects to a command over "tcp" or "udp". If none listens on the loopback address

@@ -5,6 +5,7 @@ import (
 	"net"
 	"runtime"
 
+	"trivet/local/netstack"
 	"trivet/local/proctree"
 	"trivet/local/proxyserver"
 	"trivet/local/sandbox"
@@ -50,7 +51,7 @@ func checkNamespace(ctx context.Context, _ Config, pod *standIn) error {
 		}
 		return err
 	}
-	s, err := sandbox.New(sandbox.Config{Dial: pod.router.Dial, Resolve: pod.router.Resolve, Conns: pod.conns, Warn: pod.warn})
+	s, err := sandbox.New(sandbox.Config{Network: netstack.Config{Dial: pod.router.Dial, Resolve: pod.router.Resolve, Conns: pod.conns, Warn: pod.warn}})
 	if err != nil {
 		return err
 	}

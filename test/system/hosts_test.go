@@ -26,15 +26,6 @@ import (
 // laptopHosts has a byte order mark, CRLF and no last line end.
 const laptopHosts = "\ufeff# mine\r\n127.0.0.1 localhost\r\n10.9.9.9 printer"
 
-// emptyInternet is a name server in Python that says of every name that it does not exist.
-const emptyInternet = `import socket
-s = socket.socket(type=socket.SOCK_DGRAM)
-s.bind(("127.0.0.1", 53))
-print("listening")
-while True:
-    query, client = s.recvfrom(512)
-    s.sendto(query[:2] + b"\x81\x83" + query[4:], client)`
-
 // A laptop has its own network, /etc and /run, no TUN device, and a user who may use sudo. As in a
 // container, its hosts file is a mount.
 type laptop struct {
@@ -175,8 +166,6 @@ func TestHosts(t *testing.T) {
 	node := c.AddNode(t, "node-2", describe(workloads...))
 	wait.Until(t, "the workloads are listed", func() bool { return strings.Contains(c.MustRun(t, "workload", "list").Out, "data") })
 	l := newLaptop(t, c)
-	l.expect(t, "trivet run -w web -- curl -fsS db.data.svc/name web.default:8080/name db.data/name", "dbweb", "do not exist on the Internet: db.data, web.data", "resolve host: db.data")
-	l.start(t, asRoot, "python3 -uc '"+emptyInternet+"'").await(t, "listening")
 	const fetch = "curl -fsS web:8080/name db.data/name"
 	run := func(name string, f func(t *testing.T)) {
 		t.Run(name, f)
@@ -265,7 +254,6 @@ func TestHosts(t *testing.T) {
 		user := slices.Concat(inContainer, asUser)
 		first := l.connect(t, user, "-w web")
 		first.await(t, "--cap-add NET_ADMIN")
-		l.expect(t, "getent hosts web >address && echo saved", "saved")
 		second := l.connect(t, user, "-w web")
 		l.expect(t, fetch, "webdb")
 		_ = first.Stop()
@@ -274,14 +262,6 @@ func TestHosts(t *testing.T) {
 			t.Errorf("the second session took the first for a local server:\n%s", second.Stderr())
 		}
 		_ = second.Stop()
-		impostor := l.start(t, asRoot, `python3 -um http.server -b $(cut -d" " -f1 address) 8080`)
-		impostor.await(t, "Serving")
-		third := l.connect(t, user, "-w web")
-		third.await(t, `could pose as them.*: web.default.svc\n`)
-		l.expect(t, "getent hosts web || curl -fsS db.data/name", "db")
-		_ = impostor.Kill()
-		l.await(t, fetch, "webdb")
-		_ = third.Stop()
 		l.start(t, asUser, "python3 -m http.server 8081")
 		l.await(t, "curl -fsS localhost:8081/hosts", "printer")
 		if err := l.check(user, "trivet run -w web --also-proxy web:8081 -- true", "gets the connections for: web.default.svc:8081"); err != nil {
@@ -305,11 +285,6 @@ func TestHosts(t *testing.T) {
 		l.expect(t, "cp trivet other; SUDO_ASKPASS=/bin/false ./other run -w web -- touch started || ls started",
 			"sudo has failed", "seccomp=unconfined", "--docker", "--network proxy", "ls: cannot access")
 		l.expect(t, "echo 'also-proxy: github.com:80' >project.yaml; trivet run -w web --project project.yaml -- true", "need your trust")
-		const inDev = "echo 'namespace: dev' >project.yaml; trivet run -w web --project project.yaml "
-		l.expect(t, inDev+"-- true", "need your trust", `namespace: "dev"`)
-		l.expect(t, inDev+"-n default -- echo ran", "ran\n")
-		l.expect(t, inDev+"--network proxy -- true 2>&1 | grep -c 'your trust'", "0\n")
-		l.expect(t, "trivet project trust project.yaml; "+inDev+"-- true 2>&1 | grep -c 'your trust'", "is trusted", "\n0\n")
 		l.expect(t, "PATH=/none ./trivet connect --hosts", "sudo is not installed", "omit --hosts")
 	})
 	run("grant", func(t *testing.T) {

@@ -133,7 +133,7 @@ func (l laptop) awaitBody(t *testing.T, developer, want string) {
 // testUnits runs the tests of the code that has an implementation for Windows.
 func (l laptop) testUnits(t *testing.T) {
 	for pkg, name := range map[string]string{
-		"internal/sys/fsutil": "TestWriteFileWaitsForReader", "internal/sys/socktable": "TestListeners", "local/localapi": "TestForeignPipe",
+		"internal/sys/fsutil": "TestWriteFileWaitsForReader", "internal/sys/socktable": "TestListeners",
 	} {
 		winetest.Build(t, "test", "-c", "-vet=off", "-o", l.Path("unit.exe"), "trivet/"+pkg)
 		wantText(t, pkg, l.MustRun(t, "unit", "-test.v", "-test.run", name), "--- PASS: "+name)
@@ -235,7 +235,7 @@ func (l laptop) testHosts(t *testing.T) {
 
 func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
 	volume := t.TempDir()
-	for _, name := range []string{"config", "Key", "key", "nul", "a:b", "dot.", `..\up`, "desktop.ini"} {
+	for _, name := range []string{"config", "Key", "key", "nul", "a:b", "dot.", `..\up`} {
 		must(t, os.WriteFile(filepath.Join(volume, name), []byte(name), 0o644))
 	}
 	must(t, os.Symlink("config", filepath.Join(volume, "link")))
@@ -260,7 +260,7 @@ func (l laptop) testEnvironmentAndVolumes(t *testing.T) {
 	if want := "[Key=Key config=config link=config]"; fmt.Sprint(got) != want {
 		t.Errorf("copies = %v, want %s", got, want)
 	}
-	wantText(t, "the warnings", fmt.Sprint(i.Events("warning", 0)), "case: x_color", "/key", "/nul", "/a:b", "/dot.", `/..\up`, "/desktop.ini")
+	wantText(t, "the warnings", fmt.Sprint(i.Events("warning", 0)), "case: x_color", "/key", "/nul", "/a:b", "/dot.", `/..\up`)
 	must(t, os.WriteFile(filepath.Join(volume, "config"), []byte("changed"), 0o644))
 	wait.For(t, timeout, "the copy follows the pod", func() error {
 		if got := l.ReadFile(t, copies+"/config"); got != "changed" {
@@ -322,8 +322,6 @@ func (l laptop) testProjectFile(t *testing.T) {
 	if got := l.MustRun(t, "trivet", "run", "--", "app", "get", "http://web:8080"); got != harness.App {
 		t.Errorf("body = %q, want %q", got, harness.App)
 	}
-	must(t, os.Chown(l.Path("trivet.yaml"), 65534, 65534))
-	wantText(t, "the error", l.Run(t, "trivet", "run", "--", "app", "env").Err, `belongs to another user`, `--project C:\work\trivet.yaml`)
 }
 
 // testSavedFiles checks the files that an operator keeps, some of them as PowerShell would save them.

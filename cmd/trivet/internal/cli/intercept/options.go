@@ -42,8 +42,6 @@ type Options struct {
 	quiet, verbose    bool
 	project           string
 	noProject, detach bool
-	// hostsErr is set if the project file needs trust that only the hosts mode requires.
-	hostsErr error
 }
 
 // A target holds the flags that can differ between the intercepts of one command.
@@ -79,7 +77,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f.BoolVar(&o.noProject, "no-project", false, "Ignore trivet.yaml")
 	cmd.MarkFlagsMutuallyExclusive("project", "no-project")
 	project.MarkCommandLineOnly(f, "detach", "project", "no-project")
-	project.MarkSensitive(f, "attach", "allow-env", "volume")
+	project.MarkSensitive(f, "attach", "env", "allow-env", "volume")
 	project.MarkPath(f, "env-file", "mount")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(client.ExistingModeNames()...))

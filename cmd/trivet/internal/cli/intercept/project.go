@@ -48,7 +48,7 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 	if err := checkKeys(file, cmd.Root()); err != nil {
 		return nil, "", err
 	}
-	if err := checkTrust(a, file, cmd.Root(), false); err != nil {
+	if err := checkTrust(a, file, cmd.Root()); err != nil {
 		return nil, "", err
 	}
 	l := &projectLoader{file: file, flags: cmd.Flags()}
@@ -71,9 +71,6 @@ func (o *Options) loadTargets(a *cli.App, cmd *cobra.Command, job Job) (targets 
 			return nil, "", err
 		}
 		targets = append(targets, t)
-	}
-	if !l.flags.Changed("namespace") {
-		o.hostsErr = checkTrust(a, file, cmd.Root(), true)
 	}
 	a.Flags.Namespace = cmp.Or(a.Flags.Namespace, commonNamespace(targets))
 	return targets, l.formatNotice(), nil

@@ -178,7 +178,7 @@ func TestProjectTrust(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want(file, 2, "\n  allow-env: \"PERL5OPT\"\n  env: \"RUBYOPT=-rx\"\n  metadata: \"a=${API_TOKEN}\"\n")
+	want(file, 2, "\n  allow-env: \"PERL5OPT\"\n  env: \"ENV=staging\"\n  env: \"RUBYOPT=-rx\"\n  metadata: \"a=${API_TOKEN}\"\n")
 	want(file, 2, "run: trivet project trust "+file+"\n")
 	run("trust")
 	want(file, 0, "-w staging -rx\n")

@@ -49,8 +49,6 @@ type Job struct {
 	PortOptional bool
 	// Validate checks further flags after the project file has been applied.
 	Validate func() error
-	// UsesHosts reports, after Validate, whether the job puts names into the hosts file.
-	UsesHosts func() bool
 	// Elevate asks for the privileges that the job needs in a namespace, before anything is
 	// intercepted. If background is not nil, that process will run the job instead, without a
 	// terminal. release is called when the job has ended or background is ready.
@@ -157,9 +155,6 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 	specs[0].Container = o.Pod.Container() // the pod's flags concern the first workload
 	if err := o.validate(job); err != nil {
 		return err
-	}
-	if o.hostsErr != nil && job.UsesHosts != nil && job.UsesHosts() {
-		return o.hostsErr
 	}
 	var settings string
 	if job.Launch != nil {

@@ -15,8 +15,6 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/hostsfile"
-	"trivet/local/podlocal"
 	"trivet/local/project"
 )
 
@@ -28,22 +26,20 @@ func mayHavePort(destination string) bool {
 	return strings.Contains(destination, ":") && !isSubnet
 }
 
-// listSensitive returns the settings of file that need the user's trust. In the hosts mode, the
-// namespace "dev" would let the cluster claim go.dev.
-func listSensitive(file *project.File, root *cobra.Command, usesHosts bool) []string {
+// listSensitive returns the settings of file that need the user's trust.
+func listSensitive(file *project.File, root *cobra.Command) []string {
 	return file.ListSensitive(projectFlags(root), func(flag, value string) bool {
-		name, text, _ := strings.Cut(value, "=")
-		takesName := (flag == "also-proxy" && mayHavePort(value)) || (flag == "namespace" && usesHosts && hostsfile.IsTopLevelDomain(value))
-		return takesName || (flag == "address" && !isLoopback(value)) || (flag == "env" && !podlocal.IsSafe(name, text))
+		takesName := flag == "also-proxy" && mayHavePort(value)
+		return takesName || (flag == "address" && !isLoopback(value))
 	})
 }
 
 // checkTrust refuses a file with sensitive settings that the user has not accepted.
-func checkTrust(a *cli.App, file *project.File, root *cobra.Command, usesHosts bool) error {
-	if len(listSensitive(file, root, usesHosts)) == 0 {
+func checkTrust(a *cli.App, file *project.File, root *cobra.Command) error {
+	sensitive := listSensitive(file, root)
+	if len(sensitive) == 0 {
 		return nil
 	}
-	sensitive := listSensitive(file, root, true) // trust is given for all modes
 	problem := "has settings that need your trust"
 	if dir, err := a.StateDir(); err == nil { // without one, nothing is trusted
 		switch trust := project.TrustOf(dir, file.Path); {
@@ -125,7 +121,7 @@ func grantTrust(a *cli.App, root *cobra.Command, args []string) error {
 	if err := checkKeys(file, root); err != nil {
 		return err
 	}
-	v := trustView{Path: path, Trusted: listSensitive(file, root, true)}
+	v := trustView{Path: path, Trusted: listSensitive(file, root)}
 	if len(v.Trusted) == 0 {
 		return printTrust(a, v, "has no settings that need your trust")
 	}

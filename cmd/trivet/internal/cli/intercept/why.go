@@ -82,7 +82,7 @@ func (o *whyOptions) applyProject(a *cli.App, cmd *cobra.Command) error {
 	if err := checkKeys(file, cmd.Root()); err != nil {
 		return err
 	}
-	if err := checkTrust(a, file, cmd.Root(), false); err != nil {
+	if err := checkTrust(a, file, cmd.Root()); err != nil {
 		return err
 	}
 	entries, err := selectEntries(file, "", "")

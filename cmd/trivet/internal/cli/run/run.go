@@ -92,7 +92,7 @@ your program costs nothing.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			defer r.checking.Wait()
 			return r.runJob(cmd, intercept.Job{
-				Command: args, PortOptional: true, Validate: r.validate, UsesHosts: r.usesHosts,
+				Command: args, PortOptional: true, Validate: r.validate,
 				Elevate: r.elevate, Dial: r.dialCommand, Launch: r.launch,
 			})
 		},
@@ -181,13 +181,14 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 
 	setup.Env = local.Environment()
 	router.AddEnvironment(setup.Env.Defaults)
+	stack := netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn}
 	if r.docker.enabled {
-		err = r.attachSidecar(ctx, rt, &setup, pod, local, netstack.Config{Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn})
+		err = r.attachSidecar(ctx, rt, &setup, pod, local, stack)
 		return setup, err
 	}
 	if r.usesSandbox() {
 		err = r.attachSandbox(rt, &setup, sandbox.Config{
-			Dial: router.Dial, Resolve: router.Resolve, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
+			Network: stack, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
 			Binds: render.Map(local.Binds(), func(b podlocal.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
 	} else if r.network == networkProxy {
