@@ -42,7 +42,7 @@ release: ## Build the archives, packages, images and chart for HEAD in dist/
 
 gen: ## Regenerate protobuf code, eBPF objects, the sidecar's helper and docs/reference
 	bash proto/gen.sh
-	for s in $$(find node -path '*/bpf/build.sh') local/sidecar/helper/build.sh; do bash "$$s" || exit; done
+	for s in $$(find node -path '*/bpf/build.sh') local/network/sidecar/helper/build.sh; do bash "$$s" || exit; done
 	go test -tags e2e ./modules -run TestObjectsMatchSources -rebuild
 	$(MAKE) reference
 

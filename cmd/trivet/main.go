@@ -5,8 +5,8 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cmdtree"
-	"trivet/local/hostshelper"
-	"trivet/local/sandbox"
+	"trivet/local/network/hostsfile"
+	"trivet/local/network/sandbox"
 	"trivet/local/selfcheck"
 )
 
@@ -15,6 +15,6 @@ var commands = cmdtree.Commands
 func main() {
 	sandbox.RunHelper()
 	selfcheck.RunProbe()
-	hostshelper.Run()
+	hostsfile.RunHelper()
 	os.Exit(cli.Main(commands...))
 }

@@ -11,8 +11,8 @@ import (
 	"trivet/client"
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/local/catch"
-	"trivet/local/inspector"
+	"trivet/local/requests/catch"
+	"trivet/local/requests/inspector"
 )
 
 const (

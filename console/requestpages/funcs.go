@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"trivet/local/inspector"
+	"trivet/local/requests/inspector"
 )
 
 // maxTokens is the number of JSON tokens that are colored. Each is an element to merge.

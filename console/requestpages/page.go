@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"trivet/console"
-	"trivet/local/inspector"
+	"trivet/local/requests/inspector"
 )
 
 // page is the data of requests.html.

@@ -11,8 +11,8 @@ import (
 
 	"trivet/console"
 	"trivet/internal/render"
-	"trivet/local/catch"
-	"trivet/local/inspector"
+	"trivet/local/requests/catch"
+	"trivet/local/requests/inspector"
 )
 
 //go:embed *.html *.css *.js

@@ -8,15 +8,13 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"trivet/client/rows/query"
 	"trivet/internal/sys/socktable"
-	"trivet/local/localapi"
-	"trivet/local/mirror"
-	"trivet/local/proctree"
+	"trivet/local/session/localapi"
+	"trivet/local/session/proctree"
 )
 
 // exitTimeout is the time that the descendants of a stopped command have to disappear.
@@ -35,12 +33,6 @@ var features = []check{
 		claim:  "commands reach a running session",
 		effect: "trivet exec, stop and requests cannot reach a session",
 		hint:   "set TRIVET_CONFIG to a file in a writable directory on a local disk",
-	},
-	{
-		name: "volumes", run: checkVolumes,
-		claim:  "copies of volumes can be made and removed",
-		effect: "volumes cannot be copied to " + os.TempDir(),
-		hint:   "pass --mount DIR, or set TMPDIR (on Windows, TMP) to a writable directory on a local disk",
 	},
 	{
 		name: "ports", run: checkPorts,
@@ -110,31 +102,4 @@ func checkSocket(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("home directory: %w", fs.ErrNotExist)
 	}
 	return localapi.Check(ctx, cfg.StateDir)
-}
-
-func checkVolumes(context.Context, Config) (err error) {
-	const volume, file, content = "/etc/app", "/etc/app/config", "content"
-	dir, err := mirror.OpenTemp()
-	if err != nil {
-		return err
-	}
-	defer func() {
-		_, closeErr := dir.Close()
-		err = errors.Join(err, closeErr)
-	}()
-	var files mirror.Snapshot
-	files.Add(volume, fs.ModeDir|0o755, nil)
-	files.Add(file, 0o644, []byte(content))
-	omitted, err := dir.Seed(&files, mirror.Volume{Path: volume, MaxBytes: 1 << 10, MaxEntries: 1})
-	if err != nil {
-		return err
-	}
-	for cause := range omitted {
-		return errors.New(cause)
-	}
-	data, err := os.ReadFile(filepath.Join(dir.Path(), file))
-	if err == nil && string(data) != content {
-		return errors.New("a copy differs from its source")
-	}
-	return err
 }

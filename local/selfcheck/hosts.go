@@ -14,10 +14,9 @@ import (
 
 	"trivet/client"
 	"trivet/internal/errs"
-	"trivet/local/hosts"
-	"trivet/local/hostsfile"
-	"trivet/local/hostshelper"
-	"trivet/local/proctree"
+	"trivet/local/network/hosts"
+	"trivet/local/network/hostsfile"
+	"trivet/local/session/proctree"
 )
 
 // hostsCheck is the only check that needs the user's permission.
@@ -30,7 +29,7 @@ var hostsPolicy = hostsfile.Policy{Namespace: serviceName}
 func (cfg *Config) startHelper(ctx context.Context) {
 	cfg.helperErr = absentError{errs.Errorf(codes.FailedPrecondition, "it was not tried, because that needs an administrator").WithHint("run trivet doctor --hosts")}
 	if cfg.EditHosts {
-		cfg.helper, cfg.helperErr = hostshelper.Start(ctx, hostsPolicy, cfg.Stderr)
+		cfg.helper, cfg.helperErr = hostsfile.StartHelper(ctx, hostsPolicy, cfg.Stderr)
 	}
 }
 

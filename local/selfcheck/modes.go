@@ -5,11 +5,11 @@ import (
 	"net"
 	"runtime"
 
-	"trivet/local/netstack"
-	"trivet/local/proctree"
-	"trivet/local/proxyserver"
-	"trivet/local/sandbox"
-	"trivet/local/sidecar"
+	"trivet/local/network"
+	"trivet/local/network/netstack"
+	"trivet/local/network/sandbox"
+	"trivet/local/network/sidecar"
+	"trivet/local/session/proctree"
 )
 
 // modes lists the ways in which a command can get a pod's network. Each check connects its
@@ -75,6 +75,6 @@ func checkProxy(ctx context.Context, _ Config, pod *standIn) error {
 	if err != nil {
 		return err
 	}
-	defer proxyserver.Start(ln, pod.conns, pod.router.DialName)()
+	defer network.StartProxy(ln, pod.conns, pod.router.DialName)()
 	return pod.fetch(ctx, proctree.Options{}, probeFetch, serviceURL, "http://"+ln.Addr().String())
 }

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"trivet/local/proctree"
+	"trivet/local/session/proctree"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"trivet/internal/errs"
-	"trivet/local/hostshelper"
+	"trivet/local/network/hostsfile"
 )
 
 // timeout limits the checks, which run concurrently.
@@ -53,7 +53,7 @@ type Config struct {
 	EditHosts bool
 	Stderr    io.Writer
 
-	helper    *hostshelper.Helper
+	helper    *hostsfile.Helper
 	helperErr error
 }
 

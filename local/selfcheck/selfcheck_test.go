@@ -12,8 +12,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"trivet/local/proctree"
-	"trivet/local/sandbox"
+	"trivet/local/network/sandbox"
+	"trivet/local/session/proctree"
 	"trivet/test/kit/errtest"
 )
 

@@ -15,9 +15,8 @@ import (
 	"trivet/client"
 	"trivet/internal/dnsutil"
 	"trivet/internal/sys/sockerr"
-	"trivet/local/conngroup"
-	"trivet/local/outbound"
-	"trivet/local/proctree"
+	"trivet/local/network"
+	"trivet/local/session/proctree"
 )
 
 // The Service that a [standIn] can reach.
@@ -29,11 +28,11 @@ const (
 // serviceAddress is reserved for documentation by RFC 5737.
 var serviceAddress = netip.MustParseAddrPort("203.0.113.80:80")
 
-// A standIn is an [outbound.Pod] in a cluster whose one Service is an HTTP server in this process.
+// A standIn is an [network.Pod] in a cluster whose one Service is an HTTP server in this process.
 type standIn struct {
 	// router and conns are what a network mode needs.
-	router *outbound.Router
-	conns  *conngroup.Group
+	router *network.Router
+	conns  *network.Group
 	// answer is the body of each response. It is random, so no other server passes for this one.
 	answer  string
 	backend string
@@ -50,7 +49,7 @@ func withStandIn(run func(context.Context, Config, *standIn) error) func(context
 			return err
 		}
 		p := &standIn{answer: rand.Text(), backend: ln.Addr().String()}
-		p.router, p.conns = outbound.NewRouter(func() outbound.Pod { return p }, outbound.Rules{}, p.warn), conngroup.New(p.warn)
+		p.router, p.conns = network.NewRouter(func() network.Pod { return p }, network.Rules{}, p.warn), network.NewGroup(p.warn)
 		server := &http.Server{ReadHeaderTimeout: timeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, p.answer) // the probe reports a failure
 		})}

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"trivet/internal/errs"
-	"trivet/local/localapi"
-	"trivet/local/sidecar"
+	"trivet/local/network/sidecar"
+	"trivet/local/session/localapi"
 )
 
 // maxWarnings is the number of warnings that are kept for commands that have not read

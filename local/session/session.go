@@ -8,10 +8,9 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/retry"
-	"trivet/local/dockercmd"
-	"trivet/local/localapi"
-	"trivet/local/podlocal"
-	"trivet/local/sidecar"
+	"trivet/local/files"
+	"trivet/local/network/sidecar"
+	"trivet/local/session/localapi"
 )
 
 const (
@@ -37,11 +36,11 @@ type Info struct {
 
 // A Setup is what a command needs to run as if it were in the pod.
 type Setup struct {
-	Env podlocal.Environment
+	Env files.Environment
 	// Sandbox is the directory of the session's sandbox, or empty if it has none.
 	Sandbox string
 	// Containers is set if the session is for containers, and for nothing else.
-	Containers *dockercmd.Session
+	Containers *sidecar.Session
 }
 
 // A Session is one that another process holds.

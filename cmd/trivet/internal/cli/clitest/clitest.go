@@ -21,7 +21,7 @@ import (
 
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
-	"trivet/local/proctree"
+	"trivet/local/session/proctree"
 	"trivet/test/kit/fakemanager"
 )
 

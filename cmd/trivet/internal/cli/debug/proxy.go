@@ -14,8 +14,8 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/local/localapi"
-	"trivet/local/proctree"
+	"trivet/local/session/localapi"
+	"trivet/local/session/proctree"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 )
 

@@ -15,7 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/outbound"
+	"trivet/local/network"
 )
 
 // kindLocal is the kind of the findings about this machine.
@@ -113,5 +113,5 @@ func dialAndDiagnose(ctx context.Context, c client.Context) []Finding {
 		return []Finding{describeError(c.Name, "address", err)}
 	}
 	defer servers.Close()
-	return append(Diagnose(ctx, loggedIn, servers), checkOverlaps(outbound.LocalSubnets(), fetchServiceSubnets(ctx, servers))...)
+	return append(Diagnose(ctx, loggedIn, servers), checkOverlaps(network.LocalSubnets(), fetchServiceSubnets(ctx, servers))...)
 }

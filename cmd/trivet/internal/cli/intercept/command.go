@@ -18,10 +18,10 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/dockercmd"
-	"trivet/local/proctree"
-	"trivet/local/sandbox"
+	"trivet/local/network/sandbox"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
+	"trivet/local/session/proctree"
 )
 
 // defaultGrace is the default of a pod's terminationGracePeriodSeconds.
@@ -32,7 +32,7 @@ type Command struct {
 	// Args starts with the program. It is empty if there is no command.
 	Args []string
 	// Container is the parsed form of Args in a session for containers.
-	Container *dockercmd.Command
+	Container *sidecar.Command
 	grace     time.Duration
 }
 

@@ -15,7 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
 	"trivet/internal/retry"
-	"trivet/local/localapi"
+	"trivet/local/session/localapi"
 )
 
 const (

@@ -13,11 +13,11 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/http/appapi"
-	"trivet/local/netstack"
-	"trivet/local/proctree"
+	"trivet/local/network/netstack"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
-	"trivet/local/sessionlock"
-	"trivet/local/sidecar"
+	"trivet/local/session/proctree"
+	"trivet/local/session/sessionlock"
 )
 
 // joinTimeout limits reading a Compose project and asking the session for its ports.

@@ -14,8 +14,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/detach"
-	"trivet/local/dockercmd"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
 )
 
@@ -85,7 +84,7 @@ failed, removed, started or exited.`,
 			}
 			// Such a container can be intended: it receives the traffic on a published port.
 			warn := func(err error) { PrintWarning(a, err) }
-			if err := dockercmd.CheckNative(command, []string{"trivet", "run", "FLAGS"}, warn); err != nil {
+			if err := sidecar.CheckNative(command, []string{"trivet", "run", "FLAGS"}, warn); err != nil {
 				warn(err)
 			}
 			return o.Run(a, cmd, Job{Command: command})
@@ -109,7 +108,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 	stateDir, _ := a.StateDir() // without one, the log is a temporary file
 	// An IDE repeats its task before every launch.
 	if s := findSession(ctx, a, stateDir, settings); s != nil {
-		return render.Object(a.Printer(), &detach.Process{Name: specs[0].Name, Pid: s.Pid, Log: s.Log}, func(w io.Writer) error {
+		return render.Object(a.Printer(), &session.Detached{Name: specs[0].Name, Pid: s.Pid, Log: s.Log}, func(w io.Writer) error {
 			if !quiet {
 				fmt.Fprintf(w, "this session is already running (pid %d); %s\n", s.Pid, sessionUsage)
 			}
@@ -121,7 +120,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		return arg == "--detach" || strings.HasPrefix(arg, "--detach=")
 	})
 	args = append(args, "--output", "jsonl", "--timeout", cmp.Or(a.Flags.Timeout, activeTimeout).String())
-	child, err := detach.Command(args)
+	child, err := session.DetachedCommand(args)
 	if err != nil {
 		return err
 	}
@@ -133,7 +132,7 @@ func runDetached(ctx context.Context, a *cli.App, job Job, specs []client.Interc
 		}
 		defer release()
 	}
-	p, err := detach.Start(ctx, stateDir, specs[0].Name, child)
+	p, err := session.StartDetached(ctx, stateDir, specs[0].Name, child)
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli/clitest"
 	"trivet/internal/errs"
-	"trivet/local/detach"
+	"trivet/local/session"
 	carrierv1 "trivet/proto/trivet/carrier/v1"
 	sessionv1 "trivet/proto/trivet/session/v1"
 	"trivet/test/kit/fakemanager"
@@ -318,7 +318,7 @@ func TestDetach(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	var v detach.Process
+	var v session.Detached
 	if err := json.Unmarshal(out, &v); err != nil || v.ID != "session-1:api" || v.Pid == 0 {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -18,18 +18,18 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/detach"
+	"trivet/local/session"
 )
 
 // Events that the CLI adds to those of the session.
 const (
-	eventProject client.EventKind = "project"           // a project file was read
-	eventReady   client.EventKind = detach.ReadyEvent   // all intercepts are active and all files are written
-	eventCreated client.EventKind = "created"           // the manager accepted the intercept
-	eventSummary client.EventKind = detach.SummaryEvent // one line about what has started
-	eventNote    client.EventKind = "note"              // a detail that needs no action
-	eventStarted client.EventKind = "started"           // the user's command started
-	eventExited  client.EventKind = "exited"            // the user's command exited
+	eventProject client.EventKind = "project"            // a project file was read
+	eventReady   client.EventKind = session.ReadyEvent   // all intercepts are active and all files are written
+	eventCreated client.EventKind = "created"            // the manager accepted the intercept
+	eventSummary client.EventKind = session.SummaryEvent // one line about what has started
+	eventNote    client.EventKind = "note"               // a detail that needs no action
+	eventStarted client.EventKind = "started"            // the user's command started
+	eventExited  client.EventKind = "exited"             // the user's command exited
 )
 
 // cleanupTimeout limits the time spent closing the session on exit.

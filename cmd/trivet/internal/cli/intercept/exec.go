@@ -15,9 +15,8 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/detach"
-	"trivet/local/project"
 	"trivet/local/session"
+	"trivet/local/session/project"
 )
 
 const (
@@ -103,7 +102,7 @@ func (rt *Runtime) openToCommands(specs []client.InterceptSpec, settings string)
 	rt.server = session.NewServer()
 	rt.info = session.Info{
 		Workloads: render.Map(specs, func(s client.InterceptSpec) string { return WorkloadName(s.Workload) }),
-		Settings:  settings, Log: detach.OwnLog(),
+		Settings:  settings, Log: session.OwnLog(),
 	}
 	rt.report.observe = func(e client.Event) {
 		if e.Kind == client.EventWarning || e.Kind == client.EventRefused || countsMissed(e) {

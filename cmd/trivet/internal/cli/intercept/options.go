@@ -14,8 +14,8 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/local/podlocal"
-	"trivet/local/project"
+	"trivet/local/files"
+	"trivet/local/session/project"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 // Options holds the flags that "intercept create" and "run" share.
 type Options struct {
 	// Pod holds the flags for the workload's environment and files.
-	Pod podlocal.Options
+	Pod files.Options
 
 	target            target
 	command           Command

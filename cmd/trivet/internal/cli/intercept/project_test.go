@@ -14,7 +14,7 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cli/clitest"
-	"trivet/local/project"
+	"trivet/local/session/project"
 )
 
 // writeProject returns a directory with a project file, a subdirectory and a link out of it.

@@ -23,12 +23,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
-	"trivet/local/dockercmd"
-	"trivet/local/inspector"
-	"trivet/local/localapi"
-	"trivet/local/podlocal"
+	"trivet/local/files"
+	"trivet/local/network/sidecar"
+	"trivet/local/requests/inspector"
 	"trivet/local/session"
-	"trivet/local/sessionlock"
+	"trivet/local/session/localapi"
+	"trivet/local/session/sessionlock"
 )
 
 const (
@@ -44,7 +44,7 @@ type Job struct {
 	// Command is the user's command and its arguments.
 	Command []string
 	// Container is [Command.Container].
-	Container *dockercmd.Command
+	Container *sidecar.Command
 	// PortOptional allows running without an intercept.
 	PortOptional bool
 	// Validate checks further flags after the project file has been applied.
@@ -70,7 +70,7 @@ type Runtime struct {
 	Session    *client.Session
 	Intercepts []*client.Intercept
 	// Pod describes the first workload.
-	Pod podlocal.Config
+	Pod files.Config
 	// Origin is where the command's environment and network come from. [Job.Launch] sets it.
 	Origin Origin
 	// Summary has further lines for the description of what has started.
@@ -216,7 +216,7 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	}
 	rt.Defer(rt.Pool.Close)
 	first := specs[0]
-	rt.Pod = podlocal.Config{
+	rt.Pod = files.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
 		Route: rt.options.route, Command: first.Starting, Warn: rt.Warn, Note: rt.Note,
 	}
@@ -416,7 +416,7 @@ func (rt *Runtime) prepare(ctx context.Context, job Job) (session.Setup, error) 
 }
 
 func applyPodOptions(ctx context.Context, rt *Runtime) (session.Setup, error) {
-	local, err := podlocal.Start(ctx, rt.options.Pod, rt.Pod)
+	local, err := files.Start(ctx, rt.options.Pod, rt.Pod)
 	if err != nil {
 		return session.Setup{}, err
 	}

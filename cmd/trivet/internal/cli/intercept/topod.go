@@ -13,19 +13,18 @@ import (
 	"trivet/client"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/conngroup"
-	"trivet/local/podports"
+	"trivet/local/network"
 	"trivet/tunnel"
 )
 
 // parsePodPorts parses values of the form [LOCAL:]PORT[/PROTOCOL].
-func parsePodPorts(values []string) (ports []podports.Port, err error) {
+func parsePodPorts(values []string) (ports []network.PodPort, err error) {
 	for _, value := range values {
 		numbers, protocol, _ := strings.Cut(strings.ToLower(value), "/")
 		first, second, _ := strings.Cut(numbers, ":")
 		local, localErr := strconv.ParseUint(first, 10, 16)
 		remote, remoteErr := strconv.ParseUint(cmp.Or(second, first), 10, 16)
-		p := podports.Port{Network: cmp.Or(protocol, "tcp"), Local: uint16(local), Remote: uint16(remote)}
+		p := network.PodPort{Network: cmp.Or(protocol, "tcp"), Local: uint16(local), Remote: uint16(remote)}
 		if localErr != nil || remoteErr != nil || local == 0 || remote == 0 || (p.Network != "tcp" && p.Network != "udp") {
 			return nil, render.Usagef("invalid --to-pod %s", value).WithHint("use [LOCAL:]PORT[/UDP], such as 5432, 15432:5432 or 8125/UDP")
 		}
@@ -45,9 +44,9 @@ func (rt *Runtime) forwardPodPorts(ctx context.Context) error {
 		return err
 	}
 	rt.Defer(pod.Close)
-	warn := conngroup.Throttle(rt.Warn)
-	conns := conngroup.New(warn)
-	f := podports.New(pod, conns, warn)
+	warn := network.Throttle(rt.Warn)
+	conns := network.NewGroup(warn)
+	f := network.NewPortForwarder(pod, conns, warn)
 	rt.Defer(f.Close)
 	for _, p := range ports {
 		if err := f.Listen(p); err != nil {
@@ -62,7 +61,7 @@ func (rt *Runtime) forwardPodPorts(ctx context.Context) error {
 
 // DrainAtExit defers a wait until the node has the data that the command wrote to conns.
 // A signal ends the wait.
-func (rt *Runtime) DrainAtExit(conns *conngroup.Group, pod *client.Pod) {
+func (rt *Runtime) DrainAtExit(conns *network.Group, pod *client.Pod) {
 	rt.Defer(func() {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 		defer stop()

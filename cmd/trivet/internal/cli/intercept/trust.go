@@ -15,7 +15,7 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/project"
+	"trivet/local/session/project"
 )
 
 // mayHavePort reports whether a destination may be HOST:PORT, whose name is put into the hosts file.

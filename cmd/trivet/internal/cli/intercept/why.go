@@ -16,7 +16,7 @@ import (
 	"trivet/internal/http/http1"
 	"trivet/internal/http/httpfilter"
 	"trivet/internal/render"
-	"trivet/local/project"
+	"trivet/local/session/project"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 )
 

@@ -21,8 +21,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/catch"
-	"trivet/local/inspector"
+	"trivet/local/requests/catch"
+	"trivet/local/requests/inspector"
 )
 
 var errExpired = errors.New("the time to wait has passed")

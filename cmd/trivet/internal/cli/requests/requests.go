@@ -18,7 +18,7 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
-	"trivet/local/inspector"
+	"trivet/local/requests/inspector"
 )
 
 // pollInterval is the time between checks for the response to a replay.

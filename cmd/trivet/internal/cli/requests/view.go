@@ -14,7 +14,7 @@ import (
 	"trivet/client/capture"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/local/inspector"
+	"trivet/local/requests/inspector"
 )
 
 type summaryView struct {

@@ -20,10 +20,8 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/rpc/listing"
 	"trivet/internal/shell"
-	"trivet/local/conngroup"
-	"trivet/local/hosts"
-	"trivet/local/outbound"
-	"trivet/local/proxyserver"
+	"trivet/local/network"
+	"trivet/local/network/hosts"
 	operatorv1 "trivet/proto/trivet/operator/v1"
 	"trivet/proto/trivet/operator/v1/operatorsvc"
 )
@@ -112,7 +110,7 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	if err != nil {
 		return err
 	}
-	c.namespace, c.warn = current.Namespace, conngroup.Throttle(c.printWarning)
+	c.namespace, c.warn = current.Namespace, network.Throttle(c.printWarning)
 	dialCtx, cancel := c.app.Timeout(ctx)
 	defer cancel()
 	c.pool, err = c.app.Dial(dialCtx)
@@ -126,11 +124,11 @@ func (c *connector) run(ctx context.Context, ln net.Listener) error {
 	}
 	c.pod.Store(pod)
 	defer func() { c.pod.Load().Close() }()
-	conns := conngroup.New(c.warn)
+	conns := network.NewGroup(c.warn)
 	defer conns.Close()
-	router := outbound.NewRouter(func() outbound.Pod { return c.pod.Load() }, c.proxied.rules, c.warn)
+	router := network.NewRouter(func() network.Pod { return c.pod.Load() }, c.proxied.rules, c.warn)
 	if ln != nil {
-		defer proxyserver.Start(ln, conns, router.DialName)()
+		defer network.StartProxy(ln, conns, router.DialName)()
 		c.printProxy(ln, pod)
 	}
 	if !c.hosts {
@@ -154,7 +152,7 @@ func (c *connector) printProxy(ln net.Listener, pod *client.Pod) {
 	c.print(event{
 		Event: "listening", Address: ln.Addr().String(), Pod: pod.Name(),
 		Message: fmt.Sprintf("SOCKS5 and HTTP proxy listening on %s (from pod %s/%s)", ln.Addr(), c.namespace, pod.Name()),
-		Hint:    shell.Current().Export(proxyserver.Variables(ln.Addr())...),
+		Hint:    shell.Current().Export(network.ProxyVariables(ln.Addr())...),
 	})
 }
 

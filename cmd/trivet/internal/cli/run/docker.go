@@ -24,14 +24,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/sys/sockerr"
-	"trivet/local/detach"
-	"trivet/local/dockercmd"
-	"trivet/local/mirror"
-	"trivet/local/netstack"
-	"trivet/local/podlocal"
-	"trivet/local/project"
+	"trivet/local/files"
+	"trivet/local/network/netstack"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
-	"trivet/local/sidecar"
+	"trivet/local/session/proctree"
+	"trivet/local/session/project"
 )
 
 const (
@@ -55,7 +53,7 @@ func (o *dockerOptions) addFlags(f *pflag.FlagSet) {
 
 // checkNative refuses what needs --docker. run is the "trivet run" command of the session.
 func (o *dockerOptions) checkNative(a *cli.App, args, run []string) error {
-	if err := dockercmd.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) }); err != nil {
+	if err := sidecar.CheckNative(args, run, func(err error) { intercept.PrintWarning(a, err) }); err != nil {
 		return err
 	}
 	if len(o.services) > 0 {
@@ -69,7 +67,7 @@ func (o *dockerOptions) prepare(a *cli.App, s *session.Session, setup session.Se
 	if setup.Containers == nil {
 		return o.checkNative(a, command.Args, slices.Concat([]string{"trivet", "run"}, a.ClusterArgs(), []string{"-n", s.Namespace, "-w", s.Workloads[0]}))
 	}
-	command.Container, err = dockercmd.Parse(command.Args, o.services, false)
+	command.Container, err = sidecar.ParseCommand(command.Args, o.services, false)
 	return err
 }
 
@@ -110,8 +108,8 @@ func (r *runner) runJob(cmd *cobra.Command, job intercept.Job) (err error) {
 	case cmd.Flags().Changed("network"):
 		return render.Usagef("--network cannot be used with --docker").WithHint("omit it; containers get the pod's network on every system")
 	case len(job.Command) > 0:
-		job.Command = dockercmd.Expand(job.Command)
-		job.Container, err = dockercmd.Parse(job.Command, d.services, true)
+		job.Command = sidecar.ExpandCommand(job.Command)
+		job.Container, err = sidecar.ParseCommand(job.Command, d.services, true)
 		if err != nil {
 			return err
 		}
@@ -149,7 +147,7 @@ func (d *dockerRunner) dial(ctx context.Context, network, address string) (net.C
 }
 
 // attachSidecar starts the sidecar of the session.
-func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup *session.Setup, pod *client.Pod, local *podlocal.Local, network netstack.Config) error {
+func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup *session.Setup, pod *client.Pod, local *files.Local, network netstack.Config) error {
 	name := sidecar.NewName()
 	dismiss, err := startJanitor(r.app.Args, name)
 	if err != nil {
@@ -167,7 +165,7 @@ func (r *runner) attachSidecar(ctx context.Context, rt *intercept.Runtime, setup
 	rt.Defer(s.Close)
 	r.docker.sidecar.Store(s)
 	go func() { rt.Fail(s.Wait()) }() // ends with Close, when the job's result is settled
-	setup.Containers = &dockercmd.Session{Info: s.Info, Workload: workload, Update: s.Update}
+	setup.Containers = &sidecar.Session{Info: s.Info, Workload: workload, Update: s.Update}
 	rt.Origin.HasNetwork = false // for the programs of this machine
 	rt.DrainAtExit(network.Conns, pod)
 	rt.Defer(s.EndContainers) // their open connections would never drain
@@ -183,7 +181,7 @@ func startJanitor(args []string, name string) (dismiss func(), err error) {
 		return nil, err
 	}
 	cmd := exec.Command(self, args...)
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), janitorVariable+"="+name), detach.ProcAttr()
+	cmd.Env, cmd.SysProcAttr = append(os.Environ(), janitorVariable+"="+name), proctree.DetachedAttr()
 	// cmd holds the pipe open until Wait.
 	if _, err := cmd.StdinPipe(); err != nil {
 		return nil, err
@@ -203,7 +201,7 @@ func (r *runner) runJanitor(cmd *cobra.Command, job intercept.Job, name string) 
 		_, _ = io.Copy(io.Discard, r.app.In)
 		go func() {
 			err := sidecar.Remove(name)
-			mirror.RemoveAbandoned()
+			files.RemoveAbandoned()
 			removed <- err
 		}()
 	})

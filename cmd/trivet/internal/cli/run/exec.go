@@ -17,8 +17,8 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/conngroup"
-	"trivet/local/dockercmd"
+	"trivet/local/network"
+	"trivet/local/network/sidecar"
 	"trivet/local/session"
 )
 
@@ -58,7 +58,7 @@ In a session of "trivet run --docker", the command must be "docker run" or
 		RunE: func(cmd *cobra.Command, args []string) error {
 			command.Args = args
 			if docker.enabled {
-				command.Args = dockercmd.Expand(args)
+				command.Args = sidecar.ExpandCommand(args)
 			}
 			if err := command.Validate(); err != nil {
 				return err
@@ -78,7 +78,7 @@ In a session of "trivet run --docker", the command must be "docker run" or
 }
 
 func execute(ctx context.Context, a *cli.App, s *session.Session, command *intercept.Command, docker *dockerOptions) error {
-	warn := conngroup.Throttle(func(err error) { intercept.PrintWarning(a, err) })
+	warn := network.Throttle(func(err error) { intercept.PrintWarning(a, err) })
 	signals, stopSignals := intercept.CatchSignals()
 	defer stopSignals()
 	joinCtx, cancel := a.LocalTimeout(ctx, cli.DefaultTimeout)

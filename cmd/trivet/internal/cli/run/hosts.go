@@ -24,10 +24,9 @@ import (
 	"trivet/cmd/trivet/internal/cli/intercept"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/hosts"
-	"trivet/local/hostsfile"
-	"trivet/local/hostshelper"
-	"trivet/local/outbound"
+	"trivet/local/network"
+	"trivet/local/network/hosts"
+	"trivet/local/network/hostsfile"
 )
 
 // A hostsMode holds the flags and the helper of "connect --hosts" and "run --network hosts".
@@ -38,7 +37,7 @@ type hostsMode struct {
 	portless []string
 
 	policy hostsfile.Policy
-	helper *hostshelper.Helper
+	helper *hostsfile.Helper
 }
 
 func (m *hostsMode) addFlags(f *pflag.FlagSet) {
@@ -66,9 +65,9 @@ func (m *hostsMode) takePorts(values []string) (destinations []string) {
 func (m *hostsMode) elevate(ctx context.Context, a *cli.App, namespace string, background *exec.Cmd) (release func(), err error) {
 	m.policy = hostsfile.Policy{Namespace: namespace, Names: render.Map(m.extra, func(e hosts.Endpoint) string { return e.Name })}
 	if background != nil {
-		return hostshelper.Share(ctx, background, m.policy, a.Err)
+		return hostsfile.ShareHelper(ctx, background, m.policy, a.Err)
 	}
-	m.helper, err = hostshelper.Start(ctx, m.policy, a.Err)
+	m.helper, err = hostsfile.StartHelper(ctx, m.policy, a.Err)
 	return func() {
 		if err := m.helper.Close(); err != nil {
 			intercept.PrintWarning(a, errs.Errorf(codes.Unknown, "the cluster's names may still be in %s: %w", hostsfile.Path(), err).
@@ -78,7 +77,7 @@ func (m *hostsMode) elevate(ctx context.Context, a *cli.App, namespace string, b
 }
 
 // publish makes the cluster's names work. cfg needs only Router, Conns, Warn and OwnPorts.
-func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, rules outbound.Rules, cfg hosts.Config) (*hosts.Publisher, error) {
+func (m *hostsMode) publish(ctx context.Context, a *cli.App, pool *client.Pool, rules network.Rules, cfg hosts.Config) (*hosts.Publisher, error) {
 	ctx, cancel := a.Timeout(ctx)
 	defer cancel()
 	c, err := a.Login(ctx) // repeats that of pool, to learn where the servers are
@@ -153,7 +152,7 @@ func (r *runner) elevate(ctx context.Context, namespace string, background *exec
 // attachHosts publishes the cluster's names until the job ends.
 func (r *runner) attachHosts(ctx context.Context, rt *intercept.Runtime, cfg hosts.Config) (*hosts.Publisher, error) {
 	if r.network == networkAuto && runtime.GOOS == "linux" {
-		rt.Warn(outbound.Explain(r.checkSandbox(), "using the hosts file instead of namespaces"))
+		rt.Warn(network.Explain(r.checkSandbox(), "using the hosts file instead of namespaces"))
 	}
 	p, err := r.proxied.hosts.publish(ctx, r.app, rt.Pool, r.proxied.rules, cfg)
 	if err != nil {
@@ -163,7 +162,7 @@ func (r *runner) attachHosts(ctx context.Context, rt *intercept.Runtime, cfg hos
 	wg.Go(func() {
 		<-p.Done()
 		if !errors.Is(p.Err(), net.ErrClosed) {
-			e := outbound.Explain(p.Err(), "the names on this machine no longer follow the cluster")
+			e := network.Explain(p.Err(), "the names on this machine no longer follow the cluster")
 			rt.Warn(e.WithHint("%s", cmp.Or(e.Hint, "restart the session")))
 		}
 	})

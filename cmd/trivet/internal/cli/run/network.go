@@ -13,13 +13,13 @@ import (
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/errs"
 	"trivet/internal/render"
-	"trivet/local/outbound"
+	"trivet/local/network"
 )
 
 // proxyOptions holds the flags that both commands have.
 type proxyOptions struct {
 	also, never []string
-	rules       outbound.Rules // set by validate
+	rules       network.Rules // set by validate
 	hosts       hostsMode
 }
 
@@ -31,11 +31,11 @@ func (o *proxyOptions) addFlags(f *pflag.FlagSet) {
 
 func (o *proxyOptions) validate() (err error) {
 	const hint = "use values such as 10.20.0.0/16 or db.example.com; only a name in --also-proxy may have a port"
-	o.rules.Also, err = outbound.ParseDestinations(o.hosts.takePorts(o.also))
+	o.rules.Also, err = network.ParseDestinations(o.hosts.takePorts(o.also))
 	if err != nil {
 		return render.Usagef("invalid --also-proxy: %w", err).WithHint(hint)
 	}
-	o.rules.Never, err = outbound.ParseDestinations(o.never)
+	o.rules.Never, err = network.ParseDestinations(o.never)
 	if err != nil {
 		return render.Usagef("invalid --never-proxy: %w", err).WithHint(hint)
 	}
@@ -77,7 +77,7 @@ func reportMoves(warn, note func(error)) func(client.PortStatus) {
 		case !reached:
 			reached = s.Err == nil
 		case s.Err != nil:
-			warn(outbound.Explain(s.Err, "the cluster is unreachable"))
+			warn(network.Explain(s.Err, "the cluster is unreachable"))
 			report = warn
 		default:
 			report(fmt.Errorf("new connections are made from pod %s on %s", s.Pod, s.Node))

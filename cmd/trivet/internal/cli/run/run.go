@@ -20,13 +20,11 @@ import (
 	"trivet/internal/render"
 	"trivet/internal/rpc/dialer"
 	"trivet/internal/sys/sockerr"
-	"trivet/local/conngroup"
-	"trivet/local/hosts"
-	"trivet/local/netstack"
-	"trivet/local/outbound"
-	"trivet/local/podlocal"
-	"trivet/local/proxyserver"
-	"trivet/local/sandbox"
+	"trivet/local/files"
+	"trivet/local/network"
+	"trivet/local/network/hosts"
+	"trivet/local/network/netstack"
+	"trivet/local/network/sandbox"
 	"trivet/local/session"
 )
 
@@ -151,7 +149,7 @@ func (r *runner) dialCommand(ctx context.Context, network, address string) (net.
 }
 
 func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup session.Setup, err error) {
-	warn, cfg := conngroup.Throttle(rt.Warn), rt.Pod
+	warn, cfg := network.Throttle(rt.Warn), rt.Pod
 	pod, err := openPod(ctx, r.app, rt.Pool, client.PodOptions{
 		Namespace: cfg.Namespace, Workload: cfg.Workload, Route: cfg.Route, OnStatus: reportMoves(warn, rt.Note),
 		Verbs: []client.Verb{client.VerbConnect, client.VerbEnv, client.VerbFiles},
@@ -162,7 +160,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	rt.Defer(pod.Close)
 	cfg.Source, cfg.FetchEnv, cfg.RealPaths = pod, true, r.docker.enabled || r.usesSandbox()
 	cfg.InContainer = r.docker.enabled
-	conns, router := conngroup.New(warn), outbound.NewRouter(func() outbound.Pod { return pod }, r.proxied.rules, warn)
+	conns, router := network.NewGroup(warn), network.NewRouter(func() network.Pod { return pod }, r.proxied.rules, warn)
 	rt.Defer(conns.Close)
 	if r.usesHosts() {
 		p, err := r.attachHosts(ctx, rt, hosts.Config{Router: router, Conns: conns, Warn: warn, OwnPorts: listLocalPorts(rt.Intercepts)})
@@ -171,7 +169,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 		}
 		cfg.Rewrite = p.Rewrite
 	}
-	local, err := podlocal.Start(ctx, r.options.Pod, cfg)
+	local, err := files.Start(ctx, r.options.Pod, cfg)
 	if err != nil {
 		return setup, err
 	}
@@ -189,7 +187,7 @@ func (r *runner) launch(ctx context.Context, rt *intercept.Runtime) (setup sessi
 	if r.usesSandbox() {
 		err = r.attachSandbox(rt, &setup, sandbox.Config{
 			Network: stack, OwnPorts: listLocalPorts(rt.Intercepts), Addresses: pod.Addresses(),
-			Binds: render.Map(local.Binds(), func(b podlocal.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
+			Binds: render.Map(local.Binds(), func(b files.Bind) sandbox.Bind { return sandbox.Bind{Source: b.Local, Target: b.Real} }),
 		})
 	} else if r.network == networkProxy {
 		err = r.attachProxy(rt, &setup, conns, router)
@@ -227,15 +225,15 @@ func (r *runner) attachSandbox(rt *intercept.Runtime, setup *session.Setup, cfg 
 	return nil
 }
 
-func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns *conngroup.Group, router *outbound.Router) error {
+func (r *runner) attachProxy(rt *intercept.Runtime, setup *session.Setup, conns *network.Group, router *network.Router) error {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
 	// The variables below replace those of a proxy that this machine may need.
 	router.Upstream = dialer.FromEnvironment(r.app.Getenv).Dial
-	rt.Defer(proxyserver.Start(ln, conns, router.DialName))
-	for _, entry := range proxyserver.Variables(ln.Addr()) {
+	rt.Defer(network.StartProxy(ln, conns, router.DialName))
+	for _, entry := range network.ProxyVariables(ln.Addr()) {
 		name, value, _ := strings.Cut(entry, "=")
 		setup.Env.Overrides = append(setup.Env.Overrides, entry, strings.ToUpper(name)+"="+value)
 	}

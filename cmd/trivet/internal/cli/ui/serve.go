@@ -19,7 +19,7 @@ import (
 	"trivet/console/modulepages"
 	"trivet/console/requestpages"
 	"trivet/internal/errs"
-	"trivet/local/catch"
+	"trivet/local/requests/catch"
 )
 
 // newSections returns the console's sections in the order of the navigation.

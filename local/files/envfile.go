@@ -1,0 +1,102 @@
+package files
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+const formatJSON = "json"
+
+// lineFormats encode one variable each, or report that they cannot represent it.
+var lineFormats = map[string]func(name, value string) (string, bool){
+	"dotenv": encodeDotenv, "shell": encodeShell, "docker": encodeDocker,
+}
+
+var (
+	shellName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+	bareValue = regexp.MustCompile(`^[\w@%+=:,./-]*$`)
+	// dotenvEscaper leaves one line that is harmless even to a shell.
+	dotenvEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\n", `\n`, "\r", `\r`)
+)
+
+func (o *Options) format() string {
+	byExtension := map[string]string{".json": formatJSON, ".sh": "shell"}
+	return cmp.Or(o.envFormat, byExtension[strings.ToLower(filepath.Ext(o.envFile))], "dotenv")
+}
+
+// encodeEnv encodes NAME=VALUE pairs and lists the names that format cannot represent.
+func encodeEnv(format string, env []string) (data []byte, omitted []string) {
+	if format == formatJSON {
+		return encodeJSON(env)
+	}
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if line, ok := lineFormats[format](name, value); ok {
+			data = append(data, line+"\n"...)
+		} else {
+			omitted = append(omitted, name)
+		}
+	}
+	return data, omitted
+}
+
+func encodeJSON(env []string) (data []byte, omitted []string) {
+	object := map[string]string{}
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if utf8.ValidString(pair) {
+			object[name] = value
+		} else {
+			omitted = append(omitted, name)
+		}
+	}
+	data, _ = json.MarshalIndent(object, "", "  ") // cannot fail for strings
+	return append(data, '\n'), omitted
+}
+
+// encodeDotenv uses the simplest quoting that fits, since parsers disagree about escapes.
+func encodeDotenv(name, value string) (string, bool) {
+	switch {
+	case bareValue.MatchString(value):
+		// It needs no quotes.
+	case !strings.ContainsAny(value, "'\n\r") && !strings.Contains(value, `\\`) && !strings.HasSuffix(value, `\`):
+		value = "'" + value + "'"
+	default:
+		value = `"` + dotenvEscaper.Replace(value) + `"`
+	}
+	return name + "=" + value, plainName.MatchString(name) && utf8.ValidString(value)
+}
+
+func encodeShell(name, value string) (string, bool) {
+	return "export " + name + "='" + strings.ReplaceAll(value, "'", `'\''`) + "'", shellName.MatchString(name)
+}
+
+// encodeDocker writes for "docker run --env-file", which has no quoting and reads lines
+// of up to 64 KiB.
+func encodeDocker(name, value string) (string, bool) {
+	line := name + "=" + value
+	return line, plainName.MatchString(name) && utf8.ValidString(value) && !strings.ContainsAny(value, "\n\r") && len(line) < 64<<10
+}
+
+// EncodeDocker returns a file for "docker run --env-file", and the pairs that it cannot hold.
+func (e Environment) EncodeDocker() (file []byte, others []string) {
+	values := map[string]string{}
+	for _, pair := range slices.Concat(e.Defaults, e.Overrides) {
+		name, value, _ := strings.Cut(pair, "=")
+		values[name] = value
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if line, ok := encodeDocker(name, values[name]); ok {
+			file = append(file, line+"\n"...)
+		} else {
+			others = append(others, line)
+		}
+	}
+	return file, others
+}

@@ -1,0 +1,161 @@
+package files
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strings"
+
+	"trivet/internal/sys/fsutil"
+)
+
+// maxNames is the number of variables that a message names.
+const maxNames = 40
+
+// ignoresCase is true if this system takes Path and PATH for one variable.
+var ignoresCase = runtime.GOOS == "windows"
+
+// localName returns a name that is equal for variables that this system cannot tell apart.
+func localName(name string) string {
+	if ignoresCase {
+		return strings.ToUpper(name)
+	}
+	return name
+}
+
+// An Environment holds the NAME=VALUE pairs that a command gets besides those of its parent.
+type Environment struct {
+	// Defaults yield to the parent's variables, because "X=1 trivet ..." is deliberate.
+	Defaults []string
+	// Overrides replace them.
+	Overrides []string
+}
+
+// Environ returns the complete environment for a child of this process.
+func (e Environment) Environ() []string {
+	return (&exec.Cmd{Env: slices.Concat(e.Defaults, os.Environ(), e.Overrides)}).Environ() // the last value wins
+}
+
+// applyEnv writes the environment file and computes the command's environment. own holds
+// the variables that trivet sets.
+func (l *Local) applyEnv(workload, own map[string]string) error {
+	for _, pair := range l.opts.overrides {
+		name, value, _ := strings.Cut(pair, "=")
+		own[name] = value
+	}
+	overridden := map[string]bool{}
+	for name := range own {
+		overridden[localName(name)] = true
+	}
+	var env, ignoredNames, withheldNames []string
+	for _, name := range slices.Sorted(maps.Keys(workload)) {
+		if overridden[localName(name)] || !l.opts.selects(name) {
+			continue
+		}
+		switch judge(name, workload[name], l.opts.allow) {
+		case passed:
+			value := workload[name]
+			if l.cfg.Rewrite != nil {
+				value = l.cfg.Rewrite(value)
+			}
+			env = append(env, name+"="+value)
+		case ignored:
+			ignoredNames = append(ignoredNames, name)
+		case withheld:
+			withheldNames = append(withheldNames, name)
+		}
+	}
+	if len(ignoredNames) > 0 {
+		l.cfg.notef("ignored variables that describe the image: %s", joinNames(ignoredNames, maxNames))
+	}
+	l.warnEnv(withheldNames, "withheld", "they can affect local programs; if you trust the workload, "+suggestFlags(withheldNames))
+	var fixed []string
+	for _, name := range slices.Sorted(maps.Keys(own)) {
+		fixed = append(fixed, name+"="+own[name])
+	}
+	if l.opts.envFile != "" {
+		data, omitted := encodeEnv(l.opts.format(), slices.Concat(env, fixed))
+		l.warnEnv(omitted, "not representable in format "+l.opts.format(), "--env-format json holds any name, and shell any value")
+		if err := fsutil.WriteFile(l.opts.envFile, data, 0o600); err != nil {
+			return fmt.Errorf("--env-file: %w", err)
+		}
+	}
+	switch {
+	case l.cfg.InContainer: // which has none of this machine's variables
+		l.env = l.opts.splitEnv(env, fixed)
+	case l.cfg.Command:
+		l.env = l.opts.splitEnv(l.dropSameNames(env), fixed)
+		l.warnLocallySet(l.env.Defaults)
+	}
+	return nil
+}
+
+// splitEnv makes overrides of fixed and of the workload's variables that --allow-env names.
+func (o *Options) splitEnv(workload, fixed []string) Environment {
+	e := Environment{Overrides: fixed}
+	for _, pair := range workload {
+		if name, _, _ := strings.Cut(pair, "="); matchAny(o.allow, name) {
+			e.Overrides = append(e.Overrides, pair)
+		} else {
+			e.Defaults = append(e.Defaults, pair)
+		}
+	}
+	return e
+}
+
+// selects reports whether the user wants a workload variable, if it is safe.
+func (o *Options) selects(name string) bool {
+	switch {
+	case matchAny(o.exclude, name):
+		return false
+	case slices.Contains([]string{"PATH", "HOME", "HOSTNAME"}, localName(name)):
+		return slices.Contains(o.allow, name) // no pattern such as * is meant to include them
+	}
+	return len(o.include) == 0 || matchAny(o.include, name)
+}
+
+func (l *Local) warnLocallySet(env []string) {
+	var dropped []string
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if local, set := os.LookupEnv(name); set && local != value {
+			dropped = append(dropped, name)
+		}
+	}
+	slices.Sort(dropped)
+	l.warnEnv(dropped, "overridden by local ones", "to use the workload's values, "+suggestFlags(dropped))
+}
+
+// dropSameNames returns the first of the pairs that have one [localName].
+func (l *Local) dropSameNames(env []string) (kept []string) {
+	values := map[string]string{}
+	var dropped []string
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if first, taken := values[localName(name)]; !taken {
+			values[localName(name)], kept = value, append(kept, pair)
+		} else if first != value {
+			dropped = append(dropped, name)
+		}
+	}
+	l.warnEnv(dropped, "hidden by others that differ only in case", "choose with --env-exclude NAME, or read both from --env-file")
+	return kept
+}
+
+// suggestFlags returns the flags that settle a warning about variables. The user may paste
+// them into a shell, so it leaves out unusual names.
+func suggestFlags(names []string) string {
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !plainName.MatchString(name) || len(name) > 200 })
+	list := cmp.Or(strings.Join(names[:min(len(names), maxNames)], ","), "NAME")
+	return fmt.Sprintf("add --allow-env %s; otherwise add --env-exclude %[1]s (both also work in trivet.yaml)", list)
+}
+
+func (l *Local) warnEnv(names []string, cause, hint string) {
+	if len(names) > 0 {
+		l.cfg.Warn(warningf(reasonEnv, "workload environment variables %s: %s", cause, joinNames(names, maxNames)).WithHint("%s", hint))
+	}
+}

@@ -1,0 +1,24 @@
+package sandbox
+
+import (
+	"net/netip"
+
+	"trivet/local/network/netstack"
+)
+
+// Config configures a Sandbox.
+type Config struct {
+	// Network gets the commands' connections to all but loopback addresses, and the warnings.
+	Network netstack.Config
+	// Addresses are given to the command's interface. Connections to them go to Network,
+	// unless a command listens on the port.
+	Addresses []netip.Addr
+	// Binds must not be nested.
+	Binds []Bind
+	// OwnPorts stay free for the command even if the host listens on them.
+	OwnPorts []uint16
+}
+
+// A Bind makes the file or directory Source appear at Target, which need not exist. Both
+// paths are absolute.
+type Bind struct{ Source, Target string }

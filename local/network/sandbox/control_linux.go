@@ -1,0 +1,181 @@
+package sandbox
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	noFD = -1
+	// maxMessage exceeds the default send buffer, which limits a message.
+	maxMessage = 256 << 10
+)
+
+// The parent sends the holder a setup, whose reply carries the TUN device, and then requests.
+type (
+	setup struct {
+		Dir       string
+		Binds     []Bind
+		Addresses []netip.Addr
+	}
+	// A request holds the arguments of socket(2).
+	request struct{ Domain, Type, Protocol int }
+	reply   struct {
+		Errno    syscall.Errno
+		Error    string
+		Warnings []string
+		// Addresses are those of the setup that were assigned.
+		Addresses []netip.Addr
+	}
+)
+
+// A control connects the parent to the holder, or to a supervisor.
+type control struct {
+	conn *net.UnixConn
+	mu   sync.Mutex // serializes socket
+	buf  []byte
+}
+
+// newControl takes ownership of f.
+func newControl(f *os.File) (*control, error) {
+	defer f.Close()
+	conn, err := net.FileConn(f)
+	if err != nil {
+		return nil, err
+	}
+	return wrapControl(conn), nil
+}
+
+func wrapControl(conn net.Conn) *control {
+	return &control{conn: conn.(*net.UnixConn), buf: make([]byte, maxMessage)}
+}
+
+// send sends a message and, unless it is noFD, a descriptor, which it closes.
+func (c *control) send(message any, fd int) error {
+	var rights []byte
+	if fd != noFD {
+		defer unix.Close(fd)
+		rights = unix.UnixRights(fd)
+	}
+	data, err := json.Marshal(message)
+	if err == nil {
+		_, _, err = c.conn.WriteMsgUnix(data, rights, nil)
+	}
+	return err
+}
+
+// receive decodes a message and returns its descriptor or noFD.
+func (c *control) receive(message any) (int, error) {
+	oob := make([]byte, unix.CmsgSpace(4))
+	n, oobLen, flags, _, err := c.conn.ReadMsgUnix(c.buf, oob)
+	if err != nil {
+		return noFD, err
+	}
+	if flags&unix.MSG_CTRUNC != 0 {
+		return noFD, unix.EMFILE
+	}
+	if err := json.Unmarshal(c.buf[:n], message); err != nil || oobLen == 0 {
+		return noFD, err
+	}
+	messages, err := unix.ParseSocketControlMessage(oob[:oobLen])
+	if err != nil {
+		return noFD, err
+	}
+	fds, err := unix.ParseUnixRights(&messages[0])
+	if err != nil {
+		return noFD, err
+	}
+	return fds[0], nil
+}
+
+// socket is the socketFunc of the sandbox.
+func (c *control) socket(domain, typ, protocol int) (fd int, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var r reply
+	if err = c.send(request{Domain: domain, Type: typ, Protocol: protocol}, noFD); err == nil {
+		fd, err = c.receive(&r)
+	}
+	switch {
+	case err != nil && !errors.Is(err, unix.EMFILE):
+		return noFD, fmt.Errorf("the sandbox has ended: %w", unix.ECONNREFUSED)
+	case r.Errno != 0:
+		return noFD, r.Errno
+	}
+	return fd, err
+}
+
+// serveSockets answers requests until the parent is gone.
+func (c *control) serveSockets() error {
+	for {
+		var req request
+		if _, err := c.receive(&req); err != nil {
+			return err
+		}
+		fd, err := unix.Socket(req.Domain, req.Type, req.Protocol)
+		errno, _ := errors.AsType[syscall.Errno](err)
+		if err := c.send(reply{Errno: errno}, fd); err != nil {
+			return err
+		}
+	}
+}
+
+// An endpoint is an address of the network "tcp" or "udp".
+type endpoint struct {
+	network string
+	addr    netip.AddrPort
+}
+
+// A socketFunc calls socket(2) in some network namespace.
+type socketFunc func(domain, typ, protocol int) (int, error)
+
+func (socket socketFunc) dial(ctx context.Context, to endpoint) (net.Conn, error) {
+	return (&net.Dialer{Control: socket.replace}).DialContext(ctx, to.network, to.addr.String())
+}
+
+// dialSelf dials from the address that it dials, which keeps the connection in the sandbox
+// if that is the pod's; see [trivet/local/network/netstack.Device.Configure].
+func (socket socketFunc) dialSelf(ctx context.Context, to endpoint) (net.Conn, error) {
+	from := netip.AddrPortFrom(to.addr.Addr(), 0)
+	d := net.Dialer{Control: socket.replace, LocalAddr: net.TCPAddrFromAddrPort(from)}
+	if to.network == "udp" {
+		d.LocalAddr = net.UDPAddrFromAddrPort(from)
+	}
+	return d.DialContext(ctx, to.network, to.addr.String())
+}
+
+// replace is a Control function that swaps the socket of package net for one from the
+// namespace. The poller has not seen the descriptor at that point.
+func (socket socketFunc) replace(network, _ string, raw syscall.RawConn) error {
+	domain, typ := unix.AF_INET, unix.SOCK_DGRAM
+	if strings.HasSuffix(network, "6") {
+		domain = unix.AF_INET6
+	}
+	if strings.HasPrefix(network, "tcp") {
+		typ = unix.SOCK_STREAM
+	}
+	fd, err := socket(domain, typ|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	if typ == unix.SOCK_STREAM {
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+			return err
+		}
+	}
+	if err := raw.Control(func(old uintptr) { err = unix.Dup3(fd, int(old), unix.O_CLOEXEC) }); err != nil {
+		return err
+	}
+	return err
+}

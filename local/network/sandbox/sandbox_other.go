@@ -1,0 +1,44 @@
+//go:build !linux
+
+package sandbox
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"runtime"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/local/session/proctree"
+)
+
+// A Sandbox cannot be created on this platform.
+type Sandbox struct{}
+
+// Check returns an error.
+func Check() error {
+	return errs.Errorf(codes.Unimplemented, "%s has no network namespaces", runtime.GOOS)
+}
+
+// New returns the error of Check.
+func New(Config) (*Sandbox, error) { return nil, Check() }
+
+// RunHelper calls [proctree.RunSupervisor].
+func RunHelper() { proctree.RunSupervisor(nil) }
+
+// Dir returns "".
+func (*Sandbox) Dir() string { return "" }
+
+// ListensOutside returns false.
+func (*Sandbox) ListensOutside(uint16) bool { return false }
+
+// EndProcesses does nothing.
+func (*Sandbox) EndProcesses() {}
+
+// Dial returns the error of Check.
+func (*Sandbox) Dial(context.Context, string, netip.AddrPort) (net.Conn, error) { return nil, Check() }
+
+// Close does nothing.
+func (*Sandbox) Close() {}

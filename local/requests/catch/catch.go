@@ -1,0 +1,225 @@
+// Package catch waits for the requests of a workload that fail or are slow, and adds them to
+// the history of package inspector.
+package catch
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/client"
+	"trivet/client/capture"
+	"trivet/internal/build"
+	"trivet/internal/errs"
+	"trivet/local/requests/inspector"
+	"trivet/local/session/sessionlock"
+)
+
+const (
+	// startTimeout is how long the pods may take to begin. It allows for agent startup.
+	startTimeout = 30 * time.Second
+	closeTimeout = 5 * time.Second
+)
+
+// Config describes the cluster and the user.
+type Config struct {
+	Pool *client.Pool
+	// Context is the one that Pool was dialed with.
+	Context client.Context
+	// StateDir is the CLI's state directory.
+	StateDir string
+	// UserName, InstallID and Route are as in [client.SessionOptions].
+	UserName, InstallID string
+	Route               client.Route
+}
+
+// Spec selects requests. Only Workload is required.
+type Spec struct {
+	// Namespace and Workload are as in [client.InterceptSpec].
+	Namespace, Workload string
+	// Ports holds the names or numbers of the workload's ports. The default is its HTTP port.
+	Ports  []string
+	Filter client.HTTPFilter
+	// Catch holds the conditions. [Run] returns at its Limit.
+	client.Catch
+}
+
+// A Handler receives the progress of [Run], on the goroutine that called it. All fields are required.
+type Handler struct {
+	// Ready is called once, when the pods have begun to watch. There is a status for each port.
+	Ready func([]client.InterceptStatus)
+	// Match receives a request that is already in the history. An error ends the catch.
+	Match func(inspector.Detail) error
+	// Warn receives an error, possibly with a hint, that says why requests are being missed.
+	Warn func(error)
+}
+
+// Validate checks s without contacting the cluster.
+func (s Spec) Validate() error { return s.intercepts()[0].Validate() }
+
+// intercepts returns one for each port.
+func (s Spec) intercepts() (specs []client.InterceptSpec) {
+	ports := s.Ports
+	if len(ports) == 0 {
+		ports = []string{""}
+	}
+	name := strings.TrimRight(fmt.Sprintf("catch-%.50s", path.Base(s.Workload)), "-._")
+	for i, port := range ports {
+		spec := client.InterceptSpec{Name: name, Namespace: s.Namespace, Workload: s.Workload, Port: port, Filter: s.Filter, Catch: &s.Catch}
+		if i > 0 {
+			spec.Name += fmt.Sprint("-", i+1)
+		}
+		specs = append(specs, spec)
+	}
+	return specs
+}
+
+// Run catches requests in a session of its own, which it ends before it returns. It returns nil
+// only after spec.Limit matches, and the cause of ctx if that is done first.
+func Run(ctx context.Context, cfg Config, spec Spec, h Handler) error {
+	if err := spec.Validate(); err != nil {
+		return err
+	}
+	if err := runSession(ctx, cfg, spec, h); err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	return nil
+}
+
+func runSession(ctx context.Context, cfg Config, spec Spec, h Handler) error {
+	store := &capture.Store{Cluster: cfg.Context.DescribeCluster()}
+	run, err := inspector.NewRun(cfg.StateDir, store)
+	if err != nil {
+		return fmt.Errorf("prepare to save requests: %w", err)
+	}
+	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	records := sessionlock.Open(cfg.StateDir, cfg.Context)
+	records.EndAbandoned(startCtx, cfg.Pool)
+	session, err := client.OpenSession(startCtx, cfg.Pool, client.SessionOptions{
+		Name: cfg.UserName, InstallID: cfg.InstallID, Version: build.Version, Namespace: cfg.Context.Namespace, Route: cfg.Route, Capture: store,
+	})
+	if err != nil {
+		return err
+	}
+	records.Add(session.ID())
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+		defer cancel()
+		err := session.Close(ctx)
+		records.Release(err == nil)
+		if err != nil {
+			h.Warn(errs.Errorf(errs.Code(err), "%w", err).WithHint("your next catch or intercept removes this one"))
+		}
+	}()
+	w := &watcher{Handler: h, session: session, run: run, records: records, limit: uint64(max(spec.Limit, 0))}
+	for _, s := range spec.intercepts() {
+		it, err := session.Intercept(startCtx, s)
+		if err != nil {
+			return err
+		}
+		w.intercepts = append(w.intercepts, it)
+	}
+	return w.watch(ctx, startCtx)
+}
+
+// A watcher turns the events of a session into calls of a Handler.
+type watcher struct {
+	Handler
+	session    *client.Session
+	intercepts []*client.Intercept
+	run        *inspector.Run
+	records    *sessionlock.Records
+	limit      uint64
+	// matches includes those that were lost in this process, because the session counts them.
+	matches uint64
+	ready   bool
+}
+
+func (w *watcher) watch(ctx, startCtx context.Context) error {
+	for wait := startCtx; w.limit == 0 || w.matches < w.limit; {
+		e, err := w.session.Next(wait)
+		switch {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case err != nil:
+			wait, err = ctx, w.checkStart(startCtx)
+		default:
+			err = w.handle(e)
+		}
+		if err != nil {
+			return err
+		}
+		if w.ready {
+			wait = ctx
+		}
+	}
+	return nil
+}
+
+// checkStart explains why the catch has not begun by the end of ctx. It returns nil if the
+// workload has no pods, which are worth waiting for.
+func (w *watcher) checkStart(ctx context.Context) error {
+	for _, it := range w.intercepts {
+		if err := it.WaitActive(ctx); err != nil && it.Status().State != client.StateNoPods {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *watcher) handle(e client.Event) error {
+	if e.Missed > 0 {
+		w.matches += e.Missed
+		w.Warn(fmt.Errorf("%d matching requests came too fast to be listed", e.Missed))
+	}
+	switch e.Kind {
+	case client.EventCaught:
+		return w.report(e.ID)
+	case client.EventActive:
+		w.checkReady()
+	case client.EventRenewed:
+		w.records.Add(w.session.ID())
+	case client.EventFailed, client.EventRemoved:
+		return e.Err
+	case client.EventWarning, client.EventFallback, client.EventNoAgent:
+		w.Warn(errs.Errorf(codes.Unavailable, "%s", e.Message).WithHint("%s", e.Hint))
+	case client.EventWaiting:
+		if w.ready {
+			w.Warn(errors.New("the catch is interrupted and may miss requests: " + e.Message))
+		}
+	}
+	return nil
+}
+
+func (w *watcher) checkReady() {
+	var statuses []client.InterceptStatus
+	for _, it := range w.intercepts {
+		if status := it.Status(); status.State == client.StateActive {
+			statuses = append(statuses, status)
+		}
+	}
+	if !w.ready && len(statuses) == len(w.intercepts) {
+		w.ready = true
+		w.Ready(statuses)
+	}
+}
+
+func (w *watcher) report(number uint64) error {
+	w.matches++
+	d, err := w.run.Save(number)
+	switch {
+	case errs.Code(err) == codes.NotFound:
+		w.Warn(err)
+		return nil
+	case err != nil:
+		return err
+	}
+	return w.Match(d)
+}

@@ -1,0 +1,170 @@
+// This file runs a trivet command in the background, with its output in a log file.
+
+package session
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"trivet/internal/errs"
+	"trivet/internal/retry"
+	"trivet/local/session/proctree"
+)
+
+// pollInterval is the interval for polling the background process's log.
+const pollInterval = 20 * time.Millisecond
+
+// logRetention is how long a log is kept after its last line.
+const logRetention = 7 * 24 * time.Hour
+
+// ReadyEvent is the event with which a command reports that its start is complete.
+const ReadyEvent = "ready"
+
+// SummaryEvent is an event whose message is one line about what a command has started.
+const SummaryEvent = "summary"
+
+// logVariable tells a background process the path of its log.
+const logVariable = "TRIVET_DETACHED_LOG"
+
+// OwnLog returns the path of this process's log, or "" unless [StartDetached] started it.
+func OwnLog() string { return os.Getenv(logVariable) }
+
+// Detached describes a command that runs in the background.
+type Detached struct {
+	// Name and ID are those of the first intercept.
+	Name string `json:"name"`
+	ID   string `json:"id,omitempty"`
+	Pid  int    `json:"pid"`
+	Log  string `json:"log"`
+	// Warnings are those that the process has logged while starting.
+	Warnings []Warning `json:"warnings,omitempty"`
+	// Summary holds the messages of its [SummaryEvent]s.
+	Summary []string `json:"-"`
+}
+
+// A Warning is a problem and, optionally, its fix.
+type Warning struct {
+	Message string `json:"message"`
+	Hint    string `json:"hint,omitempty"`
+}
+
+// DetachedCommand returns the command that runs this executable with args, which must make it print
+// events as JSON lines.
+func DetachedCommand(args []string) (*exec.Cmd, error) {
+	exe, err := os.Executable()
+	if err != nil {
+		return nil, fmt.Errorf("locate trivet executable: %w", err)
+	}
+	return exec.Command(exe, args...), nil
+}
+
+// StartDetached starts a result of [DetachedCommand]. It returns when the process is ready, or with its error.
+// If ctx ends first, it stops the process. stateDir may be empty.
+func StartDetached(ctx context.Context, stateDir, name string, child *exec.Cmd) (*Detached, error) {
+	log, err := createLog(stateDir, name)
+	if err != nil {
+		return nil, fmt.Errorf("create intercept log: %w", err)
+	}
+	defer log.Close()
+	child.Stdout, child.Stderr = log, log
+	child.Env = append(child.Environ(), logVariable+"="+log.Name())
+	child.SysProcAttr = proctree.DetachedAttr()
+	if err := child.Start(); err != nil {
+		return nil, fmt.Errorf("start background process: %w", err)
+	}
+	exited := make(chan error, 1)
+	go func() { exited <- child.Wait() }()
+	p := &Detached{Name: name, Pid: child.Process.Pid, Log: log.Name()}
+	for {
+		// Check for exit first, so that the log is complete if the process is gone.
+		running := len(exited) == 0
+		ready, failure := readLog(p)
+		switch {
+		case ready && running && failure == nil:
+			return p, nil
+		case !running:
+			if failure == nil {
+				failure = errs.Errorf(codes.Unknown, "background process exited unexpectedly").WithHint("see %s", p.Log)
+			}
+			return nil, failure
+		}
+		if retry.Sleep(ctx, pollInterval) != nil {
+			_ = terminate(child.Process) // it may have exited already
+			<-exited
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// createLog creates the log of a background process, as a temporary file if the state
+// directory is missing or read-only.
+func createLog(stateDir, name string) (*os.File, error) {
+	dir := filepath.Join(stateDir, "intercepts")
+	if stateDir != "" && os.MkdirAll(dir, 0o700) == nil {
+		pruneLogs(dir)
+		if log, err := os.CreateTemp(dir, name+"-*.jsonl"); err == nil {
+			return log, nil
+		}
+	}
+	return os.CreateTemp("", "trivet-"+name+"-*.jsonl")
+}
+
+func pruneLogs(dir string) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > logRetention {
+			_ = os.Remove(filepath.Join(dir, e.Name())) // best effort
+		}
+	}
+}
+
+// readLog parses the events logged so far and stores the first intercept's ID and the warnings in p.
+func readLog(p *Detached) (ready bool, failure error) {
+	data, err := os.ReadFile(p.Log)
+	if err != nil {
+		return false, nil // the caller polls again
+	}
+	lines := bufio.NewScanner(bytes.NewReader(data))
+	lines.Buffer(nil, 1<<20)
+	p.Warnings, p.Summary = nil, nil
+	for lines.Scan() {
+		var line struct {
+			Event, ID, Message, Hint string
+			Error                    *struct{ Code, Reason, Message, Hint string }
+		}
+		if json.Unmarshal(lines.Bytes(), &line) != nil {
+			continue
+		}
+		p.ID = cmp.Or(p.ID, line.ID)
+		ready = ready || line.Event == ReadyEvent
+		switch line.Event {
+		case "warning":
+			p.Warnings = append(p.Warnings, Warning{line.Message, line.Hint})
+		case SummaryEvent:
+			p.Summary = append(p.Summary, line.Message)
+		}
+		if e := line.Error; e != nil {
+			failure = errs.New(parseCode(e.Code), e.Reason, "%s", e.Message).WithHint("%s", e.Hint)
+		}
+	}
+	return ready, failure
+}
+
+// parseCode parses a gRPC code name such as NOT_FOUND.
+func parseCode(name string) codes.Code {
+	var code codes.Code
+	if json.Unmarshal([]byte(`"`+name+`"`), &code) != nil {
+		return codes.Unknown
+	}
+	return code
+}
