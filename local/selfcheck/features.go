@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"net/netip"
 	"os"
@@ -13,7 +12,6 @@ import (
 
 	"trivet/client/rows/query"
 	"trivet/internal/sys/socktable"
-	"trivet/local/session/localapi"
 	"trivet/local/session/proctree"
 )
 
@@ -27,12 +25,6 @@ var features = []check{
 		claim:  "a command starts, and its descendants end with it",
 		effect: "trivet cannot run commands reliably",
 		hint:   loopbackHint,
-	},
-	{
-		name: "socket", run: checkSocket,
-		claim:  "commands reach a running session",
-		effect: "trivet exec, stop and requests cannot reach a session",
-		hint:   "set TRIVET_CONFIG to a file in a writable directory on a local disk",
 	},
 	{
 		name: "ports", run: checkPorts,
@@ -95,11 +87,4 @@ func checkPorts(ctx context.Context, _ Config) error {
 		return fmt.Errorf("the socket table lacks a listener on %s", address)
 	}
 	return err
-}
-
-func checkSocket(ctx context.Context, cfg Config) error {
-	if cfg.StateDir == "" {
-		return fmt.Errorf("home directory: %w", fs.ErrNotExist)
-	}
-	return localapi.Check(ctx, cfg.StateDir)
 }

@@ -8,7 +8,6 @@ import (
 	"trivet/local/network"
 	"trivet/local/network/netstack"
 	"trivet/local/network/sandbox"
-	"trivet/local/network/sidecar"
 	"trivet/local/session/proctree"
 )
 
@@ -27,12 +26,6 @@ var modes = []check{
 		claim:  "any program finds a name in the hosts file, and reaches port 80 and the ports of local servers",
 		effect: "trivet connect --hosts may not work",
 		hint:   "allow trivet to edit the hosts file and to use 127.0.0.0/8 in your antivirus program, firewall or VPN client, or use --docker",
-	},
-	{
-		name: "docker", run: checkDocker,
-		claim:  "a container reads a volume, connects out and is reached on its loopback interface",
-		effect: "trivet run --docker does not work",
-		hint:   "the engine must let containers share namespaces and volumes, and bind a file of a volume",
 	},
 	{
 		name: "proxy", run: withStandIn(checkProxy),
@@ -57,17 +50,6 @@ func checkNamespace(ctx context.Context, _ Config, pod *standIn) error {
 	}
 	defer s.Close()
 	return pod.fetch(ctx, proctree.Options{Sandbox: s.Dir()}, probeFetch, serviceURL)
-}
-
-// checkDocker brings its own stand-in, because the engine may not be able to run this program.
-func checkDocker(ctx context.Context, _ Config) error {
-	findCtx, cancel := context.WithTimeout(ctx, timeout/4) // an engine that is starting does not answer
-	defer cancel()
-	engine, err := sidecar.FindEngine(findCtx)
-	if err != nil {
-		return absentError{err}
-	}
-	return engine.Check(ctx)
 }
 
 func checkProxy(ctx context.Context, _ Config, pod *standIn) error {

@@ -15,7 +15,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -306,11 +305,6 @@ while :; do echo "volumes: $(cat %[1]s/*/key %s) $(ls -m %[1]s)."; sleep 0.2; do
 		p.wantExit(t, render.ExitUnavailable, "the sidecar container .* has ended")
 	})
 	l.subtest(t, "Compose", func(t *testing.T) { testCompose(t, l, intercept) })
-	l.subtest(t, "doctor", func(t *testing.T) {
-		if r := l.Trivet(t, harness.ClientContext, "doctor", "--all"); !regexp.MustCompile(`docker +ok `).MatchString(r.Out) {
-			t.Errorf("got %+v", r)
-		}
-	})
 	l.subtest(t, "no silent escape", func(t *testing.T) {
 		trivet := func(line string) harness.Result { return l.Trivet(t, harness.ClientContext, strings.Fields(line)...) }
 		trivet("run -w web -p 80 -- docker run --rm app").WantFailure(t, render.ExitUsage, "outside the session", "trivet run -w web -p 80 --docker -- --rm app")

@@ -160,7 +160,7 @@ func (l laptop) testDoctor(t *testing.T) {
 			wantText(t, "the finding", f.Message, "local server on the port of a Service")
 		}
 	}
-	for _, check := range []string{"proxy", "processes", "socket", "ports", "sql"} {
+	for _, check := range []string{"proxy", "processes", "ports", "sql"} {
 		if levels["local "+check] != "ok" {
 			t.Errorf("the check %s did not pass", check)
 		}

@@ -38,23 +38,21 @@ var helpers embed.FS
 
 // An Engine is the container engine that the docker command selects.
 type Engine struct {
-	// Version and Platform are such as 28.2.2 and linux/arm64.
-	Version, Platform string
+	// Platform is such as linux/arm64.
+	Platform string
 
 	helper []byte
 }
 
-// FindEngine returns the engine, or an error with a remedy if it cannot run a sidecar. The
-// error matches [exec.ErrNotFound] if there is no docker command.
+// FindEngine returns the engine, or an error with a remedy if it cannot run a sidecar.
 func FindEngine(ctx context.Context) (*Engine, error) {
-	out, err := docker(ctx, nil, "version", "--format", "{{.Server.Os}}/{{.Server.Arch}} {{.Server.Version}}")
+	out, err := docker(ctx, nil, "version", "--format", "{{.Server.Os}}/{{.Server.Arch}}")
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, errs.Errorf(codes.FailedPrecondition, "%w", err).WithHint("install Docker, or put its docker command in PATH")
 	} else if err != nil {
 		return nil, errs.Errorf(codes.Unavailable, "%w", err).WithHint("start Docker, or select an engine with DOCKER_HOST or DOCKER_CONTEXT")
 	}
-	e := new(Engine)
-	e.Platform, e.Version, _ = strings.Cut(out, " ")
+	e := &Engine{Platform: out}
 	e.helper, err = helpers.ReadFile("helper/helper-" + strings.TrimPrefix(e.Platform, "linux/") + ".bin")
 	if err != nil {
 		return nil, errs.Errorf(codes.FailedPrecondition, "the Docker engine runs %s containers", e.Platform).

@@ -22,7 +22,7 @@ static long sys(long number, long a, long b, long c, long d, long e) {
 	return number;
 }
 
-__asm__(".globl _start\n_start: mov %rsp, %rdi\ncall start");
+__asm__(".globl _start\n_start: call start");
 #elif defined(__aarch64__)
 enum {
 	FCNTL = 25, IOCTL = 29, MKDIRAT = 34, UNLINKAT = 35, RENAMEAT = 38, FTRUNCATE = 46, FCHOWN = 55, OPENAT = 56,
@@ -38,7 +38,7 @@ static long sys(long number, long a, long b, long c, long d, long e) {
 	return x0;
 }
 
-__asm__(".globl _start\n_start: mov x0, sp\nbl start");
+__asm__(".globl _start\n_start: bl start");
 #endif
 
 // SYS makes a system call with up to five arguments. A failure returns -errno.
@@ -57,7 +57,7 @@ enum {
 
 // These must match ../link.go and ../dial.go.
 enum { FRAME_PACKET, FRAME_DATA, FRAME_DONE, FRAME_ROUTE, FRAME_DIAG, FRAME_WRITE, FRAME_RENAME, FRAME_MKDIR, FRAME_REMOVE };
-enum { HEADER = 4, MAX_PAYLOAD = 128 << 10, RELAY_PORT = 65533, PROBE_PORT = 7 };
+enum { HEADER = 4, MAX_PAYLOAD = 128 << 10, RELAY_PORT = 65533 };
 
 // A struct address is a sockaddr_in, with room for a sockaddr_in6.
 struct address {
@@ -262,23 +262,11 @@ static void serve(void) {
 	}
 }
 
-// probe stands for a user's container in ../check.go. It accepts one connection on its
-// loopback interface, and joins it to an outbound one to which it has sent the file at path.
-static void probe(const char *path) {
-	static const struct address inside = {AF_INET, PORT(PROBE_PORT), {127, 0, 0, 1}}, outside = {AF_INET, PORT(PROBE_PORT), {192, 0, 2, 1}};
-	long size = must(SYS(READ, must(SYS(OPENAT, AT_FDCWD, path, O_RDONLY), "open a file of a volume"), input, MAX_PAYLOAD), "read a file of a volume");
-	int accepted = must(SYS(ACCEPT4, listen_at(&inside, 0)), "accept"), dialed = must(SYS(SOCKET, AF_INET, SOCK_STREAM, 0), "create a socket");
-	must(SYS(CONNECT, dialed, &outside, sizeof outside), "connect");
-	must(write_all(dialed, input, size), "send");
-	splice(accepted, dialed);
-}
-
-// start receives the initial stack, which begins with argc and argv.
-__attribute__((used)) void start(char **stack) {
+// start is called by _start, which leaves the stack aligned as a call expects.
+__attribute__((used)) void start(void) {
 	static const long ignore[4] = {SIG_IGN};
 	// This also reaps the orphans of the containers that share the PID namespace.
 	SYS(RT_SIGACTION, SIGCHLD, ignore, 0, 8);
 	SYS(RT_SIGACTION, SIGPIPE, ignore, 0, 8);
-	if (stack[2]) probe(stack[2]);
 	serve();
 }
