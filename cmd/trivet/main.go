@@ -5,14 +5,14 @@ import (
 
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/cmd/trivet/internal/cmdtree"
-	"trivet/local/hostshelper"
-	"trivet/local/sandbox"
+	"trivet/local/network/hostsfile"
+	"trivet/local/network/sandbox"
 )
 
 var commands = cmdtree.Commands
 
 func main() {
 	sandbox.RunHelper()
-	hostshelper.Run()
+	hostsfile.RunHelper()
 	os.Exit(cli.Main(commands...))
 }

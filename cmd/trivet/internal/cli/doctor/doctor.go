@@ -10,7 +10,7 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/local/outbound"
+	"trivet/local/network"
 )
 
 // NewCommand returns the "trivet doctor" command.
@@ -67,5 +67,5 @@ func dialAndDiagnose(ctx context.Context, c client.Context) []Finding {
 		return []Finding{describeError(c.Name, "address", err)}
 	}
 	defer servers.Close()
-	return append(Diagnose(ctx, loggedIn, servers), checkOverlaps(outbound.LocalSubnets(), fetchServiceSubnets(ctx, servers))...)
+	return append(Diagnose(ctx, loggedIn, servers), checkOverlaps(network.LocalSubnets(), fetchServiceSubnets(ctx, servers))...)
 }

@@ -14,8 +14,8 @@ import (
 	"trivet/client"
 	"trivet/cmd/trivet/internal/cli"
 	"trivet/internal/render"
-	"trivet/local/podlocal"
-	"trivet/local/project"
+	"trivet/local/files"
+	"trivet/local/session/project"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 // Options holds the flags that "intercept create" and "run" share.
 type Options struct {
 	// Pod holds the flags for the workload's environment and files.
-	Pod podlocal.Options
+	Pod files.Options
 
 	target            target
 	command           Command
@@ -42,8 +42,6 @@ type Options struct {
 	quiet, verbose    bool
 	project           string
 	noProject, detach bool
-	// hostsErr is set if the project file needs trust that only the hosts mode requires.
-	hostsErr error
 }
 
 // A target holds the flags that can differ between the intercepts of one command.
@@ -79,7 +77,7 @@ func (o *Options) AddFlags(a *cli.App, cmd *cobra.Command) {
 	f.BoolVar(&o.noProject, "no-project", false, "Ignore trivet.yaml")
 	cmd.MarkFlagsMutuallyExclusive("project", "no-project")
 	project.MarkCommandLineOnly(f, "detach", "project", "no-project")
-	project.MarkSensitive(f, "attach", "allow-env", "volume")
+	project.MarkSensitive(f, "attach", "env", "allow-env", "volume")
 	project.MarkPath(f, "env-file", "mount")
 	cli.CompleteFlag(cmd, "workload", a.CompleteWorkloads())
 	cli.CompleteFlag(cmd, "existing", cli.CompleteValues(client.ExistingModeNames()...))

@@ -23,12 +23,12 @@ import (
 	"trivet/internal/errs"
 	"trivet/internal/render"
 	"trivet/internal/retry"
-	"trivet/local/dockercmd"
-	"trivet/local/inspector"
-	"trivet/local/localapi"
-	"trivet/local/podlocal"
+	"trivet/local/files"
+	"trivet/local/network/sidecar"
+	"trivet/local/requests/inspector"
 	"trivet/local/session"
-	"trivet/local/sessionlock"
+	"trivet/local/session/localapi"
+	"trivet/local/session/sessionlock"
 )
 
 const (
@@ -44,13 +44,11 @@ type Job struct {
 	// Command is the user's command and its arguments.
 	Command []string
 	// Container is [Command.Container].
-	Container *dockercmd.Command
+	Container *sidecar.Command
 	// PortOptional allows running without an intercept.
 	PortOptional bool
 	// Validate checks further flags after the project file has been applied.
 	Validate func() error
-	// UsesHosts reports, after Validate, whether the job puts names into the hosts file.
-	UsesHosts func() bool
 	// Elevate asks for the privileges that the job needs in a namespace, before anything is
 	// intercepted. If background is not nil, that process will run the job instead, without a
 	// terminal. release is called when the job has ended or background is ready.
@@ -72,7 +70,7 @@ type Runtime struct {
 	Session    *client.Session
 	Intercepts []*client.Intercept
 	// Pod describes the first workload.
-	Pod podlocal.Config
+	Pod files.Config
 	// Origin is where the command's environment and network come from. [Job.Launch] sets it.
 	Origin Origin
 	// Summary has further lines for the description of what has started.
@@ -158,9 +156,6 @@ func (o *Options) Run(a *cli.App, cmd *cobra.Command, job Job) (err error) {
 	if err := o.validate(job); err != nil {
 		return err
 	}
-	if o.hostsErr != nil && job.UsesHosts != nil && job.UsesHosts() {
-		return o.hostsErr
-	}
 	var settings string
 	if job.Launch != nil {
 		settings = hashSettings(a, cmd.Flags(), job, notice)
@@ -221,7 +216,7 @@ func (rt *Runtime) start(ctx context.Context, job Job, specs []client.InterceptS
 	}
 	rt.Defer(rt.Pool.Close)
 	first := specs[0]
-	rt.Pod = podlocal.Config{
+	rt.Pod = files.Config{
 		Pool: rt.Pool, Namespace: cmp.Or(first.Namespace, c.Namespace), Workload: first.Workload,
 		Route: rt.options.route, Command: first.Starting, Warn: rt.Warn, Note: rt.Note,
 	}
@@ -420,7 +415,7 @@ func (rt *Runtime) prepare(ctx context.Context, job Job) (session.Setup, error) 
 }
 
 func applyPodOptions(ctx context.Context, rt *Runtime) (session.Setup, error) {
-	local, err := podlocal.Start(ctx, rt.options.Pod, rt.Pod)
+	local, err := files.Start(ctx, rt.options.Pod, rt.Pod)
 	if err != nil {
 		return session.Setup{}, err
 	}
