@@ -207,7 +207,12 @@ func (s *scan) flush() error {
 		return nil
 	}
 	s.pending, s.sentAt = rowset.Block{}, time.Now()
-	return s.send(&rowv1.ScanResponse{Block: rowproto.EncodeBlock(b)})
+	for _, block := range encodeBlock(b, s.req.GetTyped()) {
+		if err := s.send(&rowv1.ScanResponse{Block: block}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *scan) sendGaps() error {

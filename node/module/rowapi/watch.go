@@ -11,7 +11,6 @@ import (
 
 	"trivet/internal/errs"
 	"trivet/internal/rows/rowfilter"
-	"trivet/internal/rows/rowproto"
 	rowv1 "trivet/proto/trivet/row/v1"
 	"trivet/proto/trivet/row/v1/rowset"
 )
@@ -119,5 +118,10 @@ func (w *watch) sendRows(b rowset.Block) error {
 	if err != nil || (selected.Len == 0 && !announcesColumns) {
 		return err
 	}
-	return w.send(&rowv1.WatchResponse{Block: rowproto.EncodeBlock(selected)})
+	for _, block := range encodeBlock(selected, w.req.GetTyped()) {
+		if err := w.send(&rowv1.WatchResponse{Block: block}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

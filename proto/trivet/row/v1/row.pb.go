@@ -357,12 +357,12 @@ type Block struct {
 	Columns []*Column `protobuf:"bytes,1,rep,name=columns,proto3" json:"columns,omitempty"`
 	// The number of rows.
 	Count uint32 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	// The rows, unless the request set packed.
-	Rows []*Row `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
-	// The rows, if the request set packed. Each value starts with an unsigned varint:
+	// The values, row by row, unless the request set typed. Each starts with an unsigned varint:
 	// 0 is NULL, 1 precedes an unsigned varint, 2 precedes a little-endian 64-bit
 	// number, and 3+n precedes n bytes.
-	Packed        []byte `protobuf:"bytes,4,opt,name=packed,proto3" json:"packed,omitempty"`
+	Data []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	// The rows, if the request set typed.
+	Rows          []*Row `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -411,16 +411,16 @@ func (x *Block) GetCount() uint32 {
 	return 0
 }
 
-func (x *Block) GetRows() []*Row {
+func (x *Block) GetData() []byte {
 	if x != nil {
-		return x.Rows
+		return x.Data
 	}
 	return nil
 }
 
-func (x *Block) GetPacked() []byte {
+func (x *Block) GetRows() []*Row {
 	if x != nil {
-		return x.Packed
+		return x.Rows
 	}
 	return nil
 }
@@ -672,13 +672,13 @@ type WatchRequest struct {
 	Module string `protobuf:"bytes,1,opt,name=module,proto3" json:"module,omitempty"`
 	// The columns to return, in order. Empty selects all columns.
 	Columns []string `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
-	// Up to 64 filters that a row must all satisfy.
+	// The filters that a row must all satisfy.
 	Conditions []*Condition `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// Whether to return rows in Block.packed, which is much faster.
-	Packed bool `protobuf:"varint,4,opt,name=packed,proto3" json:"packed,omitempty"`
 	// Whether to accept a module or column that the node does not know yet. A missing
 	// column is NULL in conditions and is omitted from blocks.
-	AllowMissing  bool `protobuf:"varint,5,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	AllowMissing bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	// Whether to return Block.rows, which needs no decoder but is much slower.
+	Typed         bool `protobuf:"varint,5,opt,name=typed,proto3" json:"typed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -734,16 +734,16 @@ func (x *WatchRequest) GetConditions() []*Condition {
 	return nil
 }
 
-func (x *WatchRequest) GetPacked() bool {
+func (x *WatchRequest) GetAllowMissing() bool {
 	if x != nil {
-		return x.Packed
+		return x.AllowMissing
 	}
 	return false
 }
 
-func (x *WatchRequest) GetAllowMissing() bool {
+func (x *WatchRequest) GetTyped() bool {
 	if x != nil {
-		return x.AllowMissing
+		return x.Typed
 	}
 	return false
 }
@@ -930,17 +930,15 @@ type Table struct {
 	// The columns of all stored versions, newest first. A name appears once for each
 	// of its types.
 	Columns []*Column `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
-	// The ID after that of the newest row. It is zero for an observer.
+	// The ID after that of the newest row.
 	EndRow uint64 `protobuf:"varint,3,opt,name=end_row,json=endRow,proto3" json:"end_row,omitempty"`
 	// The current state.
 	State *ModuleState `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// The reason why the rows cannot be read, if any.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// For an observer, an opaque form of end_row. It lasts until the node restarts.
-	EndToken []byte `protobuf:"bytes,6,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
 	// When the module first ran on the node, or the age limit of rows if that is later.
 	// Gaps describe the time since. It is unset if the module has never run.
-	StartTime     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	StartTime     *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1010,13 +1008,6 @@ func (x *Table) GetError() string {
 	return ""
 }
 
-func (x *Table) GetEndToken() []byte {
-	if x != nil {
-		return x.EndToken
-	}
-	return nil
-}
-
 func (x *Table) GetStartTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.StartTime
@@ -1032,26 +1023,20 @@ type ScanRequest struct {
 	// The columns to return, in order. Empty selects all of the module's columns. The
 	// additional column "trivet_row" is the row's ID on this node.
 	Columns []string `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
-	// Up to 64 filters that a row must all satisfy. Those on the column "time" also
+	// The filters that a row must all satisfy. Those on the column "time" also
 	// select the period for which gaps are reported.
 	Conditions []*Condition `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// Whether to return rows in Block.packed, which is much faster.
-	Packed bool `protobuf:"varint,4,opt,name=packed,proto3" json:"packed,omitempty"`
 	// Whether to accept a column that no stored version has. A missing column is NULL
 	// in conditions and is omitted from blocks.
-	AllowMissing bool `protobuf:"varint,5,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Excludes rows from this ID on. Pass Table.end_row to repeat a scan. It is ignored
-	// for an observer.
-	EndRow *uint64 `protobuf:"varint,6,opt,name=end_row,json=endRow,proto3,oneof" json:"end_row,omitempty"`
+	AllowMissing bool `protobuf:"varint,4,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	// Excludes rows from this ID on. Pass Table.end_row to repeat a scan.
+	EndRow *uint64 `protobuf:"varint,5,opt,name=end_row,json=endRow,proto3,oneof" json:"end_row,omitempty"`
 	// Restricts the matching rows to those that sort first.
-	Top *Top `protobuf:"bytes,7,opt,name=top,proto3" json:"top,omitempty"`
-	// Replaces end_row for an observer. Pass Table.end_token.
-	EndToken []byte `protobuf:"bytes,8,opt,name=end_token,json=endToken,proto3" json:"end_token,omitempty"`
-	// Excludes the rows before this ID, which must be an earlier Table.end_row. It is
-	// ignored for an observer.
-	FirstRow uint64 `protobuf:"varint,9,opt,name=first_row,json=firstRow,proto3" json:"first_row,omitempty"`
-	// Replaces first_row for an observer. Pass an earlier Table.end_token.
-	FirstToken    []byte `protobuf:"bytes,10,opt,name=first_token,json=firstToken,proto3" json:"first_token,omitempty"`
+	Top *Top `protobuf:"bytes,6,opt,name=top,proto3" json:"top,omitempty"`
+	// Excludes the rows before this ID, which must be an earlier Table.end_row.
+	FirstRow uint64 `protobuf:"varint,7,opt,name=first_row,json=firstRow,proto3" json:"first_row,omitempty"`
+	// Whether to return Block.rows, which needs no decoder but is much slower.
+	Typed         bool `protobuf:"varint,8,opt,name=typed,proto3" json:"typed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1107,13 +1092,6 @@ func (x *ScanRequest) GetConditions() []*Condition {
 	return nil
 }
 
-func (x *ScanRequest) GetPacked() bool {
-	if x != nil {
-		return x.Packed
-	}
-	return false
-}
-
 func (x *ScanRequest) GetAllowMissing() bool {
 	if x != nil {
 		return x.AllowMissing
@@ -1135,13 +1113,6 @@ func (x *ScanRequest) GetTop() *Top {
 	return nil
 }
 
-func (x *ScanRequest) GetEndToken() []byte {
-	if x != nil {
-		return x.EndToken
-	}
-	return nil
-}
-
 func (x *ScanRequest) GetFirstRow() uint64 {
 	if x != nil {
 		return x.FirstRow
@@ -1149,11 +1120,11 @@ func (x *ScanRequest) GetFirstRow() uint64 {
 	return 0
 }
 
-func (x *ScanRequest) GetFirstToken() []byte {
+func (x *ScanRequest) GetTyped() bool {
 	if x != nil {
-		return x.FirstToken
+		return x.Typed
 	}
-	return nil
+	return false
 }
 
 // Top selects the first rows in the order of a column. NULL is the smallest value,
@@ -1538,12 +1509,12 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x04time\x18\a \x01(\x10H\x00R\x04time\x12\x1c\n" +
 	"\bduration\x18\b \x01(\x12H\x00R\bduration\x12\x10\n" +
 	"\x02ip\x18\t \x01(\tH\x00R\x02ipB\x06\n" +
-	"\x04kind\"\x8e\x01\n" +
+	"\x04kind\"\x8a\x01\n" +
 	"\x05Block\x12/\n" +
 	"\acolumns\x18\x01 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\rR\x05count\x12&\n" +
-	"\x04rows\x18\x03 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\x12\x16\n" +
-	"\x06packed\x18\x04 \x01(\fR\x06packed\"W\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12&\n" +
+	"\x04rows\x18\x04 \x03(\v2\x12.trivet.row.v1.RowR\x04rows\"W\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06column\x18\x01 \x01(\tR\x06column\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12\x16\n" +
@@ -1561,15 +1532,15 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\adropped\x18\x03 \x01(\x04R\adropped\x12\x18\n" +
 	"\apending\x18\x04 \x01(\x04R\apending\x12+\n" +
 	"\x03lag\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xb7\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xb5\x01\n" +
 	"\fWatchRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\v2\x18.trivet.row.v1.ConditionR\n" +
-	"conditions\x12\x16\n" +
-	"\x06packed\x18\x04 \x01(\bR\x06packed\x12#\n" +
-	"\rallow_missing\x18\x05 \x01(\bR\fallowMissing\"\xd1\x01\n" +
+	"conditions\x12#\n" +
+	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x14\n" +
+	"\x05typed\x18\x05 \x01(\bR\x05typed\"\xd1\x01\n" +
 	"\rWatchResponse\x12*\n" +
 	"\x05block\x18\x01 \x01(\v2\x14.trivet.row.v1.BlockR\x05block\x12\x16\n" +
 	"\x06missed\x18\x02 \x01(\x04R\x06missed\x12%\n" +
@@ -1579,31 +1550,26 @@ const file_trivet_row_v1_row_proto_rawDesc = "" +
 	"\x0fDescribeRequest\"p\n" +
 	"\x10DescribeResponse\x12,\n" +
 	"\x06tables\x18\x01 \x03(\v2\x14.trivet.row.v1.TableR\x06tables\x12.\n" +
-	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x89\x02\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xec\x01\n" +
 	"\x05Table\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.trivet.row.v1.ColumnR\acolumns\x12\x17\n" +
 	"\aend_row\x18\x03 \x01(\x04R\x06endRow\x120\n" +
 	"\x05state\x18\x04 \x01(\v2\x1a.trivet.row.v1.ModuleStateR\x05state\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1b\n" +
-	"\tend_token\x18\x06 \x01(\fR\bendToken\x129\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x129\n" +
 	"\n" +
-	"start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\"\xe1\x02\n" +
+	"start_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\"\xa1\x02\n" +
 	"\vScanRequest\x12\x16\n" +
 	"\x06module\x18\x01 \x01(\tR\x06module\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x128\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\v2\x18.trivet.row.v1.ConditionR\n" +
-	"conditions\x12\x16\n" +
-	"\x06packed\x18\x04 \x01(\bR\x06packed\x12#\n" +
-	"\rallow_missing\x18\x05 \x01(\bR\fallowMissing\x12\x1c\n" +
-	"\aend_row\x18\x06 \x01(\x04H\x00R\x06endRow\x88\x01\x01\x12$\n" +
-	"\x03top\x18\a \x01(\v2\x12.trivet.row.v1.TopR\x03top\x12\x1b\n" +
-	"\tend_token\x18\b \x01(\fR\bendToken\x12\x1b\n" +
-	"\tfirst_row\x18\t \x01(\x04R\bfirstRow\x12\x1f\n" +
-	"\vfirst_token\x18\n" +
-	" \x01(\fR\n" +
-	"firstTokenB\n" +
+	"conditions\x12#\n" +
+	"\rallow_missing\x18\x04 \x01(\bR\fallowMissing\x12\x1c\n" +
+	"\aend_row\x18\x05 \x01(\x04H\x00R\x06endRow\x88\x01\x01\x12$\n" +
+	"\x03top\x18\x06 \x01(\v2\x12.trivet.row.v1.TopR\x03top\x12\x1b\n" +
+	"\tfirst_row\x18\a \x01(\x04R\bfirstRow\x12\x14\n" +
+	"\x05typed\x18\b \x01(\bR\x05typedB\n" +
 	"\n" +
 	"\b_end_row\"Q\n" +
 	"\x03Top\x12\x16\n" +
